@@ -193,8 +193,10 @@ impl Cluster {
     }
 
     /// The hash of all state of live nodes that `hash` makes. Nothing is hashed if nothing changed since the last time.
-    pub(crate) fn contents(&self, hash: impl FnOnce() -> u64) -> u64 {
-        *self.contents.get_or_init(hash)
+    pub(crate) fn contents(&self, hash: impl Fn() -> u64) -> u64 {
+        let contents = *self.contents.get_or_init(&hash);
+        debug_assert_eq!(contents, hash(), "a change was not noticed");
+        contents
     }
 
     /// Plans the next look at a known node, for the time that `at` makes of its heartbeat history, and none before.

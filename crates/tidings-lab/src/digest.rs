@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn sketches_cost_what_the_paper_says() {
-        let (rows, _) = sketches(&Lab { runs: Some(20), ..Lab::default() });
+        let (rows, _) = sketches(&Lab { runs: Some(60), ..Lab::default() });
         for row in rows.iter().filter(|row| row.number("elements") >= 64.0) {
             let expected = row.expected.expect("a figure");
             assert!((row.measured / expected - 1.0).abs() < 0.06, "{row:?}");

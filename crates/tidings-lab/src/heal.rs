@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn those_who_lack_it_soon_have_it() {
-        let rows = informed(&Lab { runs: Some(150), ..Lab::default() });
+        let rows = informed(&Lab { runs: Some(300), ..Lab::default() });
         let wrong: Vec<_> = rows.iter().filter(|row| !row.ok()).collect();
         assert!(wrong.is_empty(), "{wrong:#?}");
     }

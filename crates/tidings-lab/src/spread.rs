@@ -293,8 +293,8 @@ mod tests {
     #[test]
     fn models_and_protocol_are_what_theory_expects() {
         let asked = Spread { nodes: vec![100, 1_000, 10_000], ..Spread::default() };
-        let wrong = wrong(&asked, 50);
-        // So few runs are too few for the tail and the fit.
+        let wrong = wrong(&asked, 100);
+        // A hundred runs are too few for the tail and the fit.
         let by_chance =
             |row: &&Row| ["p99", "slope", "residual"].iter().any(|metric| row.is("metric", metric));
         let means: Vec<_> = wrong.iter().filter(|row| !by_chance(row)).collect();

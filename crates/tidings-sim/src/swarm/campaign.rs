@@ -277,11 +277,10 @@ mod tests {
         assert_eq!(all, (100..117).collect::<Vec<_>>());
     }
 
-    /// Half as many seeds as are enough see everything that has a name here, and nothing else.
+    /// Two hundred seeds see everything that has a name here, and nothing else.
     #[test]
-    fn half_as_many_seeds_see_everything() {
-        let mut report = Campaign::new(0..ENOUGH / 2).run(&|_| ());
-        report.seeds = ENOUGH;
+    fn two_hundred_seeds_see_everything() {
+        let report = Campaign::new(0..200).run(&|_| ());
         assert_eq!(report.gaps(), [""; 0]);
         assert_eq!(report.failures, []);
         let named =

@@ -7,17 +7,17 @@ use crate::{MINUTE, SECOND, config, live};
 
 /// R57: where a full digest would outgrow the datagram, and nodes would fall silent.
 #[test]
-fn r57_two_thousand_nodes_take_in_a_newcomer_and_a_write() {
-    let mut sim = Simulation::new(2_000);
+fn r57_three_thousand_nodes_take_in_a_newcomer_and_a_write() {
+    let mut sim = Simulation::new(3_000);
     sim.network.latency = (SECOND / 100, SECOND / 10);
-    let nodes = sim.start_acquainted(2_000, &config());
-    assert_eq!(live(&sim, nodes[1_999]), 2_000);
+    let nodes = sim.start_acquainted(3_000, &config());
+    assert_eq!(live(&sim, nodes[2_999]), 3_000);
 
     let newcomer = sim.start("newcomer", config(), &[nodes[7]]);
     let name = sim.name(newcomer).clone();
     let learnt = sim.until_each(&nodes, MINUTE, |core| core.state(&name, Moment::default()).is_some());
     assert_eq!(learnt.len(), nodes.len(), "the newcomer is learnt by all");
-    let learns = |core: &tidings_core::Gossiper| core.counts()[0] == (MemberState::Live, 2_001);
+    let learns = |core: &tidings_core::Gossiper| core.counts()[0] == (MemberState::Live, 3_001);
     let learns = sim.until_each(&[newcomer], 5 * MINUTE, learns);
 
     let writer = nodes[1_234];

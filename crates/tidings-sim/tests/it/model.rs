@@ -12,8 +12,7 @@ use tidings_sim::model::{Bounds, Explored, Promise, Raises, explore};
 static ONE_LIFE: LazyLock<Explored> = LazyLock::new(|| explore(Bounds { versions: 5, ..Bounds::default() }));
 
 /// The same with a `gc_version` that stays behind; see [`a_low_gc_version_can_hide_a_key_for_a_while`].
-static LOW_RAISES: LazyLock<Explored> =
-    LazyLock::new(|| explore(Bounds { versions: 4, may_hide: true, ..LOW }));
+static LOW_RAISES: LazyLock<Explored> = LazyLock::new(|| explore(Bounds { may_hide: true, ..LOW }));
 const LOW: Bounds = Bounds {
     others: 2,
     versions: 5,
@@ -153,7 +152,6 @@ fn wider_searches_keep_all_promises() {
         Bounds { versions: 3, lives: 2, delayed: 2, ..bounds },
         Bounds { others: 3, versions: 5, ..bounds },
         Bounds { versions: 6, ..bounds },
-        Bounds { may_hide: true, ..LOW },
         Bounds { versions: 4, expiry: true, ..bounds },
         Bounds { versions: 3, delayed: 1, expiry: true, ..bounds },
     ] {

@@ -124,7 +124,7 @@ fn f2_those_who_hear_nobody() {
     assert_eq!(broken(), Some(Promise::F2));
 }
 
-/// Three hundred nodes on one host, of which they have little for twenty seconds, and then all again. With fewer, the fault does not show.
+/// Four hundred nodes on one host, of which they have a fiftieth for twenty seconds, and then all again.
 #[test]
 fn l6_overload_ends() {
     let overload = "name = \"overload\"\nnodes = 300\nchaos = \"40s\"\n\

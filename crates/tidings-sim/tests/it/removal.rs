@@ -274,7 +274,7 @@ fn a_node_that_slept_while_it_was_cut_off_forgets_nobody_who_runs() {
 #[test]
 fn r29_a_cluster_knows_as_many_nodes_as_it_has_however_often_they_restart() {
     let mut sim = Simulation::new(29);
-    let nodes = sim.start_acquainted(60, &brief());
+    let nodes = sim.start_acquainted(100, &brief());
     sim.network.loss = Share(200);
     for turn in 0..20 {
         for part in nodes.chunks(10).skip(turn % 2).step_by(2) {
@@ -296,8 +296,8 @@ fn r29_a_cluster_knows_as_many_nodes_as_it_has_however_often_they_restart() {
 fn m14_whoever_returns_from_the_dead_is_known_to_all_at_once() {
     for is_removed in [false, true] {
         let mut sim = Simulation::new(14);
-        let nodes = sim.start_acquainted(600, &config());
-        let (dead, others) = (nodes[333], [&nodes[..333], &nodes[334..]].concat());
+        let nodes = sim.start_acquainted(1_000, &config());
+        let (dead, others) = (nodes[777], [&nodes[..777], &nodes[778..]].concat());
         sim.run(10 * SECOND);
         // How long news takes, by rounds and rumors together.
         sim.set(nodes[3], "key", "value");

@@ -422,10 +422,10 @@ fn restart_storm(count: usize, seed: u64) -> Duration {
     sim.now() - since
 }
 
-/// I4: see below; two hundred of them.
+/// I4: see below; three hundred of them.
 #[test]
-fn i4_two_hundred_nodes_that_restart_at_once_all_see_each_other() {
-    let took = restart_storm(200, 400);
+fn i4_three_hundred_nodes_that_restart_at_once_all_see_each_other() {
+    let took = restart_storm(300, 400);
     println!("each saw each {:.1} intervals after the last restart", took.as_secs_f64());
 }
 

@@ -31,7 +31,7 @@ fn mean_spread(fanout: usize, runs: u64) -> (f64, f64) {
 /// Expected 5.2 T and 1.12 copies.
 #[test]
 fn one_exchange_an_interval_reaches_a_hundred_in_five() {
-    let (time, copies) = mean_spread(1, 60);
+    let (time, copies) = mean_spread(1, 100);
     println!("fan-out 1: {time:.2} T, {copies:.2} copies");
     assert!(time <= 1.15 * 5.2, "{time:.2} T");
     assert!(copies <= 1.05 * 1.12, "{copies:.2} copies");
@@ -40,7 +40,7 @@ fn one_exchange_an_interval_reaches_a_hundred_in_five() {
 /// Expected 2.24 T and 1.33 copies: three exchanges, spread over the interval.
 #[test]
 fn three_staggered_exchanges_reach_a_hundred_in_two() {
-    let (time, copies) = mean_spread(3, 60);
+    let (time, copies) = mean_spread(3, 100);
     println!("fan-out 3: {time:.2} T, {copies:.2} copies");
     assert!(time <= 1.15 * 2.24, "{time:.2} T");
     assert!(copies <= 1.05 * 1.33, "{copies:.2} copies");

@@ -106,19 +106,19 @@ fn a_large_value_is_fetched_once_by_each() {
     assert!(stream_bytes < 32 * (LARGE as u64 + 1_000), "{stream_bytes}");
 }
 
-/// Two hundred nodes, ten of them with a value of 64 KiB: from a warm start, with streams and without.
+/// Three hundred nodes, ten of them with a value of 64 KiB: from a warm start, with streams and without.
 #[test]
-fn two_hundred_nodes_with_large_values_converge_with_streams_and_without() {
+fn three_hundred_nodes_with_large_values_converge_with_streams_and_without() {
     for (seed, fault) in [StreamFault::None, StreamFault::Refused].into_iter().enumerate() {
         let mut sim = Simulation::new(300 + seed as u64);
         sim.network.latency = (SECOND / 1_000, SECOND / 100);
         sim.network.streams = fault;
-        let nodes = sim.start_warm(200, &config());
-        for &node in nodes.iter().step_by(20) {
+        let nodes = sim.start_warm(300, &config());
+        for &node in nodes.iter().step_by(30) {
             sim.set(node, "large", &large("x"));
         }
         let has_all = |core: &tidings_core::Gossiper| {
-            nodes.iter().step_by(20).all(|&owner| {
+            nodes.iter().step_by(30).all(|&owner| {
                 let name = tidings_core::NodeName::new(&format!("node-{}", owner.0)).unwrap();
                 core.value(&name, "large").is_some()
             })

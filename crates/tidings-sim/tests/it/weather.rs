@@ -224,10 +224,10 @@ fn the_dead_never_answer_again() {
     }
 }
 
-/// Nobody who runs is said not to answer, for as long as a quarter of all messages is lost.
+/// Nobody who runs is said not to answer, in an hour in which a quarter of all messages is lost.
 #[test]
 fn whoever_runs_answers_also_where_a_quarter_is_lost() {
-    for (seed, nodes, minutes) in [(0, 2, 60), (1, 3, 60), (2, 12, 40), (3, 40, 12), (4, 200, 2)] {
+    for (seed, nodes, minutes) in [(0, 2, 60), (1, 3, 60), (2, 12, 60), (3, 40, 20), (4, 300, 2)] {
         let (mut sim, places) = lan(seed, nodes, &config());
         sim.network.loss = Share(250);
         sim.run(30 * SECOND);
@@ -240,12 +240,12 @@ fn whoever_runs_answers_also_where_a_quarter_is_lost() {
     }
 }
 
-/// Three of sixty send nothing, or hear nothing, for twenty seconds out of every forty. They may give others up, and be given up.
+/// Five of a hundred send nothing, or hear nothing, for twenty seconds out of every forty. They may give others up, and be given up.
 #[test]
 fn links_that_come_and_go_one_way_convict_no_bystander() {
     for is_deaf in [true, false] {
-        let (mut sim, places) = lan(4, 60, &config());
-        let (ill, well) = places.split_at(3);
+        let (mut sim, places) = lan(4, 100, &config());
+        let (ill, well) = places.split_at(5);
         let since = sim.moment();
         for _ in 0..3 {
             let rule = if is_deaf { cut(&mut sim, well, ill) } else { cut(&mut sim, ill, well) };

@@ -203,7 +203,7 @@ fn tears(old: &[u8], at: usize, new: &[u8]) -> Vec<Vec<u8>> {
     torn.map(|rest| [before.as_slice(), &rest].concat()).collect()
 }
 
-/// The same from the start on. The new bytes end at any byte of the first 100 and the last 30, and at some in between,
+/// The same from the start on. The new bytes end at any byte of the first 150 and the last 50, and at some in between,
 /// before old bytes or before NULs. Or, with sectors of either size, all sectors but one are new, or only one is, or only
 /// the last ones are.
 fn torn(old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
@@ -212,7 +212,7 @@ fn torn(old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
     let mut after = old.to_vec();
     overwrite(&mut after, 0, new);
     let mut tears = vec![old.to_vec()];
-    let is_tried = |cut: &usize| *cut < 100 || cut.is_multiple_of(61) || new.len() - cut < 30;
+    let is_tried = |cut: &usize| *cut < 150 || cut.is_multiple_of(61) || new.len() - cut < 50;
     for cut in (0..=new.len()).filter(is_tried) {
         let mut short = old.to_vec();
         overwrite(&mut short, 0, &new[..cut]);

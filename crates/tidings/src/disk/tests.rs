@@ -161,7 +161,7 @@ fn r69_a_slot_that_cannot_be_read_is_done_without() {
 #[test]
 fn r70_a_full_disk_keeps_what_was_saved_and_recovers() {
     let lives = lives(700);
-    for more in (0..1_500).step_by(37) {
+    for more in (0..1_500).step_by(17) {
         let fake = Fake::default();
         let disk = open(&fake).0;
         fake.leave_room(Some(more));

@@ -194,9 +194,8 @@ impl Cluster {
 
     /// The hash of all state of live nodes that `hash` makes. Nothing is hashed if nothing changed since the last time.
     pub(crate) fn contents(&self, hash: impl Fn() -> u64) -> u64 {
-        let contents = *self.contents.get_or_init(&hash);
-        debug_assert_eq!(contents, hash(), "a change was not noticed");
-        contents
+        invariant!(self.contents.get().is_none_or(|cached| *cached == hash()), "a change was not noticed");
+        *self.contents.get_or_init(hash)
     }
 
     /// Plans the next look at a known node, for the time that `at` makes of its heartbeat history, and none before.
@@ -276,7 +275,7 @@ impl Cluster {
 
     /// Takes what `delta` says of another node. If it is not taken, nothing has changed.
     pub(crate) fn apply(&mut self, delta: &Delta, now: Moment, mean: Duration) -> Learned {
-        debug_assert!(delta.owner != self.me, "only I change what is mine");
+        invariant!(delta.owner != self.me, "only I change what is mine");
         if let Span::Forgotten(certificate) = &delta.span {
             if certificate.name.id() != delta.owner {
                 return Learned::Refused("forged");

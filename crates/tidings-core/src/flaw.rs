@@ -1,28 +1,37 @@
 //! Faults that tests plant in the protocol. A checker that finds nothing says something only if it finds these.
 //!
 //! The fault is chosen at run time, for one thread. Optimised builds for release have none, and no trace of them, unless they have
-//! the feature `planted`. All others have them, so that tests and programs share what is built.
+//! the feature `planted`. All others have them: `build.rs` sets `cfg(checked)` there.
 
-#[cfg(any(feature = "planted", debug_assertions))]
+/// An assertion in all builds that have planted faults. It takes the place of `debug_assert!`, which is off in tests of whole clusters.
+macro_rules! invariant {
+    ($($assertion:tt)*) => {
+        if cfg!(checked) {
+            assert!($($assertion)*);
+        }
+    };
+}
+
+#[cfg(checked)]
 macro_rules! flaw {
     ($flaw:ident) => {
         $crate::flaw::is_planted($crate::flaw::Flaw::$flaw)
     };
 }
 
-#[cfg(not(any(feature = "planted", debug_assertions)))]
+#[cfg(not(checked))]
 macro_rules! flaw {
     ($flaw:ident) => {
         false
     };
 }
 
-#[cfg(any(feature = "planted", debug_assertions))]
+#[cfg(checked)]
 pub(crate) use planted::is_planted;
-#[cfg(any(feature = "planted", debug_assertions))]
+#[cfg(checked)]
 pub use planted::{Flaw, plant};
 
-#[cfg(any(feature = "planted", debug_assertions))]
+#[cfg(checked)]
 mod planted {
     use std::cell::Cell;
 

@@ -234,9 +234,9 @@ fn what_fails_for_too_long_is_deregistered() {
         (Some("passing"), &json!("200ms"))
     );
     agent.ok(&["service", "register", "web", "--address", ":2", "--check", "ttl:100ms"]);
-    agent.fetch_until("/v1/services", |all| all.as_array().map(Vec::len) == Some(1));
-    let left = agent.fetch("/v1/services");
-    assert_eq!((left[0]["id"].as_str(), left[0]["health"].as_str()), (Some("2"), Some("failing")));
+    // The first one may be gone before the second one fails.
+    let left = agent.fetch_until("/v1/services", |all| all.get(1).is_none() && all[0]["health"] == "failing");
+    assert_eq!(left[0]["id"], "2");
     let renewed = agent.http("PUT", "/v1/services/web/1", b"");
     renewed.is_problem(404, "no-such-service");
     assert!(renewed.body.contains("register it first, with a body"), "{}", renewed.body);

@@ -1,5 +1,6 @@
 //! What strangers' bytes must not do.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use proptest::collection::vec;
@@ -15,6 +16,9 @@ fn sent(observer: &mut Observer) -> usize {
     std::iter::from_fn(|| observer.poll_send()).map(|(_, message)| frame(&message.encode(13)).len()).sum()
 }
 
+static CAPTURED: LazyLock<Vec<(&str, Vec<u8>)>> =
+    LazyLock::new(|| captured(&["crc", "lz4", "message", "initiate", "probe"]));
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, rng_seed: RngSeed::Fixed(43), ..ProptestConfig::default() })]
 
@@ -26,8 +30,7 @@ proptest! {
         from in prop_oneof![Just(1_u8), Just(77)],
         framing in prop_oneof![Just(Framing::Crc), Just(Framing::Lz4), Just(Framing::Unprotected)],
     ) {
-        let all = captured(&["crc", "lz4", "message", "initiate", "probe"]);
-        let (_, mut bytes) = which.get(&all).clone();
+        let (_, mut bytes) = which.get(&CAPTURED).clone();
         for (at, byte) in changes {
             let at = at.index(bytes.len());
             bytes[at] = byte;

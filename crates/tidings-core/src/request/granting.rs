@@ -173,7 +173,7 @@ impl Kernel<'_> {
             return self.put(vec![change]);
         }
         let version = self.put(write)?;
-        debug_assert_eq!(version, stamp.1, "an outcome tells the version of its change");
+        invariant!(version == stamp.1, "an outcome tells the version of its change");
         *known = after;
         Ok(version)
     }

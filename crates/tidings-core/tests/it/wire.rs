@@ -6,6 +6,7 @@ use std::time::Duration;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
+use proptest::test_runner::RngAlgorithm;
 use tidings_core::wire::{Frames, WireError, decode_bare, encode_bare, frame};
 use tidings_core::{
     Ack, Age, Body, Cell, Config, Cookie, DeathCertificate, Delta, DigestEntry, Entry, Evidence, Fetch,
@@ -305,7 +306,8 @@ fn mode() -> impl Strategy<Value = Mode> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
+    // Without optimisation, the default generator takes longer than what is tested.
+    #![proptest_config(ProptestConfig { rng_algorithm: RngAlgorithm::XorShift, ..ProptestConfig::with_cases(500) })]
 
     #[test]
     fn every_message_survives_the_wire(message in message()) {

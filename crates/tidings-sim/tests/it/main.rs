@@ -25,6 +25,7 @@ mod requests;
 mod restarts;
 mod routing;
 mod rumors;
+mod scenarios;
 mod seeds;
 mod services;
 mod spread;

@@ -94,8 +94,11 @@ impl Fake {
             },
         );
         let sure = done.iter().rposition(|deed| matches!(deed, Deed::SyncNames)).unwrap_or(0);
+        let mut listings: Vec<_> = (sure..=moment).map(|last| names(&done[..last])).collect();
+        // Most deeds change no name.
+        listings.dedup();
         let mut images = Vec::new();
-        for names in (sure..=moment).map(|last| names(&done[..last])) {
+        for names in listings {
             let image = |contents: &Vec<Vec<u8>>| {
                 names.iter().map(|(name, file)| (name.clone(), contents[*file].clone())).collect()
             };

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     fn push(ring: &mut Ring, key: &str, len: usize) {
-        ring.push(Entry { key: Some(key.to_owned()), frame: Frame::event("", &"x".repeat(len)) });
+        ring.push(Entry { key: Some(key.to_owned()), frame: Frame::event(&"x".repeat(len), &"") });
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Sets `cfg(checked)` in all builds that are not for release. They have planted faults and check invariants: see `src/flaw.rs`.
 //!
-//! Debug assertions alone can't be that switch. With them, the standard library checks its own pointers, and simulations take half as long
-//! again. So tests build this crate without them.
+//! Debug assertions alone can't be that switch. With them, the standard library checks its own pointers, and simulations take longer to
+//! build and to run. So tests build this crate without them.
 
 use std::env;
 

@@ -90,21 +90,30 @@ impl Lab<'_> {
         once: impl Fn(&mut Chance) -> T + Sync,
     ) -> Vec<T> {
         let runs = self.runs.unwrap_or(runs).max(1);
+        let results: Vec<_> = (0..runs).map(|_| Mutex::new(None)).collect();
+        self.for_each_run(what, runs, &|number, chance| {
+            *results[number].lock().expect("no run failed") = Some(once(chance));
+        });
+        results
+            .into_iter()
+            .map(|result| result.into_inner().ok().flatten().expect("all runs ended"))
+            .collect()
+    }
+
+    /// Calls `once` with the number of each run, on all threads. This is not generic, so that it is compiled once for all experiments.
+    fn for_each_run(&self, what: &str, runs: usize, once: &(dyn Fn(usize, &mut Chance) + Sync)) {
         let (next, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let results = Mutex::new(Vec::with_capacity(runs));
         let tell = |done| (self.progress)(&Progress { what, done, runs });
         tell(0);
         let work = || {
-            let mut mine = Vec::new();
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= runs {
                     break;
                 }
-                mine.push((number, once(&mut Chance::new(self.seed, what, number as u64))));
+                once(number, &mut Chance::new(self.seed, what, number as u64));
                 tell(done.fetch_add(1, Ordering::Relaxed) + 1);
             }
-            results.lock().expect("nobody failed").extend(mine);
         };
         std::thread::scope(|scope| {
             for _ in 1..self.threads.clamp(1, runs) {
@@ -112,9 +121,6 @@ impl Lab<'_> {
             }
             work();
         });
-        let mut results = results.into_inner().expect("nobody failed");
-        results.sort_unstable_by_key(|&(number, _)| number);
-        results.into_iter().map(|(_, result)| result).collect()
     }
 }
 

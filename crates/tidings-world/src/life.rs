@@ -43,6 +43,7 @@ impl Simulation {
         let mut core = core.expect("the configuration works");
         core.share(self.interner.clone());
         node.core = Some(core);
+        node.digest.take();
         node.wake = Moment::NEVER;
         self.tell_contacts(place);
         if let Some(checker) = &mut self.checker {
@@ -62,7 +63,7 @@ impl Simulation {
         let addresses = |places: &[Place]| places.iter().map(reached).collect();
         let (seeds, neighbours) = (addresses(&node.seeds), node.neighbours.as_deref().map(addresses));
         let time = node.time(self.now);
-        let Some(core) = self.nodes[place.0].core.as_mut() else { return };
+        let Some(core) = self.nodes[place.0].core_mut() else { return };
         core.handle_seeds(time, seeds);
         if let Some(neighbours) = neighbours {
             core.handle_neighbours(time, neighbours);
@@ -112,7 +113,7 @@ impl Simulation {
         let node = &mut self.nodes[place.0];
         let Some(mark) = node.saving.as_ref().map(|persist| persist.mark) else { return };
         let (now, life) = (node.time(self.now), node.life);
-        let moved = node.core.as_mut().map(|core| core.handle_persist_late(now, mark)).unwrap_or_default();
+        let moved = node.core_mut().map(|core| core.handle_persist_late(now, mark)).unwrap_or_default();
         if let Some(checker) = &mut self.checker {
             checker.moved(place, &moved);
         }
@@ -161,7 +162,7 @@ impl Simulation {
     pub(crate) fn tell<T>(&mut self, place: Place, something: impl FnOnce(&mut Gossiper, Time) -> T) -> T {
         let node = &mut self.nodes[place.0];
         let now = node.time(self.now);
-        let result = something(node.core.as_mut().expect("the node is up"), now);
+        let result = something(node.core_mut().expect("the node is up"), now);
         self.touch(place);
         self.drain(place);
         result
@@ -187,7 +188,7 @@ impl Simulation {
             node.answers.push(answer);
         }
         self.read_published(place);
-        let Some(core) = self.nodes[place.0].core.as_mut() else { return };
+        let Some(core) = self.nodes[place.0].core_mut() else { return };
         if let Some(save) = core.poll_save(DISK_ROOM) {
             let node = &mut self.nodes[place.0];
             node.saving = Some(save);
@@ -195,7 +196,7 @@ impl Simulation {
             self.put(now + SimNode::SAVING, place, what);
         }
         let mut turns = 0_u32;
-        while let Some(sent) = self.nodes[place.0].core.as_mut().and_then(Gossiper::poll_transmit) {
+        while let Some(sent) = self.nodes[place.0].core_mut().and_then(Gossiper::poll_transmit) {
             match sent {
                 Transmit::Datagram { to, message } => self.send(place, to, &message),
                 Transmit::Open { stream, to } => self.open_stream(place, stream, to),

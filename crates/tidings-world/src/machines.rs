@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tidings_core::{
@@ -40,6 +41,7 @@ impl Simulation {
             seeds: seeds.to_vec(),
             neighbours: None,
             core: None,
+            digest: OnceLock::new(),
             disk: None,
             backups: VecDeque::new(),
             saving: None,
@@ -220,7 +222,7 @@ impl Simulation {
     /// # Panics
     /// If the node is down.
     pub fn replies(&mut self, place: Place) -> Vec<Reply> {
-        let core = self.nodes[place.0].core.as_mut().expect("the node is up");
+        let core = self.nodes[place.0].core_mut().expect("the node is up");
         std::iter::from_fn(|| core.poll_reply()).map(|(_, reply)| reply).collect()
     }
 
@@ -264,7 +266,7 @@ impl Simulation {
     ) -> Result<Version, WriteError> {
         let node = &mut self.nodes[place.0];
         let now = node.time(self.now);
-        let written = command(node.core.as_mut().expect("the node is up"), now);
+        let written = command(node.core_mut().expect("the node is up"), now);
         if let (Ok(version), Some(checker)) = (&written, &mut self.checker) {
             checker.wrote(self.now, place, *version, (write, is_announced));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,8 @@ pub(crate) struct SimNode {
     pub(crate) neighbours: Option<Vec<Place>>,
     /// The running core. `None` while the node is down.
     pub(crate) core: Option<Gossiper>,
+    /// The digest of the core, if it was asked for since the core last ran.
+    pub(crate) digest: OnceLock<u64>,
     /// What the disk holds, and what it held before. The latest of these is last.
     pub(crate) disk: Option<Saved>,
     pub(crate) backups: VecDeque<Saved>,
@@ -144,6 +147,17 @@ const MILLION: i128 = 1_000_000;
 const BEGINNING: u64 = 1_800_000_000_000;
 
 impl SimNode {
+    /// The running core, to be changed.
+    pub(crate) fn core_mut(&mut self) -> Option<&mut Gossiper> {
+        self.digest.take();
+        self.core.as_mut()
+    }
+
+    /// The digest of the running core. Tests ask after each step, and in their builds a core hashes all state each time.
+    pub(crate) fn digest(&self) -> Option<u64> {
+        self.core.as_ref().map(|core| *self.digest.get_or_init(|| core.digest()))
+    }
+
     /// The time on this machine when it is `now` in the world.
     pub(crate) fn time(&self, now: Moment) -> Time {
         let moment = self.moment(now);

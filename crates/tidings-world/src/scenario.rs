@@ -166,6 +166,7 @@ impl Scenario {
     ///
     /// # Errors
     /// The text is no scenario, or has a value that is not allowed.
+    #[inline] // So callers compile TOML. It would be a third of this crate, which tests optimise.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
         let mut scenario: Self = toml::from_str(text)
             .map_err(|error| ScenarioError::Syntax(error.to_string().trim().to_owned()))?;
@@ -179,6 +180,7 @@ impl Scenario {
     /// # Panics
     /// Never: every scenario can be written.
     #[must_use]
+    #[inline] // As `parse`.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("a scenario is text, numbers and lists")
     }

@@ -239,7 +239,7 @@ impl Simulation {
     /// Whether all running nodes hold the same state of the nodes that they take for live.
     #[must_use]
     pub fn is_equal(&self) -> bool {
-        let mut digests = self.nodes.iter().filter_map(|node| node.core.as_ref()).map(Gossiper::digest);
+        let mut digests = self.nodes.iter().filter_map(SimNode::digest);
         let first = digests.next();
         digests.all(|digest| Some(digest) == first)
     }

@@ -47,7 +47,7 @@ impl Simulation {
         let (topic, value) = (Topic::new(topic).expect("a proper topic"), Value::from(text));
         let node = &mut self.nodes[place.0];
         let now = node.time(self.now);
-        let core = node.core.as_mut().expect("the node is up");
+        let core = node.core_mut().expect("the node is up");
         let published = core.publish(now, &topic, value.clone());
         if let Ok(seq) = published {
             self.trace.line(self.now, place, format_args!("publishes {seq} on {topic}"));
@@ -117,8 +117,7 @@ impl Simulation {
 
     /// Lets all readers at a node read what its core names.
     pub(crate) fn read_published(&mut self, place: Place) {
-        while let Some((id, topic)) = self.nodes[place.0].core.as_mut().and_then(|core| core.poll_published())
-        {
+        while let Some((id, topic)) = self.nodes[place.0].core_mut().and_then(|core| core.poll_published()) {
             for number in 0..self.subscriptions.len() {
                 let subscription = &self.subscriptions[number];
                 if subscription.is_at(place)

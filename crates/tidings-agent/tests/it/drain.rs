@@ -70,7 +70,8 @@ fn no_agent_names_a_drained_instance_until_its_process_is_another_one() {
 fn an_instance_is_back_once_its_heartbeat_was_missed_and_comes_again() {
     let agent = Agent::start("a", &[]);
     let elsewhere = anywhere_else();
-    register(&agent, elsewhere, &["--check", "ttl:300ms"]);
+    // Two commands have to run within this time, on a busy machine too.
+    register(&agent, elsewhere, &["--check", "ttl:3s"]);
     agent.ok(&["service", "drain", "web"]);
     agent.ok(&["service", "renew", "web"]);
     assert_eq!(health(&agent.fetch("/v1/services/web")), OUT);

@@ -124,7 +124,7 @@ fn f2_those_who_hear_nobody() {
     assert_eq!(broken(), Some(Promise::F2));
 }
 
-/// Four hundred nodes on one host, of which they have a fiftieth for twenty seconds, and then all again.
+/// Three hundred nodes on one host, of which they have 1.5 % for twenty seconds, and then all again.
 #[test]
 fn l6_overload_ends() {
     let overload = "name = \"overload\"\nnodes = 300\nchaos = \"40s\"\n\

@@ -9,6 +9,7 @@
 //!
 //! All of it is sums, products and quotients, so that every machine gets the same results.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::failure::evidence::Suspicion;
@@ -134,13 +135,15 @@ fn smoothed(old: Nanos, new: Nanos) -> Nanos {
 pub(crate) struct ProbeLoss {
     answered: f64,
     failed: f64,
+    /// The weight, once it was asked for. Each suspected node asks for it several times.
+    weight: OnceLock<f64>,
 }
 
 impl ProbeLoss {
     /// The values before the first probe: two failures in five, so that a bad network is not taken for a crash at
     /// first.
     pub(crate) fn new() -> Self {
-        Self { answered: 3.0, failed: 2.0 }
+        Self { answered: 3.0, failed: 2.0, weight: OnceLock::new() }
     }
 
     /// A probe was answered.
@@ -161,6 +164,7 @@ impl ProbeLoss {
         const FADING: f64 = 0.995;
         self.answered *= FADING;
         self.failed *= FADING;
+        self.weight.take();
     }
 
     /// q: the share of probes that fail on nodes which turn out to be well.
@@ -170,7 +174,7 @@ impl ProbeLoss {
 
     /// What one failed probe adds to A.
     pub(crate) fn weight(&self) -> f64 {
-        -log10(self.share().clamp(0.01, 0.6))
+        *self.weight.get_or_init(|| -log10(self.share().clamp(0.01, 0.6)))
     }
 
     /// Whether so many messages are lost that it pays to say things twice: every sixth one or more.

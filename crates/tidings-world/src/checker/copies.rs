@@ -263,11 +263,14 @@ fn against(life: &Life, now: Moment, replica: &Replica, is_own: bool) -> Option<
     if is_own {
         return None;
     }
+    // Both are sorted by key.
+    let mut entries = replica.entries().peekable();
     for (key, (version, value)) in &life.newest {
         if *version > max {
             continue;
         }
-        let entry = replica.entry(key.as_str());
+        let mut up_to_key = std::iter::from_fn(|| entries.next_if(|(held, _)| *held <= key));
+        let entry = up_to_key.find(|(held, _)| *held == key).map(|(_, entry)| entry);
         let is_collected = entry.is_none() && life.may_be_collected(now, key, replica.gc_version());
         let is_exact = entry.is_some_and(|entry| entry.version == *version);
         if is_exact || is_collected {

@@ -1,14 +1,14 @@
-//! Links the program for release with `rare.ld`, which saves an agent 2 MiB of resident memory on Linux.
+//! Links the program for release with `hot.ld`, which saves an agent 3 MiB of resident memory on Linux.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
 fn main() {
-    println!("cargo::rerun-if-changed=rare.ld");
+    println!("cargo::rerun-if-changed=hot.ld");
     let is = |name, value| env::var(name).is_ok_and(|found| found == value);
     let directory = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it");
-    let script = format!("-T{}", Path::new(&directory).join("rare.ld").display());
+    let script = format!("-T{}", Path::new(&directory).join("hot.ld").display());
     if is("PROFILE", "release") && is("CARGO_CFG_TARGET_OS", "linux") && links_with(&script) == Some(true) {
         println!("cargo::rustc-link-arg-bins={script}");
     }

@@ -173,6 +173,8 @@ pub(crate) struct Driver {
     disk_answers: Awaited,
     saving_peers: Option<JoinHandle<io::Result<Others>>>,
     saved_peers: Others,
+    /// By when the node has to [look around](Self::look_around).
+    look_around_by: Instant,
     writers: Vec<(Version, Reply)>,
     /// The callers that wait for the answers of owners. Each has the owner and the time to wait, for the error if no
     /// answer comes.
@@ -205,8 +207,10 @@ const LONGEST: usize = 65_535;
 const BATCH: usize = 64;
 /// For how long nothing is read from a socket that reported an error. Everything else goes on meanwhile.
 const REST: Duration = Duration::from_millis(10);
-/// How often the addresses and the names of other nodes are saved, if they changed.
+/// How often at least the addresses and the names of other nodes are saved, if they changed.
 const SAVE_PEERS: Duration = Duration::from_secs(5);
+/// How much sooner that is done if the node wakes for something else. Waking is most of what an idle node costs.
+const SOONER: Duration = Duration::from_secs(1);
 
 impl Driver {
     #[allow(clippy::too_many_arguments)] // All that a node consists of, put together in one place.
@@ -247,6 +251,7 @@ impl Driver {
             disk_answers: Awaited::default(),
             saving_peers: None,
             saved_peers: Others::default(),
+            look_around_by: Instant::now(),
             writers: Vec::new(),
             requesters: BTreeMap::new(),
             decider: None,
@@ -320,8 +325,6 @@ impl Driver {
 
     async fn live(&mut self) {
         let mut buffer = vec![0; LONGEST];
-        let mut save_peers = tokio::time::interval(SAVE_PEERS);
-        save_peers.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             self.drain().await;
             if self.has_ended() {
@@ -330,7 +333,7 @@ impl Driver {
             self.books.note(&self.core);
             let sealed = self.encryption.as_ref().map_or(Moment::NEVER, Sealer::poll_timeout);
             let wake = self.wake_at(self.clock.instant(self.core.poll_timeout().min(sealed)));
-            let wake = wake.min(self.home.look_by());
+            let wake = wake.min(self.home.look_by()).min(self.look_around_by);
             tokio::select! {
                 () = sleep_until(wake) => self.wake().await,
                 readable = after(self.rests_until, self.socket.readable()) => {
@@ -361,13 +364,17 @@ impl Driver {
                     let now = self.clock.now();
                     self.contacts.tell(&mut self.core, now, addresses);
                 }
-                _ = save_peers.tick() => self.look_around(),
             }
         }
     }
 
-    /// Notes which other nodes there are, for the next start, and whether the seeds answer.
+    /// Notes which other nodes there are, for the next start, and whether the seeds answer, if that is due.
     fn look_around(&mut self) {
+        let now = Instant::now();
+        if now + SOONER < self.look_around_by {
+            return;
+        }
+        self.look_around_by = now + SAVE_PEERS;
         self.save_peers();
         let [(_, live), ..] = self.core.counts();
         self.contacts.alone.set(live <= 1);
@@ -386,6 +393,7 @@ impl Driver {
         self.send_late().await;
         self.core.handle_timeout(now);
         self.look_home().await;
+        self.look_around();
     }
 
     /// Whether the node has left, could not start, or gives way to another process of its name. Also tells the caller

@@ -12,10 +12,14 @@ const OFTEN: Duration = Duration::from_secs(5);
 
 /// Has the status of `node` name the settings whose address this machine has lost.
 pub(super) async fn watch(node: Node, served: [(&'static str, Option<SocketAddr>); 2]) {
+    let watched = may_be_lost(served);
+    if watched.is_empty() {
+        // No timer has to wake the agent then.
+        return;
+    }
     let mut said = Vec::new();
     loop {
-        let lost: Vec<_> =
-            served.into_iter().filter_map(|(setting, address)| lost(setting, address?)).collect();
+        let lost: Vec<_> = watched.iter().filter_map(|&(setting, address)| lost(setting, address)).collect();
         if lost != said {
             lost.iter().for_each(|lost| tracing::warn!("{lost}"));
             if node.warn("addresses", lost.clone()).await.is_err() {
@@ -28,6 +32,12 @@ pub(super) async fn watch(node: Node, served: [(&'static str, Option<SocketAddr>
             () = node.stopped() => return,
         }
     }
+}
+
+/// The settings whose address a machine can lose. It keeps its loopback addresses, and the one that stands for all.
+fn may_be_lost(served: [(&str, Option<SocketAddr>); 2]) -> Vec<(&str, SocketAddr)> {
+    let given = served.into_iter().filter_map(|(setting, address)| Some((setting, address?)));
+    given.filter(|(_, address)| !address.ip().is_loopback() && !address.ip().is_unspecified()).collect()
 }
 
 /// What to say if this machine does not have the `address` of a `setting`.
@@ -47,6 +57,15 @@ fn lost(setting: &str, address: SocketAddr) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_what_can_be_lost_is_watched() {
+        for kept in ["127.0.0.1:8435", "[::1]:8435", "0.0.0.0:8435", "[::]:8435"] {
+            assert_eq!(may_be_lost([("api", kept.parse().ok()), ("dns", None)]), [], "{kept}");
+        }
+        let (api, dns) = (([127, 0, 0, 1], 8435).into(), ([192, 0, 2, 1], 53).into());
+        assert_eq!(may_be_lost([("api", Some(api)), ("dns", Some(dns))]), [("dns", dns)]);
+    }
 
     #[test]
     fn an_address_that_the_machine_lacks_is_named_with_its_setting() {

@@ -89,13 +89,14 @@ impl Driver {
         }
         self.home.looked_at = Instant::now();
         let Socket::Udp(socket) = &self.socket else { return };
-        let Ok(here) = socket.local_addr() else { return };
+        let Ok(mut here) = socket.local_addr() else { return };
         let mut trouble = None;
         if let Some(new) = self.new_home(here) {
             match sockets(new).await {
                 Ok((socket, listener, _)) => {
                     tracing::info!(from = %here, to = %new, "this machine has another address: the node listens there now");
                     (self.socket, self.listener, self.other_port) = (socket, listener, OtherPort::default());
+                    here = new;
                     self.core.handle_reach(self.clock.now(), reach_of(new));
                     self.tell_seeds();
                     if let Err(error) = self.tell_address() {
@@ -107,7 +108,7 @@ impl Driver {
                 }
             }
         }
-        let trouble = trouble.or_else(|| self.lost_address());
+        let trouble = trouble.or_else(|| self.lost_address(here.ip()));
         match (&self.books.lost_address, &trouble) {
             (None, Some(trouble)) => tracing::warn!("{trouble}"),
             (Some(_), None) => tracing::info!("this machine has the address of the node"),
@@ -153,9 +154,8 @@ impl Driver {
         others.filter(|to| !to.ip().is_loopback()).collect()
     }
 
-    /// What is wrong if this machine has lost the address at which the node listens, or that it advertises.
-    fn lost_address(&mut self) -> Option<String> {
-        let here = self.socket.local_addr().ok()?.ip();
+    /// What is wrong if this machine has lost the address `here`, at which the node listens, or the one that it advertises.
+    fn lost_address(&mut self, here: IpAddr) -> Option<String> {
         let told = self.core.address().ip();
         if is_gone(here) {
             return Some(if self.home.is_chosen {

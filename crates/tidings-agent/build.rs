@@ -1,4 +1,4 @@
-//! Links the program for release with `hot.ld`, which saves an agent 3 MiB of resident memory on Linux.
+//! Links the program for release with `hot.ld`, which saves an agent 4 MiB of resident memory on Linux.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

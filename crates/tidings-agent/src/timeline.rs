@@ -11,18 +11,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::{Event, EventKind, Key, Node, NodeName, Registration, Value, WallClock};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use crate::chronicle::{self, Tally, Told};
 use crate::event::{now, time_of};
 use crate::history::{self, ChangeBody, History};
 use crate::timeline::changes::{Change, Changes, Detail, Subject};
-use crate::timeline::counts::{Counts, FINE, Health};
+use crate::timeline::counts::{Counts, Health};
 
 mod changes;
 mod counts;
 mod evidence;
 mod shown;
+mod suspicion;
 
 pub(crate) use changes::State;
 pub(crate) use evidence::{EvidenceBody, cause_in_words};
@@ -250,40 +250,6 @@ impl Timeline {
         TimelineBody { at, began: time_of(inner.began), changes, omitted, counts }
     }
 
-    /// Looks for suspected nodes from time to time, since no event tells of them. This ends with the node.
-    async fn look_for_suspected(self: Arc<Self>, node: Node) {
-        let mut ticks = interval_at(Instant::now() + FINE, FINE);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        loop {
-            tokio::select! {
-                _ = ticks.tick() => {}
-                () = node.stopped() => return,
-            }
-            let Ok(silence) = node.silent().await else { return };
-            let suspected = if silence.nodes.is_empty() {
-                Vec::new()
-            } else {
-                let Ok(contacts) = node.contacts().await else { return };
-                let since =
-                    |(name, contact): (NodeName, tidings::Contact)| Some((name, contact.suspected_for?));
-                contacts.into_iter().filter_map(since).collect()
-            };
-            let changes = self.lock().suspect(&suspected);
-            for mut change in changes {
-                if change.state == State::Suspected {
-                    let against = EvidenceBody::against(&node, &change.subject.node).await;
-                    change.evidence = Some(Box::new(against));
-                }
-                let mut inner = self.lock();
-                // An event may have come meanwhile.
-                if inner.nodes.state(&change.subject) == change.was {
-                    inner.change_node(change);
-                    self.changed.send_replace(());
-                }
-            }
-        }
-    }
-
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -415,29 +381,6 @@ impl Inner {
         self.is_older(event)
             && (self.settled.is_none_or(|settled| event.at <= settled)
                 || self.met.get(&event.node).is_some_and(is_met_now))
-    }
-
-    /// Takes the nodes that are suspected now, and for how long they have been. The others no longer are. Returns what has changed.
-    fn suspect(&self, suspected: &[(NodeName, Duration)]) -> Vec<Change> {
-        let now = crate::event::wall();
-        let mut changes = Vec::new();
-        for node in self.nodes.suspected() {
-            if !suspected.iter().any(|(name, _)| *name == node) {
-                let subject = Subject { node, key: None };
-                let was = Some(State::Suspected);
-                changes.push(Change { was, ..Change::new(WallClock(now), subject, State::Live) });
-            }
-        }
-        for (name, span) in suspected {
-            let subject = Subject { node: name.clone(), key: None };
-            let Some(was) = self.nodes.state(&subject).filter(|was| was.is_live()) else { continue };
-            if was != State::Suspected {
-                let at = WallClock(now.saturating_sub(crate::body::millis(*span)));
-                let at = self.nodes.since(&subject).map_or(at, |since| at.max(since));
-                changes.push(Change { was: Some(was), ..Change::new(at, subject, State::Suspected) });
-            }
-        }
-        changes
     }
 
     fn note_health(&mut self) {

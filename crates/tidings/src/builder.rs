@@ -499,7 +499,7 @@ impl Builder {
         let driver = driver.warn_of(set_aside, is_half).remember(members, self.expects_others);
         let driver = driver.trouble(trouble).live_at(home);
         let driver = driver.encrypt(encryption, self.encryption == Encryption::Accept, about);
-        tokio::spawn(driver.decide_by(self.decider).run());
+        driver.decide_by(self.decider).spawn();
         let node = Node::new(name, cluster, shown, commands, heard, ended, self.network);
         match begun.await {
             Ok(Ok(())) => Ok(node),

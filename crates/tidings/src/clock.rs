@@ -41,7 +41,7 @@ fn clock(since_1970: Duration) -> WallClock {
 
 impl Clock {
     pub(crate) fn start() -> Self {
-        // The two clocks are read in this order here, and in the opposite one in `notice_sleep`. So the time between
+        // The two clocks are read in this order here, and in the opposite one in `now`. So the time between
         // two readings never counts as sleep.
         let (awake, set) = (Instant::now(), since_1970());
         let (began, booted) = (tokio::time::Instant::now(), since_boot());
@@ -58,9 +58,9 @@ impl Clock {
             let moment = Moment::default() + self.began.elapsed();
             return Time { moment, wall: clock(wall + began.elapsed()) };
         }
-        self.notice_sleep(since_boot());
-        let wall = since_1970();
-        self.notice_set(wall);
+        let (booted, wall, awake) = (since_boot(), since_1970(), self.awake.elapsed());
+        self.notice_sleep(booted, awake);
+        self.notice_set(wall, awake);
         Time { moment: Moment::default() + self.began.elapsed() + self.slept, wall: clock(wall) }
     }
 
@@ -69,16 +69,16 @@ impl Clock {
     pub(crate) fn instant(&self, moment: Moment) -> tokio::time::Instant {
         const FAR: Duration = Duration::from_secs(365 * 24 * 3_600);
         let after = moment.since(Moment::default()).saturating_sub(self.slept);
-        self.began + after.min(self.began.elapsed() + FAR)
+        self.began + if after <= FAR { after } else { after.min(self.began.elapsed() + FAR) }
     }
 
-    fn notice_sleep(&mut self, booted: Duration) {
-        let ahead = booted.saturating_sub(self.booted).saturating_sub(self.awake.elapsed());
+    fn notice_sleep(&mut self, booted: Duration, awake: Duration) {
+        let ahead = booted.saturating_sub(self.booted).saturating_sub(awake);
         self.slept = self.slept.max(ahead);
     }
 
-    fn notice_set(&mut self, wall: Duration) {
-        let set = wall.saturating_sub(self.awake.elapsed());
+    fn notice_set(&mut self, wall: Duration, awake: Duration) {
+        let set = wall.saturating_sub(awake);
         if set.abs_diff(self.set) >= SET {
             (self.set, self.was_set) = (set, true);
         }
@@ -87,9 +87,9 @@ impl Clock {
     /// As if this machine had slept for an hour.
     #[cfg(all(test, feature = "encryption"))]
     pub(crate) fn sleep(&mut self) {
-        let hour = Duration::from_secs(3_600);
-        self.notice_sleep(self.booted + self.awake.elapsed() + hour);
-        self.notice_set(self.set + self.awake.elapsed() + hour);
+        let (hour, awake) = (Duration::from_secs(3_600), self.awake.elapsed());
+        self.notice_sleep(self.booted + awake + hour, awake);
+        self.notice_set(self.set + awake + hour, awake);
     }
 
     /// Whether this machine slept for a second, or its wall clock was set, since this was last asked. A virtual machine
@@ -131,11 +131,12 @@ mod tests {
         let (began, hour) = (clock.now().moment, Duration::from_millis(3_600_500));
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(clock.now().moment.since(began).as_secs(), 5);
-        clock.notice_sleep(clock.booted + clock.awake.elapsed() + hour);
+        let awake = clock.awake.elapsed();
+        clock.notice_sleep(clock.booted + awake + hour, awake);
         let now = clock.now().moment;
         assert_eq!(now.since(began).as_secs(), 3_605);
         // A later reading does not take the sleep back. What is due in a second is still due in a second.
-        clock.notice_sleep(clock.booted);
+        clock.notice_sleep(clock.booted, awake);
         let due = clock.instant(now + Duration::from_secs(1));
         assert_eq!((due - tokio::time::Instant::now()).as_millis().div_ceil(10), 100);
     }
@@ -143,11 +144,11 @@ mod tests {
     #[test]
     fn a_wall_clock_that_is_set_is_noticed_once() {
         let mut clock = Clock::start();
-        let hour = Duration::from_secs(3_600);
+        let (hour, awake) = (Duration::from_secs(3_600), Duration::from_secs(7));
         for wall in [clock.set + hour, clock.set] {
-            clock.notice_set(wall + clock.awake.elapsed());
+            clock.notice_set(wall + awake, awake);
             assert!(clock.was_set() && !clock.was_set());
-            clock.notice_set(wall + clock.awake.elapsed() + SET / 2);
+            clock.notice_set(wall + awake + SET / 2, awake);
             assert!(!clock.was_set());
         }
     }

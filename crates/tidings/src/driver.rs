@@ -7,18 +7,20 @@ mod other_port;
 mod replies;
 mod saving;
 mod sending;
+mod silence;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_core::{
     Conflict, Event, Gossiper, Key, Lifetime, Moment, NodeName, Outcome, Peer, PersistMark, QueryId,
-    RemoveError, Removed, Request, RequestId, Revision, Seal, StreamEnd, StreamId, Time, Topic, Transmit,
-    Value, Version,
+    RemoveError, Removed, Request, RequestId, Revision, Seal, Silence, StreamEnd, StreamId, Time, Topic,
+    Transmit, Value, Version,
 };
 use tidings_services::About;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -48,6 +50,7 @@ use crate::view::{Books, View, is_of_this_machine};
 use self::home::Home;
 use self::other_port::OtherPort;
 use self::saving::Awaited;
+use self::silence::Waiters;
 
 /// The channel for the answer to a write.
 type Reply = oneshot::Sender<Result<Revision, Error>>;
@@ -75,6 +78,8 @@ pub(crate) enum Command {
     /// Forgets another node.
     Remove(NodeName, oneshot::Sender<Result<Removed, Error>>),
     Ask(Box<dyn FnOnce(&View<'_>) + Send>),
+    /// Looks for silent nodes each time this span has passed, and answers once there is one.
+    UntilSilent(Duration, oneshot::Sender<Silence>),
     /// Has others reach this node at this address from now on.
     Advertise(SocketAddr, oneshot::Sender<Result<(), Error>>),
     /// What the status says beside its own warnings, by subject.
@@ -122,6 +127,7 @@ impl std::fmt::Debug for Command {
             Self::Request(..) => "Request",
             Self::Remove(..) => "Remove",
             Self::Ask(_) => "Ask",
+            Self::UntilSilent(..) => "UntilSilent",
             Self::Advertise(..) => "Advertise",
             Self::Warn(..) => "Warn",
             Self::Show(_) => "Show",
@@ -165,7 +171,7 @@ pub(crate) struct Driver {
     listener: Listener,
     _port: Option<Held>,
     /// When streams are accepted again after an error.
-    accepts_at: Instant,
+    accepts_at: Option<Instant>,
     streams: Streams,
     stream_news: mpsc::Receiver<(StreamId, StreamNews)>,
     disk: Option<Arc<Disk>>,
@@ -188,6 +194,7 @@ pub(crate) struct Driver {
     picture: Option<watch::Sender<Picture>>,
     subscriptions: Subscriptions,
     queries: Queries,
+    silence: Waiters,
     books: Books,
     /// What goes wrong on purpose, and the exchanges that somebody looks at. Most nodes have neither.
     trouble: Option<Box<Troubled>>,
@@ -243,7 +250,7 @@ impl Driver {
             home,
             rests_until: None,
             listener,
-            accepts_at: Instant::now(),
+            accepts_at: None,
             streams,
             stream_news,
             disk: disk.map(Arc::new),
@@ -262,6 +269,7 @@ impl Driver {
             picture: None,
             subscriptions: Subscriptions::default(),
             queries: Queries::default(),
+            silence: Waiters::default(),
             books,
             trouble: None,
             exchanges: None,
@@ -312,8 +320,16 @@ impl Driver {
         self
     }
 
+    /// Runs the node as a task.
+    // An `async fn` is compiled by the crate that polls it. Through this function, that is this crate, with its own
+    // optimisation, and not each program that starts a node.
+    #[inline(never)]
+    pub(crate) fn spawn(self) {
+        tokio::spawn(self.run());
+    }
+
     /// Runs until the node is stopped, has left, gives way to another process of its name, or has no handle any more.
-    pub(crate) async fn run(mut self) {
+    async fn run(mut self) {
         self.live().await;
         self.drain().await;
         if self.core.has_left() && !self.core.is_departure_confirmed() {
@@ -325,6 +341,7 @@ impl Driver {
 
     async fn live(&mut self) {
         let mut buffer = vec![0; LONGEST];
+        let mut timer = pin!(sleep_until(Instant::now()));
         loop {
             self.drain().await;
             if self.has_ended() {
@@ -334,15 +351,19 @@ impl Driver {
             let sealed = self.encryption.as_ref().map_or(Moment::NEVER, Sealer::poll_timeout);
             let wake = self.wake_at(self.clock.instant(self.core.poll_timeout().min(sealed)));
             let wake = wake.min(self.home.look_by()).min(self.look_around_by);
+            if wake != timer.deadline() {
+                // After `reset` to a later time, the runtime would still wake at the earlier one.
+                timer.set(sleep_until(wake));
+            }
             tokio::select! {
-                () = sleep_until(wake) => self.wake().await,
+                () = &mut timer => self.wake().await,
                 readable = after(self.rests_until, self.socket.readable()) => {
                     self.receive(readable, false, &mut buffer).await;
                 }
                 readable = after(self.rests_until, self.other_port.readable()) => {
                     self.receive(readable, true, &mut buffer).await;
                 }
-                stream = accepted(&self.listener, self.accepts_at) => self.accept(stream),
+                stream = after(self.accepts_at, self.listener.accept()) => self.accept(stream),
                 Some((stream, news)) = self.stream_news.recv() => self.hear_stream(stream, news),
                 command = self.commands.recv() => match command {
                     Some(Command::Stop) | None => return,
@@ -394,6 +415,7 @@ impl Driver {
         self.core.handle_timeout(now);
         self.look_home().await;
         self.look_around();
+        self.silence.tell(&self.core, now.moment);
     }
 
     /// Whether the node has left, could not start, or gives way to another process of its name. Also tells the caller
@@ -493,6 +515,7 @@ impl Driver {
     fn accept(&mut self, accepted: io::Result<(ByteStream, SocketAddr)>) {
         match accepted {
             Ok((stream, from)) => {
+                self.accepts_at = None;
                 self.books.received.streams += 1;
                 match self.core.handle_stream(self.clock.now()) {
                     Some(id) => self.streams.accept(id, stream, self.books.accepts_plain),
@@ -502,7 +525,7 @@ impl Driver {
             Err(error) => {
                 // The stream still waits to be accepted, so the next attempt would most likely fail as well. Everything
                 // else goes on meanwhile.
-                self.accepts_at = Instant::now() + Duration::from_secs(1);
+                self.accepts_at = Some(Instant::now() + Duration::from_secs(1));
                 self.books.unaccepted.note(self.core.address(), 0, &error);
                 self.drop_for("socket");
             }
@@ -632,6 +655,7 @@ impl Driver {
                 self.be_current(now);
                 question(&View { core: &self.core, now, books: &self.books, events: &self.events });
             }
+            Command::UntilSilent(every, reply) => self.silence.add(now.moment, every, reply),
             // The caller may have gone.
             Command::Advertise(address, reply) => drop(reply.send(self.advertise(address))),
             Command::Warn(subject, warnings) => {
@@ -753,10 +777,4 @@ async fn after<T>(rest: Option<Instant>, ready: impl Future<Output = T>) -> T {
         sleep_until(end).await;
     }
     ready.await
-}
-
-/// The next stream that another node opens. None is accepted before `at`.
-async fn accepted(listener: &Listener, at: Instant) -> io::Result<(ByteStream, SocketAddr)> {
-    sleep_until(at).await;
-    listener.accept().await
 }

@@ -466,6 +466,17 @@ impl Node {
         self.ask(|view| view.core.silent(view.now.moment)).await
     }
 
+    /// Waits until a live node does not answer, and returns what [`silent`](Self::silent) says then.
+    ///
+    /// The node checks each time that `every` has passed. It does so when it next wakes for its own work, up to two
+    /// seconds later, so waiting needs no timer. A node that is silent only between two checks is missed.
+    ///
+    /// # Errors
+    /// The node has stopped.
+    pub async fn wait_for_silent(&self, every: Duration) -> Result<Silence, Error> {
+        self.command(|reply| Command::UntilSilent(every, reply)).await
+    }
+
     /// The last contact with each other node.
     ///
     /// # Errors

@@ -237,7 +237,12 @@ async fn look_up_by<R>(
         .map(|_| Name { due: Some(Instant::now()), wait: EAGER, next: EAGER, said: None })
         .collect();
     let mut running = JoinSet::new();
+    let has_names = seeds.iter().any(|Seed(seed)| seed.parse::<SocketAddr>().is_err());
     loop {
+        if !has_names && found.borrow().is_complete {
+            // Addresses stay what they are. No timer has to wake the node for them.
+            return found.closed().await;
+        }
         let now = Instant::now();
         for (place, name) in
             names.iter_mut().enumerate().filter(|(_, name)| name.due.is_some_and(|due| due <= now))
@@ -438,6 +443,25 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(70)).await;
         assert_eq!(*asked.lock().unwrap(), [0, 1, 3, 7, 15, 45, 75]);
         drop(found);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn seeds_that_are_all_addresses_are_looked_up_once() {
+        for (seeds, times) in [(["10.0.0.1:1", "[::1]:1"], 2), (["10.0.0.1:1", "name:1"], 4)] {
+            let (seeds, asked) = (read(seeds, None).unwrap(), Arc::new(AtomicU8::new(0)));
+            let noted = Arc::clone(&asked);
+            let resolve = move |_| {
+                noted.fetch_add(1, Ordering::SeqCst);
+                async { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]) }
+            };
+            let ((sender, found), alone) = (watch::channel(unknown(&seeds)), Alone::default());
+            alone.set(false);
+            let mut task = tokio::spawn(look_up_by(seeds, sender, alone, resolve));
+            assert!(timeout(CALM + EAGER, &mut task).await.is_err(), "it lasts as long as the receiver");
+            assert_eq!((asked.load(Ordering::SeqCst), found.borrow().is_complete), (times, true));
+            drop(found);
+            task.await.unwrap();
+        }
     }
 
     /// R37: a comma after the last seed does not make another seed on this machine.

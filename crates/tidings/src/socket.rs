@@ -22,7 +22,11 @@ pub(crate) enum Socket {
 /// A UDP socket that wakes its node only for what comes in. One of tokio also does so for each datagram that has left.
 #[cfg(unix)]
 #[derive(Debug)]
-pub(crate) struct Udp(AsyncFd<std::net::UdpSocket>);
+pub(crate) struct Udp {
+    socket: AsyncFd<std::net::UdpSocket>,
+    /// Where it is bound. The node asks for that in each round.
+    address: SocketAddr,
+}
 
 #[cfg(not(unix))]
 pub(crate) type Udp = UdpSocket;
@@ -59,29 +63,30 @@ impl Udp {
     pub(crate) async fn bind(to: impl Into<SocketAddr>) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind(to.into())?;
         socket.set_nonblocking(true)?;
+        let address = socket.local_addr()?;
         // It is deprecated, since it takes things that change their descriptor. A socket of std never does, and the function
         // in its place is unsafe.
         #[allow(deprecated)]
-        AsyncFd::with_interest(socket, Interest::READABLE).map(Self)
+        AsyncFd::with_interest(socket, Interest::READABLE).map(|socket| Self { socket, address })
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.get_ref().local_addr()
+        Ok(self.address)
     }
 
     async fn readable(&self) -> io::Result<()> {
-        self.0.readable().await.map(drop)
+        self.socket.readable().await.map(drop)
     }
 
     fn try_recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        self.0.try_io(Interest::READABLE, |socket| socket.recv_from(buffer))
+        self.socket.try_io(Interest::READABLE, |socket| socket.recv_from(buffer))
     }
 
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<usize> {
-        match self.0.get_ref().send_to(bytes, to) {
+        match self.socket.get_ref().send_to(bytes, to) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 // Hardly ever. Only now does it matter when there is room again.
-                UdpSocket::from_std(self.0.get_ref().try_clone()?)?.send_to(bytes, to).await
+                UdpSocket::from_std(self.socket.get_ref().try_clone()?)?.send_to(bytes, to).await
             }
             sent => sent,
         }

@@ -91,12 +91,14 @@ impl Driver {
         let Socket::Udp(socket) = &self.socket else { return };
         let Ok(mut here) = socket.local_addr() else { return };
         let mut trouble = None;
-        if let Some(new) = self.new_home(here) {
+        // Each such question opens a socket, so it is asked once.
+        let mut is_lost = is_gone(here.ip());
+        if let Some(new) = self.new_home(here, is_lost) {
             match sockets(new).await {
                 Ok((socket, listener, _)) => {
                     tracing::info!(from = %here, to = %new, "this machine has another address: the node listens there now");
                     (self.socket, self.listener, self.other_port) = (socket, listener, OtherPort::default());
-                    here = new;
+                    (here, is_lost) = (new, false);
                     self.core.handle_reach(self.clock.now(), reach_of(new));
                     self.tell_seeds();
                     if let Err(error) = self.tell_address() {
@@ -108,7 +110,7 @@ impl Driver {
                 }
             }
         }
-        let trouble = trouble.or_else(|| self.lost_address(here.ip()));
+        let trouble = trouble.or_else(|| self.lost_address(here.ip(), is_lost));
         match (&self.books.lost_address, &trouble) {
             (None, Some(trouble)) => tracing::warn!("{trouble}"),
             (Some(_), None) => tracing::info!("this machine has the address of the node"),
@@ -118,9 +120,8 @@ impl Driver {
     }
 
     /// Another address to listen on, if the node may choose it, and the present one is gone or leads to nobody.
-    fn new_home(&mut self, here: SocketAddr) -> Option<SocketAddr> {
+    fn new_home(&mut self, here: SocketAddr, is_lost: bool) -> Option<SocketAddr> {
         let [(_, live), ..] = self.core.counts();
-        let is_lost = is_gone(here.ip());
         self.home.lost_at = is_lost.then(|| self.home.lost_at.unwrap_or_else(Instant::now));
         if !self.home.is_chosen || here.ip().is_loopback() || !is_lost && live > 1 {
             return None;
@@ -155,9 +156,9 @@ impl Driver {
     }
 
     /// What is wrong if this machine has lost the address `here`, at which the node listens, or the one that it advertises.
-    fn lost_address(&mut self, here: IpAddr) -> Option<String> {
+    fn lost_address(&mut self, here: IpAddr, is_lost: bool) -> Option<String> {
         let told = self.core.address().ip();
-        if is_gone(here) {
+        if is_lost {
             return Some(if self.home.is_chosen {
                 let others = self.known_addresses();
                 let alone = match others.first().map(SocketAddr::is_ipv4) {
@@ -175,7 +176,7 @@ impl Driver {
                 )
             });
         }
-        if !is_gone(told) {
+        if told == here || !is_gone(told) {
             self.home.was_here = Some(told);
             return None;
         }

@@ -48,8 +48,8 @@ impl Awaited {
     }
 
     /// Returns when the disk is late.
-    pub(super) fn is_late(&self) -> impl Future<Output = ()> + use<> {
-        sleep_until(self.late_at)
+    pub(super) async fn is_late(&self) {
+        sleep_until(self.late_at).await;
     }
 
     /// Answers those who wait for something up to `mark`. Some of them may have gone.

@@ -15,6 +15,7 @@ mod queries;
 mod requests;
 mod routing;
 mod services;
+mod silence;
 mod topics;
 mod transport;
 mod trouble;

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::harness::{Agent, look_again, reserved};
 
@@ -70,14 +70,16 @@ fn no_agent_names_a_drained_instance_until_its_process_is_another_one() {
 fn an_instance_is_back_once_its_heartbeat_was_missed_and_comes_again() {
     let agent = Agent::start("a", &[]);
     let elsewhere = anywhere_else();
-    // Two commands have to run within this time, on a busy machine too.
-    register(&agent, elsewhere, &["--check", "ttl:3s"]);
+    register(&agent, elsewhere, &["--check", "ttl:1h"]);
     agent.ok(&["service", "drain", "web"]);
     agent.ok(&["service", "renew", "web"]);
     assert_eq!(health(&agent.fetch("/v1/services/web")), OUT);
+    // From here on, a heartbeat may be missed at any moment. Only the answer to one shows what it did.
+    let told = |body: &str| json!([agent.http("PUT", "/v1/services/web/1", body.as_bytes()).json()]);
+    let brief = json!({ "address": elsewhere.to_string(), "check": "ttl:200ms" });
+    assert_eq!(health(&told(&brief.to_string())), OUT);
     agent.fetch_until("/v1/services/web", |all| health(all).0 == "failing");
-    agent.ok(&["service", "renew", "web"]);
-    assert_eq!(health(&agent.fetch("/v1/services/web")), IN);
+    assert_eq!(health(&told("")), IN);
 }
 
 #[test]

@@ -489,8 +489,8 @@ impl Driver {
     }
 
     /// What this node knows, kept current from now on.
-    fn show(&mut self) -> watch::Receiver<Picture> {
-        let now = self.clock.now();
+    fn show(&mut self, now: Time) -> watch::Receiver<Picture> {
+        self.be_current(now);
         let new = || watch::Sender::new(Picture::of(&self.core, now));
         self.picture.get_or_insert_with(new).subscribe()
     }
@@ -661,12 +661,8 @@ impl Driver {
             Command::Warn(subject, warnings) => {
                 self.books.given.insert(subject, warnings);
             }
-            Command::Show(reply) => {
-                self.be_current(now);
-                // The caller may have gone.
-                drop(reply.send(self.show()));
-            }
             // In all these cases, the caller may have gone.
+            Command::Show(reply) => drop(reply.send(self.show(now))),
             Command::Publish(topic, value, reply) => {
                 drop(reply.send(self.core.publish(now, &topic, value).map_err(Error::from)));
             }

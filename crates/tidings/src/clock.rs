@@ -69,7 +69,7 @@ impl Clock {
     pub(crate) fn instant(&self, moment: Moment) -> tokio::time::Instant {
         const FAR: Duration = Duration::from_secs(365 * 24 * 3_600);
         let after = moment.since(Moment::default()).saturating_sub(self.slept);
-        self.began + if after <= FAR { after } else { after.min(self.began.elapsed() + FAR) }
+        self.began + after.min(self.began.elapsed() + FAR)
     }
 
     fn notice_sleep(&mut self, booted: Duration, awake: Duration) {

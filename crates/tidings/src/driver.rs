@@ -321,8 +321,8 @@ impl Driver {
     }
 
     /// Runs the node as a task.
-    // An `async fn` is compiled by the crate that polls it. Through this function, that is this crate, with its own
-    // optimisation, and not each program that starts a node.
+    // An `async fn` is compiled by the crate that polls it. This function is not `async`, so the loop is compiled once,
+    // with the optimisation of this crate.
     #[inline(never)]
     pub(crate) fn spawn(self) {
         tokio::spawn(self.run());
@@ -352,7 +352,7 @@ impl Driver {
             let wake = self.wake_at(self.clock.instant(self.core.poll_timeout().min(sealed)));
             let wake = wake.min(self.home.look_by()).min(self.look_around_by);
             if wake != timer.deadline() {
-                // After `reset` to a later time, the runtime would still wake at the earlier one.
+                // A new timer: one that is `reset` to a later time still wakes the runtime at the earlier one.
                 timer.set(sleep_until(wake));
             }
             tokio::select! {

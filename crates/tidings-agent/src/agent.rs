@@ -206,7 +206,7 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     let _ = timeout_at(ends.min(Instant::now() + LAST_ANSWERS), server).await;
     // The commands of checks end with the agent, and the Cassandra cluster is told that it ends.
     let _ = timeout_at(Instant::now() + LAST_CHECKS, async { tokio::join!(registry.stop(), observer) }).await;
-    let _ = timeout_at(Instant::now() + LAST_SAVE, news.timeline().saved()).await;
+    let _ = timeout_at(Instant::now() + LAST_SAVE, news.saved()).await;
     outcome(&node, left)
 }
 

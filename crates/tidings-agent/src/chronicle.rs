@@ -1,11 +1,10 @@
 //! Logs the changes of other nodes, and counts them by kind.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidings::NodeName;
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::timeline::{EvidenceBody, State, cause_in_words};
 
@@ -14,22 +13,30 @@ const LINES: u32 = 10;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// How often each kind of change happened to other nodes, by its cause.
-#[derive(Debug, Default)]
-pub(crate) struct Tally(Mutex<BTreeMap<(&'static str, String), u64>>);
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Tally(BTreeMap<(&'static str, String), u64>);
 
 impl Tally {
-    fn add(&self, kind: &'static str, cause: String) {
-        *self.all().entry((kind, cause)).or_default() += 1;
+    /// Counts a change, if it is of a kind that is counted.
+    pub(crate) fn count(&mut self, change: &Told) {
+        if change.state == State::Unreachable {
+            let cause = change.evidence.as_ref().and_then(|evidence| evidence.cause.clone());
+            self.add("unreachable", cause.unwrap_or_default());
+        } else if change.state == State::Departed {
+            self.add("departed", String::new());
+        } else if change.away.is_some() {
+            self.add("returned", String::new());
+        }
+    }
+
+    fn add(&mut self, kind: &'static str, cause: String) {
+        *self.0.entry((kind, cause)).or_default() += 1;
     }
 
     /// How often a kind happened, by its cause.
     pub(crate) fn of(&self, kind: &str) -> BTreeMap<String, u64> {
-        let all = self.all();
-        all.iter().filter(|((one, _), _)| *one == kind).map(|((_, cause), n)| (cause.clone(), *n)).collect()
-    }
-
-    fn all(&self) -> MutexGuard<'_, BTreeMap<(&'static str, String), u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let of_kind = self.0.iter().filter(|((one, _), _)| *one == kind);
+        of_kind.map(|((_, cause), n)| (cause.clone(), *n)).collect()
     }
 }
 
@@ -43,10 +50,9 @@ pub(crate) struct Told {
     pub(crate) evidence: Option<Box<EvidenceBody>>,
 }
 
-/// Logs and counts the changes that come in, until there can be no more.
-pub(crate) fn keep(mut changes: UnboundedReceiver<Told>) -> Arc<Tally> {
-    let tally = Arc::new(Tally::default());
-    let counted = Arc::clone(&tally);
+/// Logs the changes that are sent, until the sender is dropped.
+pub(crate) fn keep() -> UnboundedSender<Told> {
+    let (sender, mut changes) = unbounded_channel();
     tokio::spawn(async move {
         let mut chronicle = Chronicle::default();
         loop {
@@ -56,12 +62,12 @@ pub(crate) fn keep(mut changes: UnboundedReceiver<Told>) -> Arc<Tally> {
             chronicle.tell_of_the_rest();
             match next {
                 Ok(None) => return,
-                Ok(Some(change)) => chronicle.tell(&change, &counted),
+                Ok(Some(change)) => chronicle.tell(&change),
                 Err(_) => {}
             }
         }
     });
-    tally
+    sender
 }
 
 /// Decides which changes get a line in the log.
@@ -74,20 +80,15 @@ struct Chronicle {
 }
 
 impl Chronicle {
-    fn tell(&mut self, change: &Told, tally: &Tally) {
+    fn tell(&mut self, change: &Told) {
         let Told { node, state, away, evidence } = change;
         let EvidenceBody { phi, cause, .. } = evidence.as_deref().cloned().unwrap_or_default();
         let cause = cause.unwrap_or_default();
         match state {
-            State::Unreachable => tally.add("unreachable", cause.clone()),
-            State::Departed => tally.add("departed", String::new()),
-            State::Live | State::Restarted | State::Forgotten => {}
+            State::Unreachable | State::Departed | State::Live | State::Restarted | State::Forgotten => {}
             // It is told next that a node that joined is live. The status tells of suspected ones.
             State::Joined | State::Suspected => return,
             State::Passing | State::Failing | State::Maintenance | State::Deregistered => return,
-        }
-        if away.is_some() {
-            tally.add("returned", String::new());
         }
         if !self.has_room(Instant::now()) {
             return;

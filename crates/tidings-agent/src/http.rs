@@ -304,7 +304,7 @@ async fn states(State(desk): State<Arc<Desk>>, uri: Uri) -> Result<Json<Vec<Stat
     };
     let bodies = nodes.iter().filter(is_wanted).map(StateBody::from);
     let mut bodies: Vec<_> = bodies.collect();
-    desk.news.date(bodies.iter_mut().flat_map(|state| &mut state.entries));
+    desk.news.date(bodies.iter_mut().flat_map(|state| &mut state.entries)).await;
     Ok(Json(bodies))
 }
 

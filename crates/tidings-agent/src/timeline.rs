@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::{Event, EventKind, Key, Node, NodeName, Registration, Value, WallClock};
+use tidings::{Event, EventKind, Instance, Key, Node, NodeName, Registration, Value, WallClock};
 use tokio::sync::{mpsc, watch};
 
 use crate::chronicle::{self, Tally, Told};
@@ -106,8 +106,6 @@ pub(crate) struct CountBody {
 #[derive(Debug)]
 pub(crate) struct Timeline {
     inner: Mutex<Inner>,
-    /// How often nodes changed, by kind.
-    tally: Arc<Tally>,
     /// Tells that a node has changed, so that this is saved.
     changed: watch::Sender<()>,
     /// Ends once the last change is saved.
@@ -127,6 +125,8 @@ struct Inner {
     settled: Option<WallClock>,
     /// Nodes that this agent met just now, and that were there before.
     met: HashMap<NodeName, Met>,
+    /// How often nodes changed, by kind.
+    tally: Tally,
     /// The log.
     told: mpsc::UnboundedSender<Told>,
 }
@@ -144,7 +144,6 @@ impl Timeline {
     /// `data_dir`.
     pub(crate) async fn begin(node: &Node, state: &[Event], data_dir: Option<&Path>) -> Arc<Self> {
         let file = data_dir.map(|dir| dir.join("history"));
-        let (told, log) = mpsc::unbounded_channel();
         let mut nodes = Changes::default();
         file.as_deref().map(history::load).unwrap_or_default().iter().for_each(|(name, changes)| {
             let name = NodeName::new(name).ok();
@@ -162,11 +161,11 @@ impl Timeline {
             is_beginning: true,
             settled: None,
             met: HashMap::new(),
-            told,
+            tally: Tally::default(),
+            told: chronicle::keep(),
         };
         let ((changed, unsaved), (done, saved)) = (watch::channel(()), watch::channel(()));
-        let timeline =
-            Arc::new(Self { inner: Mutex::new(inner), tally: chronicle::keep(log), changed, saved });
+        let timeline = Arc::new(Self { inner: Mutex::new(inner), changed, saved });
         timeline.catch_up(node, state).await;
         timeline.lock().is_beginning = false;
         tokio::spawn(Arc::clone(&timeline).look_for_suspected(node.clone()));
@@ -205,13 +204,14 @@ impl Timeline {
     }
 
     /// How often nodes changed, by kind.
-    pub(crate) fn tally(&self) -> &Tally {
-        &self.tally
+    pub(crate) fn tally(&self) -> Tally {
+        self.lock().tally.clone()
     }
 
-    /// Since when the instance at `key` of `node` has its present health. `None` if that was so before this agent saw it.
-    pub(crate) fn since(&self, node: &NodeName, key: Key) -> Option<String> {
-        self.lock().instances.since(&Subject { node: node.clone(), key: Some(key) }).map(time_of)
+    /// Since when `instance` has its present health. `None` if that was so before this agent saw it.
+    pub(crate) fn since(&self, instance: &Instance) -> Option<String> {
+        let key = Some(Registration::key(&instance.service, &instance.id));
+        self.lock().instances.since(&Subject { node: instance.node.clone(), key }).map(time_of)
     }
 
     /// Since when `node` is in its state, as far as this agent knows.
@@ -346,7 +346,8 @@ impl Inner {
         self.note_health();
     }
 
-    fn tell(&self, told: Told) {
+    fn tell(&mut self, told: Told) {
+        self.tally.count(&told);
         // It ends with the runtime.
         let _ = self.told.send(told);
     }

@@ -681,6 +681,15 @@ impl Node {
         Watch::new(self.commands.downgrade(), prefix.into()).await
     }
 
+    /// How many events this node has had since it started. A reader whose [`Watch::position`] has reached this number has
+    /// got every change that earlier answers of the node showed.
+    ///
+    /// # Errors
+    /// The node has stopped.
+    pub async fn position(&self) -> Result<u64, Error> {
+        self.ask(|view| view.books.told).await
+    }
+
     /// Publishes a message on a topic, and returns its number. Every subscriber of the cluster gets it, in the order in
     /// which this node publishes. Numbers rise by one from message to message on the same topic, and by more when this
     /// node restarts. The message shows at once. With a data directory, it is saved with the next write.

@@ -33,7 +33,7 @@ pub(super) async fn serve(node: &Node, board: &Arc<Board>, interval: Duration) -
     })?;
     let registry = Registry::start(node.clone(), AtStart::new(&[], None)).await;
     let news = News::gather(node, None).await.map_err(|error| not_started(&error))?;
-    news.timeline().settle();
+    news.settle();
     let url = format!("http://{api}/#/nodes");
     let service = Service {
         api,

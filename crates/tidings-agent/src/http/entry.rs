@@ -71,7 +71,7 @@ pub(super) async fn tell(
         (tag, kind, found.value.as_bytes().to_vec()).into_response()
     } else {
         let mut entry = EntryBody::new(owner, &target.key, &found);
-        desk.news.date([&mut entry]);
+        desk.news.date([&mut entry]).await;
         (tag, Json(entry)).into_response()
     })
 }

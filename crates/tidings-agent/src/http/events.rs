@@ -26,9 +26,12 @@ use crate::timeline::Timeline;
 
 pub(super) mod frame;
 mod ring;
+#[cfg(test)]
+mod tests;
 mod values;
 
-/// The changes that a node notices, kept for readers.
+/// The changes that a node notices, kept for readers. A task takes them in, so they can lag behind the node. Whatever
+/// answers from them has to [catch up](Self::catch_up) first.
 pub(crate) struct News {
     node: Node,
     /// The beginning of all ids of this run of the agent. The ids of other runs begin differently.
@@ -57,6 +60,17 @@ impl News {
     ///
     /// An earlier run of the agent may have saved changes of nodes in `data_dir`.
     pub(crate) async fn gather(node: &Node, data_dir: Option<&Path>) -> Result<Arc<Self>, tidings::Error> {
+        let (news, fill) = Self::new(node, data_dir).await?;
+        // This task ends when the node stops, so nothing else has to end it.
+        tokio::spawn(fill);
+        Ok(news)
+    }
+
+    /// The present state of `node`, and the future that takes in its changes.
+    async fn new(
+        node: &Node,
+        data_dir: Option<&Path>,
+    ) -> Result<(Arc<Self>, impl Future<Output = ()> + use<>), tidings::Error> {
         let mut watch = node.watch("").await?;
         let state = watch.take_state();
         let values = Mutex::new(Values::of(&state));
@@ -72,9 +86,7 @@ impl News {
             values,
             timeline,
         });
-        // This task ends when the node stops, so nothing else has to end it.
-        tokio::spawn(Arc::clone(&news).fill(watch, told));
-        Ok(news)
+        Ok((Arc::clone(&news), news.fill(watch, told)))
     }
 
     async fn fill(self: Arc<Self>, mut watch: Watch, told: watch::Sender<u64>) {
@@ -108,17 +120,39 @@ impl News {
         }
     }
 
+    /// Waits until all changes are taken in that the node has had so far, for [`CATCH_UP`] at most.
+    async fn catch_up(&self) {
+        let caught_up = async {
+            let position = self.node.position().await.ok()?;
+            self.last.clone().wait_for(|last| *last >= position).await.ok().map(drop)
+        };
+        // If the node is overloaded or has stopped, what is known so far is the answer.
+        let _ = tokio::time::timeout(CATCH_UP, caught_up).await;
+    }
+
     /// Adds to keys when this agent learned of them.
-    pub(crate) fn date<'a>(&self, entries: impl IntoIterator<Item = &'a mut EntryBody>) {
+    pub(crate) async fn date<'a>(&self, entries: impl IntoIterator<Item = &'a mut EntryBody>) {
+        self.catch_up().await;
         let values = lock(&self.values);
         for entry in entries {
             entry.at = values.learned_at(&entry.owner, &entry.key, entry.version).map(time_of);
         }
     }
 
-    /// What changed lately.
-    pub(crate) fn timeline(&self) -> &Timeline {
+    /// What changed lately, with all that earlier answers of the node showed.
+    pub(crate) async fn timeline(&self) -> &Timeline {
+        self.catch_up().await;
         &self.timeline
+    }
+
+    /// Tells the timeline that the node has joined its cluster.
+    pub(crate) fn settle(&self) {
+        self.timeline.settle();
+    }
+
+    /// Returns once the timeline is saved, after the node has stopped.
+    pub(crate) async fn saved(&self) {
+        self.timeline.saved().await;
     }
 
     /// The present state, for a new reader.
@@ -153,9 +187,10 @@ impl News {
     }
 
     /// The number in an id, if this run of the agent gave it.
-    fn seq(&self, id: &str) -> Option<u64> {
+    async fn seq(&self, id: &str) -> Option<u64> {
         let (start, seq) = id.rsplit_once('-')?;
         let seq = seq.parse().ok()?;
+        self.catch_up().await;
         (start == self.start && seq <= *self.last.borrow()).then_some(seq)
     }
 
@@ -218,7 +253,10 @@ impl Reader {
         after: Option<&axum::http::HeaderValue>,
     ) -> Result<Self, Problem> {
         let news = Arc::clone(&desk.news);
-        let seq = after.and_then(|id| news.seq(id.to_str().ok()?));
+        let seq = match after.and_then(|id| id.to_str().ok()) {
+            Some(id) => news.seq(id).await,
+            None => None,
+        };
         let is_ahead = after.is_some() && seq.is_none() && !desk.is_ready().await?;
         let from = seq.unwrap_or_default();
         let mut reader =
@@ -313,6 +351,9 @@ impl Source for Reader {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nobody panics while holding it")
 }
+
+/// How long an answer waits for changes that the node has had, and that are not taken in yet.
+const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// How long a reader that is ahead waits for a sign that the agent is there.
 const PATIENCE: Duration = Duration::from_secs(1);

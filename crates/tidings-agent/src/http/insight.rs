@@ -89,7 +89,7 @@ pub(super) async fn history(
     Path(name): Path<String>,
 ) -> Result<Json<Vec<ChangeBody>>, Problem> {
     let name = if name == target::SELF { desk.node.name().to_string() } else { name };
-    let changes = desk.news.timeline().of_node(&name);
+    let changes = desk.news.timeline().await.of_node(&name);
     if changes.is_empty() && desk.node.state(&name).await?.is_none() {
         return Err(desk.no_such_node(&name).await);
     }

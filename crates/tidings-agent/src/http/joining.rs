@@ -15,7 +15,7 @@ pub(crate) async fn report(desk: Arc<Desk>) {
     loop {
         let Ok(status) = desk.node.status().await else { return };
         if status.joined {
-            desk.news.timeline().settle();
+            desk.news.settle();
             // The first node of a cluster has nobody to join.
             if status.live > 1 {
                 tracing::info!(live = status.live, "joined the cluster");

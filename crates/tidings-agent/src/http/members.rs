@@ -66,6 +66,7 @@ impl Desk {
     async fn known_members(&self) -> Result<Vec<MemberBody>, tidings::Error> {
         let (known, silence) = (self.node.members().await?, self.node.silent().await?);
         let (about, contacts) = (self.node.about().await?, self.node.contacts().await?);
+        let timeline = self.news.timeline().await;
         let mut ring: Vec<_> = known.iter().map(|member| member.name.id()).collect();
         ring.sort_unstable();
         let body = |member: &tidings::Member| {
@@ -81,7 +82,7 @@ impl Desk {
                 since: if member.is_self {
                     Some(self.begun_at.clone())
                 } else {
-                    self.news.timeline().node_since(name).map(time_of)
+                    timeline.node_since(name).map(time_of)
                 },
                 last_contact_ms: contact.map(|contact| crate::body::millis(contact.quiet)),
                 suspected_since: suspected_for.filter(|_| is_suspected).map(before),

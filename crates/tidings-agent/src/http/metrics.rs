@@ -11,6 +11,7 @@ use axum::response::IntoResponse;
 use cpu_time::ProcessTime;
 use tidings::{Cause, DiskHealth, Health, Label, Status, Traffic};
 
+use crate::chronicle::Tally;
 use crate::http::Desk;
 use crate::http::problem::Problem;
 
@@ -82,7 +83,7 @@ pub(super) async fn page(
     let mut page = Page { text: String::new(), is_open };
     let status = desk.node.status().await?;
     let keys = desk.node.members().await?.iter().map(|member| member.keys as u64).sum();
-    add_members(&mut page, &status, &desk, keys);
+    add_members(&mut page, &status, &desk.news.timeline().await.tally(), keys);
     add_work(&mut page, &status, &desk);
     add_services(&mut page, desk.registry.healths().await);
     #[cfg(feature = "cassandra")]
@@ -99,7 +100,7 @@ pub(super) async fn page(
     Ok(([(header::CONTENT_TYPE, kind)], page.text))
 }
 
-fn add_members(page: &mut Page, status: &Status, desk: &Desk, keys: u64) {
+fn add_members(page: &mut Page, status: &Status, tally: &Tally, keys: u64) {
     let flag = |is_so: bool| f64::from(u8::from(is_so));
     let about = [
         label("node", status.name.as_str()),
@@ -137,7 +138,7 @@ fn add_members(page: &mut Page, status: &Status, desk: &Desk, keys: u64) {
         number(reasons as u64),
     );
     page.gauge("tidings_keys", "Keys of all nodes.", number(keys));
-    let convicted = desk.news.timeline().tally().of("unreachable");
+    let convicted = tally.of("unreachable");
     let times = |cause: Cause| convicted.get(&cause.to_string()).copied().unwrap_or_default();
     let convicted = [Cause::Silence, Cause::Attempts]
         .map(|cause| (label("cause", &cause.to_string()), number(times(cause))));
@@ -146,7 +147,7 @@ fn add_members(page: &mut Page, status: &Status, desk: &Desk, keys: u64) {
         ("tidings_returns", "returned", "Nodes that were live again after that."),
         ("tidings_departures", "departed", "Nodes that left."),
     ] {
-        page.counter(name, help, number(desk.news.timeline().tally().of(kind).values().sum()));
+        page.counter(name, help, number(tally.of(kind).values().sum()));
     }
 }
 

@@ -11,7 +11,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
-use tidings::{Asker, By, Directory, Error, Instance, Label, Registration, Ring, Unnamed, Within};
+use tidings::{Asker, By, Directory, Error, Instance, Label, Ring, Unnamed, Within};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
@@ -184,8 +184,9 @@ async fn list(
         let tag = tag_of(&text);
         // Checks differ each time.
         if asked.checks || !is_known(headers, &tag)? {
+            let timeline = desk.news.timeline().await;
             for (body, instance) in bodies.iter_mut().zip(&wanted) {
-                body.since = desk.since(instance);
+                body.since = timeline.since(instance);
             }
             let checks = match name.filter(|_| asked.checks) {
                 Some(name) => desk.checks.of(&desk.node, &desk.registry, name, &wanted).await?,
@@ -375,12 +376,6 @@ impl Desk {
         let _ = timeout_at((self.begun + PATIENCE).into(), self.ready()).await;
     }
 
-    /// Since when an instance has its health, if this agent saw that begin.
-    fn since(&self, instance: &Instance) -> Option<String> {
-        let key = Registration::key(&instance.service, &instance.id);
-        self.news.timeline().since(&instance.node, key)
-    }
-
     fn name_of(&self, service: &Label, id: &Label) -> Json<InstanceName> {
         let (service, id, node) = (service.to_string(), id.to_string(), self.node.name().to_string());
         Json(InstanceName { service, id, node })
@@ -393,7 +388,8 @@ impl Desk {
             return Err(no_such_instance(self, &own.service, &own.id).await);
         };
         let mut body = InstanceBody::from(&told);
-        (body.since, body.load) = (self.since(&told), told.load.map(|load| load.requests));
+        body.since = self.news.timeline().await.since(&told);
+        body.load = told.load.map(|load| load.requests);
         if let Some(Checked { check, every, limit, remove_after }) = &own.checked {
             let span = |span: &Duration| Some(humantime::format_duration(*span).to_string());
             body.check = Some(without_passwords(&check.to_string()));

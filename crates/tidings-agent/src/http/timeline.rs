@@ -30,5 +30,5 @@ pub(super) async fn tell(State(desk): State<Arc<Desk>>, uri: Uri) -> Result<Json
     let span =
         humantime::parse_duration(since).ok().filter(|span| (Duration::from_millis(1)..=KEPT).contains(span));
     let span = span.ok_or_else(|| refuse(format!("since can't be {since:?}")))?;
-    Ok(Json(desk.news.timeline().tell(span)))
+    Ok(Json(desk.news.timeline().await.tell(span)))
 }

@@ -20,7 +20,7 @@ const KEPT: Duration = Duration::from_secs(30);
 /// somebody asks for them, as this does.
 pub(super) async fn by(desk: &Desk, members: &[Member]) -> Result<Vec<UnansweredBody>, tidings::Error> {
     let (exchanges, interval) = (desk.node.exchanges().await?, desk.pace.interval);
-    let contacts = desk.node.contacts().await?;
+    let (contacts, timeline) = (desk.node.contacts().await?, desk.news.timeline().await);
     let is_heard = |member: &&Member| {
         let contact = contacts.get(&member.name);
         member.standing == MemberState::Live
@@ -31,7 +31,7 @@ pub(super) async fn by(desk: &Desk, members: &[Member]) -> Result<Vec<Unanswered
         let missed = missed(own.map(|one| (one.at, one.is_answered)), WallClock(wall()), interval);
         let first = missed.last().filter(|_| missed.len() >= MISSED)?;
         // What a node missed while it was away says nothing of its links.
-        let was_there = desk.news.timeline().node_since(&member.name).is_none_or(|since| since < *first);
+        let was_there = timeline.node_since(&member.name).is_none_or(|since| since < *first);
         let since = time_of(*first);
         was_there.then(|| UnansweredBody { name: member.name.to_string(), answers: missed.len(), since })
     };

@@ -105,6 +105,18 @@ async fn a_slow_reader_is_told_of_a_gap_and_then_the_state_again() {
 }
 
 #[tokio::test]
+async fn a_reader_at_the_position_of_the_node_has_got_all_changes() {
+    let ann = builder("ann", &[]).start().await.unwrap();
+    let mut watch = ann.watch("").await.unwrap();
+    watch.take_state();
+    ann.set_many([("a", "1"), ("b", "2")]).await.unwrap();
+    let position = ann.position().await.unwrap();
+    assert_eq!(position, watch.position() + 2);
+    assert_eq!(several(&mut watch, 2).await, ["ann a=1", "ann b=2"]);
+    assert_eq!(watch.position(), position);
+}
+
+#[tokio::test]
 async fn the_state_can_be_taken_at_once() {
     let ann = builder("ann", &[]).start().await.unwrap();
     ann.set("color", "green").await.unwrap();

@@ -29,7 +29,7 @@ fn the_state_of_a_node_tells_what_phi_is_made_of() {
         assert!(["witness", "a"].contains(&accuser["name"].as_str().expect("a name")), "{accused}");
         assert!(accuser["failed"].as_u64() > Some(0), "{accused}");
     }
-    witness.wait_for_members(2);
+    witness.fetch_until("/v1/members/b", |b| b["state"] == "unreachable");
     let suspected = of_b(&witness.json(&["state", "b"]));
     let figure = |field: &str| suspected[field].as_f64().expect("a number");
     assert!(figure("phi") >= 8.0 && figure("threshold") >= 8.0, "{suspected}");

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tidings::{Builder, Encryption, Error, EventKind, Node, Notice, StreamDiagnosis, fingerprints};
+use tidings::{Builder, Encryption, Error, EventKind, Network, Node, Notice, StreamDiagnosis, fingerprints};
 
 /// Two keys as base64.
 const ONE: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
@@ -25,8 +25,17 @@ fn key_file(dir: &Path, name: &str, keys: &[&str]) -> PathBuf {
 
 const NAMES: [&str; 3] = ["ann", "bob", "cyd"];
 
+/// Builds nodes in one network in memory. With a paused clock, a busy machine makes none of them unreachable.
+fn in_memory() -> impl Fn(&str, &[SocketAddr]) -> Builder {
+    let network = Network::new();
+    move |name, seeds| {
+        let seeds = seeds.iter().map(ToString::to_string);
+        Node::builder(name).network(&network).seeds(seeds).interval(Duration::from_millis(20))
+    }
+}
+
 /// Three nodes, each with a key file of its own.
-async fn three(dir: &Path) -> Vec<Node> {
+async fn three(dir: &Path, builder: impl Fn(&str, &[SocketAddr]) -> Builder) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for name in NAMES {
         let seeds: Vec<_> = nodes.iter().map(Node::address).collect();
@@ -36,14 +45,19 @@ async fn three(dir: &Path) -> Vec<Node> {
     nodes
 }
 
-/// Waits until `holds` is true of the node's status, and looks again after each of its rounds.
+/// Lets the nodes go on. A paused clock advances only while all tasks wait.
+async fn look_again() {
+    tokio::time::sleep(Duration::from_millis(1)).await;
+}
+
+/// Waits until `holds` is true of the node's status.
 async fn until_status(node: &Node, holds: impl Fn(&tidings::Status) -> bool) -> tidings::Status {
     loop {
         let status = node.status().await.expect("it runs");
         if holds(&status) {
             return status;
         }
-        tokio::task::yield_now().await;
+        look_again().await;
     }
 }
 
@@ -108,10 +122,10 @@ async fn a_key_file_that_cannot_be_used_is_named_and_not_told() {
 }
 
 /// The keys of a running cluster are changed file by file. Nobody is declared unreachable meanwhile.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_are_changed_in_a_running_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
-    let nodes = three(dir.path()).await;
+    let nodes = three(dir.path(), in_memory()).await;
     let mut heard: Vec<_> = nodes.iter().map(Node::events).collect();
     let mut written = 0;
     for keys in [&[ONE, OTHER][..], &[OTHER, ONE], &[OTHER]] {
@@ -127,7 +141,7 @@ async fn keys_are_changed_in_a_running_cluster() {
                     found.is_some_and(|found| found.value.as_bytes() == text.as_bytes())
                 };
                 while !has_it().await {
-                    tokio::task::yield_now().await;
+                    look_again().await;
                 }
             }
         }
@@ -180,10 +194,10 @@ async fn a_cluster_begins_to_encrypt() {
 }
 
 /// A whole rotation by command, at different nodes, while all of them write. Each saves the keys.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_keys_of_a_cluster_are_rotated_by_command() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let nodes = three(dir.path()).await;
+    let (dir, builder) = (tempfile::tempdir().expect("a directory"), in_memory());
+    let nodes = three(dir.path(), &builder).await;
     until_status(&nodes[0], |status| status.live == 3).await;
     let mut heard: Vec<_> = nodes.iter().map(Node::events).collect();
     let has = async |wanted: usize, first: &str| {
@@ -196,7 +210,7 @@ async fn the_keys_of_a_cluster_are_rotated_by_command() {
                 if about.len() == 3 && about.values().all(has) {
                     break;
                 }
-                tokio::task::yield_now().await;
+                look_again().await;
             }
         }
     };
@@ -236,7 +250,7 @@ async fn the_keys_of_a_cluster_are_rotated_by_command() {
 async fn one_call_rotates_the_keys() {
     const LONG: Duration = Duration::from_secs(60);
     let dir = tempfile::tempdir().expect("a directory");
-    let mut nodes = three(dir.path()).await;
+    let mut nodes = three(dir.path(), builder).await;
     until_status(&nodes[0], |status| status.live == 3).await;
     nodes.remove(2).stop().await;
     until_status(&nodes[0], |status| status.live == 2).await;

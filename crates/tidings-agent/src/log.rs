@@ -4,6 +4,7 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _};
 use std::{panic, thread};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::reload::{self, Handle};
@@ -82,7 +83,13 @@ pub(crate) fn lost() -> u64 {
 
 /// Waits until the whole log is written. Returns whether it is: that it is read can't be waited for.
 pub(crate) fn finish() -> bool {
-    LINES.finish()
+    LINES.finish(has_room)
+}
+
+/// Whether stderr takes more without waiting, as a file does, and a pipe that is not full.
+fn has_room() -> bool {
+    let stderr = io::stderr();
+    poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], Some(&Timespec::default())) == Ok(1)
 }
 
 /// Takes what is logged at a time.

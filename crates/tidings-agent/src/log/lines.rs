@@ -92,7 +92,9 @@ impl Lines {
     }
 
     /// Waits until all lines are written. Returns whether they are: nobody may read them.
-    pub(super) fn finish(&self) -> bool {
+    ///
+    /// `has_room` says whether their destination takes more. If it does, the reader is not at fault: the writer is late.
+    pub(super) fn finish(&self, has_room: impl Fn() -> bool) -> bool {
         let until = Instant::now() + SLOW;
         let mut waiting = self.lock();
         let is_busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.text.is_empty();
@@ -100,7 +102,8 @@ impl Lines {
             let before = waiting.written;
             let waited = self.changed.wait_timeout_while(waiting, STOPPED, is_busy);
             waiting = waited.unwrap_or_else(PoisonError::into_inner).0;
-            if is_busy(&mut waiting) && (waiting.written == before || Instant::now() >= until) {
+            let is_stuck = waiting.written == before && !has_room();
+            if is_busy(&mut waiting) && (is_stuck || Instant::now() >= until) {
                 return false;
             }
         }
@@ -151,13 +154,30 @@ mod tests {
             lines.add(&long);
             added += 1;
         }
-        assert!(!lines.finish(), "the end does not wait, either");
+        assert!(!lines.finish(|| false), "the end does not wait, either");
         let read = reader.iter().position(|line| line == "7 lost\n");
         assert_eq!(read, Some(added - 7), "all others come before");
         lines.add(b"last\n");
         assert_eq!(reader.recv().as_deref(), Ok("last\n"));
-        assert!(lines.finish());
+        assert!(lines.finish(|| true));
         assert_eq!(lines.lost(), 7);
+    }
+
+    #[test]
+    fn the_end_waits_for_a_writer_that_is_late() {
+        let lines = Lines::new();
+        lines.add(b"last\n");
+        let (wake, woken) = sync_channel(1);
+        thread::scope(|scope| {
+            let lines = &lines;
+            scope.spawn(move || woken.recv().map(|()| lines.write_next(&mut io::sink(), drop)));
+            // The writer gets its turn only after the end has waited for it in vain.
+            let has_room = move || {
+                let _ = wake.try_send(());
+                true
+            };
+            assert!(lines.finish(has_room));
+        });
     }
 
     #[test]
@@ -165,7 +185,7 @@ mod tests {
         let (lines, reader) = piped();
         drop(reader);
         lines.add(b"a\nb\n");
-        assert!(lines.finish());
+        assert!(lines.finish(|| true));
         assert_eq!(lines.lost(), 2);
     }
 }

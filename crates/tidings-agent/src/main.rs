@@ -50,6 +50,7 @@ mod certificates;
 mod client;
 mod event;
 mod failure;
+mod machine;
 mod output;
 mod stamp;
 mod suspected;

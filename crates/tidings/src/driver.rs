@@ -45,9 +45,9 @@ use crate::streams::{ENCRYPTED, StreamNews, Streams};
 use crate::topics::{Start, Subscribed, Subscriptions};
 use crate::transport::ByteStream;
 use crate::trouble::Troubled;
-use crate::view::{Books, View, is_of_this_machine};
+use crate::view::{Books, View};
 
-use self::home::Home;
+use self::home::{Home, has_address};
 use self::other_port::OtherPort;
 use self::saving::Awaited;
 use self::silence::Waiters;
@@ -500,7 +500,7 @@ impl Driver {
     async fn ask_from_another_port(&mut self) {
         while let Some(seed) = self.core.poll_led_back() {
             // If all nodes have the same list of seeds, one of these is this node itself.
-            if seed.port() == self.core.address().port() && is_of_this_machine(seed) {
+            if seed.port() == self.core.address().port() && has_address(seed.ip()) == Some(true) {
                 continue;
             }
             match self.other_port.change(&self.socket, seed).await {

@@ -1,7 +1,7 @@
 //! What a node shows of itself, and what its status says.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -423,9 +423,4 @@ impl View<'_> {
 /// "1 other", or "7 others".
 fn others(number: usize) -> String {
     format!("{number} other{}", if number == 1 { "" } else { "s" })
-}
-
-/// Whether this machine has the IP of `address`.
-pub(crate) fn is_of_this_machine(address: SocketAddr) -> bool {
-    UdpSocket::bind((address.ip(), 0)).is_ok()
 }

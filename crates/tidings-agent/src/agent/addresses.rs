@@ -1,11 +1,12 @@
 //! Looks whether this machine still has the addresses that the settings give.
 
-use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings::Node;
 use tokio::time::sleep;
+
+use crate::machine::has_address;
 
 /// How often to look.
 const OFTEN: Duration = Duration::from_secs(5);
@@ -20,7 +21,8 @@ pub(super) async fn watch(node: Node, served: [(&'static str, Option<SocketAddr>
     let mut said = Vec::new();
     loop {
         let lost: Vec<_> = watched.iter().filter_map(|&(setting, address)| lost(setting, address)).collect();
-        if lost != said {
+        // While an address can't be checked, the warnings stay as they are.
+        if lost != said && watched.iter().all(|(_, address)| has_address(*address).is_some()) {
             lost.iter().for_each(|lost| tracing::warn!("{lost}"));
             if node.warn("addresses", lost.clone()).await.is_err() {
                 return;
@@ -42,10 +44,7 @@ fn may_be_lost(served: [(&str, Option<SocketAddr>); 2]) -> Vec<(&str, SocketAddr
 
 /// What to say if this machine does not have the `address` of a `setting`.
 fn lost(setting: &str, address: SocketAddr) -> Option<String> {
-    let (ip, mut at_any_port) = (address.ip(), address);
-    at_any_port.set_port(0);
-    let bound = UdpSocket::bind(at_any_port);
-    let is_lost = bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable);
+    let (ip, is_lost) = (address.ip(), has_address(address) == Some(false));
     let all = if ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
     is_lost.then(|| {
         format!(

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::services::registry::is_of_this_machine;
+use crate::machine::has_address;
 
 /// What was there when an instance was drained.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub(crate) struct Drained {
 impl Drained {
     /// What is there now, for an instance at `place`.
     pub(super) fn now(place: SocketAddr) -> Self {
-        let is_here = is_of_this_machine(place.ip());
+        let is_here = has_address(place) == Some(true);
         Self { boot: boot(), sockets: if is_here { listening(place) } else { BTreeSet::new() } }
     }
 

@@ -1,7 +1,7 @@
 //! The instances of this agent's node: registers them, checks them, and tells all nodes of them.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::body::millis;
+use crate::machine::has_address;
 use crate::services::AtStart;
 use crate::services::check::{Check, Checked, Fault, watch_for};
 use crate::services::checks::{ANSWERED, CheckBody, answer};
@@ -475,10 +476,6 @@ impl Entry {
     }
 }
 
-pub(super) fn is_of_this_machine(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok()
-}
-
 /// Checks an instance as long as it is registered. `first` is the pause before the first check, if there were checks
 /// before.
 async fn check(registry: Weak<Registry>, own: Own, checked: Checked, first: Option<Duration>) {
@@ -496,10 +493,10 @@ async fn check(registry: Weak<Registry>, own: Own, checked: Checked, first: Opti
             let begun = Instant::now();
             // The node may have another address by now.
             let Some(place) = registry.upgrade().map(|registry| own.place_of(&registry.node)) else { return };
-            had = Some(place.ip()).filter(|ip| is_at_node && is_of_this_machine(*ip)).or(had);
+            had = Some(place.ip()).filter(|_| is_at_node && has_address(place) == Some(true)).or(had);
             let result = checked.run(place).await;
             // What a machine does not answer at an address that it has lost says nothing of the instance.
-            let is_lost = had == Some(place.ip()) && !is_of_this_machine(place.ip());
+            let is_lost = had == Some(place.ip()) && has_address(place) == Some(false);
             let lost = || Fault::new("the machine has lost the address of its node", place.ip()).of_agent();
             let result = result.map_err(|fault| if is_lost { lost() } else { fault });
             (result, begun.elapsed())

@@ -347,7 +347,7 @@ fn a_key_that_is_set_to_what_it_shows_is_told_as_no_change() {
 }
 
 /// Reads an answer that has a length, and leaves the connection open.
-fn read_answer(there: &mut BufReader<TcpStream>) {
+pub(crate) fn read_answer(there: &mut BufReader<TcpStream>) -> Vec<u8> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         assert_ne!(there.read_line(&mut head).expect("the agent answers"), 0, "{head}");
@@ -357,6 +357,7 @@ fn read_answer(there: &mut BufReader<TcpStream>) {
     let len = head.lines().find_map(|line| line.strip_prefix("content-length: ")).expect("a length");
     let mut body = vec![0; len.parse().expect("a number")];
     there.read_exact(&mut body).expect("a body");
+    body
 }
 
 #[test]

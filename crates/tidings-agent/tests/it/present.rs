@@ -106,8 +106,10 @@ fn what_the_agent_could_not_check_stays_as_it_was() {
     let log = dir.path().join("log");
     let one = Agent::start_logged("one", &[], &log);
     let other = Agent::join("other", &one, &[]);
-    let _web = serve(&one);
+    let web = serve(&one);
     other.fetch_until("/v1/services/web", |all| has_health(all, "passing"));
+    // The check at the registration, and a regular one.
+    assert_eq!(web.incoming().take(2).flatten().count(), 2);
     let most = one.allow_files(1);
     let known = logged(&log, &["an instance can't be checked"]);
     assert!(known.contains("Too many open files"), "{known}");
@@ -115,6 +117,37 @@ fn what_the_agent_could_not_check_stays_as_it_was() {
     one.fetch_until("/v1/status", |status| status["ok"] == true);
     let log = fs::read_to_string(&log).expect("there is a log");
     assert!(!log.contains("fails its check"), "{log}");
+}
+
+/// Behind a router, the machine never had the advertised address. That the agent can't look for a while changes nothing.
+#[cfg(target_os = "linux")]
+#[test]
+fn an_address_that_the_agent_could_not_check_is_not_lost() {
+    use std::io::{BufReader, Write as _};
+
+    // The agent knows no other node, so nothing is sent from or to this address.
+    let agent = Agent::start("one", &["--advertise", "192.0.2.1:8434"]);
+    let mut there = BufReader::new(std::net::TcpStream::connect(agent.api).expect("the agent listens"));
+    let mut heartbeat = || {
+        let request = format!("GET /v1/members/one HTTP/1.1\r\nHost: {}\r\n\r\n", agent.api);
+        there.get_mut().write_all(request.as_bytes()).expect("the agent reads");
+        let one: Value = serde_json::from_slice(&crate::events::read_answer(&mut there)).expect("JSON");
+        one["heartbeat"].as_u64().expect("a number")
+    };
+    // The agent checks its address at least once in ten rounds.
+    let mut ten_rounds = || {
+        let begun = heartbeat();
+        while heartbeat() < begun + 10 {
+            crate::harness::look_again();
+        }
+    };
+    ten_rounds();
+    let most = agent.allow_files(1);
+    ten_rounds();
+    agent.allow_files(most);
+    ten_rounds();
+    let status = agent.fetch("/v1/status");
+    assert!(!reasons(&status).contains("no longer has the address"), "{status}");
 }
 
 /// A seed that never answers is a line in the log, and one more when it does.

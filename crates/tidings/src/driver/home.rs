@@ -92,7 +92,7 @@ impl Driver {
         let Ok(mut here) = socket.local_addr() else { return };
         let mut trouble = None;
         // Each such question opens a socket, so it is asked once.
-        let mut is_lost = is_gone(here.ip());
+        let Some(mut is_lost) = has_address(here.ip()).map(|has| !has) else { return };
         if let Some(new) = self.new_home(here, is_lost) {
             match sockets(new).await {
                 Ok((socket, listener, _)) => {
@@ -176,7 +176,9 @@ impl Driver {
                 )
             });
         }
-        if told == here || !is_gone(told) {
+        let has_told = if told == here { Some(true) } else { has_address(told) };
+        let Some(has_told) = has_told else { return self.books.lost_address.clone() };
+        if has_told {
             self.home.was_here = Some(told);
             return None;
         }
@@ -204,7 +206,7 @@ impl Driver {
         let (now, name) = (self.clock.now(), self.core.name().clone());
         self.core.handle_moved(now, &name, address);
         self.home.address.set(address);
-        self.home.was_here = Some(address.ip()).filter(|ip| !is_gone(*ip));
+        self.home.was_here = Some(address.ip()).filter(|ip| has_address(*ip) == Some(true));
         // What this machine refused before says nothing of the new address.
         self.books.unsent = Refused::default();
         self.about.moved_to = Some(address);
@@ -225,9 +227,13 @@ impl Driver {
     }
 }
 
-/// Whether this machine does not have the address `ip`. It always has those that are its own alone.
-fn is_gone(ip: IpAddr) -> bool {
-    !ip.is_loopback()
-        && !ip.is_unspecified()
-        && UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+/// Whether this machine has the address `ip`. `None` if that can't be found out, as when no more files can be opened.
+pub(crate) fn has_address(ip: IpAddr) -> Option<bool> {
+    if ip.is_loopback() || ip.is_unspecified() {
+        return Some(true);
+    }
+    match UdpSocket::bind((ip, 0)) {
+        Ok(_) => Some(true),
+        Err(error) => (error.kind() == io::ErrorKind::AddrNotAvailable).then_some(false),
+    }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Found;
-use crate::view::{ALONE, View, is_of_this_machine};
+use crate::driver::home::has_address;
+use crate::view::{ALONE, View};
 
 /// After this many rounds, and ten more for each known node, each seed should have answered once. A node that is alone tries
 /// its seeds alone, and knows it sooner.
@@ -56,7 +57,9 @@ impl View<'_> {
     fn is_here(&self, address: SocketAddr) -> bool {
         let own = self.core.address();
         address == own
-            || address.port() == own.port() && self.core.leads_back(address) && is_of_this_machine(address)
+            || address.port() == own.port()
+                && self.core.leads_back(address)
+                && has_address(address.ip()) != Some(false)
     }
 
     /// A warning if no other node answers.

@@ -14,7 +14,7 @@ use crate::client::{CallError, Client, To, escape};
 use crate::explain;
 
 /// How long a user waits for the agent at most. Without an answer by then, no names are offered.
-const PATIENCE: Duration = Duration::from_millis(300);
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What the scripts have beside the completion of commands and options: names come before these.
 const BASH: &str = r#"_tidings_names() {

@@ -37,7 +37,7 @@ pub(crate) struct WaitArgs {
     /// The key exists, or has this value; write = in a key as \=. May be given several times
     #[arg(long = "key", id = "keys", value_name = "OWNER/KEY[=VALUE]")]
     pub(crate) keys: Vec<KeyIs>,
-    /// How long to wait
+    /// How long to wait. The last answer of the agent may take a second more
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -257,7 +257,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// The least time that an answer may take. So the agent can still be asked when the time is up, and the error says what
 /// was found.
-const LEAST_PATIENCE: Duration = Duration::from_millis(250);
+const LEAST_PATIENCE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -28,7 +28,7 @@ fn names(live: &LiveNodes) -> Vec<&str> {
 /// Minutes of a cluster's life: a crash, a partition, and a departure.
 #[tokio::test(start_paused = true)]
 async fn live_nodes_are_current_and_can_be_awaited() {
-    let began = (Instant::now(), std::time::Instant::now());
+    let began = Instant::now();
     let network = Network::new();
     let [ann, bob, cid, dan] = cluster(&network, ["ann", "bob", "cid", "dan"]).await;
     let mut live = ann.live().await.unwrap();
@@ -59,8 +59,7 @@ async fn live_nodes_are_current_and_can_be_awaited() {
     bob.leave().await.unwrap();
     assert_eq!(names(&live.wait_for(|nodes| nodes.get("bob").is_none()).await.unwrap()), ["ann", "dan"]);
 
-    let (lived, took) = (began.0.elapsed(), began.1.elapsed());
-    assert!(lived > 5 * took, "{lived:?} in {took:?}");
+    assert!(began.elapsed() > Duration::from_secs(1), "the failures were detected by the paused clock");
     ann.stop().await;
     assert!(matches!(live.changed().await, Err(Error::Stopped)));
     assert!(live.nodes().is_empty(), "nobody routes by what a node knew before it ended");

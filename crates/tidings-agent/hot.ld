@@ -107,7 +107,7 @@ SECTIONS {
     *(.text.*tidings*driver*Driver*5drain*)
     *(.text.*tidings*driver*Driver*7receive*)
     *(.text.*tidings*driver*Driver*9has_ended*)
-    *(.text.*tidings*driver*home*7is_gone*)
+    *(.text.*tidings*driver*home*11has_address*)
     *(.text.*tidings*driver*home*Driver*12lost_address*)
     *(.text.*tidings*driver*home*Driver*8new_home*)
     *(.text.*tidings*driver*keys*Driver*17hear_descriptions*)

@@ -247,6 +247,8 @@ fn keys_of_who_is_gone_can_be_left_out() {
         agent.wait_for_key(&format!("{0}/service/web={0}", other.name));
     }
     left.ok(&["leave"]);
+    // So far, the node that is about to crash may be the only one that knows of the departure.
+    agent.fetch_until("/v1/status", |status| status["departed"] == 1);
     drop(crashed);
     agent.fetch_until("/v1/status", |status| {
         (&status["departed"], &status["unreachable"]) == (&json!(1), &json!(1))

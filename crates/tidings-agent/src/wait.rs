@@ -37,7 +37,7 @@ pub(crate) struct WaitArgs {
     /// The key exists, or has this value; write = in a key as \=. May be given several times
     #[arg(long = "key", id = "keys", value_name = "OWNER/KEY[=VALUE]")]
     pub(crate) keys: Vec<KeyIs>,
-    /// How long to wait. The last answer of the agent may take a second more
+    /// How long to wait. The agent has at least a second for each answer
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]

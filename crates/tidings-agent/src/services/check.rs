@@ -204,8 +204,8 @@ impl Fault {
 
     /// A fault that `error` explains. It is the agent's own if its machine had no room, no file or no way for a check.
     fn of_io(reason: &str, detail: impl fmt::Display, error: &io::Error) -> Self {
-        let fault = Self::new(reason, format_args!("{detail}{error}"));
-        if is_of_agent(error) { fault.of_agent() } else { fault }
+        let fault = |reason| Self::new(reason, format_args!("{detail}{error}"));
+        if is_of_agent(error) { fault("the check did not start").of_agent() } else { fault(reason) }
     }
 }
 

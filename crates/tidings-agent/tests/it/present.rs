@@ -112,7 +112,7 @@ fn what_the_agent_could_not_check_stays_as_it_was() {
     assert_eq!(web.incoming().take(2).flatten().count(), 2);
     let most = one.allow_files(1);
     let known = logged(&log, &["an instance can't be checked"]);
-    assert!(known.contains("Too many open files"), "{known}");
+    assert!(known.contains("Too many open files") && !known.contains("takes no connection"), "{known}");
     one.allow_files(most);
     one.fetch_until("/v1/status", |status| status["ok"] == true);
     let log = fs::read_to_string(&log).expect("there is a log");

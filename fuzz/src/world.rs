@@ -228,6 +228,7 @@ fn introduced((owner, address): (&str, SocketAddr)) -> Delta {
             address,
             heartbeat: Heartbeat(100),
             age: Duration::from_millis(10),
+            is_unreachable: false,
         }),
         span: Span::Reset,
         through: version,

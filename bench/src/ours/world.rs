@@ -69,6 +69,7 @@ fn whole(core: &Gossiper) -> Delta {
         address: core.address(),
         heartbeat: core.heartbeat(),
         age: Duration::ZERO,
+        is_unreachable: false,
     };
     Delta {
         owner: core.name().id(),

@@ -280,6 +280,16 @@ impl Config {
         self.interval * self.patience
     }
 
+    /// How late a round has to be for the node to conclude that its process was paused.
+    pub(crate) fn pause_threshold(&self) -> Duration {
+        (self.interval / 2).max(Duration::from_millis(100))
+    }
+
+    /// How long an unanswered exchange is remembered, so that a late answer can still be used.
+    pub(crate) fn exchange_lifetime(&self) -> Duration {
+        10 * self.interval.max(Duration::from_millis(100))
+    }
+
     /// How long a node that is gone stays known. Sixty intervals at least make sure that it is declared unreachable
     /// before it is forgotten.
     pub(crate) fn forgets_after(&self) -> Duration {

@@ -53,6 +53,9 @@ pub struct Introduction {
     pub heartbeat: Heartbeat,
     /// How long ago that heartbeat was authored.
     pub age: Duration,
+    /// Whether the sender has marked it as unreachable. Releases before 0.1.1 never say so, and neither does a delta that
+    /// arrives in pieces.
+    pub is_unreachable: bool,
 }
 
 impl Span {

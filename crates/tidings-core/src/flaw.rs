@@ -140,6 +140,10 @@ mod planted {
         Unrelenting,
         /// F1: one node in three is never declared unreachable.
         Unconvicted,
+        /// F1: a verdict keeps waiting for reports from witnesses that have crashed.
+        DeadWitnesses,
+        /// F5: a newcomer ignores the verdicts that come with introductions.
+        VerdictsIgnored,
         /// F2: one unanswered attempt is enough to declare a node unreachable.
         Hasty,
         /// F2: a live node is forgotten because others say so.

@@ -1,6 +1,7 @@
 //! The state machine: what the driver tells it, what it tells the driver, and the steps of a round.
 
 mod addresses;
+mod backlog;
 mod call;
 mod check;
 mod departure;
@@ -95,6 +96,7 @@ pub struct Gossiper {
     clock: Clock,
     budget: Budget,
     farewell: Option<Farewell>,
+    backlog: Option<backlog::Backlog>,
     /// `wide` says whether other nodes may differ in more than recent digest entries can settle. Then the next SYN goes
     /// deeper. `sketched` counts such SYNs in a row, and begins anew after all ways were tried.
     wide: bool,
@@ -205,6 +207,7 @@ impl Gossiper {
             clock: Clock::new(now, &config, &mut rng),
             budget: Budget { parts: 0, ..Budget::OF_A_ROUND },
             farewell: None,
+            backlog: None,
             wide: true,
             is_settled: false,
             sketched: 0,

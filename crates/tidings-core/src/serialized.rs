@@ -52,7 +52,7 @@ by_name! {
         "name": it.node, "by": it.way, "after_ms": millis(it.after), "error_ms": millis(it.error),
         "copies": it.copies, "bytes": it.bytes
     }
-    Silence: |it| { "nodes": it.nodes, "one_way": it.one_way, "alone": it.is_alone }
+    Silence: |it| { "nodes": it.nodes, "within_patience": it.within_patience, "one_way": it.one_way, "alone": it.is_alone }
     Removed: |it| {
         "was": it.was, "quiet_ms": crate::time::millis(it.quiet), "keys": it.keys,
         "remembered_for_ms": crate::time::millis(it.remembered_for)

@@ -109,6 +109,9 @@ pub enum Rejected {
     /// Its source asked for more than is answered in an interval.
     #[error("its source sends too much")]
     Flood,
+    /// It may have waited in the socket during a long pause of this node.
+    #[error("it may have waited during a long pause of this node")]
+    Stale,
 }
 
 impl Rejected {
@@ -122,6 +125,7 @@ impl Rejected {
             Self::OwnName => "own_name",
             Self::Absent => "absent",
             Self::Flood => "flood",
+            Self::Stale => "stale",
             Self::Unproved => "unproved",
         }
     }

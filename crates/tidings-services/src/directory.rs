@@ -42,6 +42,7 @@ struct Seat {
 /// | is doubtful, and others are live | no | no | yes | yes |
 /// | fails, or is in maintenance | no | no | yes | yes |
 /// | belongs to a node that has left | no | no | no | yes |
+/// | is at an address that another node has taken | no | no | no | yes |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Asker {
@@ -162,7 +163,7 @@ impl Directory {
                     let is_out_of_sight = seat.is_some_and(|seat| seat.is_out_of_sight);
                     one.is_live || is_last || one.is_doubtful && is_out_of_sight
                 }
-                Asker::Monitor => !seat.is_some_and(|seat| seat.has_left),
+                Asker::Monitor => !one.is_displaced && !seat.is_some_and(|seat| seat.has_left),
                 Asker::Reader => true,
             }
         });

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::ser::{Serialize, SerializeStruct as _, Serializer};
 use tidings_core::{Key, Member, MemberState, NodeName, NodeState, Shown, Silence, Value, Version};
 
+use crate::displaced::displaced_nodes;
 use crate::label::Label;
 use crate::registration::{Health, Registration, load_key};
 
@@ -41,6 +42,8 @@ pub struct Instance {
     pub load: Option<Load>,
     /// Whether something checks its health. `None` if its node does not say.
     pub checked: Option<bool>,
+    /// Whether another node has taken the address of its node, so that something else would answer in its place.
+    pub(crate) is_displaced: bool,
 }
 
 /// The load of an instance.
@@ -91,6 +94,7 @@ impl Instance {
             reason: None,
             load: None,
             checked: None,
+            is_displaced: false,
         }
     }
 
@@ -152,11 +156,20 @@ impl Serialize for Instance {
 /// live, since these nodes do not answer.
 #[must_use]
 pub fn instances(nodes: &[NodeState], silence: &Silence) -> Vec<Instance> {
-    let of_node = |state: &NodeState| {
-        let of_entry = |(key, shown): (&Key, &Shown)| instance(state, key, shown, silence);
-        state.entries.iter().filter_map(of_entry).collect::<Vec<_>>()
-    };
-    let mut all: Vec<_> = nodes.iter().flat_map(of_node).collect();
+    let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), silence);
+    let mut all = Vec::new();
+    for state in nodes {
+        for mut instance in
+            state.entries.iter().filter_map(|(key, shown)| instance(state, key, shown, silence))
+        {
+            if displaced.contains(&state.member.name) && instance.address.ip() == state.member.address.ip() {
+                instance.is_doubtful = false;
+                instance.is_displaced = true;
+                instance.reason = Some("another node has taken its node's address".to_owned());
+            }
+            all.push(instance);
+        }
+    }
     all.sort_by(|a, b| (&a.service, &a.id, &a.node).cmp(&(&b.service, &b.id, &b.node)));
     all
 }
@@ -185,7 +198,7 @@ fn why_not(member: &Member, silence: &Silence) -> Option<&'static str> {
     match member.standing {
         MemberState::Unreachable => Some("its node is unreachable"),
         MemberState::Departed => Some("its node has left"),
-        MemberState::Live if !member.is_self && silence.nodes.binary_search(&member.name).is_ok() => {
+        MemberState::Live if !member.is_self && silence.excludes(&member.name) => {
             Some("its node does not answer")
         }
         MemberState::Live => None,
@@ -220,5 +233,6 @@ fn instance(state: &NodeState, key: &Key, shown: &Shown, silence: &Silence) -> O
         reason,
         load,
         checked,
+        is_displaced: false,
     })
 }

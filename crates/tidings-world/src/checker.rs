@@ -26,11 +26,11 @@
 //! | L4 | no starvation | while one owner writes much, the writes of an owner that writes little are everywhere within R; by push or pull alone, within 2 R |
 //! | L5 | no garbage | evidence, the list of recent changes, requests and streams are gone at the end of the calm |
 //! | L6 | overload ends | ten intervals after all that overloaded the nodes of a host is gone, they need at most twice what they need at rest, and see each other as live |
-//! | F1 | completeness (D1) | in the calm, all nodes mark a node that is down as unreachable: at the latest when its silence alone is enough, and three spacings of heads after that |
+//! | F1 | completeness (D1) | in the calm, all nodes mark a node that is down as unreachable: at the latest when its silence alone is enough, and three spacings of heads after that; where all nodes probe each other over working links, that takes thirty intervals at most, and fifteen if no more than two nodes are down |
 //! | F2 | accuracy | no node that has run for twelve intervals is marked as unreachable, if the network only loses, doubles or delays a few messages; nor by one that has run as long, if the links of both have no faults; no node is forgotten where it is live |
 //! | F3 | a local pause (D3) | a node that slept for two intervals or more marks no node as unreachable for two |
 //! | F4 | no flapping (D7) | no node marks the same incarnation of another one as unreachable twice in forty-five intervals |
-//! | F5 | evidence (D1, D7) | an unreachable node is live again only after a newer head, a message of its own, or its answer to some node, and only if it has run since the probes that it did not answer; no head is ahead of its owner |
+//! | F5 | evidence (D1, D7) | an unreachable node is live again only after a newer head, a message of its own, or its answer to some node, and only if it has run since the probes that it did not answer; no head is ahead of its owner; a newcomer never takes a node for live that all others have marked as unreachable |
 //! | F6 | departures (D4) | when the departure of a node is confirmed, a running node sees it as departed, and also all nodes whose departures it knew; at the end of the calm, all nodes do; if a node stays that can be reached, it has confirmed the departure |
 //! | B1 | memory | a node knows no more nodes than configured, and keeps no more death certificates than that; it holds no more bytes of each owner than P8 allows; its list of recent changes has no more owners than it knows nodes and keeps death certificates |
 //! | B2 | size | no datagram is larger than configured, and no message on a stream is larger than its bound |
@@ -44,6 +44,7 @@ mod calm;
 mod claims;
 mod copies;
 mod departures;
+mod detection;
 mod ghost;
 mod lives;
 mod loads;
@@ -126,6 +127,8 @@ pub(crate) struct Checker {
     longest_memory: Duration,
     /// When a node last changed its belief of another one.
     believed_at: Option<Moment>,
+    /// When the scenario's faults ended.
+    calm_since: Option<Moment>,
     topics: topics::Topics,
     /// The faults of links.
     troubles: Vec<troubles::Trouble>,

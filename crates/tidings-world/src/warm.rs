@@ -77,6 +77,7 @@ impl Simulation {
             address: place.address(),
             heartbeat: core.heartbeat(),
             age: Duration::ZERO,
+            is_unreachable: false,
         };
         Delta {
             owner: core.name().id(),

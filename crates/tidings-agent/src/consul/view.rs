@@ -193,7 +193,7 @@ impl View {
         let (members, silence) = (self.node.members().await?, self.node.silent().await?);
         let there = members.into_iter().filter(|member| member.standing != MemberState::Departed);
         let host = |member: tidings::Member| {
-            let is_silent = !member.is_self && silence.nodes.binary_search(&member.name).is_ok();
+            let is_silent = !member.is_self && silence.excludes(&member.name);
             let is_up = member.standing == MemberState::Live && !is_silent;
             (member.name.to_string(), Host { address: member.address.ip(), is_up })
         };

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use domain::base::iana::Rtype;
 use domain::base::name::Name;
 use tidings::{Asker, Error, Instance, Label, MemberState, Portion, Unnamed, Within};
+use tidings_services::displaced_nodes;
 
 use super::Dns;
 
@@ -106,7 +107,7 @@ impl Dns {
         if is_doubtful { Found::Doubtful(records) } else { Found::Records(records) }
     }
 
-    /// The address of a node that has not left.
+    /// The address of a node, unless it has left or another node has taken that address.
     async fn of_node(&self, name: &str) -> Result<Found, Error> {
         let members = self.node.members().await?;
         let found = members.iter().find(|member| member.name.as_str().eq_ignore_ascii_case(name));
@@ -122,7 +123,11 @@ impl Dns {
             });
         };
         let address = vec![Record::Address(member.address.ip())];
-        let is_silent = self.node.silent().await?.nodes.contains(&member.name);
+        let silence = self.node.silent().await?;
+        if displaced_nodes(members.iter(), &silence).contains(&member.name) {
+            return Ok(Found::Records(Vec::new()));
+        }
+        let is_silent = silence.excludes(&member.name);
         Ok(match member.standing {
             MemberState::Departed => Found::Records(Vec::new()),
             MemberState::Live if !is_silent => Found::Records(address),

@@ -2,6 +2,7 @@
 
 mod access;
 mod architecture;
+mod churn;
 mod cluster;
 mod commands;
 mod config;

@@ -101,7 +101,8 @@ impl EndpointState {
     /// Its introduction, for a node that does not know it.
     pub(crate) fn introduction(&self, now: Moment) -> Introduction {
         let (name, address, heartbeat) = (self.name().clone(), self.address(), self.heartbeat);
-        Introduction { name, address, heartbeat, age: now.since(self.authored) }
+        let is_unreachable = self.seat.standing() == Some(MemberState::Unreachable);
+        Introduction { name, address, heartbeat, age: now.since(self.authored), is_unreachable }
     }
 
     /// Whether it announced its departure in this life.

@@ -35,6 +35,7 @@ pub(super) fn write(name: &str, version: u64) -> Delta {
         address: ([10, 0, 0, 3], 1).into(),
         heartbeat: Heartbeat(1),
         age: Duration::ZERO,
+        is_unreachable: false,
     };
     let key = (Key::new("key").unwrap(), Entry::new(Some("value".into()), Version(version)));
     Delta {

@@ -44,7 +44,9 @@ impl Detection<'_> {
     /// late, and `id` may have stopped just then. So the probes since count.
     pub(super) fn counts_from(&mut self, id: NodeId, first: Moment, latest: Moment) -> Option<Moment> {
         let endpoint = self.cluster.endpoint(id)?;
-        let heard = endpoint.pulse.last_contact;
+        // A pause shifts the time of the last contact, so only the heartbeat says when the node really ran.
+        let is_shifted = endpoint.pulse.last_contact <= self.detector.resumed;
+        let heard = if is_shifted { endpoint.authored } else { endpoint.pulse.last_contact };
         if heard < first {
             return Some(first);
         }

@@ -22,6 +22,10 @@ impl Detection<'_> {
         let now = self.now.moment;
         self.detector.hold_until = now + 2 * self.config.interval;
         self.detector.strain.slept();
+        // Others allow for an error of one interval when they are told that a node ran.
+        if slept > self.config.interval {
+            self.detector.resumed = now;
+        }
         for id in self.cluster.live().to_vec() {
             if let Some(pulse) = self.pulse_mut(id) {
                 pulse.last_contact = (pulse.last_contact + slept).min(now);
@@ -128,11 +132,20 @@ impl Detection<'_> {
         }
     }
 
-    /// Decides on a node of which nothing is believed yet. It is live, unless the heartbeat that it came with is stale.
-    pub(crate) fn judge_newcomer(&mut self, id: NodeId) {
+    /// Decides on a node of which nothing is believed yet. `is_unreachable` is the verdict of the node that introduced it.
+    ///
+    /// Without a verdict, the node is live unless its heartbeat is stale. The introducer may be of an earlier release,
+    /// or may have just woken from a long pause.
+    pub(crate) fn judge_newcomer(&mut self, id: NodeId, is_unreachable: bool) {
         let now = self.now.moment;
         if self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed()) {
             return;
+        }
+        if is_unreachable && !flaw!(VerdictsIgnored) {
+            self.cluster.enter(id, MemberState::Unreachable);
+            self.adopt_verdict(id);
+            let phi = self.rules().silence(id).max(self.config.threshold);
+            return self.say(id, EventKind::Unreachable { phi, cause: Cause::Attempts });
         }
         let floor =
             self.rules().floor_among(self.cluster.live().len() + self.detector.strangers.max(UNNAMED));
@@ -151,9 +164,15 @@ impl Detection<'_> {
         }
     }
 
+    /// Records that another node has marked `id` as unreachable. That took at least the patience, so heartbeats from
+    /// before then don't bring `id` back.
+    fn adopt_verdict(&mut self, id: NodeId) {
+        self.detector.company.mark_unreachable(id, self.now.moment - self.config.patience());
+    }
+
     /// A known node is in a new life. What was believed of the old one no longer holds. Only how often its heartbeats
     /// come, and how late, still does, since that depends on the way that they take.
-    pub(crate) fn judge_restart(&mut self, id: NodeId) {
+    pub(crate) fn judge_restart(&mut self, id: NodeId, is_unreachable: bool) {
         let Some(endpoint) = self.cluster.life_mut(id) else { return };
         let authored = endpoint.authored;
         endpoint.pulse.begin_life(authored);
@@ -164,8 +183,9 @@ impl Detection<'_> {
         self.detector.suspected_here.remove(&id);
         match self.cluster.standing(id) {
             Some(MemberState::Live) => self.look_again(id),
+            Some(MemberState::Unreachable) if is_unreachable => self.adopt_verdict(id),
             Some(MemberState::Unreachable) => self.revive(id, authored),
-            Some(MemberState::Departed) | None => self.judge_newcomer(id),
+            Some(MemberState::Departed) | None => self.judge_newcomer(id, is_unreachable),
         }
         // A start does not count as a return.
         self.detector.company.forget_return(id);

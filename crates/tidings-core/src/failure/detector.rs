@@ -26,8 +26,10 @@ pub(crate) struct Detector {
     pub(super) untold: BTreeSet<NodeId>,
     pub(super) alarm_after: Moment,
     pub company: Company,
-    /// Before `hold_until`, no node is marked as unreachable. `resumed` is when this node was alone last.
+    /// No node is marked as unreachable before this time.
     pub(super) hold_until: Moment,
+    /// When this node last recovered from a pause or from being alone. Contacts from before then refute no evidence,
+    /// because a pause shifts their times.
     pub(super) resumed: Moment,
     /// Until when this node is learning most of the cluster, and how many unknown nodes the last message named that told of
     /// state.

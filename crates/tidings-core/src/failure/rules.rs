@@ -165,7 +165,7 @@ impl<'a> Rules<'a> {
     }
 
     /// Whether `id` is live, and no probe of this node's own has failed since the last contact.
-    fn is_unsuspected(&self, id: NodeId) -> bool {
+    pub(crate) fn is_unsuspected(&self, id: NodeId) -> bool {
         self.cluster.standing(id) == Some(MemberState::Live) && !self.detector.suspected_here.contains(&id)
     }
 

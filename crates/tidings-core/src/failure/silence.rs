@@ -14,12 +14,23 @@ const ONE_WAY: u8 = 12;
 pub struct Silence {
     /// Nodes that are known to have answered no node for three intervals, sorted by name.
     pub nodes: Vec<NodeName>,
+    /// Those of `nodes` whose silence a pause shorter than the patience would explain, sorted by name. Lookups still use
+    /// them.
+    pub within_patience: Vec<NodeName>,
     /// Nodes that are known to run, but no longer answer this node. Messages get lost on the way there or on the way
     /// back.
     pub one_way: Vec<NodeName>,
     /// Whether this node has received no message from any node for three intervals. Then its own network is the
     /// likelier cause.
     pub is_alone: bool,
+}
+
+impl Silence {
+    /// Returns whether the node `name` has been silent for longer than the patience, so that it should get no requests.
+    #[must_use]
+    pub fn excludes(&self, name: &NodeName) -> bool {
+        self.nodes.binary_search(name).is_ok() && self.within_patience.binary_search(name).is_err()
+    }
 }
 
 impl Rules<'_> {
@@ -44,11 +55,38 @@ impl Rules<'_> {
         let was_gone = |id| self.detector.company.returned_at(id).is_some();
         let is_silent =
             |id, phi: f64| is_alone || are_many || phi >= 2.0 * self.config.threshold || was_gone(id);
-        let names = found.iter().filter(|(id, phi)| is_silent(*id, *phi)).map(|(id, _)| id);
-        let mut nodes: Vec<_> =
-            names.filter_map(|&id| Some(self.cluster.endpoint(id)?.name().clone())).collect();
-        nodes.sort_unstable();
-        Silence { nodes, one_way, is_alone }
+        let silent: Vec<_> =
+            found.iter().filter(|(id, phi)| is_silent(*id, *phi)).map(|(id, _)| *id).collect();
+        let within_patience = silent.iter().copied().filter(|&id| self.is_within_patience(id, is_alone));
+        Silence {
+            within_patience: self.sorted_names(within_patience),
+            nodes: self.sorted_names(silent.iter().copied()),
+            one_way,
+            is_alone,
+        }
+    }
+
+    fn sorted_names(&self, ids: impl Iterator<Item = NodeId>) -> Vec<NodeName> {
+        let mut names: Vec<_> =
+            ids.filter_map(|id| Some(self.cluster.endpoint(id)?.name().clone())).collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// Whether a pause shorter than the patience would explain the silence of `id`.
+    fn is_within_patience(&self, id: NodeId, is_alone: bool) -> bool {
+        let patience = self.config.patience();
+        match self.suspicion(id).filter(|_| !is_alone) {
+            // While many nodes are suspected, the probe that would show that the patience is over can come late.
+            Some(suspicion) => {
+                !suspicion.is_ripe(patience)
+                    && self.now.since(suspicion.first) < patience + self.config.interval
+            }
+            None => self
+                .cluster
+                .endpoint(id)
+                .is_some_and(|known| self.now.since(known.pulse.last_contact) < patience),
+        }
     }
 
     /// Live nodes that were heard of just now, but did not answer so often in a row that it is no chance.

@@ -5,7 +5,7 @@
 
 use crate::event::Cause;
 use crate::failure::evidence::Suspicion;
-use crate::failure::rules::Rules;
+use crate::failure::rules::{Rules, SILENT};
 use crate::name::NodeId;
 use crate::snapshot::MemberState;
 use crate::time::Moment;
@@ -27,7 +27,7 @@ pub(crate) enum Verdict {
     OnlyHearsay,
     /// This node slept, was alone, or is learning most of the cluster (D3).
     OnHold,
-    /// This node had no contact with any other one either. The fault may be its own (D2).
+    /// This node has no witness: it had no contact with any other node either. The fault may be its own (D2).
     HearsNobody,
     /// The node came back lately. The evidence has to last for longer (D7).
     CameBackLately,
@@ -56,6 +56,8 @@ pub(crate) struct Case {
 pub(crate) struct FailedProbes {
     /// When the first of them was sent.
     pub first: Moment,
+    /// Since when another node must have run to count as a witness.
+    pub witnesses_since: Moment,
     /// Whether they are spread over the patience.
     pub are_spread: bool,
     /// What they amount to.
@@ -86,17 +88,17 @@ impl Case {
         let objection =
             self.probes.map_or(Some(Verdict::TooLittleEvidence), |probes| probes.objection(self.threshold));
         let counted = self.probes.filter(|_| objection.is_none());
-        let (phi, cause, since) = match counted {
-            Some(FailedProbes { first, weight, .. }) if weight.counted > self.silence => {
-                (weight.counted, Cause::Attempts, first)
+        let (phi, cause, since, witnesses_since) = match counted {
+            Some(probes) if probes.weight.counted > self.silence => {
+                (probes.weight.counted, Cause::Attempts, probes.first, probes.witnesses_since)
             }
-            Some(_) | None => (self.silence, Cause::Silence, self.last_contact),
+            Some(_) | None => (self.silence, Cause::Silence, self.last_contact, self.last_contact),
         };
         if !reaches(phi, self.threshold) {
             objection.unwrap_or(Verdict::TooLittleEvidence)
         } else if self.is_on_hold {
             Verdict::OnHold
-        } else if self.others_heard.is_some_and(|heard| heard < since) {
+        } else if self.others_heard.is_some_and(|heard| heard < witnesses_since) {
             Verdict::HearsNobody
         } else if self.came_back {
             Verdict::CameBackLately
@@ -175,6 +177,7 @@ impl Rules<'_> {
         let has_own = suspicion.failed > 0;
         Some(FailedProbes {
             first: suspicion.first,
+            witnesses_since: self.witnesses_since(suspicion.first),
             are_spread,
             weight,
             all_count: self.all_count(),
@@ -208,12 +211,23 @@ impl Rules<'_> {
         }
     }
 
-    /// The most that the probes of one reporting node may amount to against `id`, also those of this node. If other nodes
-    /// answer, it takes several reporting nodes.
+    /// The most that the probes of one reporting node may amount to against `id`, including those of this node. The
+    /// more witnesses there are, the more of them have to report.
     pub(super) fn cap(&self, id: NodeId, first: Moment) -> f64 {
-        let reporters =
-            u32::try_from(1 + self.detector.company.others_since(first, id)).expect("four at most");
+        let witnesses = self.detector.company.others_since(self.witnesses_since(first), id);
+        let reporters = u32::try_from(1 + witnesses).expect("four at most");
         (self.config.threshold / f64::from(reporters)).max(2.0)
+    }
+
+    /// Since when a node must have run to be a witness of a suspicion that began at `first`.
+    ///
+    /// The window moves on with time. A witness that has crashed will never report, so a verdict must not keep waiting
+    /// for it.
+    fn witnesses_since(&self, first: Moment) -> Moment {
+        if flaw!(DeadWitnesses) {
+            return first;
+        }
+        first.max(self.now - (self.config.patience() + SILENT * self.config.interval))
     }
 
     /// Whether the evidence against `id` is strong, so that all nodes should know of it. It is if it amounts to half the
@@ -268,6 +282,7 @@ mod tests {
         let weight = Weight { all: 12.0, counted: 9.0, lacks_helpers: false };
         let probes = FailedProbes {
             first: SENT,
+            witnesses_since: SENT,
             are_spread: true,
             weight,
             all_count: false,
@@ -347,6 +362,8 @@ mod tests {
         let heard = |at| after(|case, _| case.others_heard = at).0;
         assert_eq!(heard(Some(Moment::from_micros(6))), Verdict::HearsNobody);
         assert_eq!([heard(None), heard(Some(SENT))], [after(|_, _| {}).0; 2], "there is no other one");
+        let later = after(|_, probes| probes.witnesses_since = Moment::from_micros(9)).0;
+        assert_eq!(later, Verdict::HearsNobody, "the only witness has fallen silent");
         let little = after(|case, probes| (case.is_on_hold, probes.weight.counted) = (true, 7.0)).0;
         assert_eq!(little, Verdict::TooLittleEvidence, "what is lacking is said first");
     }

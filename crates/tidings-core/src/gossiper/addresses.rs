@@ -140,7 +140,8 @@ mod tests {
     fn introduce(ann: &mut Gossiper, life: u64, last: u8) -> NodeId {
         let name = NodeName::new("bob").unwrap();
         let (owner, age) = (name.id(), Duration::ZERO);
-        let introduction = Introduction { name, address: place(last), heartbeat: Heartbeat(1), age };
+        let introduction =
+            Introduction { name, address: place(last), heartbeat: Heartbeat(1), age, is_unreachable: false };
         let (generation, nothing) = (Generation(life), Version(0));
         let (span, introduction, entries) = (Span::Reset, Some(introduction), Vec::new());
         let delta = Delta {

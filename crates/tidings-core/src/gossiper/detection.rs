@@ -1,7 +1,5 @@
 //! What failure detection is told, and the probes that it wants.
 
-use std::time::Duration;
-
 use super::Gossiper;
 use super::call::Received;
 use crate::failure::detection::Detection;
@@ -37,16 +35,18 @@ impl Gossiper {
 
     /// Notices that this node slept: it was told the time long after its next exchange was due.
     pub(super) fn notice_pause(&mut self, now: Time) {
+        let last_call = self.clock.now;
         self.see_time(now);
         if now.moment <= self.clock.next {
             return; // As mostly.
         }
         let slept = now.moment.since(self.clock.next);
-        if flaw!(SleepUnnoticed) || slept <= (self.config.interval / 2).max(Duration::from_millis(100)) {
+        if flaw!(SleepUnnoticed) || slept <= self.config.pause_threshold() {
             return;
         }
         self.clock.next = self.clock.next.max(now.moment);
         self.extend_departure(slept);
+        self.expect_backlog(now.moment, now.moment.since(last_call));
         self.detection(now).wake_up(slept);
     }
 
@@ -77,10 +77,9 @@ impl Gossiper {
             self.contacts.forget_remembered();
         }
         self.contacts.hear_answer(exchange.to, now.moment);
-        if let Some(with) = exchange.with.filter(|&with| with != id) {
+        if exchange.with != Some(id) {
             // Another node is at that address now.
-            self.miss(with, exchange.to);
-            self.detection(now).count_failed_probe(with, exchange.sent);
+            self.fail_probe(now, exchange);
         }
         self.find(id, exchange.to);
         self.round_trips.answered(id, now.moment.since(exchange.sent), self.config.interval);
@@ -92,10 +91,15 @@ impl Gossiper {
         let failed = self.exchanges.fail(now.moment);
         self.detector.strain.missed(failed.len());
         for exchange in failed {
-            if let Some(id) = exchange.with {
-                self.miss(id, exchange.to);
-                self.detection(now).count_failed_probe(id, exchange.sent);
-            }
+            self.fail_probe(now, &exchange);
+        }
+    }
+
+    /// Counts `exchange` as a failed probe of the node that should have answered it, if one was expected.
+    pub(super) fn fail_probe(&mut self, now: Time, exchange: &Exchange) {
+        if let Some(id) = exchange.with {
+            self.miss(id, exchange.to);
+            self.detection(now).count_failed_probe(id, exchange.sent);
         }
     }
 
@@ -164,8 +168,8 @@ impl Gossiper {
 
     /// Adds the evidence that `from` sent to what is known.
     pub(super) fn hear_evidence(&mut self, now: Time, from: NodeId, evidence: &[Evidence]) {
-        if evidence.is_empty() {
-            return; // As mostly, and without a search.
+        if evidence.is_empty() || self.is_reading_backlog(now.moment) {
+            return;
         }
         if self.cluster.standing(from) != Some(MemberState::Live) {
             return evidence.iter().for_each(|_| self.drop_for("stranger"));

@@ -73,6 +73,7 @@ impl Gossiper {
 
     fn receive_from_other(&mut self, received: &Received, body: Body) -> Result<(), Rejected> {
         let &Received { now, from, sender, .. } = received;
+        self.check_backlog(received, &body)?;
         let quarters = quarters(&body);
         if quarters > 0 && !self.proofs.spend(from, quarters, now.moment) {
             return Err(Rejected::Flood);
@@ -130,6 +131,8 @@ impl Gossiper {
             return Rejected::OwnName;
         };
         self.contacts.shun(exchange.to, now.moment + 30 * self.config.interval);
+        // This node has the address now, so the node that was expected there did not answer.
+        self.fail_probe(now, &exchange);
         Rejected::Echo
     }
 

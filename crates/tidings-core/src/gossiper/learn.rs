@@ -27,7 +27,7 @@ impl Gossiper {
     /// A message came from `sender` itself. This is the freshest sign of life there can be.
     pub(super) fn hear(&mut self, now: Time, sender: Sender) {
         self.detector.company.listen_to(sender.id);
-        if !self.hear_life(now, sender.id, sender.head, now.moment) {
+        if !self.is_reading_backlog(now.moment) && !self.hear_life(now, sender.id, sender.head, now.moment) {
             self.detection(now).hear_directly(sender.id, sender.head);
         }
     }
@@ -40,7 +40,7 @@ impl Gossiper {
                 self.drop_for("unbelievable");
             } else if line.id == self.cluster.me() {
                 self.hear_of_myself(now, head);
-            } else {
+            } else if !self.is_reading_backlog(now.moment) {
                 self.hear_life(now, line.id, head, now.moment - line.age);
             }
         }
@@ -152,6 +152,7 @@ impl Gossiper {
         } else {
             self.cluster.apply(&self.bounded(delta), now.moment, floor)
         };
+        let is_unreachable = delta.introduction.as_ref().is_some_and(|who| who.is_unreachable);
         let changes = match learned {
             Learned::Nothing if delta.line().certificate().is_some() => {
                 self.rumors.forget(id);
@@ -168,7 +169,7 @@ impl Gossiper {
             }
             Learned::Newcomer(changes) => {
                 self.say(now, id, EventKind::Joined);
-                self.detection(now).judge_newcomer(id);
+                self.detection(now).judge_newcomer(id, is_unreachable);
                 self.look_whether_it_is_reached(id);
                 self.see_life_begin(id, delta.max);
                 changes
@@ -178,7 +179,7 @@ impl Gossiper {
                     self.say(now, id, EventKind::Restarted);
                 }
                 self.look_where_it_is_now(id);
-                self.detection(now).judge_restart(id);
+                self.detection(now).judge_restart(id, is_unreachable);
                 self.see_life_begin(id, delta.max);
                 changes
             }

@@ -41,7 +41,10 @@ impl Gossiper {
             self.begin_round(now);
         } else if slot < self.partners().len() {
             let live = self.rng.pick(&self.contacts.among(&self.cluster, MemberState::Live)).copied();
-            live.into_iter().for_each(|id| self.gossip_with(now, id));
+            if let Some(id) = live {
+                let partner = self.avoid_suspected(id);
+                self.gossip_with(now, partner);
+            }
         }
     }
 
@@ -68,7 +71,7 @@ impl Gossiper {
         self.detector.begin_round(self.rules(now.moment).retries());
         self.forget_evidence(now);
         self.collect_if_due(now);
-        self.exchanges.forget(now.moment, 10 * self.config.interval.max(Duration::from_millis(100)));
+        self.exchanges.forget(now.moment, self.config.exchange_lifetime());
         self.go_on_with_programs(now);
         self.detection(now).mark_all_unreachable();
         self.look_who_is_there(now);
@@ -100,9 +103,28 @@ impl Gossiper {
         let partners = choice::partners(&mut self.rng, among, is_seed);
         let one = partners.live.and_then(|place| live.get(place));
         let past = partners.unreachable.and_then(|place| remembered.get(place.checked_sub(lost.len())?));
-        let lost = partners.unreachable.and_then(|place| lost.get(place));
         let seed = partners.seed.and_then(|place| seeds.get(place));
-        ([one.copied(), lost.copied()], [past.copied(), seed.copied()])
+        let addresses = [past.copied(), seed.copied()];
+        let last_heard = |id| self.cluster.endpoint(id).map(|endpoint| endpoint.authored);
+        let unreachable = partners
+            .unreachable
+            .filter(|place| *place < lost.len())
+            .map(|place| choice::favor_recent(&mut self.rng, &lost, place, last_heard));
+        let live = one.copied().map(|id| self.avoid_suspected(id));
+        ([live, unreachable], addresses)
+    }
+
+    /// Replaces a drawn partner that has failed a probe by a random one that has not, if there is any.
+    ///
+    /// Suspected nodes are probed beside the rounds. If they took up rounds as well, the survivors of a mass crash would
+    /// hardly ever gossip with each other.
+    fn avoid_suspected(&mut self, drawn: NodeId) -> NodeId {
+        let rules = self.rules(self.clock.now);
+        if rules.is_unsuspected(drawn) {
+            return drawn;
+        }
+        let others: Vec<_> = self.partners().iter().copied().filter(|&id| rules.is_unsuspected(id)).collect();
+        self.rng.pick(&others).copied().unwrap_or(drawn)
     }
 
     fn beat(&mut self, now: Time) {

@@ -12,7 +12,6 @@ use crate::name::NodeId;
 use crate::query::Way;
 use crate::rng::Rng;
 use crate::rumor::{LONGEST_RELAY, Offerer, RELAY, Subject, ring};
-use crate::snapshot::MemberState;
 use crate::time::{Moment, Time};
 use crate::version::Version;
 use crate::wire::size;
@@ -179,8 +178,9 @@ impl Gossiper {
             neighbours.truncate(usize::BITS as usize / 2);
             return neighbours;
         }
-        let is_live = |id| self.cluster.standing(id) == Some(MemberState::Live);
-        ring::around(self.cluster.endpoints().ids(), self.cluster.me(), is_live)
+        // A suspected node would most likely not pass the rumor on. If it runs, the probes bring it up to date.
+        let rules = self.rules(self.clock.now);
+        ring::around(self.cluster.endpoints().ids(), self.cluster.me(), |id| rules.is_unsuspected(id))
     }
 
     /// A rumor that offers what this node has of the owners in `lines`. It need not list this node's own state, since

@@ -1,7 +1,11 @@
-//! Which nodes to gossip with: Cassandra's three rules, and no other.
+//! Which nodes to gossip with: Cassandra's three rules, adapted so that dead members don't crowd out the others.
+
+use std::cmp::Reverse;
 
 use crate::config::SeedRule;
+use crate::name::NodeId;
 use crate::rng::Rng;
+use crate::time::Moment;
 
 /// What the rules look at. None of the three counts includes this node.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +33,8 @@ pub(crate) struct Partners {
 /// - a random live node;
 /// - a random unreachable node, with probability unreachable / (live + 1);
 /// - a seed, if the live node is none, or if fewer nodes are live than there are seeds. It is always chosen if no node
-///   is live, and otherwise with probability seeds / (live + unreachable).
+///   is live, and otherwise with probability seeds / live. Cassandra also counts unreachable nodes here, which would
+///   make seeds useless for healing a partition once hundreds of members are dead.
 pub(crate) fn partners(rng: &mut Rng, among: Standings, is_seed: impl Fn(usize) -> bool) -> Partners {
     let Standings { live, unreachable, seeds, rule } = among;
     let mut partners = Partners::default();
@@ -44,10 +49,29 @@ pub(crate) fn partners(rng: &mut Rng, among: Standings, is_seed: impl Fn(usize) 
         SeedRule::NoSeed => false,
     };
     let due = seeds > 0 && (few_live || !partners.live.is_some_and(is_seed));
-    if due && (live == 0 || rng.chance(seeds, live + unreachable)) {
+    if due && (live == 0 || rng.chance(seeds, live)) {
         partners.seed = Some(rng.below(seeds));
     }
     partners
+}
+
+/// How many unreachable nodes count as recently lost.
+const RECENT: usize = 8;
+
+/// Returns the unreachable node to try: half of the time the one at `drawn`, and otherwise one of the few that were
+/// heard of last. Those are the most likely to be behind a partition rather than gone for good.
+pub(crate) fn favor_recent(
+    rng: &mut Rng,
+    unreachable: &[NodeId],
+    drawn: usize,
+    last_heard: impl Fn(NodeId) -> Option<Moment>,
+) -> NodeId {
+    if unreachable.len() <= RECENT || rng.chance(1, 2) {
+        return unreachable[drawn];
+    }
+    let mut by_recency: Vec<_> = unreachable.iter().map(|&id| (Reverse(last_heard(id)), id)).collect();
+    let (_, &mut (_, id), _) = by_recency.select_nth_unstable(rng.below(RECENT));
+    id
 }
 
 #[cfg(test)]
@@ -91,8 +115,9 @@ mod tests {
 
     #[test]
     fn a_seed_is_added_unless_one_was_met() {
-        // Met with probability 1/4; else added with probability 1/(4 + 1).
-        near(shares(4, 1, 1, RULE, 1)[2], 0.75 * 0.2);
+        // Met with probability 1/4; else added with probability 1/4, however many nodes are unreachable.
+        near(shares(4, 1, 1, RULE, 1)[2], 0.75 * 0.25);
+        near(shares(4, 600, 1, RULE, 1)[2], 0.75 * 0.25);
     }
 
     #[test]

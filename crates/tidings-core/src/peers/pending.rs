@@ -58,6 +58,11 @@ impl Exchanges {
         }
     }
 
+    /// The exchange of this number.
+    pub(crate) fn get(&self, number: u32) -> Option<&Exchange> {
+        Some(&self.0[self.place(number).ok()?].1)
+    }
+
     /// Ends the exchange of this number, and returns it.
     pub(crate) fn end(&mut self, number: u32) -> Option<Exchange> {
         let place = self.place(number).ok()?;

@@ -21,6 +21,7 @@ mod frames;
 mod padding;
 mod parts;
 pub(crate) mod size;
+mod verdicts;
 
 pub use bytes::{Reader, Writer};
 pub use frames::{Frames, frame};
@@ -87,8 +88,9 @@ const PADDING: u8 = 23;
 const GONE: u8 = 24;
 const MARKS: u8 = 25;
 const UNREACHABLE: u8 = 26;
+const VERDICTS: u8 = 27;
 /// The highest tag that this release knows; later ones add above it.
-const LAST: u8 = UNREACHABLE;
+const LAST: u8 = VERDICTS;
 
 /// Why bytes are no message for this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -303,11 +305,13 @@ fn write_sections(out: &mut Writer, message: &Message) {
             some_section(out, BEATS, ack.beats.as_slice(), parts::write_beats);
             some_section(out, SHARE, ack.share.as_slice(), parts::write_shares);
             some_section(out, MARKS, &ack.missing, parts::write_missing);
+            verdicts::write(out, &ack.deltas);
         }
         Body::Ack2(news) => {
             some_section(out, DELTAS, &news.deltas, parts::write_deltas);
             some_section(out, LARGE, &news.large, write_lines);
             some_section(out, MUCH, if news.has_much { &[()] } else { &[] }, |_, _| {});
+            verdicts::write(out, &news.deltas);
         }
         Body::Push(push) => {
             out.section(SUMMARY, |out| out.word(push.summary.0));
@@ -317,6 +321,7 @@ fn write_sections(out: &mut Writer, message: &Message) {
             some_section(out, DELTAS, &push.deltas, parts::write_deltas);
             some_section(out, EVIDENCE, &push.evidence, parts::write_evidence);
             some_section(out, LARGE, &push.large, write_lines);
+            verdicts::write(out, &push.deltas);
         }
         Body::Rumor(rumor) => {
             some_section(out, LINES, &rumor.lines, write_lines);
@@ -324,6 +329,7 @@ fn write_sections(out: &mut Writer, message: &Message) {
             some_section(out, EVIDENCE, &rumor.evidence, parts::write_evidence);
             some_section(out, FEEDBACK, if rumor.wants_feedback { &[()] } else { &[] }, |_, _| {});
             some_section(out, TOPICS, if rumor.is_of_topics { &[()] } else { &[] }, |_, _| {});
+            verdicts::write(out, &rumor.deltas);
         }
         Body::Ask(lines) => some_section(out, LINES, lines, write_lines),
         Body::Refusal(refusal) => {
@@ -397,7 +403,7 @@ fn read_checked(&[version, highest, kind]: &[u8; 3], sections: Reader<'_>) -> Re
 fn read_message(kind: u8, mut sections: Sections<'_>) -> Result<Message, WireError> {
     let sender = sections.required(SENDER, parts::read_sender)?;
     let exchange = sections.required(EXCHANGE, Reader::half)?;
-    let body = match kind {
+    let mut body = match kind {
         SYN | PULL => Body::Syn(read_syn(&mut sections, kind == PULL)?),
         ACK => Body::Ack(Ack {
             summary: Summary(sections.required(SUMMARY, Reader::word)?),
@@ -454,6 +460,7 @@ fn read_message(kind: u8, mut sections: Sections<'_>) -> Result<Message, WireErr
         SEEN => Body::Seen(read_seen(&mut sections)?),
         _ => return Err(WireError::Malformed("an unknown kind")),
     };
+    verdicts::read(&mut sections, &mut body)?;
     sections.finish()?;
     Ok(Message { sender, exchange, body })
 }

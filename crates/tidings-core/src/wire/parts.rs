@@ -475,7 +475,9 @@ fn read_introduction(bytes: &mut Reader<'_>) -> Result<Introduction, WireError> 
     let name = read_name(bytes)?;
     let address = read_address(bytes)?;
     let heartbeat = Heartbeat(bytes.varint()?);
-    Ok(Introduction { name, address, heartbeat, age: Duration::from_millis(bytes.varint()?) })
+    let age = Duration::from_millis(bytes.varint()?);
+    // The verdict has a section of its own, which earlier releases skip.
+    Ok(Introduction { name, address, heartbeat, age, is_unreachable: false })
 }
 
 /// Writes an entry that follows one of version `before`.

@@ -120,7 +120,8 @@ pub(crate) fn delta_without_entries(delta: &Delta) -> usize {
             IpAddr::V4(_) => 7,
             IpAddr::V6(_) => 19,
         };
-        1 + who.name.as_str().len() + address + varint(who.heartbeat.0) + varint(millis(who.age))
+        let verdict = if who.is_unreachable { VERDICT } else { 0 };
+        1 + who.name.as_str().len() + address + varint(who.heartbeat.0) + varint(millis(who.age)) + verdict
     });
     let numbers = [delta.generation.0, delta.after().0, delta.gc.0, delta.max.0, delta.max.0];
     8 + 1 + numbers.map(varint).iter().sum::<usize>() + COUNT + introduction
@@ -139,7 +140,9 @@ pub(crate) fn delta(delta: &Delta) -> usize {
 
 /// The most bytes that any delta takes beside its entries.
 pub(crate) const LARGEST_DELTA: usize = 8 + 1 + 5 * VARINT + COUNT + LARGEST_INTRODUCTION;
-const LARGEST_INTRODUCTION: usize = 1 + 64 + 19 + 2 * VARINT;
+const LARGEST_INTRODUCTION: usize = 1 + 64 + 19 + 2 * VARINT + VERDICT;
+/// The most that the verdict in one introduction takes: its position, and the section if it is the only one.
+const VERDICT: usize = SECTION + COUNT;
 
 /// Whether no digest entry had to be left out of an ACK of at most `datagram` bytes. That is so if there was room for
 /// one more. It is also so if the entries took less than the third of the room that is kept for them, and no delta took

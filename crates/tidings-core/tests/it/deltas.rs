@@ -41,7 +41,13 @@ fn key(number: usize) -> Key {
 
 fn who() -> Introduction {
     let name = NodeName::new("ann").unwrap();
-    Introduction { name, address: ([10, 0, 0, 1], 1).into(), heartbeat: Heartbeat(1), age: Duration::ZERO }
+    Introduction {
+        name,
+        address: ([10, 0, 0, 1], 1).into(),
+        heartbeat: Heartbeat(1),
+        age: Duration::ZERO,
+        is_unreachable: false,
+    }
 }
 
 fn deeds() -> impl Strategy<Value = Vec<Deed>> {

@@ -113,7 +113,8 @@ impl Pair {
     fn tell(&mut self, to: usize, owner: &Gossiper, after: u64) {
         let (name, address, heartbeat) = (owner.name().clone(), owner.address(), Heartbeat(0));
         let id = name.id();
-        let introduction = Introduction { name, address, heartbeat, age: Duration::ZERO };
+        let introduction =
+            Introduction { name, address, heartbeat, age: Duration::ZERO, is_unreachable: false };
         let replica = owner.replica(id).unwrap();
         let theirs = Some((replica.generation(), Version(after)));
         let deltas = vec![replica.cut(id, &introduction, theirs, at(self.seconds).moment, 60_000).unwrap()];

@@ -77,7 +77,7 @@ fn window() -> Window {
 
 fn introduction(name: &str, address: SocketAddr) -> Introduction {
     let (heartbeat, age) = (Heartbeat(200), Duration::from_millis(1_500));
-    Introduction { name: NodeName::new(name).unwrap(), address, heartbeat, age }
+    Introduction { name: NodeName::new(name).unwrap(), address, heartbeat, age, is_unreachable: false }
 }
 
 fn entry(key: &str, value: Option<&str>, version: u64) -> (Key, Entry) {
@@ -127,6 +127,15 @@ fn forgotten() -> Delta {
         id("bob"),
         DeathCertificate { name: NodeName::new("bob").unwrap(), head, entered, until },
     )
+}
+
+/// The deltas as a node sends them that has marked all the introduced nodes as unreachable.
+fn deltas_with_verdicts() -> Vec<Delta> {
+    let mut deltas = deltas();
+    for introduction in deltas.iter_mut().filter_map(|delta| delta.introduction.as_mut()) {
+        introduction.is_unreachable = true;
+    }
+    deltas
 }
 
 #[allow(clippy::too_many_lines)] // One of each kind.
@@ -195,6 +204,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
         ("ack_missing", Body::Ack(Ack { missing: vec![0xfedc], ..ack })),
         ("ack2", Body::Ack2(News { deltas, large, has_much: true })),
         ("ack2_lives", Body::Ack2(News { deltas: vec![lives()], ..News::default() })),
+        ("ack2_verdicts", Body::Ack2(News { deltas: deltas_with_verdicts(), ..News::default() })),
         ("ack2_forgotten", Body::Ack2(News { deltas: vec![forgotten()], ..News::default() })),
         ("refusal", Body::Refusal(Refusal { clock: WallClock(LIFE), others: vec![v4(), v6()] })),
         ("help", Body::Help(evidence())),
@@ -244,7 +254,7 @@ fn picture(name: &str, bytes: &[u8]) -> String {
 }
 
 fn section(tag: u8) -> &'static str {
-    const NAMES: [&str; 26] = [
+    const NAMES: [&str; 27] = [
         "sender",
         "exchange",
         "summary",
@@ -271,6 +281,7 @@ fn section(tag: u8) -> &'static str {
         "gone",
         "marks",
         "unreachable",
+        "verdicts",
     ];
     NAMES[usize::from(tag) - 1]
 }
@@ -314,5 +325,25 @@ fn r43_golden_messages_in_a_later_version_are_refused_as_such() {
         let refused = seal.decode(&bytes).unwrap_err();
         assert_eq!(refused, WireError::Version(PROTOCOL_VERSION + 1), "{name}");
         assert_eq!(refused.reason(), "version");
+    }
+}
+
+#[test]
+fn verdicts_must_name_introductions_in_rising_order() {
+    let seal = Seal::new("golden");
+    let (_, message) = messages().find(|(name, _)| *name == "ack2").unwrap();
+    let introduced = deltas().iter().position(|delta| delta.introduction.is_some()).unwrap();
+    let plain = deltas().iter().position(|delta| delta.introduction.is_none()).unwrap();
+    let decodes = |positions: &[usize]| {
+        let mut bytes = seal.encode(&message);
+        bytes.extend(
+            [&[27, positions.len()], positions].concat().into_iter().map(|n| u8::try_from(n).unwrap()),
+        );
+        seal.reseal(&mut bytes);
+        seal.decode(&bytes).is_ok()
+    };
+    assert!(decodes(&[introduced]));
+    for positions in [&[][..], &[plain], &[introduced, introduced], &[99]] {
+        assert!(!decodes(positions), "{positions:?}");
     }
 }

@@ -333,7 +333,13 @@ fn introduce(node: &mut Gossiper, now: u64, who: &str, key: &str, value: &[u8]) 
     let delta = Delta {
         owner: name(who).id(),
         generation: Generation(LIFE),
-        introduction: Some(Introduction { name: name(who), address: address(who), heartbeat, age }),
+        introduction: Some(Introduction {
+            name: name(who),
+            address: address(who),
+            heartbeat,
+            age,
+            is_unreachable: false,
+        }),
         span: Span::After(Version(0)),
         through: Version(1),
         gc: Version(0),

@@ -54,7 +54,7 @@ pub(crate) fn tell(node: &Gossiper, to: &mut Gossiper, now: Time) {
 pub(crate) fn tell_part(node: &Gossiper, to: &mut Gossiper, now: Time, room: usize) {
     let (name, address, heartbeat) = (node.name().clone(), node.address(), Heartbeat(0));
     let id = name.id();
-    let introduction = Introduction { name, address, heartbeat, age: Duration::ZERO };
+    let introduction = Introduction { name, address, heartbeat, age: Duration::ZERO, is_unreachable: false };
     let replica = node.replica(id).unwrap();
     let theirs = to.replica(id).map(|known| (known.generation(), known.max_version()));
     let deltas = replica.cut(id, &introduction, theirs, now.moment, room).into_iter().collect();

@@ -78,13 +78,13 @@ fn address() -> impl Strategy<Value = SocketAddr> {
 }
 
 fn introduction() -> impl Strategy<Value = Introduction> {
-    ("[A-Za-z0-9._-]{1,64}", address(), any::<u64>(), any::<u32>()).prop_map(|(name, address, h, age)| {
-        Introduction {
-            name: NodeName::new(&name).unwrap(),
-            address,
-            heartbeat: Heartbeat(h),
-            age: Duration::from_millis(age.into()),
-        }
+    let parts = ("[A-Za-z0-9._-]{1,64}", address(), any::<u64>(), any::<u32>(), any::<bool>());
+    parts.prop_map(|(name, address, h, age, is_unreachable)| Introduction {
+        name: NodeName::new(&name).unwrap(),
+        address,
+        heartbeat: Heartbeat(h),
+        age: Duration::from_millis(age.into()),
+        is_unreachable,
     })
 }
 

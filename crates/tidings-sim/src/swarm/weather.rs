@@ -7,7 +7,7 @@ use tidings_core::Rng;
 use super::draw::{Draw, between, pick};
 use tidings_world::scenario::{Action, Scenario, Shape, Way};
 
-/// What is wrong with a whole cluster. About one seed of three has bad weather.
+/// What is wrong with a whole cluster. About two seeds of five have bad weather.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Weather {
     Fine,
@@ -25,6 +25,10 @@ pub(super) enum Weather {
     LongLinks,
     /// A node is away for a while, and another process takes its place.
     Replacements,
+    /// Waves of short-lived nodes join a small cluster and crash.
+    Waves,
+    /// Nodes crash, and new nodes take their addresses.
+    Successors,
 }
 
 impl Weather {
@@ -38,6 +42,8 @@ impl Weather {
             20..25 => Self::ShortIntervals,
             25..30 => Self::LongLinks,
             30..33 => Self::Replacements,
+            33..37 => Self::Waves,
+            37..40 => Self::Successors,
             _ => Self::Fine,
         }
     }
@@ -48,6 +54,13 @@ impl Weather {
             Self::Fine => return,
             Self::ShortIntervals => Duration::from_millis(50),
             Self::LongLinks => Duration::from_millis(200),
+            Self::Waves | Self::Successors => {
+                // With so few nodes, the failure detector needs a report from each of them.
+                scenario.nodes = between(rng, 2, 4);
+                scenario.seeds = scenario.seeds.min(scenario.nodes - 1);
+                scenario.shape = Shape::Full;
+                return;
+            }
             Self::LossyNodes
             | Self::ComingAndGoing
             | Self::Departures
@@ -105,6 +118,12 @@ impl Weather {
                     draw.at(at, None, Action::Crash { node, stays });
                 }
             }
+            Self::Waves => waves(draw),
+            Self::Successors => {
+                let node = draw.number(draw.scenario.seeds, all.len() - 1);
+                let at = draw.moment();
+                draw.at(at, None, Action::Successor { node });
+            }
             Self::Replacements => {
                 let seeds = draw.scenario.seeds;
                 for node in all.into_iter().filter(|node| *node >= seeds).take(few) {
@@ -123,6 +142,21 @@ impl Weather {
     }
 }
 
+/// Adds a few waves of short-lived nodes, and sometimes a node that joins after they have crashed.
+fn waves(draw: &mut Draw<'_>) {
+    let mut at = draw.intervals(3, 15);
+    for _ in 0..draw.number(3, 5) {
+        let lifetime = draw.intervals(0, 1);
+        let action = Action::Wave { count: draw.number(5, 20), lifetime };
+        draw.at(at, None, action);
+        at += lifetime;
+    }
+    if draw.one_in(2) {
+        let later = at + draw.intervals(10, 30);
+        draw.at(later, None, Action::Join {});
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -137,6 +171,8 @@ mod tests {
             Weather::ShortIntervals,
             Weather::LongLinks,
             Weather::Replacements,
+            Weather::Waves,
+            Weather::Successors,
         ];
         for weather in all {
             let seeds = (0..2_000).filter(|&seed| Weather::of(seed) == weather).count();

@@ -50,7 +50,13 @@ impl Liar<'_> {
         key: &str,
     ) -> Delta {
         let name = self.sim.name(subject).clone();
-        let who = Introduction { name, address: subject.address(), heartbeat, age: Duration::ZERO };
+        let who = Introduction {
+            name,
+            address: subject.address(),
+            heartbeat,
+            age: Duration::ZERO,
+            is_unreachable: false,
+        };
         let entry = Entry::new(Some(Value::from("forged")), max);
         let entries = if max == Version(0) { vec![] } else { vec![(Key::new(key).unwrap(), entry)] };
         let (owner, introduction, span) = (self.sim.name(subject).id(), Some(who), Span::After(Version(0)));

@@ -1,6 +1,7 @@
 //! What the protocol does, shown in virtual time. A test named `rNN_` is a failure that some gossip system had.
 
 mod basics;
+mod churn;
 mod deletes;
 mod encryption;
 mod events;

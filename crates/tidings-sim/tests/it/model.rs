@@ -191,6 +191,7 @@ fn who() -> Introduction {
         address: ([10, 0, 0, 1], 1).into(),
         heartbeat: Heartbeat(1),
         age: Default::default(),
+        is_unreachable: false,
     }
 }
 

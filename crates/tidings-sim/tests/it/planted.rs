@@ -92,6 +92,7 @@ each_is_found! {
     l5_no_garbage: Unforgotten is L5 by 1;
     l5_long_links: Hurried is L5 by 145;
     f1_completeness: Unconvicted is F1 by 5;
+    f1_dead_witnesses_are_not_waited_for: DeadWitnesses is F1 by 44;
     f2_accuracy: Hasty is F2 by 7;
     f2_nobody_is_forgotten_who_is_believed_to_run: Silenced is F2 by 61;
     f2_a_lone_accuser: LoneAccuser is F2 by 27;
@@ -99,6 +100,7 @@ each_is_found! {
     f4_no_flapping: Undamped is F4 by 20;
     f5_evidence: OldHeadsCount is F5 by 26;
     f5_nobody_is_back_from_the_dead: Haunting is F5 by 92;
+    f5_newcomers_take_over_verdicts: VerdictsIgnored is F5 by 238;
     f6_departures: Unconfirmed is F6 by 3;
     b1_memory: RecentUnbounded is B1 by 0;
     b1_bytes: BytesUncounted is B1 by 22;

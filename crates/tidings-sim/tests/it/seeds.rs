@@ -76,5 +76,9 @@ mended! {
     left_with_much_to_tell: "left-with-much-to-tell";
     deleted_and_collected_at_once: "deleted-and-collected-at-once";
     left_together_in_small_datagrams: "left-together-in-small-datagrams";
+    a_newcomer_after_a_wave: "a-newcomer-after-a-wave";
+    a_successor_that_cannot_report: "a-successor-that-cannot-report";
+    witnesses_that_crashed: "witnesses-that-crashed";
+    a_crash_during_a_pause: "a-crash-during-a-pause";
     three_of_a_name_in_step: "three-of-a-name-in-step";
 }

@@ -1,10 +1,11 @@
 //! Services and owners of keys, as each node of a cluster knows them.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use tidings_core::{NodeName, Silence};
+use tidings_core::{Config, NodeName, Silence};
 use tidings_services::{Label, Registration, Ring, instances};
-use tidings_sim::{Place, Simulation};
+use tidings_sim::{Arrivals, Disk, Place, Share, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config};
 
@@ -43,6 +44,53 @@ fn instances_of_nodes_that_are_gone_are_live_nowhere() {
         sim.run(SECOND / 10);
         assert!(sim.now() - begun < 8 * SECOND, "somebody still lists who is gone");
         assert!(left.iter().all(|node| live(&sim, *node).is_superset(&stay)), "somebody misses who is there");
+    }
+}
+
+/// Runs for `span`, and counts how often one of the `healthy` nodes leaves another one out of its lookups.
+fn count_omissions(sim: &mut Simulation, healthy: &[Place], viewers: &[Place], span: Duration) -> usize {
+    let (end, healthy) = (sim.now() + span, names(sim, healthy));
+    let mut omissions = 0;
+    while sim.now() < end {
+        sim.run(SECOND / 10);
+        for &viewer in viewers {
+            omissions += healthy.difference(&live(sim, viewer)).count();
+        }
+    }
+    omissions
+}
+
+/// Healthy nodes pause in turn for almost the whole patience, while datagrams are lost and two other nodes crash.
+#[test]
+fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others() {
+    for (count, patience, loss) in
+        [(5, 2, 0), (5, 2, 250), (5, 10, 100), (16, 2, 250), (40, 2, 0), (40, 6, 100)]
+    {
+        let mut sim = Simulation::new(9);
+        let nodes = cluster(&mut sim, count, &Config { patience, ..config() });
+        for &node in &nodes {
+            register(&mut sim, node);
+        }
+        sim.network.loss = Share(loss);
+        sim.run(2 * MINUTE);
+        let (healthy, doomed) = nodes.split_at(count - 2);
+        for turn in 0..20 {
+            let paused = healthy[turn % healthy.len()];
+            let viewers: Vec<_> = healthy.iter().copied().filter(|&node| node != paused).take(4).collect();
+            let crashing = if turn % 2 == 0 { doomed } else { &[] };
+            for &node in crashing {
+                sim.crash(node);
+            }
+            let mut omissions = count_omissions(&mut sim, healthy, &viewers, SECOND);
+            sim.pause(paused, Arrivals::Wait);
+            omissions += count_omissions(&mut sim, healthy, &viewers, patience * SECOND - SECOND / 5);
+            sim.resume(paused);
+            omissions += count_omissions(&mut sim, healthy, &viewers, 5 * SECOND);
+            assert_eq!(omissions, 0, "{count} nodes, patience {patience}, loss {loss}, turn {turn}");
+            for &node in crashing {
+                sim.restart(node, Disk::Lost);
+            }
+        }
     }
 }
 

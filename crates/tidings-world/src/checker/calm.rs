@@ -244,6 +244,7 @@ impl Simulation {
     fn pass(&mut self, interval: Duration) {
         self.run(interval);
         self.end_the_superfluous();
+        self.check_detection_time();
     }
 
     /// Ends the nodes that gave way to another process of their name, or have left, as their processes would end.

@@ -28,6 +28,8 @@ pub(super) struct Seen {
     pub was_heard: bool,
     /// The last conviction: when it was, in which life, and since when the other node had not answered.
     pub conviction: Option<(Moment, Generation, Option<Moment>)>,
+    /// When the other node was last reported as live or restarted.
+    pub live_since: Option<Moment>,
     /// The life in which the other node departed.
     pub departed: Option<Generation>,
     /// The head of the other node when it was forgotten, when its death certificate was entered at the earliest, and

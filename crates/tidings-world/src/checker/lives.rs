@@ -48,7 +48,10 @@ impl Checker {
                 self.says_forgotten(now, place, core, id, now + *remembered_for);
             }
             EventKind::Joined => self.look_for_the_dead(now, place, core, id),
-            EventKind::Restarted => self.count("restarts seen"),
+            EventKind::Restarted => {
+                self.count("restarts seen");
+                self.view(place).seen.entry(id).or_default().live_since = Some(now);
+            }
             EventKind::Live => self.says_live(now, place, core, id, event),
             EventKind::Unreachable { .. } => self.says_unreachable(now, place, core, id, event),
             EventKind::Departed => {
@@ -139,6 +142,10 @@ impl Checker {
         let unheard_since = seen.conviction.and_then(|(_, _, unheard_since)| unheard_since);
         let is_unfounded = !seen.was_heard && convicted_at.is_some_and(|convicted_at| head <= convicted_at);
         seen.was_heard = false;
+        seen.live_since = Some(now);
+        if before.is_none() {
+            self.check_introduction(now, place, id, event.generation);
+        }
         if before == Some(MemberState::Unreachable) {
             self.count("revivals");
         }

@@ -167,6 +167,7 @@ impl Real {
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
             heartbeat: Heartbeat(1),
             age: Duration::ZERO,
+            is_unreachable: false,
         };
         let mut real = Self {
             bounds,

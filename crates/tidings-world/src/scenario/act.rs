@@ -78,7 +78,9 @@ impl Stage<'_> {
                 self.trouble_disk(number, place);
                 self.later(lasts, Turn::MendDisk(place))
             }
-            Action::Join {} => self.join(),
+            Action::Join {} => Some(self.join()).map(drop),
+            Action::Wave { count, lifetime } => self.start_wave(*count, *lifetime),
+            Action::Successor { node } => self.start_successor(*node),
             Action::Remove { node, by } => {
                 let place = self.awake(*by)?;
                 let subject = Some(Place(*node)).filter(|_| *node < self.sim.nodes.len())?;
@@ -123,7 +125,8 @@ impl Stage<'_> {
     /// The place of a node that is down, and may start.
     fn down_at(&self, node: usize) -> Option<Place> {
         let place = Place(node);
-        let occupied = self.strangers.values().any(|&taken| taken == place);
+        let occupied =
+            self.strangers.values().any(|&taken| taken == place) || self.succeeded.contains(&place);
         let is_down = node < self.sim.nodes.len() && !self.sim.is_up(place) && !occupied;
         Some(place).filter(|_| is_down && !self.strangers.contains_key(&place))
     }
@@ -166,7 +169,7 @@ impl Stage<'_> {
         (!all.is_empty()).then_some(())
     }
 
-    fn crash(&mut self, node: usize, stays: bool) -> Option<()> {
+    pub(super) fn crash(&mut self, node: usize, stays: bool) -> Option<()> {
         let place = self.up(node)?;
         self.sim.crash(place);
         if stays {
@@ -196,10 +199,27 @@ impl Stage<'_> {
         Some(())
     }
 
-    fn join(&mut self) -> Option<()> {
+    fn join(&mut self) -> Place {
         let name = format!("node-{}", self.sim.nodes.len());
         let (config, seeds) = (self.scenario.config(), self.seeds());
-        self.sim.start(&name, config, &seeds);
+        self.sim.start(&name, config, &seeds)
+    }
+
+    fn start_wave(&mut self, count: usize, lifetime: Duration) -> Option<()> {
+        for _ in 0..count {
+            let place = self.join();
+            self.later(Some(lifetime), Turn::Crash(place))?;
+        }
+        Some(())
+    }
+
+    fn start_successor(&mut self, node: usize) -> Option<()> {
+        let place = self.up(node).filter(|place| !self.strangers.contains_key(place))?;
+        self.crash(node, true)?;
+        self.succeeded.insert(place);
+        let name = format!("node-{}", self.sim.nodes.len());
+        let (config, seeds) = (self.scenario.config(), self.seeds());
+        self.sim.occupy(place, &name, config, &seeds);
         Some(())
     }
 

@@ -37,7 +37,8 @@ impl Scenario {
     /// Drops the steps that are not allowed.
     pub fn drop_impossible(&mut self) {
         let mut steps = std::mem::take(&mut self.steps);
-        let places = self.nodes + steps.iter().filter(|step| step.action.adds_a_node()).count();
+        let places =
+            steps.iter().map(|step| step.action.added_nodes()).fold(self.nodes, usize::saturating_add);
         steps.retain(|step| self.check_step_among(step, places).is_ok());
         self.steps = steps;
     }
@@ -63,8 +64,8 @@ impl Scenario {
     }
 
     fn check_step(&self, step: &Step) -> Result<(), Wrong> {
-        let added = self.steps.iter().filter(|step| step.action.adds_a_node()).count();
-        self.check_step_among(step, self.nodes + added)
+        let added = self.steps.iter().map(|step| step.action.added_nodes());
+        self.check_step_among(step, added.fold(self.nodes, usize::saturating_add))
     }
 
     /// Checks a step of a scenario that has `places` nodes, including the nodes that join later.
@@ -93,6 +94,7 @@ impl Scenario {
         if let Some(node) = action.nodes().into_iter().find(|node| *node >= places) {
             return wrong("node", &node, format!("there are {places}, numbered from 0"));
         }
+        check_wave(action)?;
         check_shares(action)?;
         check_spans(action)?;
         check_write(action)
@@ -120,6 +122,14 @@ fn check_every(every: Duration, lasts: Option<Duration>, action: &Action) -> Res
         }
         Some(_) | None => Ok(()),
     }
+}
+
+fn check_wave(action: &Action) -> Result<(), Wrong> {
+    let Action::Wave { count, lifetime } = action else { return Ok(()) };
+    if !(1..=1_000).contains(count) {
+        return wrong("count", count, "it must be from 1 to 1000");
+    }
+    check_span("lifetime", *lifetime)
 }
 
 fn check_shares(action: &Action) -> Result<(), Wrong> {

@@ -70,6 +70,8 @@ pub(super) struct Stage<'a> {
     /// The nodes that stay down. And the strangers, each with the place whose address it has.
     pub(super) staying: BTreeSet<Place>,
     pub(super) strangers: BTreeMap<Place, Place>,
+    /// The nodes whose address a successor has taken. They can never start again.
+    pub(super) succeeded: BTreeSet<Place>,
     done: BTreeMap<&'static str, u64>,
     /// The steps that did something, and those that did nothing at some time.
     acted: BTreeSet<usize>,
@@ -86,6 +88,7 @@ pub(super) enum Turn {
     Relieve,
     MendDisk(Place),
     Start(Place, Disk),
+    Crash(Place),
 }
 
 /// How many milliseconds a clock may be wrong for good: half of what other nodes believe.
@@ -115,6 +118,7 @@ impl<'a> Stage<'a> {
             host: None,
             staying,
             strangers,
+            succeeded: BTreeSet::new(),
             done: BTreeMap::new(),
             acted: BTreeSet::new(),
             idle: BTreeSet::new(),
@@ -211,6 +215,7 @@ impl<'a> Stage<'a> {
             let pause = next.saturating_sub(self.sim.now()).clamp(Duration::from_micros(1), interval);
             self.sim.run(pause);
             self.sim.end_the_superfluous();
+            self.sim.check_detection_time();
             while let Some(entry) = self.agenda.first_entry().filter(|entry| entry.key().0 <= self.sim.now())
             {
                 if entry.key().0 >= end {
@@ -267,6 +272,9 @@ impl<'a> Stage<'a> {
                 self.sim.break_disk(place, false);
                 self.sim.hang_disk(place, false);
             }
+            Turn::Crash(place) => {
+                self.crash(place.0, true);
+            }
             Turn::Start(place, disk) => {
                 if !self.sim.is_up(place) {
                     self.sim.restart(place, disk);
@@ -320,6 +328,10 @@ impl<'a> Stage<'a> {
             }
         }
         self.sim.places().into_iter().for_each(|place| self.sim.look_up(place));
+        let now = self.sim.now;
+        if let Some(checker) = &mut self.sim.checker {
+            checker.faults_ended(now);
+        }
     }
 
     /// Lets nodes write while nothing goes wrong. The writes of nodes that write little must not wait for those of

@@ -127,6 +127,14 @@ pub enum Action {
     /// A node crashes, and a node of another cluster starts at its address. The seeds of that node are the nodes of
     /// this cluster.
     Stranger { node: usize },
+    /// A node crashes for good, and a new node of this cluster starts at its address under another name.
+    Successor { node: usize },
+    /// `count` new nodes join, and crash for good after `lifetime`, like short-lived pods.
+    Wave {
+        count: usize,
+        #[serde(with = "span")]
+        lifetime: Duration,
+    },
     /// A share of all datagrams is lost.
     Loss { share: f64 },
     /// A share of the datagrams of some nodes is lost: those that they send, those that are sent to them, or both.
@@ -213,7 +221,7 @@ impl Streams {
 
 impl Action {
     /// All names that [`name`](Self::name) can return.
-    pub const NAMES: [&'static str; 42] = [
+    pub const NAMES: [&'static str; 44] = [
         "broken disks",
         "bursts of losses",
         "clock jumps ahead",
@@ -255,7 +263,9 @@ impl Action {
         "splits into many",
         "stalled streams",
         "subscriptions",
+        "successors",
         "swapped addresses",
+        "waves of short-lived nodes",
     ];
 
     /// The name of the action in the coverage of a campaign.
@@ -289,6 +299,8 @@ impl Action {
             Self::Namesake { .. } => "name clashes",
             Self::Swap { .. } => "swapped addresses",
             Self::Stranger { .. } => "reused addresses",
+            Self::Successor { .. } => "successors",
+            Self::Wave { .. } => "waves of short-lived nodes",
             Self::Loss { .. } => "losses",
             Self::LossAt { .. } => "lossy nodes",
             Self::Bursts { .. } => "bursts of losses",
@@ -350,7 +362,7 @@ impl Action {
                 Vec::new()
             }
             Self::Slow { .. } | Self::Clock { .. } | Self::BreakDisk { .. } | Self::Join {} => Vec::new(),
-            Self::Overload { .. } => Vec::new(),
+            Self::Overload { .. } | Self::Successor { .. } | Self::Wave { .. } => Vec::new(),
             Self::Namesake { .. } | Self::Swap { .. } | Self::Stranger { .. } | Self::Remove { .. } => {
                 Vec::new()
             }
@@ -384,12 +396,20 @@ impl Action {
     pub fn may_sever(&self) -> bool {
         let stays = if let Self::Crash { stays, .. } = self { *stays } else { false };
         // Neighbours are known by their addresses.
-        let moves = matches!(self, Self::Swap { .. });
-        stays || moves || matches!(self, Self::Leave { .. } | Self::Join {} | Self::Namesake { .. })
+        let moves = matches!(self, Self::Swap { .. } | Self::Successor { .. });
+        let joins = matches!(self, Self::Join {} | Self::Namesake { .. } | Self::Wave { .. });
+        stays || moves || joins || matches!(self, Self::Leave { .. })
     }
 
-    pub(super) fn adds_a_node(&self) -> bool {
-        matches!(self, Self::Join {} | Self::Namesake { .. } | Self::Stranger { .. })
+    /// How many nodes the action adds to the simulation.
+    pub(super) fn added_nodes(&self) -> usize {
+        if let Self::Wave { count, .. } = self {
+            return *count;
+        }
+        usize::from(matches!(
+            self,
+            Self::Join {} | Self::Namesake { .. } | Self::Stranger { .. } | Self::Successor { .. }
+        ))
     }
 
     /// Whether it can last for a while.
@@ -398,14 +418,14 @@ impl Action {
             matches!(self, Self::Leave { .. } | Self::Crash { .. } | Self::Swap { .. } | Self::Remove { .. });
         let starts = matches!(self, Self::Restart { .. } | Self::MassRestart { .. } | Self::Clock { .. });
         let reads = matches!(self, Self::Subscribe { .. } | Self::MoveSubscribers { .. });
-        !(self.is_write() || self.adds_a_node() || ends || starts || reads)
+        !(self.is_write() || self.added_nodes() > 0 || ends || starts || reads)
     }
 
     /// All nodes that it names.
     pub(super) fn nodes(&self) -> Vec<usize> {
         match self {
             Self::Set { node, .. } | Self::SetMany { node, .. } | Self::Delete { node, .. } => vec![*node],
-            Self::SetFor { node, .. } => vec![*node],
+            Self::SetFor { node, .. } | Self::Successor { node } => vec![*node],
             Self::Leave { node } | Self::Crash { node, .. } | Self::Restart { node, .. } => vec![*node],
             Self::Pause { node, .. } | Self::Slow { node, .. } | Self::Clock { node, .. } => vec![*node],
             Self::BreakDisk { node } | Self::Namesake { node } | Self::Stranger { node } => vec![*node],
@@ -419,7 +439,7 @@ impl Action {
             Self::MassRestart { .. } | Self::Join {} | Self::Loss { .. } | Self::Bursts { .. } => Vec::new(),
             Self::Duplicates { .. } | Self::Hold { .. } | Self::Damage { .. } => Vec::new(),
             Self::Largest { .. } | Self::Ring { .. } | Self::Streams { .. } => Vec::new(),
-            Self::Overload { .. } => Vec::new(),
+            Self::Overload { .. } | Self::Wave { .. } => Vec::new(),
         }
     }
 
@@ -437,7 +457,8 @@ impl Action {
         let ends = matches!(self, Self::Leave { .. } | Self::Crash { .. } | Self::Restart { .. });
         let is_beside = matches!(self, Self::Join {} | Self::Duplicates { .. } | Self::Streams { .. });
         let reads = matches!(self, Self::Subscribe { .. } | Self::MoveSubscribers { .. });
-        self.is_write() || reads || ends || is_beside || loses <= 0.1 || holds <= short
+        let churns = matches!(self, Self::Successor { .. } | Self::Wave { .. });
+        self.is_write() || reads || ends || churns || is_beside || loses <= 0.1 || holds <= short
     }
 
     /// Whether it delays no messages.

@@ -24,6 +24,7 @@ mod near;
 mod picker;
 mod registration;
 mod ring;
+mod unchecked;
 pub mod wave;
 
 pub use about::About;
@@ -38,3 +39,4 @@ pub use near::{Portion, Within};
 pub use picker::{By, Picker, UnknownBy};
 pub use registration::{Health, InvalidRegistration, Registration, load_key};
 pub use ring::{Ring, Share};
+pub use unchecked::unchecked;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidings_core::{Gossiper, Key, KeyError, Lifetime, Time, Value};
-use tidings_services::{About, InvalidRegistration, Label, LabelError, Registration, returned};
+use tidings_services::{About, InvalidRegistration, Label, LabelError, Registration, returned, unchecked};
 
 use super::Builder;
 use crate::error::Error;
@@ -33,6 +33,9 @@ impl Builder {
     /// Lets the node begin with an instance of a service, as [`Node::register`](crate::Node::register) registers it. It
     /// replaces what was registered before the restart for the same service and ID. If it is not valid,
     /// [`start`](Self::start) says so.
+    ///
+    /// A saved instance that claims to be [`checked`](Registration::checked) and is not given here fails until it is
+    /// registered again, because its saved health may be arbitrarily old.
     ///
     /// ```
     /// use tidings::{Node, Registration};
@@ -152,10 +155,19 @@ pub(super) fn introduce(
         .map(|(service, id, registration)| (Registration::key(service, id), registration.value()))
         .collect();
     let keys: BTreeSet<&Key> = given.iter().map(|(key, _)| key).collect();
-    // Instances that were drained are back with their node. Those of `services` are as their registrations say.
+    // The instances in `services` are as their registrations say. Of the others, those that were drained are back with their
+    // node, and those that depend on a check fail.
     for (key, shown) in core.state(&name, now.moment).into_iter().flat_map(|own| own.entries) {
-        let is_instance = Registration::labels(key.as_str()).is_some() && !keys.contains(&key);
-        if let Some(back) = returned(&shown.value).filter(|_| is_instance) {
+        if Registration::labels(key.as_str()).is_none() || keys.contains(&key) {
+            continue;
+        }
+        let back = returned(&shown.value);
+        let failed = unchecked(back.as_ref().unwrap_or(&shown.value));
+        if let Some(failed) = failed.filter(|_| shown.lifetime == Lifetime::default()) {
+            if failed != shown.value {
+                announce_failure(core, now, key, failed)?;
+            }
+        } else if let Some(back) = back {
             // The last millisecond may have begun.
             let ttl = shown.lifetime.ttl.map(|ttl| ttl.max(Lifetime::SHORTEST));
             core.set_for(now, [(key, back)], Lifetime { ttl, ..shown.lifetime })?;
@@ -168,4 +180,16 @@ pub(super) fn introduce(
         }
     }
     Ok(about)
+}
+
+/// Publishes the registration of a failing instance. If the node has no room for the explanation, that is left out.
+fn announce_failure(core: &mut Gossiper, now: Time, key: Key, value: Value) -> Result<(), Error> {
+    let brief = Registration::read(&value).map(|mut brief| {
+        brief.reason = None;
+        brief.value()
+    });
+    if core.announce(now, [(key.clone(), Some(value))]).is_err() {
+        core.announce(now, [(key, brief)])?;
+    }
+    Ok(())
 }

@@ -27,6 +27,7 @@ use signals::{Asked, Signals};
 
 mod addresses;
 mod api;
+mod lock;
 mod reload;
 mod signals;
 mod supervisor;
@@ -77,14 +78,29 @@ pub(crate) fn not_started(error: &tidings::Error) -> Failure {
 
 /// Starts the node; if another process has its name, or its data, again and again until then.
 async fn start(builder: Builder, config: &AgentConfig, until: Instant) -> Result<(Node, AtStart), Failure> {
+    if let Some(dir) = &config.data_dir {
+        while let Err(error) = lock::acquire(dir).await {
+            if Instant::now() >= until {
+                return Err(not_started(&error));
+            }
+            tracing::info!("another process uses the data directory: waiting until it ends");
+        }
+    }
+    let mut is_full = false;
     loop {
-        // Another process may have changed it until just now.
-        let at_start = AtStart::new(&config.services, config.data_dir.as_deref());
         let mut builder = match &config.advertise {
             Some(place) => builder.clone().advertise_one_of(place.wait_for().await?),
             None => builder.clone(),
         };
-        for own in &at_start.all {
+        // Heartbeats expire while the agent waits, and an agent of an earlier release may have changed the files.
+        let mut at_start = AtStart::new(&config.services, config.data_dir.as_deref());
+        if config.consul.is_none() {
+            at_start.without_consul_api();
+        }
+        if is_full {
+            at_start.defer();
+        }
+        for own in at_start.initial() {
             let told = builder.service(own.service.as_str(), own.id.as_str(), own.first_told());
             builder = told.map_err(|error| not_started(&error))?;
         }
@@ -94,6 +110,11 @@ async fn start(builder: Builder, config: &AgentConfig, until: Instant) -> Result
                     tokio::spawn(place.follow(node.clone()));
                 }
                 return Ok((node, at_start));
+            }
+            // A crash can leave a saved instance whose key the node was about to refuse.
+            Err(tidings::Error::Write(_)) if !is_full => {
+                is_full = true;
+                continue;
             }
             Err(tidings::Error::NameTaken { there, .. }) if Instant::now() < until => {
                 tracing::info!(%there, "another process has the name: waiting until it ends");

@@ -31,6 +31,14 @@ impl Door {
 }
 
 impl Own {
+    pub(crate) fn fails_consul_check(&self) -> bool {
+        false
+    }
+
+    pub(crate) fn resume_consul_checks(&mut self, _now_ms: u64, _is_legacy: bool) {}
+
+    pub(crate) fn suspend_consul_checks(&mut self) {}
+
     pub(crate) fn told_of_consul(&self, none: &Instance) -> Registration {
         match *none {}
     }

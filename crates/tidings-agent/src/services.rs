@@ -5,11 +5,14 @@ mod catalog;
 mod check;
 mod checks;
 mod counter;
+mod detached;
 mod drained;
 mod draining;
+mod heartbeat;
 mod registry;
 mod saved;
 mod saver;
+mod startup;
 mod store;
 mod troubles;
 mod wanted;
@@ -19,25 +22,17 @@ pub(crate) use check::{Check, Checked};
 #[cfg(feature = "consul")]
 pub(crate) use check::{connect, exchange, watch_for};
 pub(crate) use checks::{CheckBody, Checks, InstanceWithCheck};
+#[cfg(feature = "consul")]
+pub(crate) use detached::DetachedTasks;
+#[cfg(feature = "consul")]
+pub(crate) use registry::Effect;
 pub(crate) use registry::{Known, Registry};
-pub(crate) use saved::Saved;
+pub(crate) use startup::AtStart;
 pub(crate) use wanted::{Own, Source, Wanted, listed, port_in};
 
 use std::fmt;
-use std::path::Path;
 
 use tidings::{InvalidRegistration, LabelError};
-
-/// The instances of a node when its agent starts.
-#[derive(Debug)]
-pub(crate) struct AtStart {
-    /// Where instances are saved. `None` without a data directory.
-    pub(crate) saved: Option<Saved>,
-    /// The instances that the node has.
-    pub(crate) all: Vec<Own>,
-    /// Those that were in the agent's file before, and are not in it now.
-    pub(crate) gone: Vec<Own>,
-}
 
 /// What is wrong with an instance that a user gives: the fact, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,15 +84,5 @@ impl From<InvalidRegistration> for Wrong {
                 "give text without control characters, 128 bytes at most, or 63 for a zone",
             ),
         }
-    }
-}
-
-impl AtStart {
-    /// The instances of the agent's file, and those that were registered before.
-    pub(crate) fn new(configured: &[Own], data_dir: Option<&Path>) -> Self {
-        let saved = data_dir.map(Saved::within);
-        let before = saved.as_ref().map(Saved::load).unwrap_or_default();
-        let (all, gone) = registry::joined(before, configured);
-        Self { saved, all, gone }
     }
 }

@@ -60,12 +60,10 @@ pub struct Check {
     pub status: Status,
     /// What the instance said last.
     pub output: String,
-    /// When its last result came, in milliseconds of the clock on the wall. `None` before the first one.
+    /// When its last result came, in milliseconds of the clock on the wall. `None` before the first one. A TTL counts from
+    /// this time, so a registration that starts a TTL sets it too.
     #[serde(default)]
     pub heard: Option<u64>,
-    /// Whether the request that registered it said its status.
-    #[serde(skip)]
-    is_given: bool,
 }
 
 /// How a check is made.
@@ -102,8 +100,13 @@ const LIMIT: Duration = Duration::from_secs(10);
 const STAYS: Duration = Duration::from_secs(60);
 /// How many bytes of an output are kept, and told to all nodes.
 const OUTPUT: usize = 512;
+/// The output of a check that passed before the agent restarted, until it has run again.
+const AWAITS_RECHECK: &str = "not checked since the agent started";
 
 impl Check {
+    /// The output of a check whose heartbeat did not come in time.
+    pub const TTL_EXPIRED: &str = "TTL expired";
+
     /// Reads a check. Without an ID, it has the `usual` one.
     pub(crate) fn read(mut fields: Fields, usual: &str, service: &str) -> Result<Self, Refusal> {
         let bad = |why: &str| Refusal::bad(format!("Invalid check: {why}"));
@@ -143,19 +146,50 @@ impl Check {
             status: status.unwrap_or(Status::Critical),
             output: String::new(),
             heard: None,
-            is_given: status.is_some(),
         })
     }
 
-    /// Takes over the result of the check in whose place it comes, unless it was registered with a status.
+    /// Takes over the result of the check that it replaces. The `Status` of a registration only says how a new check begins.
     pub(crate) fn go_on_from(&mut self, former: Option<&Self>) {
-        if let Some(former) = former.filter(|_| !self.is_given) {
-            self.status = former.status;
-            self.output.clone_from(&former.output);
-            self.heard = former.heard;
+        let Some(former) = former else { return };
+        self.status = former.status;
+        self.output.clone_from(&former.output);
+        // As in Consul, registering a running TTL again restarts it.
+        self.heard = former.heard.filter(|_| !self.has_running_ttl());
+    }
+
+    /// Whether it waits for heartbeats, and would fail without them.
+    pub(crate) fn has_running_ttl(&self) -> bool {
+        self.is_ttl() && self.status != Status::Critical
+    }
+
+    /// How long it still waits for a heartbeat at `now`. It is at most the TTL, even if the clock was set back.
+    #[must_use]
+    pub fn remaining_ttl(&self, now: u64) -> Duration {
+        let elapsed = self.heard.map_or(0, |heard| now.saturating_sub(heard));
+        self.every.saturating_sub(Duration::from_millis(elapsed))
+    }
+
+    /// Brings a saved check up to date after a restart of the agent.
+    pub(crate) fn resume(&mut self, now: u64) {
+        if self.is_ttl() {
+            if self.has_running_ttl() && self.remaining_ttl(now).is_zero() {
+                self.hear(Status::Critical, Self::TTL_EXPIRED, now);
+            }
+        } else if self.status != Status::Critical {
+            // The instance may have ended while the agent was down.
+            self.status = Status::Critical;
+            AWAITS_RECHECK.clone_into(&mut self.output);
+        } else if !self.awaits_recheck() {
+            // Earlier releases saved outputs that repeat the check's URL with its credentials.
+            self.output.clear();
         }
-        // From here on, it is as if it had been there before.
-        self.is_given = false;
+    }
+
+    /// Whether it is critical only because it has not run since the agent restarted.
+    #[must_use]
+    pub fn awaits_recheck(&self) -> bool {
+        self.status == Status::Critical && self.output == AWAITS_RECHECK
     }
 
     /// Takes a result that came at `now`. Returns whether its status has changed.

@@ -144,8 +144,8 @@ impl Instance {
         Ok(instance)
     }
 
-    /// Takes the place of the `former` instance with the same ID: keeps the reason of its maintenance, the status of checks
-    /// that were registered without one, and all other checks unless they are `replaced`.
+    /// Takes the place of the `former` instance with the same ID: keeps the reason of its maintenance, the results of checks
+    /// with the same IDs, and all other checks unless they are `replaced`.
     pub fn go_on_from(&mut self, former: &Self, replaced: bool) {
         self.service.reason.clone_from(&former.service.reason);
         for check in &mut self.checks {
@@ -207,6 +207,28 @@ impl Instance {
         Some(check.hear(status, output, now))
     }
 
+    /// Starts the TTL of each check that was just registered, at `now`.
+    pub fn start_ttls(&mut self, now: u64) {
+        for check in self.checks.iter_mut().filter(|check| check.has_running_ttl()) {
+            check.heard.get_or_insert(now);
+        }
+    }
+
+    /// Gives each check that has not expired a whole TTL from `now`.
+    pub fn renew_ttls(&mut self, now: u64) {
+        for check in self.checks.iter_mut().filter(|check| check.has_running_ttl()) {
+            check.heard = Some(now);
+        }
+    }
+
+    /// Brings saved checks up to date after a restart of the agent at `now`. A TTL keeps what remains of it. Other checks are
+    /// critical until they have run again.
+    pub fn resume(&mut self, now: u64) {
+        for check in &mut self.checks {
+            check.resume(now);
+        }
+    }
+
     /// Sets why it is taken out of service. Tidings' own field says whether it is.
     pub fn set_reason(&mut self, reason: &str) {
         reason.clone_into(&mut self.service.reason);
@@ -220,7 +242,6 @@ impl Instance {
 
     /// Its registration at Tidings. The caller has looked up the [host](Self::host), and says why if it has no address.
     pub fn registration(&mut self, address: Result<Option<IpAddr>, String>) -> Registration {
-        self.checks.iter_mut().for_each(|check| check.go_on_from(None));
         // Tidings has no instance without a port. Nobody is sent to this one.
         let mut registration = Registration::new(if self.service.port == 0 { 1 } else { self.service.port });
         self.unfit = (self.service.port == 0).then(|| "it has no port".to_owned());
@@ -360,6 +381,39 @@ mod tests {
         next.registration(Ok(None)).check().expect("a registration");
         let text = serde_json::to_string(&next).expect("text and numbers are JSON");
         assert_eq!(serde_json::from_str::<Instance>(&text).ok(), Some(next), "it is saved as it is");
+    }
+
+    #[test]
+    fn a_given_status_applies_only_to_a_new_check() {
+        for (given, actual) in [("passing", Status::Critical), ("critical", Status::Passing)] {
+            let check = json!({"CheckID": "c", "TCP": "127.0.0.1:9", "Interval": "30s", "Status": given});
+            let body = json!({"Name": "pay", "Check": check}).to_string();
+            let mut former = read(&body);
+            assert_eq!(former.checks()[0].status.as_str(), given);
+            former.hear("c", actual, "the result", 7);
+            let mut again = read(&body);
+            again.go_on_from(&former, true);
+            assert_eq!(again, former);
+            again.add_check(check.to_string().as_bytes()).expect("a check");
+            assert_eq!(again.checks()[0].status, actual);
+        }
+    }
+
+    #[test]
+    fn a_restart_keeps_what_remains_of_a_ttl_and_repeats_other_checks() {
+        let mut saved = read(KRATOS);
+        saved.start_ttls(100_000);
+        saved.hear("service:user.rpc-1:1", Status::Passing, "connected", 100_000);
+        let resumed = |now| {
+            let mut instance = saved.clone();
+            instance.resume(now);
+            instance.checks
+        };
+        let soon = resumed(115_000);
+        assert!(soon[0].awaits_recheck());
+        assert_eq!((soon[1].status, soon[1].remaining_ttl(115_000).as_secs()), (Status::Passing, 5));
+        let late = resumed(120_000);
+        assert_eq!((late[1].status, late[1].output.as_str()), (Status::Critical, "TTL expired"));
     }
 
     #[test]

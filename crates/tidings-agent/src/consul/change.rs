@@ -4,14 +4,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Bytes;
 use tidings::{Error, Label};
 use tidings_consul::{Change, Instance, Refusal, Status, service_of};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::consul::Consul;
+use crate::event::wall;
 use crate::http::problem::Problem;
-use crate::services::{Own, Source};
+use crate::services::{Effect, Own, Source};
 
 /// How long the look-up of a host may take.
 const LOOK_UP: Duration = Duration::from_secs(2);
@@ -23,7 +25,13 @@ fn untold(error: Error) -> Refusal {
 }
 
 impl Consul {
-    pub(super) async fn change(self: &Arc<Self>, change: Change, body: &[u8]) -> Result<(), Refusal> {
+    /// Makes a change. Once it has begun, it is completed even if the client disconnects.
+    pub(super) async fn change(self: &Arc<Self>, change: Change, body: Bytes) -> Result<(), Refusal> {
+        let consul = Arc::clone(self);
+        self.book.changes.run(async move { consul.apply(change, &body).await }).await
+    }
+
+    async fn apply(self: &Arc<Self>, change: Change, body: &[u8]) -> Result<(), Refusal> {
         match change {
             Change::Register { replaces_checks } => self.register(body, replaces_checks).await,
             Change::Deregister(id) => {
@@ -34,7 +42,7 @@ impl Consul {
             Change::Maintain { id, is_on, reason } => {
                 let _turn = self.turn.lock().await;
                 let names = self.names_of(&id)?;
-                self.registry.revise(&names, |instance| (false, instance.set_reason(&reason))).await;
+                self.registry.revise(&names, |instance| (Effect::Local, instance.set_reason(&reason))).await;
                 let known = self.registry.maintain(&names.0, &names.1, is_on).await.map_err(untold)?;
                 self.view.catch_up(&names).await;
                 known.map(drop).ok_or_else(|| Refusal::unknown_service(&id))
@@ -44,12 +52,14 @@ impl Consul {
                 self.revise(&id, |instance| instance.add_check(body)).await
             }
             Change::DeregisterCheck(check) => {
-                let names = self.book.names_of_check(&check).ok_or_else(|| Refusal::unknown_check(&check))?;
-                let remove = |instance: &mut Instance| (true, instance.remove_check(&check));
-                self.registry.revise(&names, remove).await.ok_or_else(|| Refusal::unknown_check(&check))?;
-                self.book.drop_check(&check);
-                self.view.catch_up(&names).await;
-                Ok(())
+                let mut was_there = false;
+                for (names, _) in self.book.holders(&check) {
+                    let remove = |instance: &mut Instance| (Effect::Publish, instance.remove_check(&check));
+                    was_there |= self.registry.revise(&names, remove).await.is_some();
+                    self.book.drop_check(&names, &check);
+                    self.view.catch_up(&names).await;
+                }
+                was_there.then_some(()).ok_or_else(|| Refusal::unknown_check(&check))
             }
             Change::Hear { check, status, output } => self.beat(&check, status, &output).await,
         }
@@ -60,30 +70,36 @@ impl Consul {
         let address = look_up(instance.host()).await;
         let _turn = self.turn.lock().await;
         let (names, former) = (instance.labels(), self.names_of(instance.id()).ok());
-        if let Some(former) = &former
-            && let Some(known) = self.registry.find(&former.0, &former.1).await
-            && let Some(old) = &known.own.consul
-        {
+        let old = match &former {
+            Some((service, id)) => self.registry.find(service, id).await.map(|known| known.own),
+            None => None,
+        };
+        if let Some(old) = old.as_ref().and_then(|old| old.consul.as_ref()) {
             instance.go_on_from(old, replaces_checks);
         }
+        instance.start_ttls(wall());
         let mut registration = instance.registration(address);
         registration.zone = registration.zone.or_else(|| self.desk.zone());
         registration.check().map_err(|error| Refusal::bad(error.to_string()))?;
-        let own = Own {
+        let mut own = Own {
             service: names.0.clone(),
             id: names.1.clone(),
             registration,
             checked: None,
+            heartbeat: None,
             drained: None,
             source: Source::Api,
             consul: Some(Box::new(instance.clone())),
         };
+        // The registry cannot carry this over if the service has another name now.
+        let is_renamed = former.as_ref().is_some_and(|former| *former != names);
+        own.set_maintenance(is_renamed && old.is_some_and(|old| old.is_in_maintenance()));
         self.registry.register(own).await.map_err(untold)?;
+        self.keep(&names, &instance, Duration::ZERO);
         // The same ID at another service is the same instance.
-        if let Some(former) = former.filter(|former| *former != names) {
+        if let Some(former) = former.filter(|_| is_renamed) {
             self.deregister(&former).await?;
         }
-        self.keep(&names, &instance, Duration::ZERO);
         self.view.catch_up(&names).await;
         Ok(())
     }
@@ -97,8 +113,11 @@ impl Consul {
         let _turn = self.turn.lock().await;
         let names = self.names_of(id)?;
         let changed = self.registry.revise(&names, |instance| {
-            let changed = change(instance).map(|()| instance.clone());
-            (changed.is_ok(), changed)
+            if let Err(refusal) = change(instance) {
+                return (Effect::Local, Err(refusal));
+            }
+            instance.start_ttls(wall());
+            (Effect::Publish, Ok(instance.clone()))
         });
         let instance = changed.await.ok_or_else(|| Refusal::unknown_service(id))??;
         self.keep(&names, &instance, Duration::ZERO);
@@ -113,19 +132,24 @@ impl Consul {
         Ok(())
     }
 
-    /// Takes a heartbeat.
+    /// Takes a heartbeat. It counts for every instance that has a TTL check with this ID.
     async fn beat(self: &Arc<Self>, check: &str, status: Status, output: &str) -> Result<(), Refusal> {
-        let unknown = || Refusal::unknown_check(check);
-        let names = self.book.names_of_check(check).ok_or_else(unknown)?;
-        if !self.book.is_ttl(check) {
+        let mut holders = self.book.holders(check);
+        if !holders.is_empty() && holders.iter().all(|(_, is_ttl)| !is_ttl) {
             return Err(Refusal::not_ttl(check));
         }
-        let is_news = self.hear(&names, check, status, output).await.ok_or_else(unknown)?;
-        self.keep_again(check);
-        if is_news {
-            self.view.catch_up(&names).await;
+        holders.retain(|(_, is_ttl)| *is_ttl);
+        let mut is_known = false;
+        for (names, _) in holders {
+            // This comes first, so that the old timer cannot expire while the heartbeat is being saved.
+            self.keep_again(&names, check);
+            let effect = self.hear(&names, check, status, output).await;
+            is_known |= effect.is_some();
+            if effect == Some(Effect::Publish) {
+                self.view.catch_up(&names).await;
+            }
         }
-        Ok(())
+        is_known.then_some(()).ok_or_else(|| Refusal::unknown_check(check))
     }
 
     /// The names under which Tidings has the instance with this ID, whoever registered it.

@@ -1,6 +1,6 @@
 //! Runs the checks of instances that came by Consul's API, and deregisters those that are critical for too long.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -11,20 +11,27 @@ use tokio::time::{Instant, sleep};
 
 use crate::consul::{Consul, probe};
 use crate::event::wall;
-use crate::services::{Own, watch_for};
+use crate::services::{DetachedTasks, Effect, Own, watch_for};
+use output::OutputThrottle;
+
+mod output;
 
 /// The names under which Tidings has an instance.
 type Names = (Label, Label);
 
-/// The checks that are kept, by their IDs.
+/// The checks that are kept, and the changes to them that are under way.
 #[derive(Default)]
-pub(super) struct Book(Mutex<BTreeMap<String, Kept>>);
+pub(super) struct Book {
+    /// By check ID and instance, because clients may use one ID for several instances.
+    checks: Mutex<BTreeMap<String, BTreeMap<Names, Kept>>>,
+    pub(super) changes: DetachedTasks,
+}
 
 struct Kept {
-    names: Names,
     check: Check,
     /// Since when it is critical.
     since: Option<Instant>,
+    outputs: OutputThrottle,
     task: JoinHandle<()>,
 }
 
@@ -35,33 +42,55 @@ impl Drop for Kept {
 }
 
 impl Book {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, BTreeMap<Names, Kept>>> {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn names_of_check(&self, id: &str) -> Option<Names> {
-        self.lock().get(id).map(|kept| kept.names.clone())
+    fn with<T>(&self, names: &Names, id: &str, action: impl FnOnce(&mut Kept) -> T) -> Option<T> {
+        self.lock().get_mut(id)?.get_mut(names).map(action)
     }
 
-    pub(super) fn is_ttl(&self, id: &str) -> bool {
-        self.lock().get(id).is_some_and(|kept| kept.check.is_ttl())
+    /// The instances that have a check with this ID, each with whether that is a TTL check.
+    pub(super) fn holders(&self, id: &str) -> Vec<(Names, bool)> {
+        let all = self.lock();
+        all.get(id).into_iter().flatten().map(|(names, kept)| (names.clone(), kept.check.is_ttl())).collect()
     }
 
-    pub(super) fn drop_check(&self, id: &str) {
-        self.lock().remove(id);
+    pub(super) fn drop_check(&self, names: &Names, id: &str) {
+        self.drop_checks(names, |other| other == id);
     }
 
     pub(super) fn drop_instance(&self, names: &Names) {
-        self.lock().retain(|_, kept| kept.names != *names);
+        self.drop_checks(names, |_| true);
     }
 
-    /// Notes the status of a check. Returns since when it is critical, and for how long it may be.
-    fn note(&self, id: &str, status: Status) -> Option<(Instant, Duration)> {
-        let mut all = self.lock();
-        let kept = all.get_mut(id)?;
-        let since = (status == Status::Critical).then(|| kept.since.unwrap_or_else(Instant::now));
-        kept.since = since;
-        Some((since?, kept.check.remove_after?))
+    fn drop_checks(&self, names: &Names, is_dropped: impl Fn(&str) -> bool) {
+        self.lock().retain(|id, holders| {
+            if is_dropped(id) {
+                holders.remove(names);
+            }
+            !holders.is_empty()
+        });
+    }
+
+    /// For how much longer a check may stay critical. `None` if it is not critical, or may be so forever.
+    fn time_until_removal(&self, names: &Names, id: &str) -> Option<Duration> {
+        self.with(names, id, |kept| Some(kept.check.remove_after?.saturating_sub(kept.since?.elapsed())))?
+    }
+}
+
+impl Kept {
+    /// Notes a result, and decides what has to follow from it.
+    fn note(&mut self, status: Status, output: &str, has_changed: bool, now_ms: u64) -> Effect {
+        self.since = (status == Status::Critical).then(|| self.since.unwrap_or_else(Instant::now));
+        self.check.heard = Some(now_ms);
+        if self.outputs.should_publish(status, has_changed, output) {
+            Effect::Publish
+        } else if self.check.is_ttl() {
+            Effect::Save
+        } else {
+            Effect::Local
+        }
     }
 }
 
@@ -69,75 +98,99 @@ impl Consul {
     /// Begins to check all instances that were there before this agent started, spread over time.
     pub(super) async fn keep_all(self: &Arc<Self>) {
         let all = self.registry.all_of_consul().await;
-        let number = u32::try_from(all.len()).unwrap_or(u32::MAX).max(1);
-        for (place, own) in (0..number).zip(all) {
-            if let Some(instance) = &own.consul {
-                self.keep(&(own.service, own.id), instance, SPREAD * place / number);
+        let step = SPREAD_STEP.min(SPREAD / u32::try_from(all.len()).unwrap_or(u32::MAX).max(1));
+        let mut ids = BTreeSet::new();
+        for (place, own) in (0..).zip(all) {
+            let Some(instance) = own.consul else { continue };
+            let names = (own.service, own.id);
+            // A crash while an ID moved to another service leaves both instances. Either is a valid result of that request.
+            let is_duplicate = !ids.insert(instance.id().to_owned());
+            if !is_duplicate || self.deregister(&names).await.is_err() {
+                self.keep(&names, &instance, step * place);
             }
         }
     }
 
     /// Begins to check an instance, `after` a pause. A check that stays as it was goes on.
     pub(super) fn keep(self: &Arc<Self>, names: &Names, instance: &Instance, after: Duration) {
+        self.book.drop_checks(names, |id| instance.checks().iter().all(|check| check.id != id));
         let mut all = self.book.lock();
-        all.retain(|id, kept| kept.names != *names || instance.checks().iter().any(|check| check.id == *id));
         for check in instance.checks() {
-            let former = all.get(&check.id).filter(|kept| kept.names == *names);
-            if former.is_some_and(|kept| kept.check.is_like(check) && !check.is_ttl()) {
+            let holders = all.entry(check.id.clone()).or_default();
+            let former = holders.get(names);
+            let is_unchanged = |kept: &Kept| {
+                kept.check.is_like(check) && (!check.is_ttl() || kept.check.heard == check.heard)
+            };
+            if former.is_some_and(is_unchanged) {
                 continue;
             }
             let since = former.and_then(|kept| kept.since).or_else(|| Some(Instant::now()));
             let since = since.filter(|_| check.status == Status::Critical);
-            let task = self.task(names, check, after);
-            all.insert(check.id.clone(), Kept { names: names.clone(), check: check.clone(), since, task });
+            let delay = if check.is_ttl() { check.remaining_ttl(wall()) } else { after };
+            let task = self.task(names, check, delay);
+            let outputs = OutputThrottle::new(if check.awaits_recheck() { "" } else { &check.output });
+            holders.insert(names.clone(), Kept { check: check.clone(), since, outputs, task });
         }
     }
 
     /// Begins to wait for the next heartbeat.
-    pub(super) fn keep_again(self: &Arc<Self>, check: &str) {
-        if let Some(kept) = self.book.lock().get_mut(check) {
-            let task = self.task(&kept.names, &kept.check, Duration::ZERO);
+    pub(super) fn keep_again(self: &Arc<Self>, names: &Names, check: &str) {
+        self.book.with(names, check, |kept| {
+            let task = self.task(names, &kept.check, kept.check.every);
             std::mem::replace(&mut kept.task, task).abort();
-        }
+        });
     }
 
-    fn task(self: &Arc<Self>, names: &Names, check: &Check, after: Duration) -> JoinHandle<()> {
+    /// Spawns the task of a check. Its first probe or heartbeat is due after `delay`.
+    fn task(self: &Arc<Self>, names: &Names, check: &Check, delay: Duration) -> JoinHandle<()> {
         let (consul, names, check) = (Arc::downgrade(self), names.clone(), check.clone());
         if check.is_ttl() {
-            tokio::spawn(expect(consul, names, check))
+            tokio::spawn(expect(consul, names, check, delay))
         } else {
-            tokio::spawn(ask(consul, names, check, after))
+            tokio::spawn(ask(consul, names, check, delay))
         }
     }
 
-    /// Takes the result of a check. Returns whether its status is another one. `None` if the instance has no such check.
+    /// Takes the result of a check. Returns what followed from it, or `None` if the instance has no such check.
     pub(super) async fn hear(
         self: &Arc<Self>,
         names: &Names,
         check: &str,
         status: Status,
         output: &str,
-    ) -> Option<bool> {
+    ) -> Option<Effect> {
         let heard = self.registry.revise(names, |instance| {
-            let heard = instance.hear(check, status, output, wall());
-            (heard == Some(true), heard)
+            let now_ms = wall();
+            let Some(has_changed) = instance.hear(check, status, output, now_ms) else {
+                return (Effect::Local, None);
+            };
+            if has_changed {
+                let (service, id, status) = (names.0.as_str(), names.1.as_str(), status.as_str());
+                tracing::info!(
+                    service,
+                    id,
+                    check,
+                    status,
+                    output,
+                    "a check of an instance has another status"
+                );
+            }
+            // The instance keeps only the beginning of a long output.
+            let stored = instance.checks().iter().find(|one| one.id == check).map_or("", |one| &one.output);
+            let effect = self.book.with(names, check, |kept| kept.note(status, stored, has_changed, now_ms));
+            let effect = effect.unwrap_or(Effect::Publish);
+            (effect, Some(effect))
         });
-        let Some(is_news) = heard.await.flatten() else {
+        let Some(effect) = heard.await.flatten() else {
             // Somebody has deregistered it by Tidings' own API.
-            self.book.drop_check(check);
+            self.book.drop_check(names, check);
             return None;
         };
-        if is_news {
-            let (service, id) = (names.0.as_str(), names.1.as_str());
-            let status = status.as_str();
-            tracing::info!(service, id, check, status, output, "a check of an instance has another status");
-        }
-        let critical = self.book.note(check, status);
-        if critical.is_some_and(|(since, most)| since.elapsed() >= most) {
+        if self.book.time_until_removal(names, check) == Some(Duration::ZERO) {
             // The task that checks the instance ends with it.
             tokio::spawn(Arc::clone(self).remove(names.clone()));
         }
-        Some(is_news)
+        Some(effect)
     }
 
     async fn remove(self: Arc<Self>, names: Names) {
@@ -162,22 +215,21 @@ impl Consul {
     }
 }
 
-/// Over which time the first checks are spread after a start.
+/// After a start, the first checks of instances are this far apart, and are all made within [`SPREAD`].
+const SPREAD_STEP: Duration = Duration::from_millis(5);
 const SPREAD: Duration = Duration::from_secs(5);
 /// How long to wait before an instance in maintenance is looked at again.
 const LATER: Duration = Duration::from_secs(60);
 
 /// Waits for a heartbeat that does not come. Each heartbeat replaces this task by a new one.
-async fn expect(consul: Weak<Consul>, names: Names, check: Check) {
-    let mut span = check.every;
+async fn expect(consul: Weak<Consul>, names: Names, check: Check, mut span: Duration) {
     loop {
         watch_for(span).await;
         let Some(consul) = consul.upgrade() else { return };
-        if consul.hear(&names, &check.id, Status::Critical, "TTL expired").await.is_none() {
+        if consul.hear(&names, &check.id, Status::Critical, Check::TTL_EXPIRED).await.is_none() {
             return;
         }
-        let Some((since, most)) = consul.book.note(&check.id, Status::Critical) else { return };
-        let rest = most.saturating_sub(since.elapsed());
+        let Some(rest) = consul.book.time_until_removal(&names, &check.id) else { return };
         span = if rest.is_zero() { LATER } else { rest };
     }
 }
@@ -185,6 +237,8 @@ async fn expect(consul: Weak<Consul>, names: Names, check: Check) {
 /// Asks the instance again and again.
 async fn ask(consul: Weak<Consul>, names: Names, check: Check, after: Duration) {
     let mut row = (check.status, u16::MAX);
+    // A check that passed before the agent restarted does not have to reach its threshold again.
+    let mut is_recheck = check.awaits_recheck();
     sleep(after).await;
     loop {
         let result = probe::run(&check).await;
@@ -196,7 +250,8 @@ async fn ask(consul: Weak<Consul>, names: Names, check: Check, after: Duration) 
                 Status::Warning => 1,
                 Status::Critical => check.needed.1,
             };
-            if row.1 >= needed && consul.hear(&names, &check.id, status, &output).await.is_none() {
+            let counts = std::mem::take(&mut is_recheck) || row.1 >= needed;
+            if counts && consul.hear(&names, &check.id, status, &output).await.is_none() {
                 return;
             }
         }

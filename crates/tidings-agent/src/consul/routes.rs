@@ -13,6 +13,7 @@ use tidings_consul::{Asked, Question, Refusal, Subject};
 
 use crate::consul::Consul;
 use crate::http::beside::refused;
+use crate::text::without_passwords;
 
 /// How many bytes of a body are read: more than all nodes could be told.
 const BODY: usize = 256 << 10;
@@ -50,14 +51,16 @@ impl Consul {
         // The server leaves out the body where only the head is asked for.
         let method = if head.method == Method::HEAD { Method::GET } else { head.method };
         match Asked::read(method.as_str(), &path, &query, &body, &self.datacenter).map_err(text)? {
-            Asked::Question(question) => self.tell(&question).await,
+            Asked::Question(question) => {
+                self.tell(&question, path.starts_with(&["agent", "checks"].map(String::from))).await
+            }
             Asked::Change(change) => {
-                self.change(change, &body).await.map(|()| StatusCode::OK.into_response()).map_err(text)
+                self.change(change, body).await.map(|()| StatusCode::OK.into_response()).map_err(text)
             }
         }
     }
 
-    async fn tell(&self, question: &Question) -> Result<Response, Response> {
+    async fn tell(&self, question: &Question, is_for_own_checks: bool) -> Result<Response, Response> {
         let mut is_complete = true;
         if let Some(subject) = &question.subject {
             if *subject != Subject::Nothing {
@@ -67,7 +70,10 @@ impl Consul {
         } else if question.is_for_leader() && self.catalog.ready().await.is_err() {
             return Ok(json(&Value::from(""), false));
         }
-        let (index, answer) = self.view.answer(question);
+        let (index, mut answer) = self.view.answer(question);
+        if let Some(checks) = answer.as_mut().filter(|_| is_for_own_checks) {
+            self.show_latest_outputs(checks).await;
+        }
         let is_empty = answer.as_ref().and_then(Value::as_array).is_some_and(Vec::is_empty);
         if !is_complete && is_empty {
             // That there is none is known only to a node that has joined its cluster.
@@ -84,6 +90,18 @@ impl Consul {
             headers.insert("x-consul-lastcontact", 0.into());
         }
         Ok(response)
+    }
+
+    /// Updates the answer to `agent/checks` with the outputs that have not been published.
+    async fn show_latest_outputs(&self, checks: &mut Value) {
+        for instance in self.registry.all_of_consul().await.into_iter().filter_map(|own| own.consul) {
+            for check in instance.checks() {
+                let Some(shown) = checks.get_mut(&check.id) else { continue };
+                if shown["ServiceID"] == instance.id() && shown["Status"] == check.status.as_str() {
+                    shown["Output"] = without_passwords(&check.output).into();
+                }
+            }
+        }
     }
 
     /// Whether all instances of the cluster are known. It is an error if none but this node's may be.

@@ -81,7 +81,8 @@ pub(super) async fn page(
     let accept = headers.get_all(header::ACCEPT).iter().filter_map(|accept| accept.to_str().ok());
     let is_open = accept.into_iter().any(|accept| accept.contains("application/openmetrics-text"));
     let mut page = Page { text: String::new(), is_open };
-    let status = desk.node.status().await?;
+    let mut status = desk.node.status().await?;
+    status.disk = desk.registry.disk_health(status.disk);
     let keys = desk.node.members().await?.iter().map(|member| member.keys as u64).sum();
     add_members(&mut page, &status, &desk.news.timeline().await.tally(), keys);
     add_work(&mut page, &status, &desk);

@@ -2,13 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use crate::event::now;
+use tidings::WallClock;
+
+use crate::event::{now, time_of};
 use crate::services::check::Fault;
+use crate::services::heartbeat::Heartbeat;
 
 /// How many failures in a row make an instance failing.
 const FAILURES: u32 = 3;
 /// How many successes in a row make a failing instance pass again.
 const SUCCESSES: u32 = 2;
+/// How many fast re-checks an instance gets before it has ever passed. Together they take one interval.
+const STARTUP_RECHECKS: u32 = 5;
 
 /// The results of an instance's checks so far.
 #[derive(Debug, Clone, Default)]
@@ -23,6 +28,8 @@ pub(super) struct Results {
     /// Why the last check could not find out anything.
     blind: Option<Fault>,
     last: Option<Last>,
+    /// How many checks were made, including those that could not find out anything.
+    attempts: u32,
 }
 
 /// The last check of an instance.
@@ -50,8 +57,19 @@ struct Counter {
 }
 
 impl Results {
+    /// Takes a heartbeat, or the lack of one, at the time when it happened.
+    pub(super) fn take_heartbeat(&mut self, heartbeat: Heartbeat, ttl: Duration) {
+        let result = heartbeat.state.result(ttl);
+        self.record(&result, None);
+        self.take_word(result);
+        if let Some(last) = &mut self.last {
+            last.at = time_of(WallClock(heartbeat.at_ms));
+        }
+    }
+
     /// Notes the last check.
     pub(super) fn record(&mut self, result: &Result<(), Fault>, took: Option<Duration>) {
+        self.attempts = self.attempts.saturating_add(1);
         let before = self.last.as_ref().map_or(0, |last| last.failures);
         let has_passed = match result {
             Ok(()) => Some(true),
@@ -112,10 +130,11 @@ impl Results {
         self.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Whether the last result agrees with the health of the instance, and the instance has passed before. Then the
-    /// next check can wait for the usual time.
+    /// Whether the next check can wait for the usual time: the last result agrees with the health of the instance, and the
+    /// instance is no longer starting.
     pub(super) fn is_settled(&self) -> bool {
-        self.counter.has_passed && self.counter.others == 0
+        let is_starting = !self.counter.has_passed && self.attempts <= STARTUP_RECHECKS;
+        !is_starting && self.counter.others == 0
     }
 
     pub(super) fn reason(&self) -> &str {
@@ -173,6 +192,20 @@ mod tests {
         assert!(!after(&[]) && !after(&[false]) && after(&[true]), "the first success is enough");
         assert!(after(&[false, false]) && after(&[true, false, false]) && !after(&[false]));
         assert!(!after(&[true, false, true]) && after(&[true]));
+    }
+
+    #[test]
+    fn a_check_that_never_passed_returns_to_its_interval() {
+        for fault in [Fault::new("refused", ""), Fault::new("no free file", "").of_agent()] {
+            let mut results = Results::default();
+            let settled = [(); 7].map(|()| {
+                results.record(&Err(fault.clone()), Some(Duration::ZERO));
+                results.take(Err(fault.clone()));
+                results.is_settled()
+            });
+            assert_eq!(settled, [false, false, false, false, false, true, true]);
+            assert!(results.take(Ok(())) && results.is_passing(), "the first success is still enough");
+        }
     }
 
     #[test]

@@ -1,23 +1,30 @@
 //! The instances of this agent's node: registers them, checks them, and tells all nodes of them.
+//!
+//! An instance is on disk twice: with its check in the saved services, and as a key of the node. A start rewrites the key from
+//! the saved instance, so a change is atomic as long as no key exists without one. A new instance is therefore saved before its
+//! key is written, and a key is deleted before its instance is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidings::{Error, Health, Label, Node, Registration, WriteError};
+use tidings::{DiskHealth, Error, Health, Label, Node, Registration, WriteError};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::body::millis;
+use crate::event::wall;
 use crate::machine::has_address;
-use crate::services::AtStart;
 use crate::services::check::{Check, Checked, Fault, watch_for};
-use crate::services::checks::{ANSWERED, CheckBody, answer};
+use crate::services::checks::{ANSWERED, CheckBody};
 use crate::services::counter::Results;
+use crate::services::detached::DetachedTasks;
 use crate::services::draining::look_out;
+use crate::services::heartbeat::{Heartbeat, HeartbeatState};
 use crate::services::saver::Saver;
 use crate::services::store::Changes;
 use crate::services::troubles;
@@ -25,6 +32,10 @@ use crate::services::wanted::{Own, Source};
 
 #[cfg(feature = "consul")]
 mod of_consul;
+mod restore;
+
+#[cfg(feature = "consul")]
+pub(crate) use of_consul::Effect;
 
 /// The instances of this agent's node.
 #[derive(Debug)]
@@ -32,12 +43,19 @@ pub(crate) struct Registry {
     pub(super) node: Node,
     /// `None` without a data directory. Then the instances that were registered over HTTP are lost at a restart.
     saver: Option<Saver>,
+    /// The condition in which the saved instances were found at the start.
+    disk: DiskHealth,
     pub(super) entries: Mutex<Entries>,
+    /// Instances whose key survived a restart without their check. Never lock `entries` while holding this.
+    lost_checks: Mutex<BTreeSet<Names>>,
+    changes: DetachedTasks,
     /// Whether the node leaves. Others are no longer told how its instances are then.
     pub(super) has_retired: AtomicBool,
 }
 
-pub(super) type Entries = BTreeMap<(Label, Label), Entry>;
+/// The service and the ID of an instance.
+pub(super) type Names = (Label, Label);
+pub(super) type Entries = BTreeMap<Names, Entry>;
 
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -48,6 +66,8 @@ pub(super) struct Entry {
     /// Since when it is drained, as far as this agent has seen it.
     pub(super) drained_since: Option<Instant>,
     task: Option<Task>,
+    /// When `task` was started.
+    checking_since: Instant,
     /// Looks whether the instance is back, while it is drained.
     _lookout: Option<Task>,
 }
@@ -67,7 +87,9 @@ pub(crate) struct Known {
 type Outcome = (Result<(), Fault>, Duration);
 
 /// How long a registration waits for the first check, so that its answer says whether the instance passes.
-pub(super) const FIRST_CHECK: Duration = Duration::from_secs(1);
+const FIRST_CHECK: Duration = Duration::from_secs(1);
+/// After how long the status names an instance whose first check has no result.
+const FIRST_CHECK_OVERDUE: Duration = Duration::from_secs(5);
 
 impl Drop for Task {
     fn drop(&mut self) {
@@ -100,26 +122,65 @@ impl Own {
         told
     }
 
-    /// The registration that all nodes are told before the first check.
+    /// The registration that all nodes are told when the agent starts.
     pub(crate) fn first_told(&self) -> Registration {
-        self.told(&Results::default())
+        self.told(&self.restored_results())
+    }
+
+    /// What is known of its health when the agent starts. Only a heartbeat outlasts a restart.
+    fn restored_results(&self) -> Results {
+        let mut results = Results::default();
+        if let Some((heartbeat, ttl)) = self.heartbeat.zip(self.ttl()) {
+            results.take_heartbeat(heartbeat, ttl);
+        }
+        results
+    }
+
+    pub(super) fn has_place_of(&self, other: &Self) -> bool {
+        let place = |own: &Self| (own.registration.address, own.registration.port);
+        place(self) == place(other)
     }
 
     /// Whether it has the same check as `other`, and the same address.
-    fn is_checked_as(&self, other: &Self) -> bool {
+    pub(super) fn is_checked_as(&self, other: &Self) -> bool {
         let asked = |own: &Self| own.checked.as_ref().map(|checked| checked.check.clone());
-        let place = |own: &Self| (own.registration.address, own.registration.port);
-        asked(self) == asked(other) && place(self) == place(other)
+        asked(self) == asked(other) && self.has_place_of(other)
     }
 
-    /// What a heartbeat says of the instance.
-    fn word(&self) -> Result<(), Fault> {
+    /// Takes over what outlasts a new registration from the instance that this one replaces.
+    fn inherit(&mut self, old: &Self) {
+        self.stay_out_as(old);
+        self.heartbeat = old.heartbeat.filter(|_| self.is_checked_as(old));
+    }
+
+    /// This registration as a heartbeat that arrives now.
+    fn as_heartbeat(&self) -> Heartbeat {
         let is_failing = self.registration.health == Health::Failing;
-        if is_failing { Err(Fault::new("reported as failing", "")) } else { Ok(()) }
+        let state = if is_failing { HeartbeatState::Failing } else { HeartbeatState::Passing };
+        Heartbeat { at_ms: wall(), state }
     }
 
     pub(super) fn has_heartbeat(&self) -> bool {
-        self.checked.as_ref().is_some_and(|checked| matches!(checked.check, Check::Heartbeat(_)))
+        self.ttl().is_some()
+    }
+
+    /// How long after these results the next check or heartbeat is due.
+    pub(super) fn delay_after(&self, results: &Results) -> Duration {
+        match (self.ttl(), &self.checked) {
+            (Some(ttl), _) => ttl,
+            (None, Some(checked)) if results.last().is_some() => {
+                checked.pause(results.is_settled() && self.drained.is_none())
+            }
+            (None, _) => Duration::ZERO,
+        }
+    }
+
+    /// Runs its check once. `None` if it has none to run, or if the result does not come soon.
+    pub(super) async fn probe_briefly(&self, node: &Node) -> Option<Outcome> {
+        let checked = self.checked.as_ref().filter(|_| !self.has_heartbeat())?;
+        let begun = Instant::now();
+        let result = timeout(FIRST_CHECK, checked.run(self.place_of(node))).await.ok()?;
+        Some((result, begun.elapsed()))
     }
 }
 
@@ -134,7 +195,7 @@ pub(super) fn joined(saved: Vec<Own>, configured: &[Own]) -> (Vec<Own>, Vec<Own>
     let mut all = configured.to_vec();
     for own in &mut all {
         if let Some(old) = saved.iter().find(|old| is_same(old, own)) {
-            own.stay_out_as(old);
+            own.inherit(old);
         }
     }
     let others: Vec<_> =
@@ -145,79 +206,93 @@ pub(super) fn joined(saved: Vec<Own>, configured: &[Own]) -> (Vec<Own>, Vec<Own>
 }
 
 impl Registry {
-    /// Starts to check the instances that `node` has, and deregisters those that are gone from the agent's file.
-    pub(crate) async fn start(node: Node, at_start: AtStart) -> Result<Arc<Self>, Error> {
-        let AtStart { saved, all, gone } = at_start;
-        let saver = saved.map(|saved| Saver::begin(saved, node.clone()));
-        let registry = Arc::new(Self { node, saver, entries: Mutex::default(), has_retired: false.into() });
-        for own in gone {
-            registry.node.deregister(own.service.as_str(), own.id.as_str()).await?;
-        }
-        let mut entries = registry.entries.lock().await;
-        for own in all {
-            let entry = registry.entry(own, Results::default());
-            entries.insert(entry.own.names(), entry);
-        }
-        let all = entries.iter().map(|(names, entry)| (names.clone(), Some(entry.own.clone()))).collect();
-        let saved = registry.save_all(all);
-        registry.report(&entries).await;
-        drop(entries);
-        saved.await;
-        tokio::spawn(answer(registry.node.clone(), Arc::downgrade(&registry)));
-        Ok(registry)
-    }
-
     /// Registers an instance. It replaces the one with the same service and ID. This counts as a heartbeat, too.
     pub(crate) async fn register(self: &Arc<Self>, own: Own) -> Result<Known, Error> {
-        Ok(self.put(own, true).await?.0)
+        let is_known =
+            self.entries.lock().await.get(&own.names()).is_some_and(|old| old.own.is_checked_as(&own));
+        let first = if is_known { None } else { own.probe_briefly(&self.node).await };
+        Ok(self.changes.run(Arc::clone(self).put(own, true, first)).await?.0)
     }
 
-    /// Registers an instance. Returns it, and whether it was not registered so before.
-    async fn put(self: &Arc<Self>, mut own: Own, is_heartbeat: bool) -> Result<(Known, bool), Error> {
-        let first = if is_heartbeat { self.first_check(&own).await } else { None };
+    /// Registers an instance, with the result of its `first` check if there is one. Returns it, and whether it was not
+    /// registered so before.
+    async fn put(
+        self: Arc<Self>,
+        mut own: Own,
+        is_heartbeat: bool,
+        first: Option<Outcome>,
+    ) -> Result<(Known, bool), Error> {
         let mut entries = self.entries.lock().await;
-        let (names, word) = (own.names(), own.word());
+        let names = own.names();
+        let beat = own.ttl().filter(|_| is_heartbeat).map(|ttl| (own.as_heartbeat(), ttl));
         let old = entries.get(&names);
+        self.carry_over(&mut own, old).await?;
+        if let Some(old) = old.filter(|old| old.own == own && beat.is_none()) {
+            // This writes nothing, unless somebody has changed the key of the instance.
+            self.tell(&names.0, &names.1, &old.own.told(&old.results)).await?;
+            return Ok((old.known(), false));
+        }
+        let is_new = old.is_none();
+        let has_changed = old.is_none_or(|old| old.own != own);
+        let old = old.filter(|old| old.own.is_checked_as(&own));
+        let mut results = old.map_or_else(Results::default, |old| old.results.clone());
+        if let Some((heartbeat, ttl)) = beat {
+            own.heartbeat = Some(heartbeat);
+            results.take_heartbeat(heartbeat, ttl);
+            if results.is_passing() {
+                own.return_if_restarted();
+            }
+        } else if let Some((first, took)) = first {
+            results.record(&first, Some(took));
+            results.take_word(first);
+        }
+        // Restarting an unchanged check would let frequent registrations postpone it forever.
+        let keeps_check = beat.is_none() && old.is_some_and(|old| old.own.checked == own.checked);
+        let delay = (!keeps_check).then(|| own.delay_after(&results));
+        if is_new {
+            self.create(&own, &results).await?;
+        } else {
+            self.tell(&names.0, &names.1, &own.told(&results)).await?;
+        }
+        let known = self.install(&mut entries, own, results, delay).known();
+        let saved = (!is_new).then(|| self.save(&entries, &names));
+        self.lost_checks.lock().await.remove(&names);
+        self.report(&entries).await;
+        drop(entries);
+        if let Some(saved) = saved {
+            saved.await;
+        }
+        Ok((known, has_changed))
+    }
+
+    /// Gives a new registration the state that a registration does not reset.
+    async fn carry_over(&self, own: &mut Own, old: Option<&Entry>) -> Result<(), Error> {
         if let Some(old) = old {
             if old.own.drained.is_some() && own.source == Source::Api && own.is_in_maintenance() {
                 // Answers show it so, and a client can send them back.
                 own.registration.health = old.own.registration.health;
             }
-            own.stay_out_as(&old.own);
+            own.inherit(&old.own);
+        } else if let Some(key) = restore::published(&self.node, &own.names()).await? {
+            // An agent wrote this key, and the saved instance was lost. Maintenance still ends only by command.
+            if key.checked.is_some() && key.health == Health::Maintenance && !key.is_drained() {
+                own.set_maintenance(true);
+            }
         }
-        let is_beating = is_heartbeat && own.has_heartbeat();
-        let (service, id) = (names.0.as_str(), names.1.as_str());
-        if let Some(old) = old.filter(|old| old.own == own && !is_beating) {
-            // This writes nothing, unless somebody has changed the key of the instance.
-            self.tell(service, id, &old.own.told(&old.results)).await?;
-            return Ok((old.known(), false));
-        }
-        let is_new = old.is_none_or(|old| old.own != own);
-        let old = old.filter(|old| old.own.is_checked_as(&own));
-        let mut results = old.map_or_else(Results::default, |old| old.results.clone());
-        if is_beating {
-            results.record(&word, None);
-            results.take_word(word);
-        } else if let Some((first, took)) = first {
-            results.record(&first, Some(took));
-            results.take_word(first);
-        }
-        self.tell(service, id, &own.told(&results)).await?;
-        let entry = self.entry(own, results);
-        let known = entry.known();
-        entries.insert(names.clone(), entry);
-        if is_new {
-            let saved = self.save(&entries, &names);
-            self.report(&entries).await;
-            drop(entries);
-            saved.await;
-        } else {
-            self.report(&entries).await;
-        }
-        Ok((known, is_new))
+        Ok(())
     }
 
-    /// Tells all nodes of an instance. If there is no room for the reason why it fails, they are told without it.
+    /// Saves a new instance, and then writes its key. If the node refuses the key, nothing remains.
+    async fn create(&self, own: &Own, results: &Results) -> Result<(), Error> {
+        self.save_all(BTreeMap::from([(own.names(), Some(own.clone()))])).await;
+        let told = self.tell(&own.service, &own.id, &own.told(results)).await;
+        if told.is_err() {
+            self.save_all(BTreeMap::from([(own.names(), None)])).await;
+        }
+        told
+    }
+
+    /// Tells all nodes of an instance. If there is no room to explain its health, they are told without the explanation.
     pub(super) async fn tell(&self, service: &str, id: &str, told: &Registration) -> Result<(), Error> {
         if self.has_retired.load(Ordering::Relaxed) {
             return Err(WriteError::Leaving.into());
@@ -226,41 +301,26 @@ impl Registry {
             matches!(error, Error::Write(WriteError::TooManyBytes { .. } | WriteError::ValueTooLong { .. }))
         };
         match self.node.register(service, id, told).await {
-            Err(error) if is_full(&error) && told.reason.is_some() => {
-                let mut short = told.clone();
-                short.reason = None;
-                self.node.register(service, id, &short).await
-            }
+            Err(error) if is_full(&error) => self.node.register(service, id, &unexplained(told)).await,
             told => told,
         }
     }
 
-    /// The result of the first check of an instance, if it comes soon. `None` also if the instance has no such check,
-    /// or had it before.
-    async fn first_check(&self, own: &Own) -> Option<Outcome> {
-        let checked = own.checked.as_ref().filter(|_| !own.has_heartbeat())?;
-        let is_known =
-            self.entries.lock().await.get(&own.names()).is_some_and(|old| old.own.is_checked_as(own));
-        if is_known {
-            return None;
-        }
-        let begun = Instant::now();
-        let result = timeout(FIRST_CHECK, checked.run(own.place_of(&self.node))).await.ok()?;
-        Some((result, begun.elapsed()))
+    /// Deregisters an instance. Returns whether there was one.
+    pub(crate) async fn deregister(self: &Arc<Self>, service: &Label, id: &Label) -> Result<bool, Error> {
+        self.changes.run(Arc::clone(self).remove((service.clone(), id.clone()))).await
     }
 
-    /// Deregisters an instance. Returns whether there was one.
-    pub(crate) async fn deregister(&self, service: &Label, id: &Label) -> Result<bool, Error> {
+    async fn remove(self: Arc<Self>, names: Names) -> Result<bool, Error> {
         let mut entries = self.entries.lock().await;
-        let was_there = self.node.deregister(service.as_str(), id.as_str()).await?;
-        let names = (service.clone(), id.clone());
-        if entries.remove(&names).is_some() {
-            let saved = self.save(&entries, &names);
-            self.report(&entries).await;
-            drop(entries);
-            saved.await;
-        }
-        Ok(was_there)
+        let had_key = self.node.deregister(&names.0, &names.1).await?;
+        let saved = entries.remove(&names).map(|_| self.save(&entries, &names));
+        self.lost_checks.lock().await.remove(&names);
+        self.report(&entries).await;
+        drop(entries);
+        let Some(saved) = saved else { return Ok(had_key) };
+        saved.await;
+        Ok(true)
     }
 
     /// Deregisters an instance, if it has failed for as long as it may.
@@ -289,16 +349,17 @@ impl Registry {
         id: &Label,
         is_on: bool,
     ) -> Result<Option<Known>, Error> {
+        self.changes.run(Arc::clone(self).set_maintenance((service.clone(), id.clone()), is_on)).await
+    }
+
+    async fn set_maintenance(self: Arc<Self>, names: Names, is_on: bool) -> Result<Option<Known>, Error> {
         let mut entries = self.entries.lock().await;
-        let names = (service.clone(), id.clone());
         let Some(entry) = entries.get_mut(&names) else { return Ok(None) };
-        let health = if is_on { Health::Maintenance } else { Health::Passing };
-        (entry.own.drained, entry.drained_since) = (None, None);
-        if entry.own.is_in_maintenance() != is_on {
-            entry.own.registration.health = health;
-        }
-        let (told, known) = (entry.own.told(&entry.results), entry.known());
-        self.tell(service.as_str(), id.as_str(), &told).await?;
+        let mut own = Own { drained: None, ..entry.own.clone() };
+        own.set_maintenance(is_on);
+        self.tell(&names.0, &names.1, &own.told(&entry.results)).await?;
+        (entry.own, entry.drained_since, entry.untold) = (own, None, None);
+        let known = entry.known();
         let saved = self.save(&entries, &names);
         self.report(&entries).await;
         drop(entries);
@@ -321,7 +382,7 @@ impl Registry {
             self.deregister(&own.service, &own.id).await?;
         }
         for own in configured {
-            has_changed |= self.put(own.clone(), false).await?.1;
+            has_changed |= Arc::clone(self).put(own.clone(), false, None).await?.1;
         }
         Ok(has_changed)
     }
@@ -353,28 +414,44 @@ impl Registry {
         entries.iter().map(|((name, id), entry)| (name.clone(), id.clone(), health(entry))).collect()
     }
 
-    pub(super) fn entry(self: &Arc<Self>, own: Own, results: Results) -> Entry {
-        let task = own.checked.clone().map(|checked| {
-            let is_checked = results.fault().is_some() || results.is_passing();
-            let registry = Arc::downgrade(self);
-            let first = is_checked.then(|| checked.pause(results.is_settled() && own.drained.is_none()));
-            let task = check(registry, own.clone(), checked, first);
-            Task(tokio::spawn(task))
-        });
+    /// Inserts or replaces the entry of an instance. Its next check or heartbeat is due after `delay`. Without one, the check
+    /// of the replaced entry keeps running.
+    pub(super) fn install<'a>(
+        self: &Arc<Self>,
+        entries: &'a mut Entries,
+        own: Own,
+        results: Results,
+        delay: Option<Duration>,
+    ) -> &'a mut Entry {
+        let names = own.names();
+        let (task, checking_since) = match (entries.remove(&names), delay) {
+            (Some(old), None) => (old.task, old.checking_since),
+            (_, delay) => {
+                let run =
+                    |checked| check(Arc::downgrade(self), own.clone(), checked, delay.unwrap_or_default());
+                let checking_since = Instant::now();
+                (own.checked.clone().map(|checked| Task(tokio::spawn(run(checked)))), checking_since)
+            }
+        };
         let drained_since = own.drained.is_some().then(Instant::now);
         let lookout = drained_since.map(|_| Task(tokio::spawn(look_out(Arc::downgrade(self), own.names()))));
-        Entry { own, results, untold: None, drained_since, task, _lookout: lookout }
+        let entry =
+            Entry { own, results, untold: None, drained_since, task, checking_since, _lookout: lookout };
+        entries.entry(names).or_insert(entry)
     }
 
     /// Takes the result of a check. Returns how long to wait for the next one. `None` if the instance is gone.
     async fn heard(self: &Arc<Self>, names: &(Label, Label), (result, took): Outcome) -> Option<Duration> {
         let mut entries = self.entries.lock().await;
         let entry = entries.get_mut(names)?;
-        let checked = entry.own.checked.clone()?;
-        let is_word = matches!(checked.check, Check::Heartbeat(_));
+        let is_missed_heartbeat = entry.own.has_heartbeat();
+        let has_expired = is_missed_heartbeat && !entry.own.heartbeat.is_some_and(Heartbeat::is_missed);
+        if has_expired {
+            entry.own.heartbeat = Some(Heartbeat { at_ms: wall(), state: HeartbeatState::Missed });
+        }
         let was_blind = entry.results.blind().is_some();
-        let (is_news, has_ended) = entry.take(result, (!is_word).then_some(took));
-        let pause = checked.pause(entry.results.is_settled() && entry.own.drained.is_none());
+        let (is_news, has_drain_changed) = entry.take(result, (!is_missed_heartbeat).then_some(took));
+        let pause = entry.own.delay_after(&entry.results);
         let (service, id) = (names.0.as_str(), names.1.as_str());
         if is_news {
             match entry.results.fault() {
@@ -392,12 +469,13 @@ impl Registry {
         if let Some(error) = entry.untold.as_ref().filter(|_| was_told) {
             tracing::warn!(service, id, %error, "the health of an instance can't be sent to other nodes");
         }
-        if has_ended {
-            // Whoever waits for this check does not wait for the disk.
-            drop(self.save(&entries, names));
-        } else if entry.is_over() {
+        if entry.is_over() && !has_drain_changed {
             // The task that checks the instance ends with it. So another one removes it.
             tokio::spawn(Arc::clone(self).forget(names.clone()));
+        }
+        if has_drain_changed || has_expired {
+            // Whoever waits for this check does not wait for the disk.
+            drop(self.save(&entries, names));
         }
         self.report(&entries).await;
         Some(pause)
@@ -425,9 +503,22 @@ impl Registry {
 
     /// Says in the status of the node what is wrong with its instances.
     pub(super) async fn report(&self, entries: &Entries) {
+        let troubles = troubles::of(entries, &*self.lost_checks.lock().await);
         // A node that has stopped has no status.
-        let _ = self.node.warn("services", troubles::of(entries)).await;
+        let _ = self.node.warn("services", troubles).await;
     }
+}
+
+/// The registration without its reason, and without the outputs of the checks that came by Consul's API.
+fn unexplained(told: &Registration) -> Registration {
+    let mut short = told.clone();
+    short.reason = None;
+    let checks = short.consul.as_mut().and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
+    // Each check is `[id, name, status, output]`.
+    for output in checks.into_iter().flatten().filter_map(|check| check.get_mut(3)) {
+        *output = "".into();
+    }
+    short
 }
 
 impl Own {
@@ -446,6 +537,10 @@ impl Entry {
     fn is_over(&self) -> bool {
         let most = self.own.checked.as_ref().and_then(|checked| checked.remove_after);
         !self.own.is_in_maintenance() && most.is_some_and(|most| self.results.failing_for() >= most)
+    }
+
+    pub(super) fn is_first_check_overdue(&self) -> bool {
+        self.results.last().is_none() && self.checking_since.elapsed() >= FIRST_CHECK_OVERDUE
     }
 
     /// Ends its checks.
@@ -476,25 +571,26 @@ impl Entry {
     }
 }
 
-/// Checks an instance as long as it is registered. `first` is the pause before the first check, if there were checks
-/// before.
-async fn check(registry: Weak<Registry>, own: Own, checked: Checked, first: Option<Duration>) {
-    let (names, mut pause) = (own.names(), first.unwrap_or_default());
+/// Checks an instance as long as it is registered. The first check or heartbeat is due after `pause`.
+async fn check(registry: Weak<Registry>, own: Own, checked: Checked, mut pause: Duration) {
+    let names = own.names();
     let is_at_node = own.registration.address.is_none() && checked.check.is_at_instance();
     let mut had = None;
     loop {
-        let outcome = if let Check::Heartbeat(span) = checked.check {
+        let outcome = if let Check::Heartbeat(ttl) = checked.check {
             // Each heartbeat replaces this task by a new one.
-            watch_for(span).await;
-            let text = humantime::format_duration(span);
-            (Err(Fault::new(format!("it was not registered again within {text}"), "")), span)
+            watch_for(pause).await;
+            (HeartbeatState::Missed.result(ttl), ttl)
         } else {
             sleep(pause).await;
             let begun = Instant::now();
             // The node may have another address by now.
             let Some(place) = registry.upgrade().map(|registry| own.place_of(&registry.node)) else { return };
             had = Some(place.ip()).filter(|_| is_at_node && has_address(place) == Some(true)).or(had);
-            let result = checked.run(place).await;
+            let result = tokio::select! {
+                result = checked.run(place) => result,
+                never = report_if_overdue(&registry) => match never {},
+            };
             // What a machine does not answer at an address that it has lost says nothing of the instance.
             let is_lost = had == Some(place.ip()) && has_address(place) == Some(false);
             let lost = || Fault::new("the machine has lost the address of its node", place.ip()).of_agent();
@@ -505,4 +601,13 @@ async fn check(registry: Weak<Registry>, own: Own, checked: Checked, first: Opti
         let Some(next) = registry.heard(&names, outcome).await else { return };
         pause = next;
     }
+}
+
+/// Updates the status while a check takes long, because it may be the first one of its instance.
+async fn report_if_overdue(registry: &Weak<Registry>) -> Infallible {
+    sleep(FIRST_CHECK_OVERDUE).await;
+    if let Some(registry) = registry.upgrade() {
+        registry.report(&*registry.entries.lock().await).await;
+    }
+    std::future::pending().await
 }

@@ -1,229 +1,153 @@
-//! Saves the instances of this agent's node, with their checks and their sources. The state of the node itself does not
-//! have these two.
+//! The files `services` and `services.journal` in the data directory.
+//!
+//! They hold the instances of this node with their checks. The node's keys are derived from them at each start. Check
+//! definitions are only here, because they can contain secrets and keys are gossiped.
+//!
+//! `services` is JSON with one instance on each line, and the journal has one change on each line. Every line has a checksum,
+//! so damage costs only the lines that it touches.
 
-use std::collections::BTreeMap;
-use std::fs;
+mod checksum;
+mod recovery;
+mod row;
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use serde::{Deserialize, Serialize};
-use tidings::{Health, Label, Registration};
+use tidings::{DiskHealth, Label};
 
-use crate::body::millis;
-use crate::disk::replace;
-use crate::services::check::{Check, Checked};
-use crate::services::drained::Drained;
-use crate::services::wanted::{Own, Source};
+use crate::disk::{replace, sync_data};
+use crate::event::wall;
+use crate::services::wanted::Own;
+use checksum::LineFormat;
+use recovery::Recovery;
+use row::{Change, Row};
 
-/// The file `services` in the data directory, and `services.journal` with what changed since it was written. Checks are saved in it, and are no part of what all nodes hold of an instance:
-/// others ask for them when somebody looks.
+/// The version of the format. Earlier releases refuse any other.
+const FORMAT: u32 = 1;
+/// The last line of `services`.
+const FOOTER: &[u8] = b"]}";
+/// How often a file is read before an error counts as permanent.
+const READ_ATTEMPTS: usize = 3;
+
+/// The location of the saved instances.
 #[derive(Debug, Clone)]
 pub(crate) struct Saved(PathBuf);
 
-/// The content of the file.
-#[derive(Debug, Serialize, Deserialize)]
-struct Content {
-    /// The version of the format.
-    format: u32,
-    /// When it was written, in microseconds. The journal that follows it begins with the same number.
-    #[serde(default)]
-    written: u128,
-    services: Vec<Row>,
+/// The saved instances, and the condition in which the files were found.
+#[derive(Debug, Default)]
+pub(super) struct Loaded {
+    pub(super) instances: Vec<Own>,
+    /// What could not be read. Instances may be missing or out of date.
+    pub(super) damage: Vec<String>,
+    /// Whether the journal ends in the middle of a line, as it may after a power cut.
+    pub(super) is_torn: bool,
+    /// Whether an earlier release wrote the files, without checksums and without the times of heartbeats.
+    pub(super) is_legacy: bool,
 }
 
-/// A line of the journal.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Change {
-    Registered(Box<Row>),
-    Deregistered { service: String, id: String },
+/// A `services` file that was just written.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Written {
+    pub(super) len: usize,
+    /// The time in microseconds, which ties a journal to this file.
+    pub(super) stamp: u128,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Row {
-    service: String,
-    id: String,
-    #[serde(flatten)]
-    registration: Registration,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    check: Option<String>,
-    #[serde(default)]
-    every_ms: u64,
-    #[serde(default)]
-    timeout_ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    remove_after_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    drained: Option<Drained>,
-    from: Source,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    consul: Option<serde_json::Value>,
+impl Loaded {
+    pub(super) fn health(&self) -> DiskHealth {
+        match (self.damage.is_empty(), self.is_torn) {
+            (false, _) => DiskHealth::Damaged,
+            (true, true) => DiskHealth::Recovered,
+            (true, false) => DiskHealth::Well,
+        }
+    }
 }
-
-const FORMAT: u32 = 1;
 
 impl Saved {
     pub(crate) fn within(data_dir: &Path) -> Self {
         Self(data_dir.join("services"))
     }
 
-    /// What was saved last. A file that is not understood is set aside.
-    pub(crate) fn load(&self) -> Vec<Own> {
-        let bytes = match fs::read(&self.0) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
-            Err(error) => {
-                tracing::error!(path = %self.0.display(), %error, "the services that were registered can't be read");
-                return Vec::new();
-            }
-        };
-        let content =
-            serde_json::from_slice::<Content>(&bytes).ok().filter(|content| content.format == FORMAT);
-        let Some(content) = content else {
-            let stamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-            let aside = self.0.with_extension(format!("damaged-{stamp}"));
-            // If that fails, the next save replaces it.
-            let _ = fs::rename(&self.0, &aside);
-            tracing::error!(path = %aside.display(), "the services that were registered are not understood, and were set aside");
-            return Vec::new();
-        };
-        let rows = content.services.into_iter().map(|row| ((row.service.clone(), row.id.clone()), row));
-        let mut rows: BTreeMap<_, _> = rows.collect();
-        for change in self.changes_since(content.written) {
-            match change {
-                Change::Registered(row) => _ = rows.insert((row.service.clone(), row.id.clone()), *row),
-                Change::Deregistered { service, id } => _ = rows.remove(&(service, id)),
-            }
-        }
-        rows.into_values().filter_map(Row::read).collect()
-    }
-
-    /// The journal, if it follows the file that was `written` then. It may end with a part of a line.
-    fn changes_since(&self, written: u128) -> Vec<Change> {
-        let path = self.journal();
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
-            Err(error) => {
-                tracing::error!(path = %path.display(), %error, "the last changes of services can't be read");
-                return Vec::new();
-            }
-        };
-        let mut lines =
-            bytes.split_inclusive(|byte| *byte == b'\n').filter_map(|line| line.strip_suffix(b"\n"));
-        if lines.next().and_then(|line| serde_json::from_slice(line).ok()) != Some(written) {
-            return Vec::new();
-        }
-        lines.map_while(|line| serde_json::from_slice(line).ok()).collect()
-    }
-
     pub(super) fn journal(&self) -> PathBuf {
         self.0.with_extension("journal")
     }
 
-    /// Saves these instances in the place of all others. Returns how long the file is, and how its journal begins. Once this
-    /// returns, they survive a crash of the machine.
-    pub(super) fn write<'a>(&self, all: impl Iterator<Item = &'a Own>) -> io::Result<(usize, Vec<u8>)> {
-        let written = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-        let content = Content { format: FORMAT, written, services: all.map(Row::new).collect() };
-        let bytes = serde_json::to_vec_pretty(&content)?;
+    /// Reads everything that is intact. This changes no file.
+    pub(super) fn load(&self) -> Loaded {
+        let mut recovery = Recovery::default();
+        let journal = read(&self.journal());
+        match read(&self.0) {
+            Ok(Some(bytes)) => recovery.read_snapshot(&bytes),
+            // The journal is only ever created after the file.
+            Ok(None) if matches!(journal, Ok(Some(_))) => {
+                recovery.note_damage("`services` is missing".to_owned());
+            }
+            Ok(None) => {}
+            Err(error) => recovery.note_damage(format!("`services` can't be read: {error}")),
+        }
+        match journal {
+            Ok(bytes) => recovery.read_journal(&bytes.unwrap_or_default()),
+            Err(error) => recovery.note_damage(format!("`services.journal` can't be read: {error}")),
+        }
+        recovery.finish()
+    }
+
+    /// Preserves both files as `*.damaged-TIME`, so that they can be overwritten.
+    pub(super) fn set_aside(&self) -> io::Result<()> {
+        let suffix = format!(".damaged-{}", wall());
+        for path in [self.0.clone(), self.journal()] {
+            let mut aside = path.clone().into_os_string();
+            aside.push(&suffix);
+            match read(&path) {
+                Ok(None) => {}
+                // A copy leaves the intact lines in place, in case the agent crashes before it has saved them again.
+                Ok(Some(_)) => {
+                    let copied = fs::copy(&path, &aside).and_then(|_| sync_data(&File::open(&aside)?));
+                    copied.inspect_err(|_| _ = fs::remove_file(&aside))?;
+                }
+                Err(_) => fs::rename(&path, &aside)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces `services` with these instances. Once this returns, they survive a crash of the machine.
+    pub(super) fn write<'a>(&self, all: impl ExactSizeIterator<Item = &'a Own>) -> io::Result<Written> {
+        let stamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        let header = format!(r#"{{"format":{FORMAT},"written":{stamp},"count":{},"services":["#, all.len());
+        let mut bytes = LineFormat::HEADER.seal(header.as_bytes());
+        for (index, own) in all.enumerate() {
+            bytes.extend_from_slice(if index == 0 { b"\n" } else { b",\n" });
+            bytes.extend(LineFormat::ROW.seal(&serde_json::to_vec(&Row::new(own))?));
+        }
+        bytes.extend([b"\n", FOOTER, b"\n"].concat());
         replace(&self.0, &bytes)?;
-        Ok((bytes.len(), format!("{written}\n").into_bytes()))
+        Ok(Written { len: bytes.len(), stamp })
     }
 }
 
-/// The line of the journal that says how an instance is now. `None` stands for one that is gone.
-pub(super) fn line((service, id): &(Label, Label), own: Option<&Own>) -> io::Result<Vec<u8>> {
+/// The journal line with the new state of an instance, or `None` if it was deregistered. `stamp` is that of [`Written`].
+pub(super) fn line(stamp: u128, (service, id): &(Label, Label), own: Option<&Own>) -> io::Result<Vec<u8>> {
     let gone = || Change::Deregistered { service: service.to_string(), id: id.to_string() };
     let change = own.map_or_else(gone, |own| Change::Registered(Box::new(Row::new(own))));
-    let mut line = serde_json::to_vec(&change)?;
+    let mut line = LineFormat::change(stamp).seal(&serde_json::to_vec(&change)?);
     line.push(b'\n');
     Ok(line)
 }
 
-impl Row {
-    fn new(own: &Own) -> Self {
-        let Own { service, id, registration, checked, drained, source, consul } = own;
-        let (every, limit) = checked.as_ref().map_or_else(Default::default, |one| (one.every, one.limit));
-        let remove_after = checked.as_ref().and_then(|checked| checked.remove_after);
-        Self {
-            service: service.to_string(),
-            id: id.to_string(),
-            registration: registration.clone(),
-            check: checked.as_ref().map(|checked| checked.check.to_string()),
-            every_ms: millis(every),
-            timeout_ms: millis(limit),
-            remove_after_ms: remove_after.map(millis),
-            drained: drained.clone(),
-            from: *source,
-            consul: consul.as_ref().and_then(|consul| serde_json::to_value(consul).ok()),
+/// The content of a file, or `None` if there is no such file.
+fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let mut attempts = 1;
+    loop {
+        match fs::read(path) {
+            Ok(bytes) => return Ok(Some(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if attempts == READ_ATTEMPTS => return Err(error),
+            Err(_) => attempts += 1,
         }
-    }
-
-    fn read(self) -> Option<Own> {
-        let check = self.check.as_deref().and_then(|check| Check::read(check).ok());
-        // Commands are taken only from the agent's own file, which gives them again at each start.
-        let check = check.filter(Check::is_for_all);
-        let span = |ms: u64| Duration::from_millis(ms.max(100));
-        let (every, limit) = (span(self.every_ms), span(self.timeout_ms));
-        let remove_after = self.remove_after_ms.map(span);
-        let checked = check.map(|check| Checked { check, every, limit, remove_after });
-        let (service, id) = (Label::new(&self.service).ok()?, Label::new(&self.id).ok()?);
-        // All that ran on the machine has ended with its system.
-        let drained = self.drained.filter(|drained| !drained.is_of_another_boot());
-        // A program without Consul's API can't check what came by it. The client registers it again elsewhere.
-        let consul = self.consul.map(serde_json::from_value).transpose().ok()?;
-        Some(Own {
-            service,
-            id,
-            registration: self.registration,
-            checked,
-            drained,
-            source: self.from,
-            consul,
-        })
-    }
-}
-
-impl Own {
-    /// Whether an operator took it out of service.
-    pub(crate) fn is_in_maintenance(&self) -> bool {
-        self.registration.health == Health::Maintenance
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_was_saved_is_there_again() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let saved = Saved::within(dir.path());
-        assert!(saved.load().is_empty());
-        let own = |id: &str, check: &str| Own {
-            service: Label::new("web").expect("a label"),
-            id: Label::new(id).expect("a label"),
-            registration: Registration::new(8080),
-            checked: Some(Checked {
-                check: Check::read(check).expect("a check"),
-                every: Duration::from_secs(7),
-                limit: Duration::from_secs(1),
-                remove_after: Some(Duration::from_secs(600)),
-            }),
-            drained: (id == "2").then(|| Drained::now(([127, 0, 0, 1], 9).into())),
-            source: Source::Api,
-            consul: None,
-        };
-        let all = [own("1", "http://:8080/"), own("2", "ttl:15s")];
-        saved.write(all.iter()).expect("the directory takes a file");
-        assert_eq!(saved.load(), all);
-        saved.write([own("1", "cmd:true")].iter()).expect("the directory takes a file");
-        assert_eq!(saved.load()[0].checked, None, "commands are not taken from here");
-        fs::write(dir.path().join("services"), "{").expect("the directory takes a file");
-        assert!(saved.load().is_empty());
-        let aside = fs::read_dir(dir.path()).expect("it is there").flatten();
-        assert!(aside.map(|entry| entry.file_name()).any(|name| name.to_string_lossy().contains("damaged")));
     }
 }

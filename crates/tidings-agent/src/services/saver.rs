@@ -1,6 +1,7 @@
 //! Has the instances of this agent's node saved in the background, until the disk takes them.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ pub(super) struct Saver {
     last: watch::Sender<u64>,
     /// The number of the last change that the disk took, or did not take.
     tried: watch::Receiver<u64>,
+    /// The number of the last change for which a caller gave up waiting.
+    overdue: Arc<AtomicU64>,
 }
 
 /// The disk, and what it is to take next.
@@ -28,23 +31,27 @@ struct Disk {
     next: Arc<Mutex<Changes>>,
 }
 
-/// How long a caller waits for the disk at most. What it changed has taken effect before.
+/// How long a caller waits for the disk at most. A disk in trouble must not keep an instance in service.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// After how long the status says that the disk does not answer.
+const HANGS: Duration = Duration::from_secs(3);
+/// The subject of the warnings in the status.
+const SUBJECT: &str = "saved services";
 /// How long after a failure the disk is tried again.
 const AGAIN: Duration = Duration::from_secs(1);
 
 impl Saver {
-    /// Begins to save into `saved`. The status of `node` tells if that fails.
-    pub(super) fn begin(saved: Saved, node: Node) -> Self {
-        let disk = Disk { store: Arc::new(Mutex::new(Store::new(saved))), next: Arc::default() };
+    /// Begins to save into `saved`. The status of `node` tells if that fails. Damaged files are set aside first.
+    pub(super) fn begin(saved: Saved, is_damaged: bool, node: Node) -> Self {
+        let disk = Disk { store: Arc::new(Mutex::new(Store::new(saved, is_damaged))), next: Arc::default() };
         let (last, numbers) = watch::channel(0);
         let (done, tried) = watch::channel(0);
         tokio::spawn(keep(disk.clone(), node, numbers, done));
-        Self { disk, last, tried }
+        Self { disk, last, tried, overdue: Arc::default() }
     }
 
     /// Saves how instances are now. Returns once that was tried, or after a second: a disk that does not take it now is
-    /// tried again and again.
+    /// tried again and again. While an earlier change is overdue, this does not wait at all.
     pub(super) fn save(&self, changes: Changes) -> impl Future<Output = ()> + Send + use<> {
         lock(&self.disk.next).extend(changes);
         let mut number = 0;
@@ -53,8 +60,12 @@ impl Saver {
             number = *last;
         });
         let mut tried = self.tried.clone();
+        let overdue = Arc::clone(&self.overdue);
         async move {
-            let _ = timeout(PATIENCE, tried.wait_for(|tried| *tried >= number)).await;
+            let is_stalled = *tried.borrow() < overdue.load(Ordering::Relaxed);
+            if !is_stalled && timeout(PATIENCE, tried.wait_for(|tried| *tried >= number)).await.is_err() {
+                overdue.fetch_max(number, Ordering::Relaxed);
+            }
         }
     }
 
@@ -74,7 +85,7 @@ impl Saver {
 async fn keep(disk: Disk, node: Node, mut last: watch::Receiver<u64>, done: watch::Sender<u64>) {
     let mut fails = false;
     while last.changed().await.is_ok() {
-        while let Err(error) = save_once(&disk, &mut last, &done).await {
+        while let Err(error) = save_once(&disk, &node, &mut last, &done).await {
             if !std::mem::replace(&mut fails, true) {
                 tracing::error!(%error, "the services can't be saved; other nodes still receive them");
             }
@@ -83,31 +94,43 @@ async fn keep(disk: Disk, node: Node, mut last: watch::Receiver<u64>, done: watc
                  and its free space"
             );
             // The node may have stopped.
-            let _ = node.warn("saved services", vec![warning]).await;
+            let _ = node.warn(SUBJECT, vec![warning]).await;
             if let Ok(Err(_)) = timeout(AGAIN, last.changed()).await {
                 return;
             }
         }
         if std::mem::take(&mut fails) {
             tracing::info!("the services can be saved again");
-            let _ = node.warn("saved services", Vec::new()).await;
+            let _ = node.warn(SUBJECT, Vec::new()).await;
         }
     }
 }
 
 async fn save_once(
     disk: &Disk,
+    node: &Node,
     last: &mut watch::Receiver<u64>,
     done: &watch::Sender<u64>,
 ) -> io::Result<()> {
     let number = *last.borrow_and_update();
     let disk = disk.clone();
-    let saving = tokio::task::spawn_blocking(move || {
+    let mut saving = tokio::task::spawn_blocking(move || {
         let mut store = lock(&disk.store);
         let changes = std::mem::take(&mut *lock(&disk.next));
         store.save(changes)
     });
-    let saved = saving.await;
+    let saved = match timeout(HANGS, &mut saving).await {
+        Ok(saved) => saved,
+        Err(_) => {
+            let warning = "the disk does not answer while the services of this node are saved, and a restart brings the \
+                           former ones back: check the disk";
+            // The node may have stopped.
+            let _ = node.warn(SUBJECT, vec![warning.to_owned()]).await;
+            let saved = saving.await;
+            let _ = node.warn(SUBJECT, Vec::new()).await;
+            saved
+        }
+    };
     done.send_replace(number);
     saved.unwrap_or_else(|error| Err(io::Error::other(error)))
 }

@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 
 use tidings::Label;
 
-use crate::disk::sync_directory;
+use crate::disk::{sync_data, sync_directory};
 use crate::services::saved::{Saved, line};
 use crate::services::wanted::Own;
 
@@ -18,6 +18,8 @@ pub(super) type Changes = BTreeMap<(Label, Label), Option<Own>>;
 #[derive(Debug)]
 pub(super) struct Store {
     saved: Saved,
+    /// Whether the files are damaged and have not been set aside yet. They are not overwritten until they have been.
+    is_damaged: bool,
     all: BTreeMap<(Label, Label), Own>,
     /// `None` until the file is written.
     journal: Option<Journal>,
@@ -26,6 +28,8 @@ pub(super) struct Store {
 #[derive(Debug)]
 struct Journal {
     file: File,
+    /// Identifies the `services` file that this journal continues.
+    stamp: u128,
     len: usize,
     /// How long it may become.
     most: usize,
@@ -35,26 +39,23 @@ struct Journal {
 const LEAST: usize = 64 << 10;
 
 impl Store {
-    pub(super) fn new(saved: Saved) -> Self {
-        Self { saved, all: BTreeMap::new(), journal: None }
+    pub(super) fn new(saved: Saved, is_damaged: bool) -> Self {
+        Self { saved, is_damaged, all: BTreeMap::new(), journal: None }
     }
 
     /// Saves changes, and those that the disk did not take before. Once this returns, they survive a crash of the machine.
     pub(super) fn save(&mut self, changes: Changes) -> io::Result<()> {
-        let mut lines = Vec::new();
+        // If the journal fails, its last line may be torn. So nothing may follow it.
+        self.journal = self.journal.take().and_then(|journal| journal.add(&changes).ok());
         for (names, own) in changes {
-            lines.extend(line(&names, own.as_ref())?);
             match own {
                 Some(own) => _ = self.all.insert(names, own),
                 None => _ = self.all.remove(&names),
             }
         }
-        // If the journal fails, its last line may be torn. So nothing may follow it.
-        let journal = self.journal.take().and_then(|journal| journal.add(&lines).ok());
-        self.journal = match journal {
-            Some(journal) => Some(journal),
-            None => Some(self.write_all()?),
-        };
+        if self.journal.is_none() {
+            self.journal = Some(self.write_all()?);
+        }
         Ok(())
     }
 
@@ -67,25 +68,33 @@ impl Store {
         Ok(())
     }
 
-    fn write_all(&self) -> io::Result<Journal> {
-        let (len, head) = self.saved.write(self.all.values())?;
+    fn write_all(&mut self) -> io::Result<Journal> {
+        if self.is_damaged {
+            self.saved.set_aside()?;
+            self.is_damaged = false;
+        }
+        let written = self.saved.write(self.all.values())?;
         let path = self.saved.journal();
         let mut file = File::create(&path)?;
-        file.write_all(&head)?;
-        file.sync_data()?;
+        file.write_all(format!("{}\n", written.stamp).as_bytes())?;
+        sync_data(&file)?;
         sync_directory(&path)?;
-        Ok(Journal { file, len: 0, most: len.max(LEAST) })
+        Ok(Journal { file, stamp: written.stamp, len: 0, most: written.len.max(LEAST) })
     }
 }
 
 impl Journal {
-    /// Adds lines. An error also says that there is no room.
-    fn add(mut self, lines: &[u8]) -> io::Result<Self> {
+    /// Appends changes. An error also says that there is no room.
+    fn add(mut self, changes: &Changes) -> io::Result<Self> {
+        let mut lines = Vec::new();
+        for (names, own) in changes {
+            lines.extend(line(self.stamp, names, own.as_ref())?);
+        }
         if self.len + lines.len() > self.most {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        self.file.write_all(lines)?;
-        self.file.sync_data()?;
+        self.file.write_all(&lines)?;
+        sync_data(&self.file)?;
         self.len += lines.len();
         Ok(self)
     }
@@ -95,7 +104,7 @@ impl Journal {
 mod tests {
     use std::fs;
 
-    use tidings::Registration;
+    use tidings::{DiskHealth, Registration};
 
     use super::*;
     use crate::services::wanted::Source;
@@ -106,6 +115,7 @@ mod tests {
             id: Label::new(id).expect("a label"),
             registration: Registration::new(port),
             checked: None,
+            heartbeat: None,
             drained: None,
             source: Source::Api,
             consul: None,
@@ -121,20 +131,24 @@ mod tests {
     fn each_change_survives_a_crash_at_any_moment() {
         let dir = tempfile::tempdir().expect("a directory");
         let saved = Saved::within(dir.path());
-        let mut store = Store::new(saved.clone());
+        let mut store = Store::new(saved.clone(), false);
         let gone = BTreeMap::from([(own("1", 0).names(), None)]);
         let changes = [registered("1", 1), registered("2", 2), gone, registered("2", 3)];
         let mut states = Vec::new();
         for change in changes {
             store.save(change).expect("the directory takes a file");
-            states.push((fs::read(saved.journal()).expect("it is there").len(), saved.load()));
+            states.push((fs::read(saved.journal()).expect("it is there").len(), saved.load().instances));
         }
         assert_eq!(states.last().expect("there are four").1, [own("2", 3)]);
         let whole = fs::read(saved.journal()).expect("it is there");
         for len in states[0].0..=whole.len() {
             fs::write(saved.journal(), &whole[..len]).expect("the directory takes a file");
-            let last = states.iter().rev().find(|(end, _)| *end <= len).expect("the first is in the file");
-            assert_eq!(saved.load(), last.1, "after {len} of {} bytes", whole.len());
+            // A line that lacks only its newline is complete.
+            let last =
+                states.iter().rev().find(|(end, _)| *end <= len + 1).expect("the first is in the file");
+            assert_eq!(saved.load().instances, last.1, "after {len} of {} bytes", whole.len());
+            assert_eq!(saved.load().is_torn, last.0 < len, "after {len} of {} bytes", whole.len());
+            assert_eq!(saved.load().damage, Vec::<String>::new());
         }
     }
 
@@ -142,7 +156,7 @@ mod tests {
     fn a_full_journal_goes_into_the_file_and_so_does_the_last_one() {
         let dir = tempfile::tempdir().expect("a directory");
         let saved = Saved::within(dir.path());
-        let mut store = Store::new(saved.clone());
+        let mut store = Store::new(saved.clone(), false);
         let mut longest = 0;
         let long = |port| {
             let mut own = own("1", port);
@@ -153,26 +167,30 @@ mod tests {
             let own = long(port);
             store.save(BTreeMap::from([(own.names(), Some(own))])).expect("the directory takes a file");
             longest = longest.max(fs::read(saved.journal()).expect("it is there").len());
-            assert_eq!(saved.load(), [long(port)]);
+            assert_eq!(saved.load().instances, [long(port)]);
         }
         assert!((LEAST / 2..=LEAST + 32).contains(&longest), "{longest}");
         store.close().expect("the directory takes a file");
         fs::remove_file(saved.journal()).expect("it is there");
-        assert_eq!(saved.load(), [long(39)]);
+        assert_eq!(saved.load().instances, [long(39)]);
     }
 
     #[test]
     fn a_journal_of_another_file_does_not_count() {
         let dir = tempfile::tempdir().expect("a directory");
         let saved = Saved::within(dir.path());
-        let mut store = Store::new(saved.clone());
+        let mut store = Store::new(saved.clone(), false);
         store.save(registered("1", 1)).expect("the directory takes a file");
-        let file = fs::read(dir.path().join("services")).expect("it is there");
         store.save(registered("2", 2)).expect("the directory takes a file");
-        // An earlier release does not say when it wrote the file.
-        let text = String::from_utf8(file).expect("it is text");
-        let earlier: Vec<_> = text.lines().filter(|line| !line.contains("\"written\"")).collect();
-        fs::write(dir.path().join("services"), earlier.join("\n")).expect("the directory takes a file");
-        assert_eq!(saved.load(), [own("1", 1)]);
+        // The agent crashes after it has replaced the file, and before it has emptied the journal.
+        saved.write([own("1", 7)].iter()).expect("the directory takes a file");
+        let loaded = saved.load();
+        assert_eq!((loaded.health(), loaded.instances), (DiskHealth::Well, vec![own("1", 7)]));
+        // An earlier release replaces the file, and does not know the journal.
+        let earlier =
+            r#"{"format": 1, "services": [{"service": "web", "id": "1", "port": 1, "from": "api"}]}"#;
+        fs::write(dir.path().join("services"), earlier).expect("the directory takes a file");
+        let loaded = saved.load();
+        assert_eq!((loaded.health(), loaded.instances), (DiskHealth::Well, vec![own("1", 1)]));
     }
 }

@@ -1,8 +1,10 @@
 //! What the status of a node says of its instances: which ones fail, and of which ones that is not known.
 
+use std::collections::BTreeSet;
+
 use tidings::Health;
 
-use crate::services::registry::{Entries, Entry};
+use crate::services::registry::{Entries, Entry, Names};
 
 /// How many instances the status names at most.
 const NAMED: usize = 5;
@@ -13,10 +15,8 @@ impl Entry {
         let (own, results) = (&self.own, &self.results);
         let passes = match &own.consul {
             Some(_) => own.trouble_of_consul().is_none(),
-            None => {
-                results.fault().is_none()
-                    && (own.checked.is_some() || own.registration.health != Health::Failing)
-            }
+            None if own.checked.is_some() => results.is_passing() && results.fault().is_none(),
+            None => own.registration.health != Health::Failing,
         };
         passes && results.blind().is_none() && self.untold.is_none() && own.drained.is_none()
     }
@@ -32,7 +32,13 @@ impl Entry {
             _ if health != Health::Failing => None,
             _ if self.own.consul.is_some() => self.own.trouble_of_consul(),
             (Some(_), Some(fault)) => Some(format!("{name} fails its check ({fault}): see whether it runs")),
-            // The first check is still under way.
+            (Some(_), None) if self.own.has_heartbeat() => Some(format!(
+                "{name} has not sent a heartbeat yet, and fails until it does: see whether it runs"
+            )),
+            (Some(_), None) if self.is_first_check_overdue() => Some(format!(
+                "{name} has not answered its first check yet, and fails until it does: see whether it runs"
+            )),
+            // The first check is still under way, or the instance is recovering.
             (Some(_), None) => None,
             (None, _) => Some(format!("{name} is registered as failing: register it again once it is well")),
         };
@@ -51,10 +57,13 @@ impl Entry {
     }
 }
 
-/// What is wrong with these instances, in a sentence each.
-pub(super) fn of(entries: &Entries) -> Vec<String> {
-    let mut all: Vec<_> =
-        entries.values().filter(|entry| !entry.is_well()).flat_map(Entry::troubles).collect();
+/// What is wrong with these instances, in a sentence each. `lost_checks` are those of which only the key is left.
+pub(super) fn of(entries: &Entries, lost_checks: &BTreeSet<Names>) -> Vec<String> {
+    let lost = lost_checks.iter().map(|(service, id)| {
+        format!("the check of {service} {id} was lost, so the instance is out of service: register it again, or deregister it")
+    });
+    let others = entries.values().filter(|entry| !entry.is_well()).flat_map(Entry::troubles);
+    let mut all: Vec<_> = lost.chain(others).collect();
     if all.len() > NAMED {
         let more = all.split_off(NAMED).len();
         all.push(format!("{more} more are like that: see `tidings services`"));

@@ -16,6 +16,7 @@ use crate::config::with_brackets;
 use crate::services::Wrong;
 use crate::services::check::{Check, Checked, LIMIT};
 use crate::services::drained::Drained;
+use crate::services::heartbeat::Heartbeat;
 
 /// An instance as a user gives it. A client can also send back what an answer shows.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -105,6 +106,8 @@ pub(crate) struct Own {
     /// whether the instance is in maintenance.
     pub(crate) registration: Registration,
     pub(crate) checked: Option<Checked>,
+    /// The last heartbeat, if the check is `ttl:` and there has been one.
+    pub(crate) heartbeat: Option<Heartbeat>,
     /// Is there while the instance is drained.
     pub(crate) drained: Option<Drained>,
     pub(crate) source: Source,
@@ -215,7 +218,7 @@ impl Wanted {
             // Only the check decides whether the instance fails. Who sends heartbeats says it with them.
             registration.health = Health::Passing;
         }
-        Ok(Own { service, id, registration, checked, drained: None, source, consul: None })
+        Ok(Own { service, id, registration, checked, heartbeat: None, drained: None, source, consul: None })
     }
 }
 
@@ -263,6 +266,22 @@ impl Tags {
 }
 
 impl Own {
+    /// Whether an operator took it out of service.
+    pub(crate) fn is_in_maintenance(&self) -> bool {
+        self.registration.health == Health::Maintenance
+    }
+
+    pub(crate) fn set_maintenance(&mut self, is_on: bool) {
+        if self.is_in_maintenance() != is_on {
+            self.registration.health = if is_on { Health::Maintenance } else { Health::Passing };
+        }
+    }
+
+    /// For how long a heartbeat is valid, if the check is `ttl:`.
+    pub(super) fn ttl(&self) -> Option<Duration> {
+        if let Check::Heartbeat(ttl) = self.checked.as_ref()?.check { Some(ttl) } else { None }
+    }
+
     /// The instance as the agent's file has it.
     pub(crate) fn shown(&self) -> Value {
         let Registration { address, port, tags, weight, zone, health, .. } = &self.registration;

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use crate::harness::{Agent, look_again, reserved};
 
+mod crash;
+
 /// Serves something: whoever knows its port can connect. Programs that other tests start have a copy of a former socket until
 /// they run.
 fn serve(at: SocketAddr) -> (TcpListener, SocketAddr) {

@@ -14,6 +14,10 @@ use serde_json::{Value, json};
 
 use crate::harness::{Agent, Answer, http, logged};
 
+#[cfg(feature = "consul")]
+mod consul;
+mod restart;
+
 /// A web server that is well or not. It ends with the test.
 struct Web {
     address: SocketAddr,
@@ -172,7 +176,7 @@ fn whoever_waits_is_told_that_the_agent_leaves() {
     assert!(agent.ended().success());
 }
 
-/// What was registered, and what was in maintenance, is so after a restart. A check has to pass anew.
+/// What was registered, and what was in maintenance, is so after a restart. A heartbeat stays valid.
 #[test]
 fn services_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -202,7 +206,7 @@ fn services_survive_a_restart() {
     agent.ended();
     services("1");
     let agent = Agent::start("a", &flags);
-    assert_eq!(health(&agent), ["1 maintenance", "3 failing", "4 maintenance"]);
+    assert_eq!(health(&agent), ["1 maintenance", "3 passing", "4 maintenance"]);
     assert_eq!(
         agent.http("PUT", "/v1/services/web/3", b"").json()["health"],
         "passing",

@@ -1,0 +1,45 @@
+//! The lock on the agent's own files in the data directory: the saved services and the history of nodes.
+//!
+//! The node has a lock too, but it covers less time. The agent reads its files before the node starts, and writes them for
+//! the last time after the node has stopped.
+
+use std::fs::{File, TryLockError};
+use std::path::Path;
+use std::time::Duration;
+
+use tidings::Error;
+use tokio::time::{Instant, sleep};
+
+use crate::disk::create_directory;
+
+const FILE: &str = "agent.lock";
+/// How long to wait for the lock. An agent whose node has left needs less than this to exit, so a script may start the next
+/// one as soon as `tidings leave` returns.
+const HANDOVER: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Locks the agent's files in `dir` until the process exits.
+///
+/// # Errors
+/// Another agent holds the lock. Other failures are left to the start of the node, which explains what is wrong with the
+/// directory.
+pub(super) async fn acquire(dir: &Path) -> Result<(), Error> {
+    let open = |()| File::options().create(true).write(true).truncate(false).open(dir.join(FILE));
+    let deadline = Instant::now() + HANDOVER;
+    loop {
+        let file = create_directory(dir).and_then(open).map_err(TryLockError::Error);
+        match file.and_then(|file| file.try_lock().map(|()| file)) {
+            Ok(file) => {
+                // A write may still be running on a blocking thread when `main` returns.
+                std::mem::forget(file);
+                return Ok(());
+            }
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            Err(TryLockError::WouldBlock) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
+            Err(TryLockError::Error(error)) => {
+                tracing::info!(path = %dir.join(FILE).display(), %error, "the agent's lock file can't be used");
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Runs changes to completion even if their caller is dropped.
+//!
+//! The HTTP server drops a handler when its client disconnects. A registration that stopped between two of its steps would
+//! leave a passing instance that nothing checks.
+
+use std::panic::resume_unwind;
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
+/// Bounds the memory that clients can occupy by disconnecting.
+const MAX_TASKS: usize = 256;
+
+/// Runs futures on tasks of their own, a bounded number at a time.
+#[derive(Debug)]
+pub(crate) struct DetachedTasks {
+    permits: Arc<Semaphore>,
+}
+
+impl Default for DetachedTasks {
+    fn default() -> Self {
+        Self { permits: Arc::new(Semaphore::new(MAX_TASKS)) }
+    }
+}
+
+impl DetachedTasks {
+    /// Returns the output of `change`. If the caller is dropped, `change` either never starts or runs to completion.
+    pub(crate) async fn run<T: Send + 'static>(&self, change: impl Future<Output = T> + Send + 'static) -> T {
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            change.await
+        });
+        match task.await {
+            Ok(output) => output,
+            Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+            // The runtime is shutting down, and drops the caller too.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_change_outlives_its_caller() {
+        let tasks = DetachedTasks::default();
+        let (proceed, may_proceed) = oneshot::channel();
+        let (finish, finished) = oneshot::channel();
+        let change = async move { finish.send(may_proceed.await.is_ok()) };
+        assert!(tasks.run(change).now_or_never().is_none());
+        proceed.send(()).expect("the change is still waiting");
+        assert_eq!(finished.await, Ok(true));
+    }
+}

@@ -1,0 +1,127 @@
+//! Parses `services` and its journal, keeps everything that is intact, and records what is not.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::checksum::LineFormat;
+use super::row::{Change, Row};
+use super::{FOOTER, FORMAT, Loaded};
+
+/// The content of `services`. Releases before the checksums wrote neither `count` nor `checksum`.
+#[derive(Debug, Deserialize)]
+struct Snapshot {
+    format: u32,
+    /// When it was written, in microseconds. Its journal begins with the same number.
+    #[serde(default)]
+    written: u128,
+    count: Option<usize>,
+    checksum: Option<String>,
+    services: Vec<Row>,
+}
+
+/// What has been read so far.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    rows: BTreeMap<(String, String), Row>,
+    /// `None` if `services` is missing or its header is damaged.
+    written: Option<u128>,
+    loaded: Loaded,
+}
+
+impl Recovery {
+    pub(super) fn note_damage(&mut self, problem: String) {
+        self.loaded.damage.push(problem);
+    }
+
+    pub(super) fn read_snapshot(&mut self, bytes: &[u8]) {
+        let is_legacy =
+            |file: &Snapshot| file.format == FORMAT && file.count.is_none() && file.checksum.is_none();
+        if let Some(legacy) = serde_json::from_slice(bytes).ok().filter(is_legacy) {
+            self.loaded.is_legacy = true;
+            self.written = Some(legacy.written);
+            for row in legacy.services {
+                self.insert(row);
+            }
+            return;
+        }
+        let mut lines = bytes.split(|byte| *byte == b'\n');
+        let header = lines.next().filter(|line| LineFormat::HEADER.verify(line));
+        let header =
+            header.and_then(|line| serde_json::from_slice::<Snapshot>(&[line, FOOTER].concat()).ok());
+        let header = header.filter(|header| header.format == FORMAT);
+        for line in lines {
+            let line = line.strip_suffix(b",").unwrap_or(line);
+            if let Some(row) =
+                LineFormat::ROW.verify(line).then(|| serde_json::from_slice(line).ok()).flatten()
+            {
+                self.insert(row);
+            }
+        }
+        self.written = header.as_ref().map(|header| header.written);
+        match header.and_then(|header| header.count) {
+            Some(count) if count == self.rows.len() => {}
+            Some(count) => {
+                self.note_damage(format!(
+                    "only {} of {count} records in `services` are intact",
+                    self.rows.len()
+                ));
+            }
+            None => self.note_damage("`services` has no valid header".to_owned()),
+        }
+    }
+
+    /// Applies the journal. Each line holds the whole state of one instance, so the lines after a damaged one still apply.
+    pub(super) fn read_journal(&mut self, bytes: &[u8]) {
+        let mut lines = bytes.split_inclusive(|byte| *byte == b'\n');
+        let Some(first) = lines.next() else { return };
+        let stated: Option<u128> = serde_json::from_slice(first).ok();
+        let format = LineFormat::change(self.written.or(stated).unwrap_or_default());
+        let is_legacy = self.loaded.is_legacy;
+        let parse = |line: &[u8]| {
+            let line = line.strip_suffix(b"\n").unwrap_or(line);
+            (is_legacy || format.verify(line)).then(|| serde_json::from_slice::<Change>(line).ok()).flatten()
+        };
+        if stated.is_none() || self.written.is_some_and(|written| stated != Some(written)) {
+            // A crash while `services` was replaced leaves the previous journal, whose changes are already in the new file.
+            let is_stale = stated.is_some() && (is_legacy || lines.clone().all(|line| parse(line).is_none()));
+            if is_stale {
+                return;
+            }
+            self.note_bad_line(1, first);
+            if is_legacy {
+                // Nothing shows which file these changes belong to.
+                return;
+            }
+        }
+        for (number, line) in (2..).zip(lines) {
+            match parse(line) {
+                Some(Change::Registered(row)) => self.insert(*row),
+                Some(Change::Deregistered { service, id }) => _ = self.rows.remove(&(service, id)),
+                None => self.note_bad_line(number, line),
+            }
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Loaded {
+        for ((service, id), row) in self.rows {
+            match row.restore() {
+                Some(own) => self.loaded.instances.push(own),
+                None => self.loaded.damage.push(format!("the record of {service:?} {id:?} can't be used")),
+            }
+        }
+        self.loaded
+    }
+
+    fn insert(&mut self, row: Row) {
+        self.rows.insert((row.service.clone(), row.id.clone()), row);
+    }
+
+    fn note_bad_line(&mut self, number: usize, line: &[u8]) {
+        if line.ends_with(b"\n") {
+            self.note_damage(format!("line {number} of `services.journal` is damaged"));
+        } else {
+            self.loaded.is_torn = true;
+        }
+    }
+}

@@ -21,7 +21,6 @@ mod change;
 mod keeper;
 mod probe;
 mod routes;
-mod trust;
 mod view;
 
 /// Where Consul's clients come in. Nothing is served there yet.

@@ -20,7 +20,7 @@ mod wanted;
 pub(crate) use catalog::{Catalog, Choice, Unknown};
 pub(crate) use check::{Check, Checked};
 #[cfg(feature = "consul")]
-pub(crate) use check::{connect, exchange, watch_for};
+pub(crate) use check::{Fault, http, tcp, watch_for};
 pub(crate) use checks::{CheckBody, Checks, InstanceWithCheck};
 #[cfg(feature = "consul")]
 pub(crate) use detached::DetachedTasks;

@@ -1,136 +1,77 @@
-//! Asks an instance how it is, as Consul's checks do: any HTTP method, headers, HTTPS, redirects.
+//! Consul's rules for health checks: what is requested, which redirects are followed, and what a status means.
+//!
+//! The output of a check is gossiped, so it never repeats the user info, query, headers or body of the request.
 
-use std::sync::{Arc, OnceLock};
+use std::error::Error;
+use std::time::Duration;
 
-use axum::http::uri::{Authority, PathAndQuery, Scheme};
-use axum::http::{HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use http_body_util::Full;
-use hyper::body::Bytes;
-use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
-use tidings_consul::{Check, Kind, Status};
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use tidings_consul::{Check, Kind, Request, Status};
+use url::{ParseError, Position, Url};
 
-use crate::consul::trust;
-use crate::services::{connect, exchange};
+use crate::services::{Fault, http, tcp};
 
-/// How many redirects are followed.
-const REDIRECTS: usize = 10;
+const MAX_REDIRECTS: usize = 10;
 
 /// Makes a check once. `None` if this agent lacks what it needs for that, which says nothing of the instance.
 pub(super) async fn run(check: &Check) -> Option<(Status, String)> {
-    let result = async {
-        match &check.kind {
-            Kind::Ttl => None,
-            Kind::Tcp(place) => match connect(place).await {
-                Ok(_) => Some((Status::Passing, format!("TCP connect {place}: Success"))),
-                Err(fault) if fault.is_of_agent => None,
-                Err(fault) => Some((Status::Critical, fault.to_string())),
-            },
-            Kind::Http(request) => match ask(request).await {
-                Ok(answer) => Some(judge(request, &answer)),
-                Err(why) => why.map(|why| (Status::Critical, why)),
-            },
+    let result = match &check.kind {
+        Kind::Ttl => return None,
+        Kind::Tcp(place) => {
+            let connected = tcp::check(place, check.limit).await;
+            connected.map(|()| (Status::Passing, format!("TCP connect {place}: Success")))
         }
+        Kind::Http(definition) => check_http(definition, check.limit).await,
     };
-    let late = || (Status::Critical, format!("no answer within {:?}", check.limit));
-    timeout(check.limit, result).await.unwrap_or_else(|_| Some(late()))
+    match result {
+        Ok(outcome) => Some(outcome),
+        Err(fault) if fault.is_of_agent => {
+            tracing::debug!(check = check.id, %fault, "the agent could not make a check");
+            None
+        }
+        Err(fault) => Some((Status::Critical, fault.to_string())),
+    }
 }
 
-fn judge(request: &tidings_consul::Request, answer: &Response<Vec<u8>>) -> (Status, String) {
-    let status = match answer.status() {
+async fn check_http(definition: &Request, limit: Duration) -> Result<(Status, String), Fault> {
+    let url = parse_url(&definition.url).map_err(http::invalid_request)?;
+    let request = build_request(definition, &url).map_err(http::invalid_request)?;
+    let response = http::check(request, limit).await?;
+    let status = match response.status {
         status if status.is_success() => Status::Passing,
         StatusCode::TOO_MANY_REQUESTS => Status::Warning,
         _ => Status::Critical,
     };
-    let text = String::from_utf8_lossy(answer.body());
-    (status, format!("HTTP {} {}: {} Output: {}", request.method, request.url, answer.status(), text.trim()))
+    let target = format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterPath]);
+    let body = String::from_utf8_lossy(&response.body);
+    Ok((status, format!("HTTP {} {target}: {} Output: {}", definition.method, response.status, body.trim())))
 }
 
-/// Why there is no answer. `None` if the agent lacks something.
-type Fault = Option<String>;
-
-async fn ask(request: &tidings_consul::Request) -> Result<Response<Vec<u8>>, Fault> {
-    let wrong = |why: &dyn std::fmt::Display| Some(format!("{} can't be asked for: {why}", request.url));
-    let mut url: Uri = request.url.parse().map_err(|error| wrong(&error))?;
-    let mut method = request.method.as_str();
-    for _ in 0..=REDIRECTS {
-        let answer = ask_once(request, method, &url).await?;
-        let next = answer.headers().get(header::LOCATION).filter(|_| answer.status().is_redirection());
-        let Some(next) = next.and_then(|next| next.to_str().ok()).and_then(|next| next.parse::<Uri>().ok())
-        else {
-            return Ok(answer);
-        };
-        if ![StatusCode::TEMPORARY_REDIRECT, StatusCode::PERMANENT_REDIRECT].contains(&answer.status()) {
-            method = if method == "HEAD" { "HEAD" } else { "GET" };
+/// As in Go, a URL with a port but no host, such as `http://:8080/`, means this machine.
+fn parse_url(text: &str) -> Result<Url, ParseError> {
+    match Url::parse(text) {
+        Err(ParseError::EmptyHost) if text.contains("@:") => {
+            Url::parse(&text.replacen("@:", "@localhost:", 1))
         }
-        let mut parts = url.into_parts();
-        let next = next.into_parts();
-        parts.scheme = next.scheme.or(parts.scheme);
-        parts.authority = next.authority.or(parts.authority);
-        parts.path_and_query = next.path_and_query;
-        url = Uri::from_parts(parts).map_err(|error| wrong(&error))?;
+        Err(ParseError::EmptyHost) => Url::parse(&text.replacen("://:", "://localhost:", 1)),
+        parsed => parsed,
     }
-    Err(wrong(&"it redirects again and again"))
 }
 
-async fn ask_once(
-    request: &tidings_consul::Request,
-    method: &str,
-    url: &Uri,
-) -> Result<Response<Vec<u8>>, Fault> {
-    let wrong = |why: &dyn std::fmt::Display| Some(format!("{url} can't be asked for: {why}"));
-    let host = url
-        .authority()
-        .map(Authority::host)
-        .filter(|host| !host.is_empty())
-        .ok_or_else(|| wrong(&"it has no host"))?;
-    let is_https = url.scheme() == Some(&Scheme::HTTPS);
-    let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-    let mut asked = Request::builder()
-        .method(method)
-        .uri(url.path_and_query().map_or("/", PathAndQuery::as_str))
-        .body(Full::new(Bytes::from(request.body.clone())))
-        .map_err(|error| wrong(&error))?;
-    let named = if url.port().is_some() { format!("{host}:{port}") } else { host.to_owned() };
-    let headers = asked.headers_mut();
-    headers.insert(header::HOST, HeaderValue::from_str(&named).map_err(|error| wrong(&error))?);
-    headers.insert(header::USER_AGENT, HeaderValue::from_static("Consul Health Check"));
-    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    if let Some((user, _)) = url.authority().and_then(|authority| authority.as_str().rsplit_once('@')) {
-        let line = format!("Basic {}", BASE64_STANDARD.encode(user));
-        headers.insert(header::AUTHORIZATION, HeaderValue::from_str(&line).map_err(|error| wrong(&error))?);
-    }
-    for (name, values) in &request.headers {
-        let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| wrong(&error))?;
-        headers.remove(&name);
+fn build_request(definition: &Request, url: &Url) -> Result<http::Request, Box<dyn Error>> {
+    let mut request = http::Request::from_url(url)?;
+    request.method = definition.method.parse()?;
+    request.body = definition.body.clone().into();
+    request.max_redirects = MAX_REDIRECTS;
+    request.skip_tls_verify = definition.is_any_certificate;
+    request.headers.insert(header::USER_AGENT, HeaderValue::from_static("Consul Health Check"));
+    request.headers.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
+    for (name, values) in &definition.headers {
+        let name: HeaderName = name.parse()?;
+        request.headers.remove(&name);
         for value in values {
-            headers.append(&name, HeaderValue::from_str(value).map_err(|error| wrong(&error))?);
+            request.headers.try_append(&name, value.parse()?)?;
         }
     }
-    let stream = connect(&format!("{host}:{port}")).await;
-    let stream = stream.map_err(|fault| (!fault.is_of_agent).then(|| fault.to_string()))?;
-    let answer = if is_https {
-        let tls = tls(request.is_any_certificate).map_err(|why| wrong(&why))?;
-        let name =
-            ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|error| wrong(&error))?;
-        let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(|error| wrong(&error))?;
-        exchange(stream, asked).await
-    } else {
-        exchange(stream, asked).await
-    };
-    answer.map_err(|error| Some(format!("{url} does not answer: {error}")))
-}
-
-/// How to speak TLS. The authorities that this system trusts are read once.
-fn tls(is_any_certificate: bool) -> Result<Arc<ClientConfig>, String> {
-    static STRICT: OnceLock<Result<Arc<ClientConfig>, String>> = OnceLock::new();
-    static ANY: OnceLock<Arc<ClientConfig>> = OnceLock::new();
-    if is_any_certificate {
-        return Ok(Arc::clone(ANY.get_or_init(trust::all)));
-    }
-    STRICT.get_or_init(trust::system).clone()
+    Ok(request)
 }

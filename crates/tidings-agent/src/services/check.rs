@@ -1,21 +1,20 @@
 //! The checks by which an agent finds out whether an instance can serve.
+//!
+//! [`tcp`] and [`http`] make the checks of both APIs, the agent's own and Consul's. Each API supplies only its request, its
+//! redirect rule and the meaning of a status.
+
+mod command;
+pub(crate) mod http;
+pub(crate) mod tcp;
+mod tls;
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
-use std::process::{ExitStatus, Stdio};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
-use axum::http::{Request, Response, Uri, header};
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use axum::http::{HeaderValue, Uri, header};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
-use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::services::Wrong;
@@ -62,11 +61,8 @@ pub(crate) struct Fault {
 pub(crate) const LIMIT: Duration = Duration::from_secs(2);
 /// By how much a timer is late at least if the agent stood still: because its process was stopped, for example.
 const ASLEEP: Duration = Duration::from_millis(500);
-/// How many bytes of an answer are read.
-const ANSWER: usize = 4 << 10;
-/// How many bytes of the output of a command, or of an answer, are kept; and how many of its first line are part of a reason.
+/// How many bytes of the output of a command, or of an answer, are kept.
 pub(super) const OUTPUT: usize = 2 << 10;
-const LINE: usize = 200;
 
 impl Check {
     /// Reads `http://[HOST]:PORT/PATH`, `tcp://[HOST]:PORT`, `ttl:DURATION` or `cmd:COMMAND`.
@@ -162,22 +158,46 @@ impl Checked {
 
     /// Checks the instance at `address` once.
     pub(crate) async fn run(&self, address: SocketAddr) -> Result<(), Fault> {
-        let begun = Instant::now();
-        let checked = async {
-            match &self.check {
-                Check::Http { host, port, path } => ask(&place(host.as_deref(), *port, address), path).await,
-                Check::Tcp { host, port } => connect(&place(host.as_deref(), *port, address)).await.map(drop),
-                Check::Command(command) => obey(command).await,
-                Check::Heartbeat(_) => Ok(()),
+        match &self.check {
+            Check::Http { host, port, path } => {
+                get(&place(host.as_deref(), *port, address), path, self.limit).await
             }
-        };
-        let late = |_| {
-            if begun.elapsed() > self.limit + ASLEEP {
-                return Err(Fault::new("the agent stood still during the check", "").of_agent());
+            Check::Tcp { host, port } => {
+                tcp::check(&place(host.as_deref(), *port, address), self.limit).await
             }
-            Err(Fault::new(format!("no result within {}", humantime::format_duration(self.limit)), ""))
-        };
-        timeout(self.limit, checked).await.unwrap_or_else(late)
+            Check::Command(command) => command::check(command, self.limit).await,
+            Check::Heartbeat(_) => Ok(()),
+        }
+    }
+}
+
+/// The time limit of a running check.
+#[derive(Debug, Clone, Copy)]
+struct Deadline {
+    started: Instant,
+    limit: Duration,
+}
+
+impl Deadline {
+    fn after(limit: Duration) -> Self {
+        Self { started: Instant::now(), limit }
+    }
+
+    fn remaining(self) -> Duration {
+        self.limit.saturating_sub(self.started.elapsed())
+    }
+
+    /// Runs `check` until the deadline. If the timer fires much too late, the agent was paused and the fault is its own.
+    async fn run<T>(self, check: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+        match timeout(self.remaining(), check).await {
+            Ok(result) => result,
+            Err(_) if self.started.elapsed() > self.limit.saturating_add(ASLEEP) => {
+                Err(Fault::new("the agent stood still during the check", "").of_agent())
+            }
+            Err(_) => {
+                Err(Fault::new(format!("no result within {}", humantime::format_duration(self.limit)), ""))
+            }
+        }
     }
 }
 
@@ -237,18 +257,14 @@ fn is_of_agent(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|error| OWN.contains(&error)) || has_no_resolver
 }
 
-/// Whether the output of a shell says that it could start no other process.
-fn is_without_processes(output: &str) -> bool {
-    let output = output.to_ascii_lowercase();
-    ["cannot fork", "can't fork", "fork: "].iter().any(|said| output.contains(said))
-}
-
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { reason, detail, .. } = self;
         if detail.is_empty() { f.write_str(reason) } else { write!(f, "{reason} ({detail})") }
     }
 }
+
+impl std::error::Error for Fault {}
 
 /// Waits for `span` in which the agent runs all the time. If it stood still, or its machine slept, nobody could reach it,
 /// and the span begins anew.
@@ -278,131 +294,24 @@ async fn watch_by(span: Duration, wall: impl Fn() -> SystemTime) {
 /// The host and port to check. Without a `host`, it is that of the instance.
 fn place(host: Option<&str>, port: u16, address: SocketAddr) -> String {
     match host {
+        Some(host) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
         Some(host) => format!("{host}:{port}"),
         None => SocketAddr::new(address.ip(), port).to_string(),
     }
 }
 
-pub(crate) async fn connect(to: &str) -> Result<TcpStream, Fault> {
-    let place = format!("{to}: ");
-    let unknown = |error| Fault::of_io("the host of its check is not found", &place, &error);
-    let refused = |error| Fault::of_io("it takes no connection", &place, &error);
-    let found: Vec<_> = lookup_host(to).await.map_err(unknown)?.collect();
-    TcpStream::connect(found.as_slice()).await.map_err(refused)
-}
-
-async fn ask(to: &str, path: &str) -> Result<(), Fault> {
-    let broken = |error: hyper::Error| Fault::new("its answer is not HTTP", format!("{to}: {error}"));
-    let stream = connect(to).await?;
-    let request = Request::get(path)
-        .header(header::HOST, to)
-        .header(header::USER_AGENT, concat!("tidings/", env!("CARGO_PKG_VERSION")))
-        .header(header::CONNECTION, "close")
-        .body(Full::default())
-        .map_err(|error| Fault::new("its check can't be asked for", format!("{path:?}: {error}")))?;
-    let answer = exchange(stream, request).await.map_err(broken)?;
-    let status = answer.status();
-    let refused = || Fault::new(format!("it answers with status {status}"), format!("http://{to}{path}"));
-    if status.is_success() { Ok(()) } else { Err(refused().with_output(answer.body())) }
-}
-
-/// Sends a request over `stream`. Returns the answer with the beginning of its body, and ends the connection.
-pub(crate) async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<Full<Bytes>>,
-) -> Result<Response<Vec<u8>>, hyper::Error> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let exchange = async move {
-        let (head, mut body) = sender.send_request(request).await?.into_parts();
-        let mut text = Vec::new();
-        while text.len() < ANSWER {
-            let Some(Ok(frame)) = body.frame().await else { break };
-            let room = ANSWER - text.len();
-            text.extend(frame.data_ref().into_iter().flatten().take(room));
-        }
-        Ok(Response::from_parts(head, text))
-    };
-    // The connection ends with the exchange.
-    tokio::join!(exchange, connection).0
-}
-
-async fn obey(command: &str) -> Result<(), Fault> {
-    let mut shell = Command::new("sh");
-    // What the command says on stderr is part of its output.
-    shell.args(["-c", "exec 2>&1; eval \"$0\"", command]);
-    shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let started = shell.process_group(0).kill_on_drop(true).spawn();
-    // Without a shell, nothing was checked, whatever the cause.
-    let mut child = started.map_err(|error| Fault::new("its command can't be run", error).of_agent())?;
-    let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
-    let mut output = Output { from: child.stdout.take(), start: Vec::new() };
-    let ended = output.read_until_end_of(&mut child).await;
-    group.0 = None;
-    match ended {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => {
-            let line = output.first_line();
-            let fault =
-                Fault::new(format!("its command ended with {status}"), &line).with_output(&output.start);
-            Err(if is_without_processes(&line) { fault.of_agent() } else { fault })
-        }
-        Err(error) => Err(Fault::new("its command was lost", error).of_agent()),
+/// The HTTP check of the agent's own API: a `GET` that passes with a status of 2xx. Redirects are not followed.
+async fn get(place: &str, path: &str, limit: Duration) -> Result<(), Fault> {
+    let url = format!("http://{place}{path}");
+    let mut request = http::Request::get(url.parse().map_err(http::invalid_request)?);
+    let user_agent = HeaderValue::from_static(concat!("tidings/", env!("CARGO_PKG_VERSION")));
+    request.headers.insert(header::USER_AGENT, user_agent);
+    request.headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
+    let http::Response { status, body } = http::check(request, limit).await?;
+    if status.is_success() {
+        return Ok(());
     }
-}
-
-/// The processes of a command. They are killed if this is dropped before the command has ended.
-struct Group(Option<Pid>);
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
-}
-
-/// The output of a command. All of it is read, since the command would otherwise stand still. Only the start is kept.
-struct Output {
-    from: Option<ChildStdout>,
-    start: Vec<u8>,
-}
-
-impl Output {
-    async fn read_until_end_of(&mut self, child: &mut Child) -> io::Result<ExitStatus> {
-        let status = loop {
-            tokio::select! {
-                () = self.read(), if self.from.is_some() => {}
-                status = child.wait() => break status,
-            }
-        };
-        // The last output may still be on its way. This waits only for a moment, since a process that the command left
-        // behind keeps the pipe open.
-        let rest = async {
-            while self.from.is_some() {
-                self.read().await;
-            }
-        };
-        let _ = timeout(Duration::from_millis(100), rest).await;
-        status
-    }
-
-    async fn read(&mut self) {
-        let Some(from) = &mut self.from else { return };
-        let mut bytes = [0; 1_024];
-        match from.read(&mut bytes).await {
-            Ok(len) if len > 0 => {
-                let room = OUTPUT - self.start.len();
-                self.start.extend_from_slice(&bytes[..len.min(room)]);
-            }
-            _ => self.from = None,
-        }
-    }
-
-    fn first_line(&self) -> String {
-        let text = String::from_utf8_lossy(&self.start);
-        let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-        shortened(line, LINE).replace(char::is_control, "")
-    }
+    Err(Fault::new(format!("it answers with status {status}"), url).with_output(&body))
 }
 
 impl fmt::Display for Check {
@@ -422,11 +331,18 @@ impl fmt::Display for Check {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_host_that_is_not_found_is_the_reason() {
-        let fault = connect("no-such-host.invalid:1").await.expect_err("there is none");
-        assert_eq!(fault.reason, "the host of its check is not found");
-        assert!(fault.to_string().contains("no-such-host.invalid"), "{fault}");
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_is_the_fault_of_the_agent_only_if_it_was_paused() {
+        let hang = || Deadline::after(LIMIT).run(std::future::pending::<Result<(), Fault>>());
+        assert_eq!(hang().await, Err(Fault::new("no result within 2s", "")));
+        let (paused, ()) = tokio::join!(hang(), tokio::time::advance(10 * LIMIT));
+        assert!(paused.expect_err("it never ends").is_of_agent);
+    }
+
+    #[test]
+    fn an_ipv6_host_without_brackets_gets_them() {
+        let instance = SocketAddr::from(([127, 0, 0, 1], 1));
+        assert_eq!([Some("::1"), Some("[::1]")].map(|host| place(host, 80, instance)), ["[::1]:80"; 2]);
     }
 
     /// What the agent lacks says nothing of an instance.
@@ -441,7 +357,6 @@ mod tests {
             [Errno::CONNREFUSED, Errno::CONNRESET, Errno::HOSTUNREACH, Errno::ACCESS].map(is_own)
                 == [false; 4]
         );
-        assert!(is_without_processes("sh: 1: Cannot fork") && !is_without_processes("no fork in the road"));
     }
 
     /// Time passes on its own here, in one leap at the end of each pause, unless the test says how.

@@ -13,6 +13,8 @@ use tempfile::TempDir;
 use crate::harness::{Agent, Answer, http};
 use crate::outside::{after, connect, end, figure};
 
+mod http_checks;
+
 const CONSUL: [&str; 2] = ["--consul", "127.0.0.1:0"];
 
 fn ask(agent: &Agent, method: &str, path: &str, body: &Value) -> Answer {

@@ -48,15 +48,16 @@ impl Directory {
             Read::Nodes => self
                 .hosts
                 .iter()
+                .filter(|_| !question.has_node_meta)
                 .map(|(name, host)| self.node(name, host))
                 .filter(|node| question.takes(node))
                 .collect(),
             Read::Node(name) => {
-                let Some(host) = self.hosts.get(name) else { return Some(Value::Null) };
+                let Some((name, host)) = self.find_host(name) else { return Some(Value::Null) };
                 let node = self.node(name, host);
                 let services = found(None).into_iter().filter(|(node, ..)| node == name);
-                let services: Map<_, _> =
-                    services.map(|found| (found.2.service.id.clone(), service(found))).collect();
+                let services = services.map(|found| (found.2.service.id.clone(), service(found)));
+                let services: Map<_, _> = services.filter(|(_, service)| question.takes(service)).collect();
                 json!({"Node": node, "Services": services})
             }
             Read::Names => self.names(question),
@@ -92,7 +93,8 @@ impl Directory {
         all.retain(|(_, _, entry)| question.tags.iter().all(|tag| has_tag(entry, tag)));
         if let Some(near) = &question.near {
             let near = if near == "_agent" { &self.me } else { near };
-            all.sort_by_key(|(node, ..)| node != near);
+            let near = self.find_host(near).map(|(name, _)| name.as_str());
+            all.sort_by_key(|(node, ..)| Some(*node) != near);
         }
         all
     }
@@ -131,10 +133,12 @@ impl Directory {
     /// The names of all services, with the tags of their instances.
     fn names(&self, question: &Question) -> Value {
         let mut all = BTreeMap::<&str, BTreeSet<&str>>::new();
-        for (_, _, entry) in self.chosen(question, None) {
+        for found @ (_, _, entry) in self.chosen(question, None) {
+            if question.has_filter() && !question.takes(&self.flat(found)) {
+                continue;
+            }
             all.entry(&entry.service.name).or_default().extend(entry.service.tags.iter().map(String::as_str));
         }
-        all.retain(|name, tags| question.takes(&json!({"ServiceName": name, "ServiceTags": tags})));
         json!(all)
     }
 
@@ -171,14 +175,16 @@ impl Directory {
 
     fn checks(&self, question: &Question, which: &Checks) -> Value {
         let name = if let Checks::OfService(name) = which { Some(name.as_str()) } else { None };
-        let of_nodes = self.hosts.iter().filter(|_| name.is_none()).map(|(name, host)| of_node(name, host));
+        let of_nodes = self.hosts.iter().filter(|_| name.is_none() && !question.has_node_meta);
+        let of_nodes = of_nodes.map(|(name, host)| of_node(name, host));
         let services = self.chosen(question, name);
         let of_services = services
             .into_iter()
             .flat_map(|(node, _, entry)| entry.checks.iter().map(move |one| check(node, one, Some(entry))));
+        let node = if let Checks::OfNode(name) = which { self.find_host(name) } else { None };
         let is_wanted = |check: &Value| match which {
             Checks::OfService(_) | Checks::All => true,
-            Checks::OfNode(name) => check["Node"] == **name,
+            Checks::OfNode(_) => node.is_some_and(|(node, _)| check["Node"] == **node),
             Checks::OfStatus(status) => check["Status"] == status.as_str(),
         };
         of_nodes.chain(of_services).filter(|check| is_wanted(check) && question.takes(check)).collect()

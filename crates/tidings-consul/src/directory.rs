@@ -46,7 +46,13 @@ pub(crate) struct Told {
 /// A node, and the key of an instance there.
 type Spot = (String, String);
 
-/// A service by its exact name.
+/// The form of a service's name under which it is looked up. Consul ignores case there, but shows each instance with the
+/// spelling that it was registered with.
+pub(crate) fn fold_case(name: &str) -> String {
+    name.to_lowercase()
+}
+
+/// A service, in all spellings of its name.
 #[derive(Debug, Default)]
 struct Named {
     index: u64,
@@ -61,6 +67,7 @@ pub struct Directory {
     pub(crate) datacenter: String,
     pub(crate) hosts: BTreeMap<String, Host>,
     entries: BTreeMap<Spot, (u64, Entry)>,
+    /// By their names in lower case.
     services: BTreeMap<String, Named>,
     /// The index of all that has never changed, and the newest one.
     first: u64,
@@ -75,7 +82,7 @@ const GONE: usize = 10_000;
 /// What a question is about, which says when it is answered.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Subject {
-    /// A service.
+    /// A service. A [`Question`](crate::Question) has its name in lower case.
     Service(String),
     /// All services and nodes.
     All,
@@ -155,14 +162,15 @@ impl Directory {
     }
 
     fn touch(&mut self, name: &str) -> &mut Named {
-        self.changes.insert(name.to_owned());
-        let named = self.services.entry(name.to_owned()).or_default();
+        let name = fold_case(name);
+        self.changes.insert(name.clone());
+        let named = self.services.entry(name).or_default();
         named.index = self.newest;
         named
     }
 
-    /// Which services have changed since this was called last. All services and nodes count as changed whenever the
-    /// [index](Self::index) of [`Subject::All`] is another one.
+    /// The lower-case names of the services that have changed since this was called last. All services and nodes count as
+    /// changed whenever the [index](Self::index) of [`Subject::All`] is another one.
     pub fn take_changes(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.changes)
     }
@@ -171,7 +179,9 @@ impl Directory {
     #[must_use]
     pub fn index(&self, of: &Subject) -> u64 {
         match of {
-            Subject::Service(name) => self.services.get(name).map_or(self.first, |named| named.index),
+            Subject::Service(name) => {
+                self.services.get(&fold_case(name)).map_or(self.first, |named| named.index)
+            }
             Subject::All => self.newest,
             Subject::Nothing => 1,
         }
@@ -190,6 +200,12 @@ impl Directory {
         own.filter(|(_, (_, entry))| entry.service.id == id).map(|((_, key), _)| key.as_str()).next()
     }
 
+    /// Finds a node by its name in any case. Node names of Tidings may differ in case alone, so an exact match wins.
+    pub(crate) fn find_host(&self, name: &str) -> Option<(&String, &Host)> {
+        let in_any_case = || self.hosts.iter().find(|(node, _)| node.eq_ignore_ascii_case(name));
+        self.hosts.get_key_value(name).or_else(in_any_case)
+    }
+
     /// The instances of a service, or of all, whose nodes have not left.
     pub(crate) fn of<'a>(&'a self, name: Option<&str>) -> Vec<(&'a str, &'a Host, &'a Entry)> {
         let shown = |((node, _), (_, entry)): (&'a Spot, &'a (u64, Entry))| {
@@ -198,7 +214,8 @@ impl Directory {
         match name {
             None => self.entries.iter().filter_map(shown).collect(),
             Some(name) => {
-                let places = self.services.get(name).map(|named| &named.places).into_iter().flatten();
+                let places =
+                    self.services.get(&fold_case(name)).map(|named| &named.places).into_iter().flatten();
                 places.filter_map(|place| shown(self.entries.get_key_value(place)?)).collect()
             }
         }

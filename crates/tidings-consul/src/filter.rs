@@ -1,207 +1,139 @@
-//! Filters: `Service.Meta.owner == web and "a" in Service.Tags`. All that Consul has but regular expressions.
+//! Consul's filter expressions, such as `Service.Meta.owner == web and "a" in Service.Tags`.
+//!
+//! A selector that passes through a list matches if any item does. That also holds for negated operators, so
+//! `Checks.Status != critical` selects instances with any check that is not critical, and
+//! `not Checks.Status == critical` selects those without a critical check. Regular expressions are not supported.
+
+mod parser;
+pub(crate) mod schema;
 
 use serde_json::Value;
 
+use crate::fields;
 use crate::refusal::Refusal;
+use schema::Type;
 
-/// An expression that says yes or no of an item of a list.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Filter {
-    And(Box<Self>, Box<Self>),
-    Or(Box<Self>, Box<Self>),
+/// An expression whose selectors and operators are valid for the items of one route.
+#[derive(Debug)]
+pub(crate) struct Filter {
+    expression: Expression,
+    item_type: Type,
+}
+
+#[derive(Debug)]
+enum Expression {
+    And(Vec<Self>),
+    Or(Vec<Self>),
     Not(Box<Self>),
-    /// The field is this text.
-    Is(Vec<String>, String),
-    /// The field has this text in it: as an item, a name, or a part.
-    Has(Vec<String>, String),
-    Empty(Vec<String>),
+    Match(Comparison),
 }
 
-/// How deep an expression may be.
-const DEPTH: usize = 32;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Word {
-    Plain(String),
-    Quoted(String),
-    /// `==`, `!=`, `(` or `)`.
-    Sign(&'static str),
+#[derive(Debug)]
+struct Comparison {
+    selector: Vec<String>,
+    operator: Operator,
+    /// Whether the operator is `!=`, `not in`, `not contains` or `is not empty`.
+    is_negated: bool,
 }
 
-struct Parser<'a> {
-    words: &'a [Word],
-    depth: usize,
+#[derive(Debug)]
+enum Operator {
+    Equals(String),
+    /// The selected value has this list item, map key or substring.
+    Contains(String),
+    IsEmpty,
 }
 
 impl Filter {
-    pub(crate) fn read(text: &str) -> Result<Self, Refusal> {
-        let wrong = |why: &str| {
+    /// Parses `text` as a filter for items of `item_type`.
+    pub(crate) fn parse(text: &str, item_type: Type) -> Result<Self, Refusal> {
+        let refuse = |why: String| {
             Refusal::bad(format!("Failed to create boolean expression evaluator: {why} in {text:?}"))
         };
-        let words = words(text).ok_or_else(|| wrong("a quote is not closed"))?;
-        if words.iter().any(|word| *word == Word::Plain("matches".to_owned())) {
-            return Err(wrong(
-                "this agent has no regular expressions, and so no `matches`: use ==, in or contains",
-            ));
-        }
-        let mut parser = Parser { words: &words, depth: 0 };
-        let filter = parser.either().ok_or_else(|| wrong("a comparison is not complete"))?;
-        if parser.words.is_empty() { Ok(filter) } else { Err(wrong("something is left over")) }
+        let expression = parser::parse(text).map_err(|why| refuse(why.to_owned()))?;
+        expression.validate(item_type).map_err(refuse)?;
+        Ok(Self { expression, item_type })
     }
 
-    /// Whether an item stays in the list.
-    pub(crate) fn takes(&self, item: &Value) -> bool {
+    /// Whether `item` stays in the answer.
+    pub(crate) fn matches(&self, item: &Value) -> bool {
+        self.expression.matches(item, self.item_type)
+    }
+}
+
+impl Expression {
+    fn validate(&self, item_type: Type) -> Result<(), String> {
         match self {
-            Self::And(one, other) => one.takes(item) && other.takes(item),
-            Self::Or(one, other) => one.takes(item) || other.takes(item),
-            Self::Not(filter) => !filter.takes(item),
-            Self::Is(path, text) => match find(item, path) {
-                Some(Value::String(own)) => own == text,
-                Some(Value::Number(own)) => {
-                    text.parse().is_ok_and(|number: serde_json::Number| *own == number)
-                }
-                Some(Value::Bool(own)) => text.parse() == Ok(*own),
-                _ => false,
-            },
-            Self::Has(path, text) => match find(item, path) {
-                Some(Value::Array(all)) => all.iter().any(|one| one == text),
-                Some(Value::Object(all)) => all.contains_key(text),
-                Some(Value::String(own)) => own.contains(text),
-                _ => false,
-            },
-            Self::Empty(path) => match find(item, path) {
-                Some(Value::Array(all)) => all.is_empty(),
-                Some(Value::Object(all)) => all.is_empty(),
-                Some(Value::String(own)) => own.is_empty(),
-                found => found.is_none_or(Value::is_null),
-            },
+            Self::And(terms) | Self::Or(terms) => terms.iter().try_for_each(|term| term.validate(item_type)),
+            Self::Not(term) => term.validate(item_type),
+            Self::Match(comparison) => comparison.validate(item_type),
+        }
+    }
+
+    fn matches(&self, item: &Value, item_type: Type) -> bool {
+        match self {
+            Self::And(terms) => terms.iter().all(|term| term.matches(item, item_type)),
+            Self::Or(terms) => terms.iter().any(|term| term.matches(item, item_type)),
+            Self::Not(term) => !term.matches(item, item_type),
+            Self::Match(comparison) => comparison.matches(item, item_type, &comparison.selector),
         }
     }
 }
 
-fn find<'a>(item: &'a Value, path: &[String]) -> Option<&'a Value> {
-    path.iter().try_fold(item, |found, name| found.get(name))
-}
+impl Comparison {
+    fn validate(&self, item_type: Type) -> Result<(), String> {
+        let selector = self.selector.join(".");
+        let selected = self.selector.iter().try_fold(item_type, |parent, name| parent.child(name));
+        let selected = selected.ok_or_else(|| format!("Selector {selector:?} is not valid"))?;
+        match (&self.operator, selected) {
+            (Operator::Equals(text), Type::Integer) if text.parse::<i64>().is_err() => {
+                Err(format!("selector {selector:?} needs an integer, not {text:?}"))
+            }
+            (Operator::Equals(text), Type::Bool) if fields::flag(text).is_none() => {
+                Err(format!("selector {selector:?} needs true or false, not {text:?}"))
+            }
+            (Operator::Equals(_), Type::String | Type::Integer | Type::Bool)
+            | (Operator::Contains(_), Type::String | Type::List(Type::String) | Type::Map(_))
+            | (Operator::IsEmpty, Type::String | Type::List(_) | Type::Map(_)) => Ok(()),
+            _ => Err(format!("Invalid match operator for selector {selector:?}")),
+        }
+    }
 
-fn words(text: &str) -> Option<Vec<Word>> {
-    let mut words = Vec::new();
-    let mut rest = text.trim_start();
-    while let Some(first) = rest.chars().next() {
-        let sign = ["==", "!=", "(", ")"].into_iter().find(|sign| rest.starts_with(sign));
-        let len = if let Some(sign) = sign {
-            words.push(Word::Sign(sign));
-            sign.len()
-        } else if first == '"' || first == '`' {
-            let end = rest[1..].find(first)?;
-            words.push(Word::Quoted(rest[1..=end].to_owned()));
-            end + 2
-        } else {
-            let is_end = |c: char| c.is_whitespace() || "()\"`=!".contains(c);
-            let end = rest.char_indices().skip(1).find(|(_, c)| is_end(*c)).map_or(rest.len(), |(at, _)| at);
-            words.push(Word::Plain(rest[..end].to_owned()));
-            end
+    /// Follows `path`, the rest of the selector, from `value` and applies the operator.
+    fn matches(&self, value: &Value, value_type: Type, path: &[String]) -> bool {
+        let Some((name, rest)) = path.split_first() else {
+            return self.operator.holds(value, value_type) != self.is_negated;
         };
-        rest = rest[len..].trim_start();
-    }
-    Some(words)
-}
-
-impl Parser<'_> {
-    fn next(&mut self) -> Option<Word> {
-        let (first, rest) = self.words.split_first()?;
-        self.words = rest;
-        Some(first.clone())
-    }
-
-    /// Takes the next word if it is this one.
-    fn takes(&mut self, word: &str) -> bool {
-        let is_it = match self.words.first() {
-            Some(Word::Plain(next)) => next == word,
-            Some(Word::Sign(next)) => *next == word,
-            Some(Word::Quoted(_)) | None => false,
-        };
-        if is_it {
-            self.words = &self.words[1..];
+        match value_type {
+            Type::List(item_type) => {
+                value.as_array().into_iter().flatten().any(|item| self.matches(item, *item_type, path))
+            }
+            // An absent key is empty, but it is not equal to anything, not even to "".
+            Type::Map(_) if value.get(name).is_none() => {
+                matches!(self.operator, Operator::IsEmpty) != self.is_negated
+            }
+            Type::Map(_) | Type::Struct(_) | Type::String | Type::Integer | Type::Bool => {
+                value_type.child(name).is_some_and(|child_type| self.matches(&value[name], child_type, rest))
+            }
         }
-        is_it
-    }
-
-    fn either(&mut self) -> Option<Filter> {
-        let mut filter = self.both()?;
-        while self.takes("or") {
-            filter = Filter::Or(Box::new(filter), Box::new(self.both()?));
-        }
-        Some(filter)
-    }
-
-    fn both(&mut self) -> Option<Filter> {
-        let mut filter = self.one()?;
-        while self.takes("and") {
-            filter = Filter::And(Box::new(filter), Box::new(self.one()?));
-        }
-        Some(filter)
-    }
-
-    fn one(&mut self) -> Option<Filter> {
-        self.depth += 1;
-        if self.depth > DEPTH {
-            return None;
-        }
-        let filter = if self.takes("not") {
-            Filter::Not(Box::new(self.one()?))
-        } else if self.takes("(") {
-            let filter = self.either()?;
-            self.takes(")").then_some(filter)?
-        } else {
-            self.comparison()?
-        };
-        self.depth -= 1;
-        Some(filter)
-    }
-
-    fn comparison(&mut self) -> Option<Filter> {
-        let first = self.next()?;
-        if self.takes("==") {
-            return Some(Filter::Is(path(first)?, self.text()?));
-        } else if self.takes("!=") {
-            return Some(not(Filter::Is(path(first)?, self.text()?)));
-        } else if self.takes("contains") {
-            return Some(Filter::Has(path(first)?, self.text()?));
-        } else if self.takes("is") {
-            let is_not = self.takes("not");
-            let filter = Filter::Empty(path(first)?);
-            return self.takes("empty").then(|| if is_not { not(filter) } else { filter });
-        }
-        let is_not = self.takes("not");
-        if is_not && self.takes("contains") {
-            return Some(not(Filter::Has(path(first)?, self.text()?)));
-        }
-        let filter =
-            if self.takes("in") { Filter::Has(path(self.next()?)?, text(first)?) } else { return None };
-        Some(if is_not { not(filter) } else { filter })
-    }
-
-    fn text(&mut self) -> Option<String> {
-        self.next().and_then(text)
     }
 }
 
-fn not(filter: Filter) -> Filter {
-    Filter::Not(Box::new(filter))
-}
-
-fn text(word: Word) -> Option<String> {
-    match word {
-        Word::Plain(text) | Word::Quoted(text) => Some(text),
-        Word::Sign(_) => None,
-    }
-}
-
-/// The names in `Service.Meta.owner`.
-fn path(word: Word) -> Option<Vec<String>> {
-    match word {
-        Word::Plain(path) => Some(path.split('.').map(str::to_owned).collect()),
-        Word::Quoted(_) | Word::Sign(_) => None,
+impl Operator {
+    /// A field that the answer omits is `null` here, and counts as the zero value of its type, as it does in Go.
+    fn holds(&self, value: &Value, value_type: Type) -> bool {
+        let string = value.as_str().unwrap_or_default();
+        match (self, value_type, value) {
+            (Self::Equals(text), Type::Integer, _) => text.parse() == Ok(value.as_i64().unwrap_or_default()),
+            (Self::Equals(text), Type::Bool, _) => fields::flag(text) == Some(value == true),
+            (Self::Equals(text), ..) => string == text,
+            (Self::Contains(text), _, Value::Array(items)) => items.iter().any(|item| item == text),
+            (Self::Contains(text), _, Value::Object(entries)) => entries.contains_key(text),
+            (Self::Contains(text), ..) => string.contains(text),
+            (Self::IsEmpty, _, Value::Array(items)) => items.is_empty(),
+            (Self::IsEmpty, _, Value::Object(entries)) => entries.is_empty(),
+            (Self::IsEmpty, ..) => string.is_empty(),
+        }
     }
 }
 
@@ -211,45 +143,74 @@ mod tests {
 
     use super::*;
 
+    fn parse(text: &str) -> Result<Filter, Refusal> {
+        Filter::parse(text, schema::HEALTH_ENTRY)
+    }
+
     #[test]
     fn an_expression_is_understood() {
-        let item =
-            json!({"Service": {"Tags": ["a", "b c"], "Meta": {"owner": "web"}, "Port": 80, "Address": ""}});
+        let item = json!({
+            "Service": {"Tags": ["a", "b c", "\""], "Meta": {"owner": "web", "a.b": "matches"}, "Port": 80, "Address": ""},
+        });
         for (text, expected) in [
             ("Service.Meta.owner == web", true),
             ("Service.Meta.owner==\"web\"", true),
             ("Service.Meta.owner != web", false),
             ("Service.Port == 80", true),
             ("\"b c\" in Service.Tags", true),
+            (r#""b\u0020c" in Service.Tags and "\"" in Service.Tags"#, true),
             ("d not in Service.Tags", true),
             ("Service.Tags contains a and (Service.Port == 1 or not Service.Address is not empty)", true),
+            ("Service.Port == 80 or Service.Port == 1 and Service.Port == 2", true),
             ("Service.Tags not contains `a`", false),
             ("Service.Meta contains owner", true),
             ("Service.Address is empty", true),
-            ("Service.Other is empty", true),
-            ("Service.Other == 1", false),
+            ("Service[`Meta`].owner == web", true),
+            ("Service.Meta[\"a.b\"] == matches", true),
+            ("Service.Meta.other is empty", true),
+            ("Service.Meta.other == \"\"", false),
+            ("Service.Meta.other != web", true),
+            ("Service.Connect.Native == false", true),
+            ("Service.Proxy.LocalServicePort == 0", true),
+            ("Service.Proxy.Upstreams.DestinationName != a", false),
         ] {
-            assert_eq!(Filter::read(text).map(|filter| filter.takes(&item)), Ok(expected), "{text}");
+            assert_eq!(parse(text).map(|filter| filter.matches(&item)), Ok(expected), "{text}");
         }
     }
 
     #[test]
-    fn nonsense_is_refused() {
-        let deep = format!("{}a == b", "(".repeat(1_000));
-        for text in [
-            "a ==",
-            "== b",
-            "a",
-            "a == b c",
-            "a in",
-            "\"a",
-            "(a == b",
-            "a is",
-            "a matches b",
-            "\"a\" == b",
-            &deep,
+    fn an_invalid_expression_is_refused_with_the_reason() {
+        let deep = format!("{}Service.ID == b", "(".repeat(1_000));
+        for (text, why) in [
+            ("Service.ID ==", "not complete"),
+            ("== b", "not complete"),
+            ("Service.ID", "not complete"),
+            ("Service.ID == b c", "left over"),
+            ("a in", "not complete"),
+            ("\"a", "not closed"),
+            (r#"Service.ID == "\q""#, "escape"),
+            ("(Service.ID == b", "not complete"),
+            ("Service.ID is", "not complete"),
+            ("Service.Meta[env] == b", "not complete"),
+            ("Service.ID matches b", "regular expressions"),
+            ("Service.ID not matches b", "regular expressions"),
+            ("\"Service\" == b", "not complete"),
+            (&deep, "too deeply"),
+            ("Service.Nope != 1", "Selector \"Service.Nope\" is not valid"),
+            ("Service.ID == a or not Service.Meta.env.x == 1", "is not valid"),
+            ("Service.Tags != a", "Invalid match operator"),
+            ("a in Checks", "Invalid match operator"),
+            ("Service.Port != abc", "needs an integer"),
+            ("Service.Connect.Native != perhaps", "needs true or false"),
         ] {
-            assert_eq!(Filter::read(text).err().map(|refusal| refusal.status), Some(400), "{text}");
+            let refusal = parse(text).expect_err(text);
+            assert!(refusal.status == 400 && refusal.text.contains(why), "{text}: {refusal}");
         }
+    }
+
+    #[test]
+    fn a_long_chain_does_not_overflow_the_stack() {
+        let text = format!("{}Service.Port == 80", "Service.Port == 1 or ".repeat(50_000));
+        assert!(parse(&text).expect("a valid filter").matches(&json!({"Service": {"Port": 80}})));
     }
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::check::Status;
-use crate::directory::Subject;
+use crate::directory::{Subject, fold_case};
 use crate::fields::{self, Fields};
 use crate::filter::Filter;
+use crate::filter::schema::{self, Type};
 use crate::refusal::Refusal;
 
 /// What a request asks for.
@@ -61,6 +62,28 @@ pub(crate) enum Read {
     None,
     /// A key, which is never there.
     NoKey,
+}
+
+impl Read {
+    /// The type of the items that `?filter` selects. `None` if the route ignores that parameter.
+    fn filtered_type(&self) -> Option<Type> {
+        match self {
+            Self::Nodes => Some(schema::NODE),
+            Self::OwnServices | Self::Node(_) => Some(schema::SERVICE),
+            Self::OwnChecks | Self::Checks(_) => Some(schema::CHECK),
+            Self::Names | Self::Flat(_) => Some(schema::CATALOG_ENTRY),
+            Self::Health(_) => Some(schema::HEALTH_ENTRY),
+            Self::Own
+            | Self::Host
+            | Self::OwnService(_)
+            | Self::Members
+            | Self::Leader
+            | Self::Peers
+            | Self::Datacenters
+            | Self::None
+            | Self::NoKey => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -251,7 +274,7 @@ fn change(
 
 fn question(parts: &[&str], rest: &impl Fn(usize) -> String) -> Option<(Read, Option<Subject>)> {
     let all = |read| (read, Some(Subject::All));
-    let of_service = |read: fn(String) -> Read| (read(rest(2)), Some(Subject::Service(rest(2))));
+    let of_service = |read: fn(String) -> Read| (read(rest(2)), Some(Subject::Service(fold_case(&rest(2)))));
     Some(match *parts {
         ["agent", "self"] => (Read::Own, None),
         ["agent", "host"] => (Read::Host, None),
@@ -306,7 +329,11 @@ impl Question {
                 .map(|(_, value)| value.clone())
                 .collect()
         };
-        let has_node_meta = query.given("node-meta").is_some();
+        // Consul ignores `node-meta` where the route already names a node.
+        let names_node = matches!(read, Read::Node(_) | Read::Checks(Checks::OfNode(_)));
+        let has_node_meta = query.given("node-meta").is_some() && !names_node;
+        let filter = query.given("filter").zip(read.filtered_type());
+        let filter = filter.map(|(text, item_type)| Filter::parse(text, item_type)).transpose()?;
         Ok(Self {
             read,
             subject,
@@ -317,13 +344,17 @@ impl Question {
             tags: all("tag"),
             has_node_meta,
             near: query.given("near").map(str::to_owned),
-            filter: query.given("filter").map(Filter::read).transpose()?,
+            filter,
         })
     }
 
-    /// Whether the client filters this out.
+    pub(crate) fn has_filter(&self) -> bool {
+        self.filter.is_some()
+    }
+
+    /// Whether the client's filter, if it has one, selects this item.
     pub(crate) fn takes(&self, one: &Value) -> bool {
-        self.filter.as_ref().is_none_or(|filter| filter.takes(one))
+        self.filter.as_ref().is_none_or(|filter| filter.matches(one))
     }
 
     /// Whether it asks who leads. Clients take an empty answer as: nobody yet.

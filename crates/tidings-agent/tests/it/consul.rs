@@ -14,6 +14,7 @@ use crate::harness::{Agent, Answer, http};
 use crate::outside::{after, connect, end, figure};
 
 mod http_checks;
+mod lookups;
 
 const CONSUL: [&str; 2] = ["--consul", "127.0.0.1:0"];
 

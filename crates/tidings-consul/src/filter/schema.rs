@@ -1,0 +1,124 @@
+//! The fields that filters may select, for each kind of item in an answer.
+//!
+//! These include fields that are always empty here, such as `Kind` and `Proxy`, because clients use them to exclude
+//! mesh proxies. A check's `Type` is left out: agents do not gossip it, so a filter on it would select the wrong checks.
+
+use Type::{Bool, Integer, List, Map, String, Struct};
+
+/// The type of a field in Consul's API.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Type {
+    String,
+    Integer,
+    Bool,
+    List(&'static Self),
+    /// Any key may be selected.
+    Map(&'static Self),
+    Struct(&'static [(&'static str, Self)]),
+}
+
+impl Type {
+    /// The type that `name` selects in a value of this type. In a list, it selects a field of the items.
+    pub(super) fn child(self, name: &str) -> Option<Self> {
+        match self {
+            String | Integer | Bool => None,
+            List(item) => item.child(name),
+            Map(value) => Some(*value),
+            Struct(fields) => fields.iter().find(|(field, _)| *field == name).map(|(_, child)| *child),
+        }
+    }
+}
+
+const TAGGED_ADDRESSES: Type = Map(&Struct(&[("Address", String), ("Port", Integer)]));
+const WEIGHTS: Type = Struct(&[("Passing", Integer), ("Warning", Integer)]);
+const CONNECT: Type = Struct(&[("Native", Bool)]);
+const MESH_GATEWAY: Type = Struct(&[("Mode", String)]);
+
+const UPSTREAM: Type = Struct(&[
+    ("Datacenter", String),
+    ("DestinationName", String),
+    ("DestinationNamespace", String),
+    ("DestinationType", String),
+    ("LocalBindAddress", String),
+    ("LocalBindPort", Integer),
+    ("MeshGateway", MESH_GATEWAY),
+]);
+
+const PROXY: Type = Struct(&[
+    ("DestinationServiceID", String),
+    ("DestinationServiceName", String),
+    ("LocalServiceAddress", String),
+    ("LocalServicePort", Integer),
+    ("MeshGateway", MESH_GATEWAY),
+    ("Mode", String),
+    ("TransparentProxy", Struct(&[("OutboundListenerPort", Integer)])),
+    ("Upstreams", List(&UPSTREAM)),
+]);
+
+/// An item of `catalog/nodes`.
+pub(crate) const NODE: Type = Struct(&[
+    ("Address", String),
+    ("Datacenter", String),
+    ("ID", String),
+    ("Meta", Map(&String)),
+    ("Node", String),
+    ("PeerName", String),
+    ("TaggedAddresses", Map(&String)),
+]);
+
+/// An instance in `agent/services` and `catalog/node/NAME`.
+pub(crate) const SERVICE: Type = Struct(&[
+    ("Address", String),
+    ("Connect", CONNECT),
+    ("Datacenter", String),
+    ("EnableTagOverride", Bool),
+    ("ID", String),
+    ("Kind", String),
+    ("Meta", Map(&String)),
+    ("PeerName", String),
+    ("Port", Integer),
+    ("Proxy", PROXY),
+    ("Service", String),
+    ("TaggedAddresses", TAGGED_ADDRESSES),
+    ("Tags", List(&String)),
+    ("Weights", WEIGHTS),
+]);
+
+/// An item of `agent/checks`, `health/checks/NAME`, `health/node/NAME` and `health/state/STATUS`.
+pub(crate) const CHECK: Type = Struct(&[
+    ("CheckID", String),
+    ("Name", String),
+    ("Node", String),
+    ("Notes", String),
+    ("Output", String),
+    ("ServiceID", String),
+    ("ServiceName", String),
+    ("ServiceTags", List(&String)),
+    ("Status", String),
+]);
+
+/// An item of `health/service/NAME`.
+pub(crate) const HEALTH_ENTRY: Type =
+    Struct(&[("Checks", List(&CHECK)), ("Node", NODE), ("Service", SERVICE)]);
+
+/// An item of `catalog/service/NAME`. `catalog/services` filters these too, before it groups them by name.
+pub(crate) const CATALOG_ENTRY: Type = Struct(&[
+    ("Address", String),
+    ("Datacenter", String),
+    ("ID", String),
+    ("Node", String),
+    ("NodeMeta", Map(&String)),
+    ("ServiceAddress", String),
+    ("ServiceConnect", CONNECT),
+    ("ServiceEnableTagOverride", Bool),
+    ("ServiceID", String),
+    ("ServiceKind", String),
+    ("ServiceMeta", Map(&String)),
+    ("ServiceName", String),
+    ("ServicePort", Integer),
+    ("ServiceProxy", PROXY),
+    ("ServiceTaggedAddresses", TAGGED_ADDRESSES),
+    ("ServiceTags", List(&String)),
+    ("ServiceWeights", WEIGHTS),
+    ("TaggedAddresses", Map(&String)),
+]);

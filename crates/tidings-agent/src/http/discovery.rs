@@ -59,7 +59,8 @@ impl Asked {
                     asked.tags.push((key.trim().to_owned(), value.trim().to_owned()));
                 }
                 "live" => asked.live = value.parse().map_err(|_| wrong())?,
-                _ => return Err(bad(format!("nothing is known of {name:?}"))),
+                // Scrape configurations and proxies add parameters of their own.
+                _ => {}
             }
         }
         Ok(asked)
@@ -141,7 +142,7 @@ mod tests {
         assert_eq!(read("?service=Web&live"), Ok(Asked { service: web(), live: true, ..Asked::default() }));
         let tags = vec![("a".to_owned(), "b=c".to_owned()), ("canary".to_owned(), String::new())];
         assert_eq!(read("?tag=a=b=c&tag=canary"), Ok(Asked { tags, ..Asked::default() }));
-        for wrong in ["?service=a_b", "?sevrice=web", "?service=web&live=perhaps"] {
+        for wrong in ["?service=a_b", "?service=web&live=perhaps"] {
             assert_eq!(read(wrong), Err(Kind::BadRequest), "{wrong}");
         }
     }

@@ -164,3 +164,52 @@ fn leave_answers_and_then_the_agent_ends() {
     assert_eq!((answer.status, answer.json()), (200, json!({"name": "api-1", "state": "departed"})));
     assert_eq!(agent.ended().code(), Some(0));
 }
+
+#[test]
+fn a_put_answers_200_for_a_new_key_and_for_an_existing_one() {
+    let agent = Agent::start("api-1", &[]);
+    for value in ["new", "replaced"] {
+        assert_eq!(agent.http("PUT", "/v1/kv/@self/k", value.as_bytes()).status, 200, "{value}");
+    }
+}
+
+#[test]
+fn routes_that_always_ignored_unknown_parameters_still_do() {
+    let agent = Agent::start("api-1", &[]);
+    agent.ok(&["set", "k", "v"]);
+    agent.ok(&["service", "register", "web", "--address", ":80"]);
+    for path in [
+        "/v1/sd/prometheus",
+        "/v1/status",
+        "/v1/members",
+        "/v1/members/api-1",
+        "/v1/members/api-1/history",
+        "/v1/views",
+        "/v1/exchanges",
+        "/v1/kv",
+        "/v1/kv/@self/k",
+        "/v1/topics",
+        "/v1/services/web/80",
+        "/metrics",
+        "/openapi.json",
+        "/livez",
+        "/readyz",
+    ] {
+        assert_eq!(agent.http("GET", &format!("{path}?refresh=30s"), b"").status, 200, "{path}");
+    }
+    assert_eq!(agent.fetch("/v1/sd/prometheus?job=x&service=web")[0]["targets"], json!(["127.0.0.1:80"]));
+}
+
+#[test]
+fn a_target_that_its_owner_marks_as_doubtful_is_not_live_for_prometheus() {
+    let agent = Agent::start("api-1", &[]);
+    let doubtful = tidings::Registration::new(80).doubtful("no answer").value();
+    assert_eq!(agent.http("PUT", "/v1/kv/@self/service/web/1", doubtful.as_bytes()).status, 200);
+    let path = "/v1/sd/prometheus?service=web&live=true";
+    let labels = agent.fetch(path)[0]["labels"].clone();
+    assert_eq!(labels["__meta_tidings_live"], "false");
+    assert_eq!(labels["__meta_tidings_health"], "passing");
+    agent.ok(&["service", "register", "web", "--address", ":81"]);
+    let targets = agent.fetch(path);
+    assert_eq!((&targets[0]["targets"], targets.get(1)), (&json!(["127.0.0.1:81"]), None));
+}

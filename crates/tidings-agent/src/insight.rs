@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
+use serde_json::value::{RawValue, to_raw_value};
 
-use crate::body::State;
-use crate::client::{To, escape, only};
+use crate::body::{MemberBody, State};
+use crate::client::{Client, To, escape, only};
 use crate::commands::client;
 use crate::failure::{Exit, Failure};
 use crate::history::ChangeBody;
@@ -49,6 +51,7 @@ pub(crate) fn why(node: &str, to: &To) -> Result<(), Failure> {
     let (node, body) =
         client.of_node(node, |node| client.get(&format!("/v1/members/{}/history", escape(node))))?;
     let format = to.print.output;
+    let body = if format.is_for_people() { body } else { with_live_entries(&body, &node, &client)? };
     output::list(format, &body, |changes: Vec<ChangeBody>| {
         let line = |ChangeBody { at, state, was, evidence, .. }: &ChangeBody| {
             format!(
@@ -64,6 +67,42 @@ pub(crate) fn why(node: &str, to: &To) -> Result<(), Failure> {
         lines.extend(believed(&node, &views));
         Ok(lines.join("\n"))
     })
+}
+
+/// Adds an entry `live` to the history of `node` wherever the node became live without one, for scripts that look for it.
+///
+/// The agent records a join, or a return by restart, as a single change, and none for a node that was there before it.
+fn with_live_entries(history: &str, node: &str, client: &Client) -> Result<String, Failure> {
+    let raw = |entry| to_raw_value(&entry).expect("text and numbers are JSON");
+    let changes: Vec<ChangeBody> = output::understand(history)?;
+    // The agent's entries are passed on verbatim, since a later release may have more fields.
+    let verbatim: Vec<Box<RawValue>> = output::understand(history)?;
+    let mut entries = Vec::new();
+    for (index, (change, entry)) in changes.iter().zip(verbatim).enumerate() {
+        entries.push(entry);
+        if implies_live(change, changes.get(index + 1)) {
+            let mut live = json!({"at": change.at, "state": "live", "was": change.state});
+            if let Some(generation) = change.generation {
+                live["generation"] = generation.into();
+            }
+            entries.push(raw(live));
+        }
+    }
+    if changes.is_empty() {
+        let member: MemberBody = output::understand(&client.get(&format!("/v1/members/{}", escape(node)))?)?;
+        if let Some(since) = member.since.filter(|_| member.state == State::Live && !member.is_self) {
+            entries.push(raw(json!({"at": since, "state": "live", "generation": member.generation})));
+        }
+    }
+    Ok(serde_json::to_string(&entries).expect("text and numbers are JSON"))
+}
+
+/// Whether the node became live with `change`, and the `next` change does not say so.
+fn implies_live(change: &ChangeBody, next: Option<&ChangeBody>) -> bool {
+    let was_gone = matches!(change.was.as_deref(), Some("unreachable" | "departed"));
+    let has_arrived = change.state == "joined" || change.state == "restarted" && was_gone;
+    // A node that was already gone when the agent learned of it has both changes at the same time.
+    has_arrived && next.is_none_or(|next| next.state != "live" && next.at != change.at)
 }
 
 /// How all other nodes see `node` now. `None` if none of them knows it.

@@ -128,3 +128,18 @@ fn exchanges_say_with_whom_a_node_talked() {
     };
     ann.fetch_until("/v1/exchanges", is_answered);
 }
+
+#[test]
+fn why_as_json_has_an_entry_live_for_a_node_that_joined() {
+    let ann = Agent::start("ann", &[]);
+    let bob = Agent::join("bob", &ann, &[]);
+    ann.wait_for_members(2);
+    bob.wait_for_members(2);
+    let states = |agent: &Agent, node: &str| -> Vec<_> {
+        let changes = agent.json(&["why", node]);
+        changes.as_array().expect("a list").iter().map(|change| change["state"].clone()).collect()
+    };
+    assert_eq!(states(&ann, "bob")[..2], ["joined", "live"]);
+    assert_eq!(states(&bob, "ann")[..1], ["live"], "ann was there first");
+    assert!(states(&ann, "ann").is_empty());
+}

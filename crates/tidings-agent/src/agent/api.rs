@@ -9,7 +9,10 @@ use crate::http::{Listeners, Refused};
 
 /// Listens where `settings` say. Returns these places, too, with the ports that were free, and who may ask there.
 pub(super) async fn listen(settings: &Settings) -> Result<(Listeners, Served, Access), Failure> {
-    let access = Access::read(&settings.config)?;
+    // The files may be on a hung mount, and the calling task also handles signals.
+    let config = settings.config.clone();
+    let reading = tokio::task::spawn_blocking(move || Access::read(&config));
+    let access = reading.await.expect("reading the files does not panic")?;
     let opened = match (Listeners::open(&settings.config.api).await, &settings.api_of_file) {
         // The variable may name another agent, for the command line.
         (Err(Refused { place, error }), Some(own)) => {

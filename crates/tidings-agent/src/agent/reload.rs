@@ -1,11 +1,15 @@
 //! Reads the configuration again, and takes over the settings that can change while a node runs.
 
 use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
 use tidings::{Encryption, Node};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::config::{AgentConfig, Flags, Settings};
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::http::Desk;
 use crate::http::access::Access;
 use crate::log::Log;
@@ -36,10 +40,39 @@ const TAKEN: [&str; 10] = [
     "api_key",
 ];
 
+/// How long reading the files may take. After that the reload fails, and the next SIGHUP can try again.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Reads the configuration, the tokens and the certificate, and looks up host names.
+///
+/// This uses a thread of its own: reads from a hung mount never return, and would use up the runtime's blocking pool.
+async fn read_files(flags: Flags) -> Result<(Settings, Access), Failure> {
+    let read = move || {
+        let settings = Settings::resolve(&flags)?;
+        settings.config.check()?;
+        let access = Access::read(&settings.config)?;
+        Ok((settings, access))
+    };
+    let (sender, receiver) = oneshot::channel();
+    let spawned = thread::Builder::new().spawn(move || drop(sender.send(read())));
+    spawned.map_err(|error| super::system("no thread can be started", &error))?;
+    timeout(READ_TIMEOUT, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
+        let fact = format!("its files were not read within {} s", READ_TIMEOUT.as_secs());
+        let fix = "check the mounts of the configuration, token and certificate files, and send SIGHUP again";
+        Err(Failure::new(Exit::Refused, fact, fix))
+    })
+}
+
 impl Reload<'_> {
     /// Reads the configuration again. If something is wrong with it, this is logged, and the agent goes on as before.
     pub(super) async fn run(&mut self) {
-        match self.take().await {
+        let node = self.node;
+        let taken = tokio::select! {
+            taken = self.take() => taken,
+            // The agent has to exit after `tidings leave`, even if a file hangs.
+            () = node.stopped() => return,
+        };
+        match taken {
             Ok(()) => {}
             Err(Failure::Told { fact, fix, .. }) => {
                 tracing::error!(%fix, "the configuration is not valid, and the agent keeps its former one: {fact}");
@@ -49,14 +82,9 @@ impl Reload<'_> {
     }
 
     async fn take(&mut self) -> Result<(), Failure> {
-        // This reads files, and looks up the names of hosts. The agent can be asked to end meanwhile.
-        let flags = self.flags.clone();
-        let reading = tokio::task::spawn_blocking(move || Settings::resolve(&flags));
-        let settings = reading.await.expect("reading the configuration does not panic")?;
+        let (settings, access) = read_files(self.flags.clone()).await?;
         let seeds_from = settings.source_of_seeds();
         let mut new = settings.config;
-        new.check()?;
-        let access = Access::read(&new)?;
         let changed = self.running.differs_in(&new).into_iter().filter(|key| *key != "service");
         let (mut taken, mut left): (Vec<_>, Vec<_>) = changed.partition(|key| TAKEN.contains(key));
         let library = |error: tidings::Error| super::not_started(&error);

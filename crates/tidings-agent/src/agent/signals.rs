@@ -23,6 +23,8 @@ pub(super) struct Signals {
     terminate: Signal,
     interrupt: Option<Signal>,
     hangup: Option<Signal>,
+    /// Whether a hangup arrived while the agent was starting or reloading.
+    is_reload_pending: bool,
     /// `SIGUSR1` and `SIGUSR2`, at which other daemons open their logs again. This one has no log to open. It only
     /// takes the signals because they would end it otherwise.
     _users: [Signal; 2],
@@ -39,18 +41,25 @@ impl Signals {
         Ok(Self {
             interrupt: unless_ignored(SignalKind::interrupt())?,
             hangup: unless_ignored(SignalKind::hangup())?,
+            is_reload_pending: false,
             terminate: take(SignalKind::terminate())?,
             _users: [take(SignalKind::user_defined1())?, take(SignalKind::user_defined2())?],
         })
     }
 
-    /// Returns once a signal asks for the end. Until then there is nothing to reload.
+    /// Returns once a signal asks for the end. A reload that is requested meanwhile is left for [`next`](Self::next).
     pub(super) async fn end(&mut self) {
-        while self.next().await != Asked::End {}
+        while self.receive().await != Asked::End {
+            self.is_reload_pending = true;
+        }
     }
 
     /// What the next signal asks for.
     pub(super) async fn next(&mut self) -> Asked {
+        if std::mem::take(&mut self.is_reload_pending) { Asked::Reload } else { self.receive().await }
+    }
+
+    async fn receive(&mut self) -> Asked {
         tokio::select! {
             _ = self.terminate.recv() => Asked::End,
             () = next(&mut self.interrupt) => Asked::End,

@@ -1,11 +1,12 @@
 //! The signals that supervisors, shells and operators send.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::Path;
+use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, logged};
+use crate::harness::{Agent, http, logged};
 
 /// Starts an agent by a file alone, which logs into another.
 fn start(name: &str, file: &Path, log: &Path) -> Agent {
@@ -65,4 +66,45 @@ fn what_was_ignored_at_the_start_stays_so() {
     assert_eq!(usual.signals("SigCgt") & (hangup | interrupt), hangup | interrupt);
     agent.signal("TERM");
     assert!(agent.ended().success());
+}
+
+const TOKEN: &str = "the-first-token-of-this-test";
+
+/// Starts an agent whose reload is stuck reading the token file, as on a hung mount, until the returned file is closed.
+fn with_hung_reload(tokens: &Path, log: &Path) -> (Agent, File) {
+    fs::write(tokens, TOKEN).expect("the directory takes a file");
+    let agent = Agent::start_logged("a", &["--api-token-file", tokens.to_str().expect("text")], log);
+    fs::remove_file(tokens).expect("it is there");
+    assert!(Command::new("mkfifo").arg(tokens).status().expect("mkfifo runs").success());
+    agent.signal("HUP");
+    // Opening a FIFO returns once the agent has opened the other end.
+    (agent, File::options().write(true).open(tokens).expect("the agent opens it"))
+}
+
+#[test]
+fn a_token_file_that_hangs_does_not_keep_the_agent_from_ending() {
+    for is_by_signal in [true, false] {
+        let dir = TempDir::new().expect("a directory");
+        let (mut agent, _hung) = with_hung_reload(&dir.path().join("tokens"), &dir.path().join("log"));
+        if is_by_signal {
+            agent.signal("TERM");
+        } else {
+            let headers = ["Host: localhost", &format!("Authorization: Bearer {TOKEN}")];
+            assert_eq!(http(agent.api, "POST /v1/leave HTTP/1.1", &headers, b"").status, 200);
+        }
+        assert!(agent.ended().success());
+    }
+}
+
+#[test]
+fn a_hangup_during_a_reload_is_not_lost() {
+    let dir = TempDir::new().expect("a directory");
+    let (tokens, log) = (dir.path().join("tokens"), dir.path().join("log"));
+    let (agent, hung) = with_hung_reload(&tokens, &log);
+    fs::remove_file(&tokens).expect("it is there");
+    fs::write(&tokens, "the-second-token-of-this-test").expect("the directory takes a file");
+    agent.signal("HUP");
+    agent.ok(&["status"]);
+    drop(hung);
+    logged(&log, &["the configuration was read again: api_token_file changed"]);
 }

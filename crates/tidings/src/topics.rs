@@ -60,6 +60,10 @@ pub(crate) enum Start {
 
 /// Once so many messages are ready, the rest stays unread until they were given.
 const READY: usize = 256;
+/// The same limit in bytes. Each subscription has its own copy of the messages that are ready.
+const READY_BYTES: usize = 128 << 10;
+/// A batch has at least this fraction of a publisher's backlog, because each batch decodes the whole backlog again.
+const BATCH_DIVISOR: usize = 16;
 /// How many queries wait for a subscription at most. It does not answer the others.
 const QUERIES: usize = 64;
 
@@ -148,12 +152,36 @@ impl Reading {
     }
 
     fn read(&mut self, core: &Gossiper, now: Time) {
+        let mut ready_bytes: usize = self.ready.iter().map(size).sum();
         while self.ready.len() < READY
+            && ready_bytes < READY_BYTES
             && let Some(publisher) = self.unread.pop_first()
         {
-            self.ready.extend(core.read(now, &mut self.reader, publisher));
+            let backlog = core.read(now, &mut self.reader, publisher);
+            let max_bytes = READY_BYTES.max(backlog.iter().map(size).sum::<usize>() / BATCH_DIVISOR);
+            let mut backlog = backlog.into_iter().peekable();
+            while let Some(found) = backlog.next() {
+                ready_bytes += size(&found);
+                let is_cut = ready_bytes >= max_bytes
+                    && matches!(found, Found::Message(_))
+                    && backlog.peek().is_some();
+                if is_cut {
+                    // Rewind the reader to this message. The rest stays in the node's state until it is needed.
+                    self.reader.pass(&found);
+                    self.unread.insert(publisher);
+                    self.ready.push_back(found);
+                    return;
+                }
+                self.ready.push_back(found);
+            }
         }
     }
+}
+
+/// The memory that a delivery takes while it is ready.
+fn size(found: &Found) -> usize {
+    let content = if let Found::Message(message) = found { message.value.as_bytes().len() } else { 0 };
+    size_of::<Found>() + content
 }
 
 /// The subscriptions at a node.

@@ -76,3 +76,19 @@ async fn a_publisher_that_has_no_room_for_a_while_waits() {
         assert_eq!(next(&mut news).await, format!("ann {count}"));
     }
 }
+
+/// A subscription copies only a part of a large backlog at a time.
+#[tokio::test]
+async fn a_large_backlog_arrives_whole_and_in_order() {
+    let ann = builder("ann", &[]).start().await.unwrap();
+    let message = |count: usize| format!("{count:020000}");
+    for count in 0..60 {
+        ann.publish("news", message(count)).await.unwrap();
+    }
+    let mut news = ann.subscribe_since("news", Duration::from_secs(60)).await.unwrap();
+    for count in 0..60 {
+        assert!(next(&mut news).await == format!("ann {}", message(count)), "message {count}");
+    }
+    ann.publish("news", "the last").await.unwrap();
+    assert_eq!(next(&mut news).await, "ann the last");
+}

@@ -26,12 +26,16 @@ use crate::services::{Catalog, Checks, Registry};
 pub(crate) use access::{TokenFor, is_loopback};
 pub(crate) use entrance::Entrance;
 pub(crate) use listeners::{Listeners, Refused};
+pub(crate) use room::{Place, Room};
 pub(crate) use server::Connections;
 
 pub(crate) mod access;
+mod admission;
 #[cfg(feature = "consul")]
 pub(crate) mod beside;
+mod budget;
 mod condition;
+mod deadline;
 mod discovery;
 mod drain;
 mod entrance;

@@ -17,9 +17,10 @@ pub(crate) fn open_files() -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-/// How many connections the API may have open: five eighths of the files. Most are for readers of events.
+/// How many connections the API may have open: five eighths of the files, up to [`MAX_API_CONNECTIONS`]. Most are for
+/// readers of events.
 pub(crate) fn api_connections() -> usize {
-    open_files() / 8 * 5
+    (open_files() / 8 * 5).min(MAX_API_CONNECTIONS)
 }
 
 /// How many connections may ask for DNS at a time.
@@ -34,3 +35,5 @@ pub(crate) fn readers() -> usize {
 
 /// The most readers of events, even if the process may open more files. So few can all be told of a change at once.
 const MOST_READERS: usize = 10_000;
+/// Each connection has buffers, and containers often allow a million open files.
+const MAX_API_CONNECTIONS: usize = MOST_READERS / 4 * 5;

@@ -1,31 +1,36 @@
 //! `GET /v1/events`: the state of all nodes and then each change, as server-sent events (SSE).
 //!
 //! One task writes out each change once, and puts it into a ring that all readers share. A reader keeps only its place
-//! in the ring. So a slow reader costs little, and no other reader waits for it.
+//! in the ring, so no other reader waits for a slow one. The state that comes first is shared as well (see `snapshot`),
+//! and is serialized event by event, as fast as the reader takes it.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::{Node, Notice, WallClock, Watch};
+use tidings::{Event, Node, Notice, WallClock, Watch};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::body::EntryBody;
 use crate::event::{EventBody, time_of};
 use crate::http::Desk;
+use crate::http::budget::Budget;
 use crate::http::events::frame::{Frame, Source};
 use crate::http::events::ring::{Entry, Read, Ring};
+use crate::http::events::snapshot::{SharedChunks, Snapshot, key_of};
 use crate::http::events::values::Values;
 use crate::http::problem::{Kind, Problem};
 use crate::timeline::Timeline;
 
 pub(super) mod frame;
 mod ring;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -39,20 +44,20 @@ pub(crate) struct News {
     ring: Mutex<Ring>,
     /// The number of the last change in the ring. The channel ends with the node.
     last: watch::Receiver<u64>,
-    /// The state that the last new reader got. It is kept only while a reader still needs it.
-    scene: Mutex<Weak<Scene>>,
+    /// What the snapshots of all readers share. The lock also ensures that only one full copy of the state is in transit.
+    chunks: tokio::sync::Mutex<SharedChunks>,
     /// The last write of each key.
     values: Mutex<Values>,
     timeline: Arc<Timeline>,
 }
 
-/// The state at one moment, written out. Readers that begin at the same moment share it.
+/// The state at one moment.
 struct Scene {
     /// The number of the last change in it.
     seq: u64,
     at: WallClock,
     generation: u64,
-    entries: Vec<Entry>,
+    events: Vec<Event>,
 }
 
 impl News {
@@ -82,7 +87,7 @@ impl News {
             start: format!("{nanos:x}"),
             ring: Mutex::new(Ring::new(watch.position())),
             last,
-            scene: Mutex::default(),
+            chunks: tokio::sync::Mutex::default(),
             values,
             timeline,
         });
@@ -121,7 +126,7 @@ impl News {
     }
 
     /// Waits until all changes are taken in that the node has had so far, for [`CATCH_UP`] at most.
-    async fn catch_up(&self) {
+    pub(super) async fn catch_up(&self) {
         let caught_up = async {
             let position = self.node.position().await.ok()?;
             self.last.clone().wait_for(|last| *last >= position).await.ok().map(drop)
@@ -155,26 +160,28 @@ impl News {
         self.timeline.saved().await;
     }
 
-    /// The present state, for a new reader.
-    async fn scene(&self) -> Result<Arc<Scene>, tidings::Error> {
+    /// The present state.
+    async fn scene(&self) -> Result<Scene, tidings::Error> {
         let mut watch = self.node.watch("").await?;
-        let (seq, state) = (watch.position(), watch.take_state());
+        let events = watch.take_state();
+        let at = events.first().map_or(WallClock::default(), |event| event.at);
         let generation = self.node.generation().await?.0;
-        let mut shared = lock(&self.scene);
-        if let Some(scene) = shared.upgrade().filter(|scene| scene.seq == seq) {
-            return Ok(scene);
-        }
-        let at = state.first().map_or(WallClock::default(), |event| event.at);
-        let begun = self.begun();
-        let entry = |event| {
-            let body = EventBody::new(seq, event);
-            let frame = Frame::event(&begun, &body);
-            Entry { key: body.key, frame }
+        Ok(Scene { seq: watch.position(), at, generation, events })
+    }
+
+    /// The present state for a reader of the keys under `prefix`. Waits while `budget` is exceeded.
+    async fn prelude(&self, prefix: &str, budget: &Arc<Budget>) -> Result<Prelude, Problem> {
+        let mut chunks = loop {
+            // The snapshot charges for itself, so there is nothing to reserve.
+            budget.reserve(0).await?;
+            let chunks = self.chunks.lock().await;
+            if !budget.is_exceeded() {
+                break chunks;
+            }
         };
-        let entries = state.iter().map(entry).collect();
-        let scene = Arc::new(Scene { seq, at, generation, entries });
-        *shared = Arc::downgrade(&scene);
-        Ok(scene)
+        let Scene { seq, at, generation, mut events } = self.scene().await?;
+        events.retain(|event| key_of(event).is_none_or(|key| key.as_str().starts_with(prefix)));
+        Ok(Prelude { gap: None, seq, at, generation, snapshot: chunks.snapshot(&events, budget) })
     }
 
     fn id(&self, seq: u64) -> String {
@@ -210,6 +217,7 @@ pub(super) struct Which {
 /// Answers the route.
 pub(crate) async fn follow(
     State(desk): State<Arc<Desk>>,
+    Extension(budget): Extension<Arc<Budget>>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -217,13 +225,14 @@ pub(crate) async fn follow(
         Problem::new(Kind::BadRequest, error.body_text(), "ask with ?prefix=TEXT, or without")
     })?;
     let seat = Arc::clone(&desk.seats).try_acquire_owned().map_err(|_| Problem::too_many(desk.readers))?;
-    Ok(frame::answer(Reader::new(desk, seat, prefix, headers.get("last-event-id")).await?))
+    Ok(frame::answer(Reader::new(desk, budget, seat, prefix, headers.get("last-event-id")).await?))
 }
 
 /// A reader of events.
 struct Reader {
     desk: Arc<Desk>,
     news: Arc<News>,
+    budget: Arc<Budget>,
     _seat: OwnedSemaphorePermit,
     prefix: String,
     /// The number of the last change that it was sent, or that was left out for it.
@@ -240,14 +249,18 @@ struct Reader {
 /// The state, for a reader that does not have it yet.
 struct Prelude {
     gap: Option<Frame>,
-    scene: Arc<Scene>,
-    told: usize,
+    /// The number of the last change in the state.
+    seq: u64,
+    at: WallClock,
+    generation: u64,
+    snapshot: Snapshot,
 }
 
 impl Reader {
     /// A reader that goes on after the id `after`, if there is one.
     async fn new(
         desk: Arc<Desk>,
+        budget: Arc<Budget>,
         seat: OwnedSemaphorePermit,
         prefix: String,
         after: Option<&axum::http::HeaderValue>,
@@ -260,7 +273,7 @@ impl Reader {
         let is_ahead = after.is_some() && seq.is_none() && !desk.is_ready().await?;
         let from = seq.unwrap_or_default();
         let mut reader =
-            Self { desk, news, _seat: seat, prefix, seq: from, known: from, prelude: None, is_ahead };
+            Self { desk, news, budget, _seat: seat, prefix, seq: from, known: from, prelude: None, is_ahead };
         match (after, seq) {
             (None, _) => reader.begin(None).await?,
             (Some(_), None) if !is_ahead => reader.begin(Some(None)).await?,
@@ -272,31 +285,26 @@ impl Reader {
 
     /// Begins with the present state. `gap` is there if the reader missed changes. It has the number of the last change
     /// that the reader knows, if that is known.
-    async fn begin(&mut self, gap: Option<Option<u64>>) -> Result<(), tidings::Error> {
-        let scene = self.news.scene().await?;
+    async fn begin(&mut self, gap: Option<Option<u64>>) -> Result<(), Problem> {
+        let prelude = self.news.prelude(&self.prefix, &self.budget).await?;
+        let Prelude { seq, at, generation, .. } = prelude;
         let gap = gap.map(|from| {
-            let missed = from.map(|from| scene.seq.saturating_sub(from));
+            let missed = from.map(|from| seq.saturating_sub(from));
             let node = self.news.node.name().as_str();
-            Frame::event(
-                &self.news.begun(),
-                &EventBody::gap(scene.seq, scene.at, node, scene.generation, missed),
-            )
+            Frame::event(&self.news.begun(), &EventBody::gap(seq, at, node, generation, missed))
         });
-        self.prelude = Some(Prelude { gap, scene, told: 0 });
+        self.prelude = Some(Prelude { gap, ..prelude });
         Ok(())
     }
 
     fn next_of_prelude(&mut self) -> Option<Frame> {
         let prelude = self.prelude.as_mut()?;
-        let entries = prelude.scene.entries.get(prelude.told..).unwrap_or_default();
-        let next = entries.iter().position(|entry| entry.is_wanted(&self.prefix));
+        let Prelude { seq, at, generation, .. } = *prelude;
         if let Some(gap) = prelude.gap.take() {
             Some(gap)
-        } else if let Some(next) = next {
-            prelude.told += next + 1;
-            Some(entries[next].frame.clone())
+        } else if let Some(event) = prelude.snapshot.next() {
+            Some(Frame::event(&self.news.begun(), &EventBody::new(seq, &Event { at, ..event })))
         } else {
-            let Scene { seq, at, generation, .. } = *prelude.scene;
             (self.seq, self.known, self.prelude) = (seq, seq, None);
             let synced = EventBody::synced(seq, at, self.news.node.name().as_str(), generation);
             Some(Frame::event(&self.news.id(seq), &synced))

@@ -172,6 +172,8 @@ fn may_be(kind: Kind, route: &Route, needs_token: bool) -> bool {
         (Kind::Stopped, true),
         (Kind::Starting, route.path != "/livez"),
         (Kind::TooLarge, route.body.is_some()),
+        (Kind::TooSlow, route.body.is_some()),
+        (Kind::Crowded, !guard::is_open(route.path)),
         (Kind::ForeignHost, !guard::is_open(route.path)),
         (Kind::ForeignSite, route.method != "get"),
         (Kind::NoToken, needs_token),

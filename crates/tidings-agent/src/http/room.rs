@@ -1,4 +1,4 @@
-//! How many connections the API has open, and which one gives way when there are too many.
+//! How many connections a server has open, and which one gives way when there are too many.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The connections that are open.
-pub(super) struct Room {
+pub(crate) struct Room {
     most: usize,
     taken: Mutex<Taken>,
     /// Tells that a connection was closed.
@@ -33,7 +33,7 @@ struct Taken {
 }
 
 /// The place of a connection. It is free again when this is dropped.
-pub(super) struct Place {
+pub(crate) struct Place {
     room: Arc<Room>,
     /// The number that it has, or had last, among the idle connections.
     number: AtomicU64,
@@ -50,12 +50,26 @@ const SPEAK: Duration = Duration::from_millis(200);
 
 impl Room {
     /// Room for so many connections.
-    pub(super) fn new(most: usize) -> Arc<Self> {
+    pub(crate) fn new(most: usize) -> Arc<Self> {
         Arc::new(Self { most, taken: Mutex::default(), closed: Notify::new() })
     }
 
     fn lock(&self) -> MutexGuard<'_, Taken> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether so many connections are busy that only the spare ones for supervisors are left.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.lock().busy >= self.max_ordinary()
+    }
+
+    /// Whether all connections are busy, so that none can give way to a new one.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.lock().busy >= self.most
+    }
+
+    fn max_ordinary(&self) -> usize {
+        self.most - SPARE.min(self.most / 8)
     }
 
     /// Ends the connection that waits longest for a request, if there is one.
@@ -64,7 +78,7 @@ impl Room {
     }
 
     /// Waits until there is a place, or a connection that may give way.
-    pub(super) async fn make_way(&self) {
+    pub(crate) async fn make_way(&self) {
         loop {
             let wait = {
                 let taken = self.lock();
@@ -80,7 +94,7 @@ impl Room {
     }
 
     /// Takes a place. If there is none, the connection that waits longest for a request ends.
-    pub(super) fn enter(self: &Arc<Self>) -> Arc<Place> {
+    pub(crate) fn enter(self: &Arc<Self>) -> Arc<Place> {
         let (mut taken, ended) = (self.lock(), Arc::new(Notify::new()));
         if taken.used() >= self.most {
             taken.end_longest_idle();
@@ -92,7 +106,7 @@ impl Room {
     }
 
     /// Waits until connections that gave way are closed, so that there are descriptors for the next ones.
-    pub(super) async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         let settled = async {
             while self.lock().open > self.most + CLOSING {
                 self.closed.notified().await;
@@ -122,15 +136,15 @@ impl Taken {
 
 impl Place {
     /// Returns once the connection has to give way to another one.
-    pub(super) async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         self.ended.notified().await;
     }
 
     /// The connection is busy until what this returns is dropped.
-    pub(super) fn answer(self: &Arc<Self>) -> Busy {
+    pub(crate) fn answer(self: &Arc<Self>) -> Busy {
         let mut taken = self.room.lock();
         taken.idle.remove(&self.number.load(Relaxed));
-        let is_spare = taken.busy >= self.room.most - SPARE.min(self.room.most / 8);
+        let is_spare = taken.busy >= self.room.max_ordinary();
         taken.busy += 1;
         Busy { place: Arc::clone(self), is_spare }
     }
@@ -147,7 +161,7 @@ impl Drop for Place {
 }
 
 /// A request that is being answered.
-pub(super) struct Busy {
+pub(crate) struct Busy {
     place: Arc<Place>,
     /// Whether all other connections are busy. Then only supervisors get an answer.
     pub(super) is_spare: bool,

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::extract::Request;
 use axum::handler::Handler;
+use axum::middleware::{self, Next};
 use axum::routing::{self, MethodRouter};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use tokio::sync::Semaphore;
 
 use crate::http::Desk;
 use crate::http::problem::Kind;
@@ -47,6 +50,8 @@ pub(super) struct Content {
 
 /// The type of a stream of events. The schema is that of one event.
 pub(super) const EVENTS: &str = "text/event-stream";
+/// How many requests a [throttled](Route::throttled) route handles at once: one for each worker thread.
+const THROTTLE: usize = 2;
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
 
@@ -92,6 +97,20 @@ impl Route {
     /// Has the handler answer these paths, which mean the same to it.
     pub(super) fn at(self, served: &[&'static str]) -> Self {
         Self { served: served.to_vec(), ..self }
+    }
+
+    /// Queues requests beyond the first [`THROTTLE`]. This is for handlers that hold a copy of all keys or all members
+    /// across an `await`, where a burst of requests would otherwise hold one copy each.
+    pub(super) fn throttled(self) -> Self {
+        let permits = Arc::new(Semaphore::new(THROTTLE));
+        let throttle = middleware::from_fn(move |request: Request, next: Next| {
+            let permits = Arc::clone(&permits);
+            async move {
+                let _permit = permits.acquire().await;
+                next.run(request).await
+            }
+        });
+        Self { handler: self.handler.map(|handler| handler.route_layer(throttle)), ..self }
     }
 
     /// It takes the fields of `T` in its query.

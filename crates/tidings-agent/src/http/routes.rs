@@ -59,9 +59,10 @@ fn about_agent() -> Vec<Route> {
         told("/", "Serves the web page, unless the setting `ui` is off").text("text/html").or(&[NoSuchRoute]),
         get(openapi::PATH, openapi::answer, "Describes all routes")
             .json::<serde_json::Map<String, serde_json::Value>>(),
-        get("/v1/status", status, "Returns the health of the node").json::<StatusBody>(),
+        get("/v1/status", status, "Returns the health of the node").throttled().json::<StatusBody>(),
         post("/v1/leave", leave, "Makes the node leave the cluster, and stops the agent").json::<LeftBody>(),
         get("/metrics", metrics::page, "Returns metrics for Prometheus")
+            .throttled()
             .text("text/plain")
             .text("application/openmetrics-text"),
         get("/livez", livez, "Returns 200 as long as the agent answers").json::<Well>(),
@@ -73,8 +74,14 @@ fn about_agent() -> Vec<Route> {
 
 fn about_nodes() -> Vec<Route> {
     vec![
-        get("/v1/members", members::all, "Lists the nodes").query::<members::Whom>().json::<Vec<AnyMember>>(),
-        get("/v1/members/{name}", members::one, "Returns one node").json::<MemberBody>().or(&[NoSuchNode]),
+        get("/v1/members", members::all, "Lists the nodes")
+            .throttled()
+            .query::<members::Whom>()
+            .json::<Vec<AnyMember>>(),
+        get("/v1/members/{name}", members::one, "Returns one node")
+            .throttled()
+            .json::<MemberBody>()
+            .or(&[NoSuchNode]),
         delete("/v1/members/{name}", members::remove, "Makes all nodes forget a node that is gone")
             .json::<RemovedBody>()
             .or(&[NoSuchNode, StillLive]),
@@ -103,7 +110,11 @@ fn about_keys() -> Vec<Route> {
             .bytes()
             .json::<TraceBody>()
             .or(UNWRITTEN),
-        get("/v1/kv", states, "Lists keys").query::<Which>().json::<Vec<StateBody>>().or(&[NoSuchNode]),
+        get("/v1/kv", states, "Lists keys")
+            .throttled()
+            .query::<Which>()
+            .json::<Vec<StateBody>>()
+            .or(&[NoSuchNode]),
         get("/v1/kv/{owner}/{key}", entry::tell, "Returns a key, now or once it changes")
             .at(&["/v1/kv/{*target}"])
             .query::<entry::Asked>()

@@ -7,22 +7,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service as _, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
+use rustix::net::sockopt;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::http::access::Way;
+use crate::http::admission;
+use crate::http::budget::Budget;
+use crate::http::deadline::{Resources, TimedStream};
 use crate::http::guard::is_open;
 use crate::http::listeners::{Connection, Listeners};
 use crate::http::problem::{Kind, Problem};
@@ -38,6 +44,17 @@ const BEGIN: Duration = Duration::from_secs(60);
 const REST: Duration = Duration::from_millis(200);
 /// The first byte of a connection with TLS. No request begins with it.
 const HANDSHAKE: u8 = 0x16;
+/// The base of the memory [`Budget`] that all connections share.
+const MEMORY_BUDGET: usize = 32 << 20;
+/// The limit for each of hyper's two buffers per connection. It is also the maximum size of a request's head.
+const MAX_BUFFER: usize = 64 << 10;
+/// The kernel's send buffer. Left alone, it grows to megabytes for each client that does not read, and a slow client
+/// would look stalled until it had drained a third of that.
+const SEND_BUFFER: usize = 256 << 10;
+/// TCP keep-alive, which ends the blocking queries of a vanished host after two minutes.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 6;
 
 /// What answers connections.
 #[derive(Clone)]
@@ -46,26 +63,28 @@ struct Server {
     routes: TowerToHyperService<Router>,
     /// Answers those who speak plain HTTP where HTTPS is spoken.
     only_https: TowerToHyperService<Router>,
+    resources: Resources,
 }
 
 /// The connections that are open.
 pub(crate) struct Connections {
     open: GracefulShutdown,
     going_on: watch::Sender<()>,
-    room: Arc<Room>,
+    resources: Resources,
 }
 
 impl Connections {
     /// None yet.
     pub(crate) fn new() -> Self {
-        let room = Room::new(limits::api_connections());
-        Self { open: GracefulShutdown::new(), going_on: watch::Sender::new(()), room }
+        let connections = Room::new(limits::api_connections());
+        let resources = Resources { connections, memory: Budget::new(MEMORY_BUDGET) };
+        Self { open: GracefulShutdown::new(), going_on: watch::Sender::new(()), resources }
     }
 
-    /// None yet, for another port. Both have room for as many as one of them alone.
+    /// None yet, for another port. Both ports share one connection limit and one memory budget.
     pub(crate) fn beside(&self) -> Self {
-        let room = Arc::clone(&self.room);
-        Self { open: GracefulShutdown::new(), going_on: watch::Sender::new(()), room }
+        let resources = self.resources.clone();
+        Self { open: GracefulShutdown::new(), going_on: watch::Sender::new(()), resources }
     }
 }
 
@@ -90,14 +109,17 @@ pub(super) async fn serve(
 /// does that where TLS is asked for gets an answer of `only_https`.
 pub(super) async fn take(
     listeners: &Listeners,
-    Connections { open, going_on, room }: &Connections,
+    Connections { open, going_on, resources }: &Connections,
     (routes, only_https): (Router, Router),
     tls: impl Fn() -> Option<Arc<ServerConfig>>,
 ) -> Infallible {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE);
+    http.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_BUFFER);
+    // Hyper must queue the frames of a response. Copying them would release their charge too early.
+    http.writev(true);
     let [routes, only_https] = [routes, only_https].map(TowerToHyperService::new);
-    let server = Server { http, routes, only_https };
+    let server = Server { http, routes, only_https, resources: resources.clone() };
+    let room = &resources.connections;
     let mut is_said = false;
     loop {
         match listeners.accept().await {
@@ -143,8 +165,9 @@ impl Server {
             Connection::Socket(stream) => return self.speak(stream, Way::Socket, watcher, place).await,
             Connection::Network(stream, peer) => (stream, peer),
         };
-        // Otherwise the end of an answer could wait for more data.
-        let _ = stream.set_nodelay(true);
+        if let Err(error) = set_socket_options(&stream) {
+            tracing::debug!(%error, "the socket options of an API connection could not be set");
+        }
         let Some(tls) = tls else { return self.speak(stream, Way::plain(peer), watcher, place).await };
         let begin = async {
             let mut first = [0];
@@ -177,19 +200,36 @@ impl Server {
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let (routes, place) = (self.routes, Arc::clone(place));
+        let Self { http, routes, resources, .. } = self;
+        let stream = TokioIo::new(TimedStream::new(stream, resources.clone()));
+        let place = Arc::clone(place);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(way);
             let busy = place.answer();
-            let is_refused = busy.is_spare && !is_open(request.uri().path());
-            let answering = routes.call(request);
+            let routes = routes.clone();
+            let resources = resources.clone();
             async move {
-                let response = if is_refused { crowded() } else { answering.await? };
+                let response = if busy.is_spare && !is_open(request.uri().path()) {
+                    crowded()
+                } else {
+                    admission::respond(&routes, request.map(Body::new), &resources).await
+                };
                 Ok::<_, Infallible>(without_waiting(response).map(|body| busy.until_sent(body)))
             }
         });
-        Ok(watcher.watch(self.http.serve_connection(TokioIo::new(stream), service)).await?)
+        Ok(watcher.watch(http.serve_connection(stream, service)).await?)
     }
+}
+
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+    // Otherwise the end of an answer could wait for more data.
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_send_buffer_size(stream, SEND_BUFFER)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
+    Ok(())
 }
 
 fn crowded() -> Response {
@@ -197,9 +237,9 @@ fn crowded() -> Response {
     Problem::new(Kind::Crowded, "all connections that the agent can have are in use", fix).into_response()
 }
 
-/// Ends the connection with the response if that is a refusal for now. Another client may need it.
+/// Ends the connection with the response if that is a refusal for now or a timeout. Another client may need it.
 fn without_waiting(mut response: Response) -> Response {
-    if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+    if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     response

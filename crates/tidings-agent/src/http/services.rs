@@ -178,23 +178,21 @@ async fn list(
             Err(Unknown::NotJoined) if is_own => Vec::new(),
             wanted => wanted?,
         };
-        let mut bodies: Vec<_> = wanted.iter().copied().map(InstanceBody::from).collect();
-        let text = serde_json::to_string(&bodies).expect("text and numbers are JSON");
-        // Agents differ in when they saw a change, and so this comes after the tag.
-        let tag = tag_of(&text);
+        let tag = tag_of(&wanted);
         // Checks differ each time.
         if asked.checks || !is_known(headers, &tag)? {
             let timeline = desk.news.timeline().await;
-            for (body, instance) in bodies.iter_mut().zip(&wanted) {
-                body.since = timeline.since(instance);
-            }
             let checks = match name.filter(|_| asked.checks) {
                 Some(name) => desk.checks.of(&desk.node, &desk.registry, name, &wanted).await?,
                 None => Vec::new(),
             };
+            // The bodies are built after the last `await`, so concurrent requests do not hold a copy each.
             let mut checks = checks.into_iter();
-            let with_check = |instance| InstanceWithCheck { instance, check: checks.next() };
-            let bodies: Vec<_> = bodies.into_iter().map(with_check).collect();
+            let body = |instance: &Instance| InstanceWithCheck {
+                instance: InstanceBody { since: timeline.since(instance), ..InstanceBody::from(instance) },
+                check: checks.next(),
+            };
+            let bodies: Vec<_> = wanted.into_iter().map(body).collect();
             let text = serde_json::to_string(&bodies).expect("text and numbers are JSON");
             let head = [(header::ETAG, tag), (header::CONTENT_TYPE, "application/json".to_owned())];
             return Ok((head, text).into_response());
@@ -202,6 +200,9 @@ async fn list(
         if Instant::now() >= until {
             return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response());
         }
+        // A request may wait for an hour, and must not keep an outdated directory alive that long.
+        drop(wanted);
+        drop(known);
         if waiting.is_none() {
             let seat = desk.seats.try_acquire().map_err(|_| Problem::too_many(desk.readers))?;
             waiting = Some((seat, desk.catalog.follow()));
@@ -219,8 +220,11 @@ async fn list(
     }
 }
 
-/// The entity tag of a list. Equal lists have the same tag, whichever agent of a release answers.
-fn tag_of(text: &str) -> String {
+/// The entity tag of a list. Equal lists have the same tag, whichever agent of a release answers. It leaves out
+/// `since`, because agents differ in when they saw a change.
+fn tag_of(instances: &[&Instance]) -> String {
+    let bodies: Vec<_> = instances.iter().copied().map(InstanceBody::from).collect();
+    let text = serde_json::to_string(&bodies).expect("text and numbers are JSON");
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
     format!("\"{:016x}\"", hasher.finish())

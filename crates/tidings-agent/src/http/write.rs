@@ -51,6 +51,9 @@ pub(super) struct Asked {
 /// How often a write is tried if others write the key at the same time.
 const LOOKS: usize = 5;
 
+/// A full event queue of values up to this size takes 16 MiB.
+const LARGE_VALUE: usize = 4 << 10;
+
 /// How long to wait for the answer of an owner by default.
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -62,7 +65,13 @@ pub(super) async fn set(
     body: Body,
 ) -> Result<Written, Problem> {
     let value = whole(body).await?;
-    desk.change(target, Some(Value::from(value)), terms).await
+    let is_large = value.len() > LARGE_VALUE;
+    let written = desk.change(target, Some(Value::from(value)), terms).await?;
+    if is_large {
+        // Backpressure: the node queues events by count, so a fast writer could otherwise pile up thousands of values.
+        desk.news.catch_up().await;
+    }
+    Ok(written)
 }
 
 /// All of `body`, unless it is too long for any value.

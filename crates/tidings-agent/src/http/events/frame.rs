@@ -20,7 +20,8 @@ impl Frame {
     /// An event. A client that connects again with `id` gets what came after it.
     pub(crate) fn event(id: &str, body: &impl Serialize) -> Self {
         let json = serde_json::to_string(body).expect("text and numbers are JSON");
-        Self(format!("id: {id}\ndata: {json}\n\n").into())
+        // Unlike `format!`, this allocates no spare capacity, which the ring would not count.
+        Self(["id: ", id, "\ndata: ", &json, "\n\n"].concat().into())
     }
 
     /// Tells a client its place in the stream while there is no event to tell.

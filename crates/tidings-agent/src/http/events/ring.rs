@@ -11,7 +11,7 @@ pub(crate) struct Ring {
     bytes: usize,
 }
 
-/// A change, or a part of the state, as it is sent.
+/// A change, as it is sent.
 pub(crate) struct Entry {
     /// The key that it is about, if it is about one.
     pub(crate) key: Option<String>,
@@ -73,7 +73,7 @@ impl Ring {
 
 impl Entry {
     /// Whether a reader of keys with `prefix` wants it.
-    pub(crate) fn is_wanted(&self, prefix: &str) -> bool {
+    fn is_wanted(&self, prefix: &str) -> bool {
         self.key.as_ref().is_none_or(|key| key.starts_with(prefix))
     }
 }
@@ -82,7 +82,7 @@ impl Entry {
 const KEPT: usize = 4_096;
 /// How many bytes the changes may have together. If values are large, fewer changes are kept, since the agent needs
 /// memory for other things, too.
-const BYTES: usize = 64 << 20;
+const BYTES: usize = 16 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,172 @@
+//! Runs a request within the server's limits on time and memory. This covers every route of every port.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
+
+use axum::Router;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{Method, Uri};
+use axum::response::{IntoResponse as _, Response};
+use hyper::body::{Frame, SizeHint};
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
+use percent_encoding::percent_decode_str;
+
+use crate::http::budget::{Budget, Charge};
+use crate::http::deadline::{Resources, TimedBody};
+use crate::http::problem::{Kind, Problem};
+
+/// Responses up to this size never wait for memory, so that stalled clients cannot delay probes and ordinary lookups.
+const SMALL_RESPONSE: usize = 128 << 10;
+/// The query parameters that make a request block, in our API and in Consul's.
+const BLOCKING_PARAMS: [&str; 2] = ["wait", "index"];
+
+/// Answers `request`. The response counts against the memory budget until it has been written to the socket.
+///
+/// The size of a response is only known once it is built. If a large one does not fit, it is discarded, and the request
+/// runs again once there is room. Only `GET` can be repeated; the responses to other methods are always sent.
+pub(super) async fn respond(
+    routes: &TowerToHyperService<Router>,
+    request: Request,
+    resources: &Resources,
+) -> Response {
+    let budget = &resources.memory;
+    let (mut head, body) = request.into_parts();
+    head.extensions.insert(Arc::clone(budget));
+    let repeatable = (head.method == Method::GET).then(|| head.clone());
+    let timed_out = Arc::new(AtomicBool::new(false));
+    let body = Body::new(TimedBody::new(body, resources.clone(), Arc::clone(&timed_out)));
+    let Ok(response) = routes.call(Request::from_parts(head, body)).await;
+    if timed_out.load(Relaxed) {
+        let detail = "the body of the request did not arrive in time";
+        return Problem::new(Kind::TooSlow, detail, "send the whole body without pausing").into_response();
+    }
+    let size = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
+    let Some(head) = repeatable.filter(|_| size > SMALL_RESPONSE) else {
+        return charged(response, budget, None);
+    };
+    if let Some(reservation) = budget.try_reserve(size) {
+        return charged(response, budget, Some(reservation));
+    }
+    drop(response);
+    match budget.reserve(size).await {
+        Ok(reservation) => {
+            let Ok(response) = routes.call(without_blocking(head)).await;
+            charged(response, budget, Some(reservation))
+        }
+        Err(problem) => problem.into_response(),
+    }
+}
+
+/// The same request for an immediate answer. A blocking query has already waited, and must not do so again while it
+/// holds a reservation.
+fn without_blocking(mut head: Parts) -> Request {
+    let is_kept = |pair: &&str| {
+        let name = pair.split_once('=').map_or(*pair, |(name, _)| name);
+        !BLOCKING_PARAMS.contains(&percent_decode_str(name).decode_utf8_lossy().as_ref())
+    };
+    let query: Vec<_> = head.uri.query().unwrap_or_default().split('&').filter(is_kept).collect();
+    let mut parts = head.uri.clone().into_parts();
+    parts.path_and_query = format!("{}?{}", head.uri.path(), query.join("&")).parse().ok();
+    head.uri = Uri::from_parts(parts).unwrap_or(head.uri);
+    Request::from_parts(head, Body::empty())
+}
+
+fn charged(response: Response, budget: &Arc<Budget>, reservation: Option<Charge>) -> Response {
+    response.map(|body| Body::new(ChargedBody { body, budget: Arc::clone(budget), reservation }))
+}
+
+/// A response body whose frames count against the budget. Hyper drops a body as soon as it has queued the last frame,
+/// so each frame carries its own charge.
+struct ChargedBody {
+    body: Body,
+    budget: Arc<Budget>,
+    /// Stands in for the charge of the first frame until that is taken.
+    reservation: Option<Charge>,
+}
+
+struct ChargedBytes {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl HttpBody for ChargedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(context).map_ok(|frame| {
+            frame.map_data(|bytes| {
+                let charge = self.budget.charge(bytes.len());
+                self.reservation = None;
+                Bytes::from_owner(ChargedBytes { bytes, _charge: charge })
+            })
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use axum::body::to_bytes;
+    use axum::http::StatusCode;
+    use axum::routing::get;
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::http::room::Room;
+
+    const LARGE: usize = 2 * SMALL_RESPONSE;
+
+    /// `/large` returns its query, padded with spaces.
+    async fn ask(uri: &str, resources: &Resources) -> Response {
+        let large = async |uri: Uri| uri.query().unwrap_or_default().to_owned() + &" ".repeat(LARGE);
+        let routes = Router::new().route("/large", get(large)).route("/small", get(async || "ok"));
+        let request = Request::get(uri).body(Body::empty()).expect("a request");
+        respond(&TowerToHyperService::new(routes), request, resources).await
+    }
+
+    /// The data of a response, as hyper holds it for a client that does not read.
+    async fn unsent(response: Response) -> Bytes {
+        to_bytes(response.into_body(), usize::MAX).await.expect("a body")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_large_responses_wait_for_memory_and_they_do_not_block_twice() {
+        let resources = Resources { connections: Room::new(8), memory: Budget::new(100) };
+        let first = unsent(ask("/large", &resources).await).await;
+        let _second = unsent(ask("/large", &resources).await).await;
+        assert_eq!(resources.memory.used(), 2 * LARGE);
+        assert_eq!(ask("/small", &resources).await.status(), StatusCode::OK);
+        assert_eq!(ask("/large", &resources).await.status(), StatusCode::SERVICE_UNAVAILABLE);
+
+        let mut waiting = pin!(ask("/large?index=7&tag=a&%77ait=5m", &resources));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert_eq!(resources.memory.used(), 2 * LARGE, "a waiting request holds nothing");
+        drop(first);
+        assert_eq!(unsent(waiting.await).await.trim_ascii_end(), b"tag=a");
+    }
+}

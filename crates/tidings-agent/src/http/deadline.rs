@@ -1,0 +1,236 @@
+//! Time limits for clients that stop reading a response or stop sending a request body.
+//!
+//! Hyper only limits the time for a request's head. Without these limits, a stalled client would hold its connection
+//! and its share of the memory budget forever.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, HttpBody};
+use hyper::body::{Frame, SizeHint};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::http::budget::{Budget, Charge};
+use crate::http::room::Room;
+
+/// How long a client may accept no data at all.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a whole request body may take.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Replaces both timeouts while the server is short of memory or connections.
+const SCARCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What all clients compete for.
+#[derive(Clone)]
+pub(super) struct Resources {
+    pub(super) connections: Arc<Room>,
+    pub(super) memory: Arc<Budget>,
+}
+
+impl Resources {
+    fn are_scarce(&self) -> bool {
+        self.memory.is_exceeded() || self.connections.is_crowded()
+    }
+}
+
+/// A timeout that starts when it is first polled, and expires early if resources are scarce.
+struct Deadline {
+    timeout: Duration,
+    resources: Resources,
+    running: Option<Running>,
+}
+
+struct Running {
+    since: Instant,
+    next_check: Pin<Box<Sleep>>,
+}
+
+impl Deadline {
+    fn new(timeout: Duration, resources: Resources) -> Self {
+        Self { timeout, resources, running: None }
+    }
+
+    fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+        let start = || Running { since: Instant::now(), next_check: Box::pin(sleep(SCARCE_TIMEOUT)) };
+        let running = self.running.get_or_insert_with(start);
+        loop {
+            ready!(running.next_check.as_mut().poll(context));
+            if running.since.elapsed() >= self.timeout || self.resources.are_scarce() {
+                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the client has stalled"));
+            }
+            running.next_check.as_mut().reset(Instant::now() + SCARCE_TIMEOUT);
+        }
+    }
+}
+
+/// A connection whose writes fail once the client has stopped reading.
+pub(super) struct TimedStream<S> {
+    stream: S,
+    deadline: Deadline,
+}
+
+impl<S: Unpin> TimedStream<S> {
+    pub(super) fn new(stream: S, resources: Resources) -> Self {
+        Self { stream, deadline: Deadline::new(WRITE_TIMEOUT, resources) }
+    }
+
+    fn poll_timed<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let written = write(Pin::new(&mut self.stream), context);
+        if written.is_pending() {
+            return self.deadline.poll_expired(context).map(Err);
+        }
+        self.deadline.running = None;
+        written
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for TimedStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_timed(context, |stream, context| stream.poll_write(context, data))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_timed(context, |stream, context| stream.poll_write_vectored(context, data))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_timed(context, S::poll_flush)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_timed(context, S::poll_shutdown)
+    }
+}
+
+/// A request body that fails if it does not arrive in time. The bytes received so far count against the budget.
+pub(super) struct TimedBody {
+    body: Body,
+    deadline: Deadline,
+    received: Charge,
+    timed_out: Arc<AtomicBool>,
+}
+
+impl TimedBody {
+    /// Sets `timed_out` on a timeout, because handlers do not distinguish the errors of a body.
+    pub(super) fn new(body: Body, resources: Resources, timed_out: Arc<AtomicBool>) -> Self {
+        let received = resources.memory.charge(0);
+        Self { body, deadline: Deadline::new(BODY_TIMEOUT, resources), received, timed_out }
+    }
+}
+
+impl HttpBody for TimedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            let error = ready!(self.deadline.poll_expired(context));
+            self.timed_out.store(true, Relaxed);
+            return Poll::Ready(Some(Err(axum::Error::new(error))));
+        };
+        if let Some(Ok(frame)) = &frame {
+            self.received.grow(frame.data_ref().map_or(0, Bytes::len));
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::to_bytes;
+    use futures_util::stream;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+
+    use super::*;
+
+    fn resources() -> Resources {
+        Resources { connections: Room::new(8), memory: Budget::new(1_000) }
+    }
+
+    /// How many seconds a write to a client that never reads takes to fail.
+    async fn seconds_until_write_fails(resources: &Resources) -> u64 {
+        let (server, _client) = duplex(1);
+        let start = Instant::now();
+        let error = TimedStream::new(server, resources.clone()).write_all(b"ab").await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        start.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_never_reads_is_dropped_sooner_if_memory_is_scarce() {
+        let resources = resources();
+        assert_eq!(seconds_until_write_fails(&resources).await, WRITE_TIMEOUT.as_secs());
+        let _others = resources.memory.charge(1_001);
+        assert_eq!(seconds_until_write_fails(&resources).await, SCARCE_TIMEOUT.as_secs());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_reads_slowly_is_kept() {
+        let (server, mut client) = duplex(1);
+        tokio::spawn(async move {
+            while client.read_u8().await.is_ok() {
+                sleep(WRITE_TIMEOUT / 2).await;
+            }
+        });
+        TimedStream::new(server, resources()).write_all(&[0; 10]).await.expect("it makes progress");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_trickles_in_times_out() {
+        let trickle = stream::unfold((), |()| async {
+            sleep(Duration::from_millis(700)).await;
+            Some((Ok::<_, io::Error>("x"), ()))
+        });
+        let resources = resources();
+        let timed_out = Arc::new(AtomicBool::new(false));
+        let body = TimedBody::new(Body::from_stream(trickle), resources.clone(), Arc::clone(&timed_out));
+        let start = Instant::now();
+        assert!(to_bytes(Body::new(body), 1_000).await.is_err());
+        assert!(timed_out.load(Relaxed));
+        assert_eq!(start.elapsed().as_secs(), BODY_TIMEOUT.as_secs());
+        assert_eq!(resources.memory.used(), 0);
+    }
+}

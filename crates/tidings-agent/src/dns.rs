@@ -16,10 +16,10 @@ use quinn_udp::RecvMeta;
 use tidings::Node;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::failure::{Exit, Failure};
+use crate::http::{Place, Room};
 use crate::limits;
 use crate::services::Catalog;
 use clients::Networks;
@@ -109,17 +109,25 @@ impl Dns {
         }
     }
 
+    /// Serves TCP. At the connection limit, the longest idle connection gives way (RFC 7766, 6.2.3).
     async fn take_connections(self: &Arc<Self>, tcp: &TcpListener) {
-        let connections = Arc::new(Semaphore::new(limits::dns_connections()));
+        let room = Room::new(limits::dns_connections());
         loop {
             match tcp.accept().await {
                 Ok((stream, _)) => {
-                    let Ok(seat) = Arc::clone(&connections).try_acquire_owned() else { continue };
+                    room.make_way().await;
+                    if room.is_saturated() {
+                        continue;
+                    }
+                    let place = room.enter();
                     let dns = Arc::clone(self);
                     tokio::spawn(async move {
-                        let _ = dns.converse(stream).await;
-                        drop(seat);
+                        tokio::select! {
+                            _ = dns.converse(stream, &place) => {}
+                            () = place.ended() => {}
+                        }
                     });
+                    room.settle().await;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a connection for DNS was lost");
@@ -130,12 +138,15 @@ impl Dns {
     }
 
     /// Answers on a connection, one question after the other.
-    async fn converse(&self, mut stream: TcpStream) -> io::Result<()> {
+    async fn converse(&self, mut stream: TcpStream, place: &Arc<Place>) -> io::Result<()> {
         loop {
             let len = timeout(IDLE, stream.read_u16()).await??;
             let mut question = vec![0; usize::from(len)];
             timeout(IDLE, stream.read_exact(&mut question)).await??;
+            let busy = place.answer();
             let Some(answer) = self.answer(&question, Way::Stream).await else { return Ok(()) };
+            // A client that does not read its answer counts as idle.
+            drop(busy);
             let len = u16::try_from(answer.len()).map_err(io::Error::other)?;
             timeout(IDLE, stream.write_all(&[&len.to_be_bytes(), answer.as_slice()].concat())).await??;
         }

@@ -1,7 +1,8 @@
 //! DNS as resolvers speak it.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -179,4 +180,26 @@ fn connections_that_can_not_be_taken_hold_up_no_datagrams() {
     }
     assert!(begun.elapsed() < Duration::from_secs(5), "fifty answers took {:?}", begun.elapsed());
     end(agent);
+}
+
+/// The number of records in the answer to a question for the address of the node `a`.
+fn ask_over_tcp(mut stream: &TcpStream) -> u16 {
+    let mut question = MessageBuilder::new_stream_vec().question();
+    let name = Name::<Vec<u8>>::vec_from_str("a.node.tidings").expect("a name");
+    question.push((name, Rtype::A)).expect("it has room");
+    stream.write_all(question.finish().as_stream_slice()).expect("the agent reads");
+    let mut len = [0; 2];
+    stream.read_exact(&mut len).expect("the agent answers");
+    let mut answer = vec![0; u16::from_be_bytes(len).into()];
+    stream.read_exact(&mut answer).expect("a whole answer");
+    Message::from_octets(answer).expect("a message").header_counts().ancount()
+}
+
+#[test]
+fn the_longest_idle_connection_gives_way_to_a_new_one() {
+    let agent = Agent::start_by(&after("ulimit -n 1024"), "a", &["--dns", "127.0.0.1:0"]);
+    let connections = connect(agent.dns.expect("it says where"), 65, None);
+    assert_eq!(ask_over_tcp(&connections[64]), 1);
+    assert_eq!((&connections[0]).read(&mut [0]).ok(), Some(0), "the oldest one is closed");
+    assert_eq!(ask_over_tcp(&connections[1]), 1);
 }

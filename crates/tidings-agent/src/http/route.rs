@@ -50,8 +50,6 @@ pub(super) struct Content {
 
 /// The type of a stream of events. The schema is that of one event.
 pub(super) const EVENTS: &str = "text/event-stream";
-/// How many requests a [throttled](Route::throttled) route handles at once: one for each worker thread.
-const THROTTLE: usize = 2;
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
 
@@ -99,10 +97,10 @@ impl Route {
         Self { served: served.to_vec(), ..self }
     }
 
-    /// Queues requests beyond the first [`THROTTLE`]. This is for handlers that hold a copy of all keys or all members
+    /// Queues requests beyond `max_concurrent`. This is for handlers that hold a copy of all keys or all members
     /// across an `await`, where a burst of requests would otherwise hold one copy each.
-    pub(super) fn throttled(self) -> Self {
-        let permits = Arc::new(Semaphore::new(THROTTLE));
+    pub(super) fn throttled(self, max_concurrent: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(max_concurrent));
         let throttle = middleware::from_fn(move |request: Request, next: Next| {
             let permits = Arc::clone(&permits);
             async move {

@@ -35,6 +35,10 @@ const UNGRANTED: &[Kind] = &[NoSuchNode, Refused, NoAnswer];
 const UNREGISTERED: &[Kind] = &[BadService, NoSuchService, TooFast, NoRoom, Leaving];
 /// Why keys between nodes can't be changed.
 const UNCHANGED: &[Kind] = &[Refused, NoSuchKey, LockedOut];
+/// How many listings of keys are built at once. One keeps a worker thread busy, and the other has to stay free for gossip.
+const KEY_LISTINGS: usize = 1;
+/// How many requests of one route may hold a list of all nodes at once.
+const NODE_LISTINGS: usize = 4;
 /// What chooses among instances.
 const CHOICE: &[&str] = &["live", "tag", "node", "zone", "wait"];
 
@@ -59,10 +63,12 @@ fn about_agent() -> Vec<Route> {
         told("/", "Serves the web page, unless the setting `ui` is off").text("text/html").or(&[NoSuchRoute]),
         get(openapi::PATH, openapi::answer, "Describes all routes")
             .json::<serde_json::Map<String, serde_json::Value>>(),
-        get("/v1/status", status, "Returns the health of the node").throttled().json::<StatusBody>(),
+        get("/v1/status", status, "Returns the health of the node")
+            .throttled(NODE_LISTINGS)
+            .json::<StatusBody>(),
         post("/v1/leave", leave, "Makes the node leave the cluster, and stops the agent").json::<LeftBody>(),
         get("/metrics", metrics::page, "Returns metrics for Prometheus")
-            .throttled()
+            .throttled(NODE_LISTINGS)
             .text("text/plain")
             .text("application/openmetrics-text"),
         get("/livez", livez, "Returns 200 as long as the agent answers").json::<Well>(),
@@ -75,11 +81,11 @@ fn about_agent() -> Vec<Route> {
 fn about_nodes() -> Vec<Route> {
     vec![
         get("/v1/members", members::all, "Lists the nodes")
-            .throttled()
+            .throttled(NODE_LISTINGS)
             .query::<members::Whom>()
             .json::<Vec<AnyMember>>(),
         get("/v1/members/{name}", members::one, "Returns one node")
-            .throttled()
+            .throttled(NODE_LISTINGS)
             .json::<MemberBody>()
             .or(&[NoSuchNode]),
         delete("/v1/members/{name}", members::remove, "Makes all nodes forget a node that is gone")
@@ -111,7 +117,7 @@ fn about_keys() -> Vec<Route> {
             .json::<TraceBody>()
             .or(UNWRITTEN),
         get("/v1/kv", states, "Lists keys")
-            .throttled()
+            .throttled(KEY_LISTINGS)
             .query::<Which>()
             .json::<Vec<StateBody>>()
             .or(&[NoSuchNode]),

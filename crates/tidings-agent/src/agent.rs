@@ -162,7 +162,8 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     let mut signals = Signals::new()?;
     let supervised = supervisor::tell();
     // The API first: once the node gossips, others count on it, and nothing may fail any more.
-    let (listeners, api, access) = api::listen(&settings).await?;
+    let listening = unless_ended(api::listen(&settings), &mut signals).await;
+    let Some((listeners, api, access)) = listening.transpose()? else { return Ok(()) };
     let dns = match config.dns {
         Some(address) => Some(Sockets::open(address).await?),
         None => None,

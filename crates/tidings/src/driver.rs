@@ -463,6 +463,9 @@ impl Driver {
     fn tell_events(&mut self) {
         while let Some(event) = self.core.poll_event() {
             tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
+            if crate::services::concerns(&event.kind) {
+                self.books.service_changes.send_replace(());
+            }
             // Readers of both never find one ahead of the other: the event goes out while the picture can't be read.
             // There may be no reader.
             let event = Arc::new(event);

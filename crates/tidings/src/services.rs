@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use tidings_core::{EventKind, Key, NodeName, Silence, Value, WriteError};
 use tidings_services::{About, Directory, Instance, Label, Registration, Ring, instances, load_key};
-use tokio::sync::broadcast::error::TryRecvError;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::driver::Command;
 use crate::error::Error;
-use crate::events::{Events, Notice};
 use crate::node::{Hold, Node, WRITE_PATIENCE, WeakNode};
 
 /// The instances of all services, as a node knows them. [`Node::services`] makes one.
@@ -25,7 +24,9 @@ use crate::node::{Hold, Node, WRITE_PATIENCE, WeakNode};
 pub struct Services {
     node: WeakNode,
     _hold: Option<Hold>,
-    events: Events,
+    /// Signals events that may concern services. A receiver of the events themselves would keep their values alive for
+    /// as long as nobody reads this.
+    changes: watch::Receiver<()>,
     known: Arc<Directory>,
     /// When the node was last asked.
     looked: Instant,
@@ -118,11 +119,11 @@ impl Node {
     /// The node has stopped.
     pub async fn services(&self) -> Result<Services, Error> {
         // This comes first, so that no event is missed between the two.
-        let events = self.events();
+        let changes = self.ask(|view| view.books.service_changes.subscribe()).await?;
         let known = self.look_for_services(false).await?;
         let told = Arc::clone(known.instances());
         let (node, hold, looked) = (self.downgrade(), Some(self.hold()), Instant::now());
-        Ok(Services { node, _hold: hold, events, known, looked, told, has_told: false })
+        Ok(Services { node, _hold: hold, changes, known, looked, told, has_told: false })
     }
 
     /// What each node publishes about itself: its release, its zone, its weight, and where it serves HTTP. Nodes of
@@ -249,12 +250,10 @@ impl Services {
             if let Some(found) = look(&*self.directory().await?) {
                 return Ok(found);
             }
-            match timeout(FRESH, self.events.next()).await {
-                Ok(Some(Notice::Event(event))) if !concerns(&event.kind) => {}
-                Ok(None) => return Err(Error::Stopped),
-                // All other events and gaps may concern services, so the node is asked again.
-                Ok(Some(_)) | Err(_) => self.known = self.look().await?,
+            if let Ok(Err(_)) = timeout(FRESH, self.changes.changed()).await {
+                return Err(Error::Stopped);
             }
+            self.known = self.look().await?;
         }
     }
 
@@ -268,16 +267,8 @@ impl Services {
 
     /// Whether an event since the last call may have changed the instances.
     fn has_news(&mut self) -> bool {
-        let mut has_news = false;
-        loop {
-            match self.events.0.try_recv() {
-                Ok(event) => has_news |= concerns(&event.kind),
-                Err(TryRecvError::Lagged(_)) => has_news = true,
-                Err(TryRecvError::Empty) => return has_news,
-                // The node has ended, and no list of it holds any more.
-                Err(TryRecvError::Closed) => return true,
-            }
-        }
+        // If the node has ended, no list of it holds any more.
+        self.changes.has_changed().is_err() || self.changes.borrow_and_update().has_changed()
     }
 }
 
@@ -286,7 +277,8 @@ pub(crate) fn are_alike(some: &[Instance], others: &[Instance]) -> bool {
     some.len() == others.len() && some.iter().zip(others).all(|(one, other)| one.is_like(other))
 }
 
-fn concerns(kind: &EventKind) -> bool {
+/// Whether an event may change the instances of services.
+pub(crate) fn concerns(kind: &EventKind) -> bool {
     match kind {
         EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => {
             key.as_str().starts_with(Registration::PREFIX)

@@ -43,6 +43,8 @@ pub(crate) struct View<'a> {
 pub(crate) struct Books {
     pub(crate) sent: Traffic,
     pub(crate) received: Traffic,
+    /// Signals each event that may concern services.
+    pub(crate) service_changes: watch::Sender<()>,
     pub(crate) dropped: BTreeMap<&'static str, u64>,
     /// `set_aside` are the damaged files that were set aside at the start. `is_half` says that one of the two copies of
     /// the state was not whole.

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, http, logged};
+use crate::harness::{Agent, http, logged, tidings};
 
 /// Starts an agent by a file alone, which logs into another.
 fn start(name: &str, file: &Path, log: &Path) -> Agent {
@@ -107,4 +107,17 @@ fn a_hangup_during_a_reload_is_not_lost() {
     agent.ok(&["status"]);
     drop(hung);
     logged(&log, &["the configuration was read again: api_token_file changed"]);
+}
+
+#[test]
+fn a_token_file_that_hangs_at_the_start_does_not_keep_the_agent_from_ending() {
+    let dir = TempDir::new().expect("a directory");
+    let tokens = dir.path().join("tokens");
+    assert!(Command::new("mkfifo").arg(&tokens).status().expect("mkfifo runs").success());
+    let mut command = tidings();
+    command.args(["agent", "--name", "a", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
+    let mut agent = command.arg("--api-token-file").arg(&tokens).spawn().expect("the binary runs");
+    let _hung = File::options().write(true).open(&tokens).expect("the agent opens it");
+    assert!(Command::new("kill").arg(agent.id().to_string()).status().expect("kill runs").success());
+    assert!(agent.wait().expect("it is a child").success());
 }

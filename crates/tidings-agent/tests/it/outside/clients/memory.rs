@@ -83,6 +83,9 @@ fn subscribers_that_do_not_read_do_not_copy_the_backlog() {
 #[test]
 fn overwritten_values_do_not_pile_up() {
     let agent = Agent::start("a", &[]);
+    // The agent keeps a reader of services and a balancer from these requests, and both are idle afterwards.
+    agent.ok(&["service", "register", "web", "--address", ":80"]);
+    agent.fetch("/v1/services/web/pick");
     assert_grows_less(&agent, 40.0, || {
         for _ in 0..1_100 {
             put(&agent, "large", &LARGE);

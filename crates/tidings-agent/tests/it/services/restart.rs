@@ -131,6 +131,7 @@ fn a_damaged_journal_line_fails_only_its_own_instance() {
     assert!(said.contains("line 3 of `services.journal` is damaged"), "{said}");
     assert!(said.contains("the check of web 2 was lost"), "{said}");
     assert!(agent.http("GET", "/metrics", b"").body.contains("\ntidings_disk_ok 0\n"));
+    assert_eq!(agent.fetch("/v1/status")["disk"], "damaged");
 
     // The files are whole again after another restart, and the instance still lacks its check.
     drop(agent);
@@ -175,6 +176,7 @@ fn a_torn_journal_is_logged_and_its_last_instance_fails() {
     assert_eq!(instances(&agent), ["1 1 passing", "2 2 failing"]);
     assert!(reasons(&agent).contains("the check of web 2 was lost"));
     logged(&data.file("log"), &["`services.journal` ends in the middle of a change"]);
+    assert_eq!(agent.fetch("/v1/status")["disk"], "recovered");
 }
 
 #[test]

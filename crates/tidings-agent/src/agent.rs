@@ -177,6 +177,7 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     };
     let Some((node, at_start)) = started.transpose()? else { return Ok(()) };
     let registry = Registry::start(node.clone(), at_start).await.map_err(|error| not_started(&error))?;
+    crate::cassandra::begin(&node, config).await;
     let catalog = Catalog::new(node.clone());
     let news = News::gather(&node, config.data_dir.as_deref()).await.map_err(|error| not_started(&error))?;
     let service = Service {
@@ -210,7 +211,6 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     }
     // Without a supervisor, nobody waits for this.
     let _ = supervised.send(Arc::clone(&desk));
-    crate::cassandra::begin(&node, config);
     consul.serve(&desk).await;
 
     let running = settings.config;

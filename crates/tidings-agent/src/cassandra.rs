@@ -66,8 +66,12 @@ async fn connect(cluster: &Cluster) -> Result<Driver, Failure> {
 }
 
 /// Begins to observe the cluster in the agent's configuration, if there is one. The task ends when `node` stops.
-pub(crate) fn begin(node: &Node, config: &AgentConfig) {
+///
+/// Call this before the agent answers lookups, so that none of them denies that the service exists.
+pub(crate) async fn begin(node: &Node, config: &AgentConfig) {
     if !config.cassandra.seeds.is_empty() {
+        // If this fails, the bridge tries again and reports the error.
+        let _ = bridge::set_pending(node, true).await;
         tokio::spawn(bridge::run(node.clone(), config.cassandra.clone()));
     }
 }

@@ -15,7 +15,7 @@ pub(crate) enum CassandraCommand {
 }
 
 /// Observes nothing.
-pub(crate) fn begin(_: &Node, _: &AgentConfig) {}
+pub(crate) async fn begin(_: &Node, _: &AgentConfig) {}
 
 /// `tidings cassandra`.
 pub(crate) fn run(CassandraCommand::Any(typed): &CassandraCommand) -> Result<(), Failure> {

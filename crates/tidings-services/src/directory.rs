@@ -10,12 +10,15 @@ use crate::about::About;
 use crate::instance::{Instance, answers, instances};
 use crate::label::Label;
 use crate::near::{Callers, Portion, Within, divide, whole};
+use crate::registration::Registration;
 
 /// What a node knows of the services of its cluster. Whoever names instances asks it, so that all name the same ones.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Directory {
     instances: Arc<[Instance]>,
     has_joined: bool,
+    /// The services whose instances are not known yet.
+    pending: BTreeSet<Label>,
     nodes: BTreeMap<NodeName, Seat>,
     /// The zone of this node, and how many live nodes there are in each zone, and in all.
     zone: Option<String>,
@@ -60,8 +63,11 @@ pub enum Asker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unnamed {
-    /// The node has not joined its cluster yet. Others may have instances that it does not know.
-    #[error("the node has not joined its cluster yet, and can't know what the others have")]
+    /// The node has not joined its cluster yet. Others may have instances that it does not know. Or the service is
+    /// [pending](Directory::is_pending).
+    #[error(
+        "the node has not joined its cluster yet, or the instances of the service are still being discovered"
+    )]
     Unknown,
     /// No node has registered such a service.
     #[error("no such service is registered")]
@@ -89,6 +95,7 @@ impl Directory {
     ) -> Self {
         let out_of_sight = out_of_sight(nodes, silence);
         let mut new = Self { instances: instances(nodes, silence).into(), has_joined, ..Self::default() };
+        new.pending = pending_services(nodes, &new.instances);
         for NodeState { member, .. } in nodes {
             let zone = about.get(&member.name).and_then(|about| about.zone.clone());
             if answers(member, silence) {
@@ -117,6 +124,13 @@ impl Directory {
     #[must_use]
     pub fn has_joined(&self) -> bool {
         self.has_joined
+    }
+
+    /// Whether a node has [announced](Registration::pending_key) that it is still finding out which instances `service` has,
+    /// and no node has registered any. A lookup then fails with [`Unnamed::Unknown`] instead of denying that the service exists.
+    #[must_use]
+    pub fn is_pending(&self, service: &Label) -> bool {
+        self.pending.contains(service)
     }
 
     /// The zone of an instance: its own one, or else that of its node.
@@ -169,7 +183,7 @@ impl Directory {
         });
         if !named.is_empty() {
             Ok(named)
-        } else if !self.has_joined {
+        } else if !self.has_joined || service.is_some_and(|service| self.is_pending(service)) {
             Err(Unnamed::Unknown)
         } else if all.is_empty() {
             Err(Unnamed::NoSuchService)
@@ -214,4 +228,19 @@ fn out_of_sight(nodes: &[NodeState], silence: &Silence) -> BTreeSet<NodeName> {
     let at_once = lost().filter(|member| left(member).saturating_add(AT_ONCE) >= last);
     let names: BTreeSet<_> = at_once.map(|member| member.name.clone()).collect();
     if names.len() >= MANY { names } else { BTreeSet::new() }
+}
+
+/// The services that are marked as pending and have no instances. Nodes that have left count for neither.
+fn pending_services(nodes: &[NodeState], instances: &[Instance]) -> BTreeSet<Label> {
+    let present = || nodes.iter().filter(|state| state.member.standing != MemberState::Departed);
+    let keys = present().flat_map(|state| state.entries.keys());
+    let mut pending: BTreeSet<_> =
+        keys.filter_map(|key| Registration::pending_service(key.as_str())).collect();
+    if !pending.is_empty() {
+        let names: BTreeSet<_> = present().map(|state| &state.member.name).collect();
+        for instance in instances.iter().filter(|instance| names.contains(&instance.node)) {
+            pending.remove(&instance.service);
+        }
+    }
+    pending
 }

@@ -9,6 +9,9 @@ use tidings_core::{Key, Value};
 
 use crate::label::Label;
 
+/// An ID has no underscore, so no release mistakes a key with this suffix for an instance.
+const PENDING_SUFFIX: &str = "/_pending";
+
 /// What a node publishes of one of its instances. It is the value of the node's key `service/NAME/ID`, as JSON:
 ///
 /// ```
@@ -202,6 +205,18 @@ impl Registration {
         let (service, id) = key.strip_prefix(Self::PREFIX)?.split_once('/')?;
         let label = |text: &str| Label::new(text).ok().filter(|label| label.as_str() == text);
         Some((label(service)?, label(id)?))
+    }
+
+    /// The key by which a node says that it is still finding out which instances `service` has. Its value does not matter.
+    /// See [`Directory::is_pending`](crate::Directory::is_pending).
+    #[must_use]
+    pub fn pending_key(service: &Label) -> Key {
+        Key::new(&format!("{}{service}{PENDING_SUFFIX}", Self::PREFIX)).expect("a label is a short text")
+    }
+
+    /// The service in `key`, if that is a [`pending_key`](Self::pending_key).
+    pub(crate) fn pending_service(key: &str) -> Option<Label> {
+        Label::new(key.strip_prefix(Self::PREFIX)?.strip_suffix(PENDING_SUFFIX)?).ok()
     }
 
     /// The registration as the value of its key.

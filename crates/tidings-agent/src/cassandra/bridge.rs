@@ -103,7 +103,10 @@ async fn publish(node: &Node, mut views: watch::Receiver<ClusterView>) -> Result
     while views.changed().await.is_ok() {
         let view = views.borrow_and_update().clone();
         let error = register_changes(node, &view.instances, &mut registered).await;
-        let warnings: Vec<_> = view.warning.into_iter().chain(error).collect();
+        let pending_error = set_pending(node, registered.is_empty()).await.err();
+        let pending_error =
+            pending_error.map(|error| format!("the service `{SERVICE}` can't be updated: {error}"));
+        let warnings: Vec<_> = view.warning.into_iter().chain(error.or(pending_error)).collect();
         if warnings == reported {
             continue;
         }
@@ -115,6 +118,18 @@ async fn publish(node: &Node, mut views: watch::Receiver<ClusterView>) -> Result
         }
         node.warn(SERVICE, warnings.clone()).await?;
         reported = warnings;
+    }
+    Ok(())
+}
+
+/// Tells all nodes whether the instances are still unknown. A ring always has members, so having none means not knowing them.
+pub(super) async fn set_pending(node: &Node, is_pending: bool) -> Result<(), Error> {
+    let key = Registration::pending_key(&Label::new(SERVICE).expect("a label"));
+    let was_pending = node.get(node.name().as_str(), key.as_str()).await?.is_some();
+    if is_pending && !was_pending {
+        node.set_for([(key, "")], Lifetime::ephemeral()).await?;
+    } else if was_pending && !is_pending {
+        node.delete(key).await?;
     }
     Ok(())
 }
@@ -220,7 +235,7 @@ fn short(text: &str, most: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidings::{Asker, Health};
+    use tidings::{Asker, Health, Unnamed};
     use tidings_cassandra::{Body, DISCONNECT_AFTER, State};
 
     use super::*;
@@ -252,6 +267,24 @@ mod tests {
         bridge.await.expect("it ends with the node");
         for body in seed.received() {
             assert!(matches!(body, Body::Syn { .. } | Body::EchoRequest), "{body:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_service_is_pending_until_its_instances_are_registered() {
+        let (here, service) = (local_node().await, Label::new(SERVICE).expect("a label"));
+        let mut services = here.services().await.expect("it runs");
+        let instance = Instances::from([(Label::new("a").expect("a label"), Registration::new(NATIVE_PORT))]);
+        for (instances, expected) in [(Instances::new(), Err(Unnamed::Unknown)), (instance, Ok(1))] {
+            let (sender, views) = watch::channel(ClusterView::default());
+            sender.send_replace(ClusterView { instances, warning: None });
+            drop(sender);
+            publish(&here, views).await.expect("it runs");
+            let known = services.directory().await.expect("it runs");
+            assert_eq!(known.named(Asker::Caller, Some(&service), |_| true).map(|all| all.len()), expected);
+            let marker =
+                here.get("api-1", Registration::pending_key(&service).as_str()).await.expect("it runs");
+            assert_eq!(marker.is_some(), expected.is_err());
         }
     }
 

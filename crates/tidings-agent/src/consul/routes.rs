@@ -9,6 +9,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
+use tidings::Label;
 use tidings_consul::{Asked, Question, Refusal, Subject};
 
 use crate::consul::Consul;
@@ -79,6 +80,9 @@ impl Consul {
             // That there is none is known only to a node that has joined its cluster.
             return Err(no_leader());
         }
+        if is_empty && let Some(Subject::Service(name)) = &question.subject {
+            self.refuse_if_pending(name).await?;
+        }
         let mut response = match answer {
             Some(answer) => json(&answer, question.is_pretty),
             None => StatusCode::NOT_FOUND.into_response(),
@@ -110,6 +114,16 @@ impl Consul {
             return Ok(true);
         }
         self.catalog.ready().await.map(|()| false).map_err(|_| no_leader())
+    }
+
+    /// Returns an error if a node is still finding out which instances the service has.
+    async fn refuse_if_pending(&self, name: &str) -> Result<(), Response> {
+        let (Ok(service), Ok(known)) = (Label::new(name), self.catalog.all().await) else { return Ok(()) };
+        if known.is_pending(&service) {
+            let why = format!("the instances of {service} are not known yet. See why with `tidings status`");
+            return Err(text(Refusal::new(500, why)));
+        }
+        Ok(())
     }
 
     async fn wait(&self, subject: &Subject, question: &Question) -> Result<(), Response> {

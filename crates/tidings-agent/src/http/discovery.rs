@@ -78,7 +78,7 @@ pub(super) async fn prometheus(State(desk): State<Arc<Desk>>, uri: Uri) -> Resul
     let to = if asked.live { Asker::Balancer } else { Asker::Monitor };
     match known.named(to, Some(service), |one| one.has_tags(&asked.tags)) {
         Ok(named) => Ok(Json(named.into_iter().map(of_instance).collect())),
-        Err(Unnamed::Unknown) => Err(Unknown::NotJoined.into()),
+        Err(Unnamed::Unknown) => Err(Unknown::of(&known, Some(service)).into()),
         Err(_) => Ok(Json(Vec::new())),
     }
 }

@@ -115,7 +115,7 @@ impl Asked {
         let fits = |one: &Instance| choice.fits(one) && known.is_within(one, &self.zone);
         match known.named(to, service, fits) {
             Ok(named) => Ok(named),
-            Err(Unnamed::Unknown) => Err(Unknown::NotJoined),
+            Err(Unnamed::Unknown) => Err(Unknown::of(known, service)),
             Err(_) => Ok(Vec::new()),
         }
     }
@@ -175,7 +175,7 @@ async fn list(
         let known = if is_own { desk.catalog.all().await? } else { desk.directory().await? };
         let to = if asked.live { Asker::Balancer } else { Asker::Reader };
         let wanted = match asked.of(&known, to, name, me) {
-            Err(Unknown::NotJoined) if is_own => Vec::new(),
+            Err(Unknown::NotJoined | Unknown::Pending(_)) if is_own => Vec::new(),
             wanted => wanted?,
         };
         let tag = tag_of(&wanted);
@@ -255,7 +255,7 @@ async fn pick(desk: &Desk, name: &Label, asked: &Asked) -> Result<Json<InstanceB
             let load = picked.load.map(|load| load.requests);
             Ok(Json(InstanceBody { load, ..InstanceBody::from(&*picked) }))
         }
-        Err(Error::NoInstance(Unnamed::Unknown)) => Err(Unknown::NotJoined.into()),
+        Err(Error::NoInstance(Unnamed::Unknown)) => Err(Unknown::of(&known, Some(name)).into()),
         Err(Error::NoInstance(Unnamed::NoSuchService)) => Err(desk.no_such_service(name).await),
         Err(Error::NoInstance(_)) => Err(none_live(name, &choice, &known)),
         Err(error) => Err(error.into()),

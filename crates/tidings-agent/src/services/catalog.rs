@@ -30,7 +30,16 @@ impl Choice {
 pub(crate) enum Unknown {
     /// The node has not joined its cluster.
     NotJoined,
+    /// A node is still finding out which instances this service has.
+    Pending(Label),
     Failed(Error),
+}
+
+impl Unknown {
+    /// Why `known` can't say which instances `service` has.
+    pub(crate) fn of(known: &Directory, service: Option<&Label>) -> Self {
+        service.filter(|service| known.is_pending(service)).cloned().map_or(Self::NotJoined, Self::Pending)
+    }
 }
 
 /// What this agent knows of services.
@@ -156,6 +165,11 @@ impl From<Unknown> for Problem {
                 Kind::Starting,
                 "the node has not joined its cluster yet, and can't know what the others have",
                 "see why with `tidings status`, or ask another agent",
+            ),
+            Unknown::Pending(service) => Self::new(
+                Kind::Starting,
+                format!("the instances of {service} are not known yet"),
+                "see why with `tidings status` on the agent that observes the service",
             ),
             Unknown::Failed(error) => error.into(),
         }

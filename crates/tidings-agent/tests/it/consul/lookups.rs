@@ -113,3 +113,40 @@ fn filters_select_what_they_select_in_consul() {
         assert!(answer.status == 400 && answer.body.contains("is not valid"), "{route}: {}", answer.body);
     }
 }
+
+#[cfg(feature = "cassandra")]
+#[test]
+fn cassandra_is_unknown_until_it_has_been_observed() {
+    use domain::base::iana::{Rcode, Rtype};
+
+    // It accepts connections and never answers.
+    let cassandra = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let seed = cassandra.local_addr().expect("an address").to_string();
+    let flags = [&CONSUL[..], &["--dns", "127.0.0.1:0"]].concat();
+    let observing = ["--cassandra-seed", &seed, "--cassandra-listen", "127.0.0.1"];
+    let observer = Agent::start("observer", &[&flags[..], &observing].concat());
+    let assert_unknown = |agent: &Agent| {
+        for path in [
+            "/v1/services/cassandra",
+            "/v1/services/cassandra/pick",
+            "/v1/route/key?service=cassandra",
+            "/v1/sd/prometheus?service=cassandra",
+        ] {
+            let answer = agent.http("GET", path, b"");
+            assert!(answer.status == 503 && answer.body.contains("not known yet"), "{path}: {}", answer.body);
+        }
+        assert_eq!(ask(agent, "GET", "health/service/cassandra", &Value::Null).status, 500);
+        let reply =
+            crate::dns::ask(agent.dns.expect("it serves DNS"), "cassandra.service.tidings", Rtype::A, 0);
+        assert_eq!(reply.header().rcode(), Rcode::SERVFAIL);
+        assert_eq!(agent.fetch("/v1/services/web"), json!([]));
+    };
+    assert_unknown(&observer);
+    let other = Agent::join("other", &observer, &flags);
+    other.wait_for_key("observer/service/cassandra/_pending");
+    assert_unknown(&other);
+
+    crate::outside::end(observer);
+    watch(&other, "catalog/nodes", |nodes| len(nodes) == 1);
+    assert_eq!(other.fetch("/v1/services/cassandra"), json!([]), "nobody observes it any more");
+}

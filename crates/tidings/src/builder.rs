@@ -456,7 +456,7 @@ impl Builder {
         let mut config = Config { durable: self.data_dir.is_some(), reach, ..self.config };
         let keys = self.keys.as_deref().filter(|_| self.encryption != Encryption::Off);
         let encryption = encryption::open(keys, &mut config)?;
-        let Found { saved, peers, members, set_aside, is_half } = found.logged();
+        let Found { saved, peers, members, damage } = found;
         let rng_seed = match (self.rng_seed, &self.network) {
             (Some(seed), _) => seed,
             // A test is the same each time.
@@ -496,7 +496,7 @@ impl Builder {
             starter,
             Arc::clone(&ended),
         );
-        let driver = driver.warn_of(set_aside, is_half).remember(members, self.expects_others);
+        let driver = driver.warn_of(damage).remember(members, self.expects_others);
         let driver = driver.trouble(trouble).live_at(home);
         let driver = driver.encrypt(encryption, self.encryption == Encryption::Accept, about);
         driver.decide_by(self.decider).spawn();
@@ -594,6 +594,7 @@ impl Builder {
         let Some(dir) = self.data_dir.as_deref() else { return Ok(Default::default()) };
         let open = || std::future::ready(Disk::open(dir, name, former.as_ref()));
         let (disk, found) = held::taking(Thing::directory(dir), open).await?;
+        found.damage.log();
         Ok((Some(disk), found))
     }
 }

@@ -15,6 +15,7 @@
 //! stopped, since it writes the whole state then.
 //!
 //! A slot that cannot be read counts as damaged if the other one is whole. Otherwise the node does not start.
+//! A journal that cannot be read is set aside, and the node starts from the slots and reports the loss.
 //!
 //! If no slot is whole, the damaged ones are set aside and reported, and the node begins as on an empty disk. Its
 //! generation then follows from the wall clock, and from what other nodes still claim of it.
@@ -25,11 +26,13 @@
 //! An embedded database would do as well. But it would bring pages and a format of its own, for one value that is always
 //! read as a whole.
 
+mod damage;
 mod examine;
 #[cfg(test)]
 mod fake;
 mod files;
 mod format;
+pub(crate) mod fsync;
 mod journal;
 #[cfg(test)]
 mod tests;
@@ -45,9 +48,11 @@ use tidings_core::{NodeName, Saved, SavedChanges};
 
 use crate::error::Error;
 use crate::held::{Held, Thing};
+pub(crate) use damage::Damage;
+use damage::Recovery;
 pub(crate) use examine::examine;
-use files::{Directory, Files};
-use journal::{JOURNAL, Journal};
+use files::{Directory, Files, in_file, is_damage};
+use journal::{Integrity, JOURNAL, Journal};
 
 const SLOTS: [&str; 2] = ["state-0", "state-1"];
 const PEERS: &str = "peers";
@@ -87,10 +92,23 @@ pub(crate) struct Found {
     pub(crate) peers: Vec<SocketAddr>,
     /// The names of other nodes.
     pub(crate) members: Vec<NodeName>,
-    /// The damaged files that no other copy replaces, under the names by which they were set aside.
-    pub(crate) set_aside: Vec<PathBuf>,
-    /// Whether one slot is whole and the other one is not.
-    pub(crate) is_half: bool,
+    /// What was wrong with the files.
+    pub(crate) damage: Damage,
+}
+
+/// The newest slot that is whole.
+struct Newest {
+    place: usize,
+    sequence: u64,
+    owner: NodeName,
+    saved: Saved,
+}
+
+/// What the two slots hold.
+struct ReadSlots {
+    newest: Option<Newest>,
+    whole: usize,
+    damaged: Vec<&'static str>,
 }
 
 /// The content of a slot.
@@ -109,7 +127,7 @@ impl Disk {
         former: Option<&NodeName>,
     ) -> Result<(Self, Found), Error> {
         let failed = |source| Error::DataDir { path: dir.to_owned(), source };
-        files::create(dir, files::sync).map_err(failed)?;
+        files::create(dir, fsync::sync_dir).map_err(failed)?;
         let lock = File::create(dir.join(LOCK)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -130,18 +148,19 @@ impl Disk {
         let failed = |source| Error::DataDir { path: dir.to_owned(), source };
         let slots = Mutex::default();
         let disk = Self { dir: dir.to_owned(), files, name: name.clone(), slots, _lock: lock };
-        let mut found = Found::default();
-        if let Some((owner, saved)) = disk.find_state(&mut found).map_err(failed)? {
-            if owner != *name && former != Some(&owner) {
-                return Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() });
-            }
-            found.saved = Some(saved);
+        let slots = disk.read_slots().map_err(failed)?;
+        if let Some(Newest { owner, .. }) = &slots.newest
+            && owner != name
+            && former != Some(owner)
+        {
+            return Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() });
         }
-        found.peers = disk.find_peers(&mut found.set_aside).map_err(failed)?;
-        found.members = disk.find_members().map_err(failed)?;
+        let mut damage = Damage::default();
+        let saved = disk.recover_state(slots, &mut damage).map_err(failed)?;
+        let peers = disk.find_peers(&mut damage).map_err(failed)?;
+        let members = disk.find_members(&mut damage);
         disk.make_files().map_err(failed)?;
-        let sequence = disk.slots().sequence;
-        journal::forget_others(&*disk.files, sequence).map_err(failed)?;
+        let found = Found { saved, peers, members, damage };
         Ok((disk, found))
     }
 
@@ -177,14 +196,19 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes the whole state if there are changes in the journal, which earlier releases do not read.
+    /// Writes the whole state if there are changes in the journal, which earlier releases do not read. Files that were
+    /// damaged while the node ran are left as they are, so that the next start reports the damage.
     pub(crate) fn settle(&self) -> io::Result<()> {
         if self.slots().journal.as_ref().is_none_or(Journal::is_empty) {
             return Ok(());
         }
-        match self.find_state(&mut Found::default())? {
-            Some((_, saved)) => self.save(&saved),
-            None => Ok(()),
+        let damaged = |what| io::Error::new(io::ErrorKind::InvalidData, what);
+        let newest =
+            self.read_slots()?.newest.ok_or_else(|| damaged("both copies of the state are damaged"))?;
+        let journal = self.files.read(JOURNAL).map_err(in_file(JOURNAL))?.unwrap_or_default();
+        match journal::replay(&*self.files, &journal, newest.sequence, newest.saved) {
+            (saved, Integrity::Intact) => self.save(&saved),
+            (_, Integrity::Doubtful | Integrity::RecordsLost) => Err(damaged("the journal is damaged")),
         }
     }
 
@@ -211,46 +235,96 @@ impl Disk {
 
     /// The names of other nodes. The status needs them to say which nodes are missing, and nothing else does. So a
     /// damaged file counts as empty.
-    fn find_members(&self) -> io::Result<Vec<NodeName>> {
-        let bytes = self.files.read(MEMBERS)?.unwrap_or_default();
-        let text = format::opened(&bytes).and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();
-        Ok(text.lines().filter_map(|name| NodeName::new(name).ok()).collect())
+    fn find_members(&self, damage: &mut Damage) -> Vec<NodeName> {
+        let Some(bytes) = self.read_node_list(MEMBERS, damage) else { return Vec::new() };
+        let Some(text) = format::opened(&bytes).and_then(|text| std::str::from_utf8(text).ok()) else {
+            self.do_without(MEMBERS, &io::ErrorKind::InvalidData.into(), damage);
+            return Vec::new();
+        };
+        text.lines().filter_map(|name| NodeName::new(name).ok()).collect()
     }
 
-    /// The newest state that is whole. If there is none, the damaged slots are set aside.
-    fn find_state(&self, found: &mut Found) -> io::Result<Option<(NodeName, Saved)>> {
-        let mut slots = Slots::default();
-        let read = SLOTS.map(|slot| self.read_slot(slot));
-        found.is_half =
-            !matches!(&read, [Ok(Slot::Empty), Ok(Slot::Empty)] | [Ok(Slot::Whole(..)), Ok(Slot::Whole(..))]);
-        let (mut newest, mut damaged, mut unreadable) = (None, Vec::new(), None);
-        for (place, slot) in read.into_iter().enumerate() {
-            match slot {
+    /// Reads `peers` or `members`. `None` if the file is missing or can't be read.
+    fn read_node_list(&self, file: &'static str, damage: &mut Damage) -> Option<Vec<u8>> {
+        self.files.read(file).inspect_err(|error| self.do_without(file, error, damage)).ok().flatten()
+    }
+
+    fn do_without(&self, file: &'static str, error: &io::Error, damage: &mut Damage) {
+        if is_damage(error) {
+            // A file that stays in place is reported again at the next start, unless a new list has replaced it by then.
+            let _ = self.set_aside(file);
+        }
+        damage.recoveries.push(Recovery::NodeList { file, error: error.to_string() });
+    }
+
+    /// Reads both slots, and changes nothing. Fails if none is whole and one can't be read, since that one may be whole.
+    fn read_slots(&self) -> io::Result<ReadSlots> {
+        let mut slots = ReadSlots { newest: None, whole: 0, damaged: Vec::new() };
+        let mut unreadable = None;
+        for (place, file) in SLOTS.into_iter().enumerate() {
+            match self.read_slot(file) {
                 Ok(Slot::Whole(sequence, owner, saved)) => {
-                    if sequence >= slots.sequence {
-                        (slots.next, slots.sequence) = (1 - place, sequence);
-                        newest = Some((owner, saved));
+                    slots.whole += 1;
+                    if slots.newest.as_ref().is_none_or(|newest| sequence >= newest.sequence) {
+                        slots.newest = Some(Newest { place, sequence, owner, saved });
                     }
                 }
                 Ok(Slot::Empty) => {}
-                Ok(Slot::Damaged) => damaged.push(SLOTS[place]),
-                Err(error) => unreadable = Some(error),
+                Ok(Slot::Damaged) => slots.damaged.push(file),
+                Err(error) => unreadable = Some(in_file(file)(error)),
             }
         }
-        if newest.is_none() {
-            // A slot that cannot be read now may be whole.
-            unreadable.map_or(Ok(()), Err)?;
-            for file in damaged {
-                self.set_aside(file, &mut found.set_aside)?;
-            }
-            found.is_half = false;
+        match unreadable {
+            Some(error) if slots.newest.is_none() => Err(error),
+            Some(_) | None => Ok(slots),
         }
-        let sequence = slots.sequence;
-        *self.slots() = slots;
-        let Some((owner, saved)) = newest else { return Ok(None) };
-        let (saved, is_damaged) = journal::replay(&*self.files, sequence, saved)?;
-        found.is_half |= is_damaged;
-        Ok(Some((owner, saved)))
+    }
+
+    /// The newest state that is whole, with the changes in the journal. If there is none, the damaged slots are set aside.
+    fn recover_state(&self, slots: ReadSlots, damage: &mut Damage) -> io::Result<Option<Saved>> {
+        let readable = self.read_journal(damage)?;
+        let journal = readable.as_deref().unwrap_or_default();
+        let Some(Newest { place, sequence, saved, .. }) = slots.newest else {
+            for file in slots.damaged {
+                damage.set_aside.push(self.set_aside(file)?);
+            }
+            journal::forget_others(&*self.files, journal, 0).map_err(in_file(JOURNAL))?;
+            return Ok(None);
+        };
+        if slots.whole < SLOTS.len() {
+            damage.recoveries.push(Recovery::Slot);
+        }
+        *self.slots() = Slots { next: 1 - place, sequence, journal: None };
+        if readable.is_none() {
+            return Ok(Some(saved));
+        }
+        let (saved, integrity) = journal::replay(&*self.files, journal, sequence, saved);
+        match integrity {
+            Integrity::Intact => {}
+            Integrity::Doubtful => damage.recoveries.push(Recovery::JournalEnd),
+            Integrity::RecordsLost => damage.recoveries.push(Recovery::LostRecords),
+        }
+        journal::forget_others(&*self.files, journal, sequence).map_err(in_file(JOURNAL))?;
+        Ok(Some(saved))
+    }
+
+    /// The content of the journal. `None` if it can't be read. It is then set aside.
+    fn read_journal(&self, damage: &mut Damage) -> io::Result<Option<Vec<u8>>> {
+        // Giving up costs acknowledged writes, and a second attempt is often enough on network storage.
+        let read = self.files.read(JOURNAL).or_else(|error| {
+            let bytes = self.files.read(JOURNAL)?;
+            damage.recoveries.push(Recovery::JournalReread { error: error.to_string() });
+            Ok(bytes)
+        });
+        match read {
+            Ok(bytes) => Ok(Some(bytes.unwrap_or_default())),
+            Err(error) if is_damage(&error) => {
+                let kept_as = self.set_aside(JOURNAL)?;
+                damage.recoveries.push(Recovery::UnreadableJournal { error: error.to_string(), kept_as });
+                Ok(None)
+            }
+            Err(error) => Err(in_file(JOURNAL)(error)),
+        }
     }
 
     fn read_slot(&self, file: &str) -> io::Result<Slot> {
@@ -268,41 +342,25 @@ impl Disk {
     /// Creates the slots and the journal if they do not exist, so that no save has to.
     fn make_files(&self) -> io::Result<()> {
         for file in SLOTS.into_iter().chain([JOURNAL]) {
-            self.files.write(file, 0, b"")?;
+            self.files.write(file, 0, b"").map_err(in_file(file))?;
         }
         self.files.sync()
     }
 
-    fn find_peers(&self, set_aside: &mut Vec<PathBuf>) -> io::Result<Vec<SocketAddr>> {
-        let Some(bytes) = self.files.read(PEERS)? else { return Ok(Vec::new()) };
+    fn find_peers(&self, damage: &mut Damage) -> io::Result<Vec<SocketAddr>> {
+        let Some(bytes) = self.read_node_list(PEERS, damage) else { return Ok(Vec::new()) };
         let peers = format::opened(&bytes).and_then(format::read_peers);
         if peers.is_none() {
-            self.set_aside(PEERS, set_aside)?;
+            damage.set_aside.push(self.set_aside(PEERS)?);
         }
         Ok(peers.unwrap_or_default())
     }
 
-    fn set_aside(&self, file: &str, set_aside: &mut Vec<PathBuf>) -> io::Result<()> {
+    /// Renames a damaged file, and returns its new path.
+    fn set_aside(&self, file: &str) -> io::Result<PathBuf> {
         let stamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let aside = format!("{file}.damaged-{stamp}");
-        self.files.rename(file, &aside)?;
-        set_aside.push(self.dir.join(aside));
-        Ok(())
-    }
-}
-
-impl Found {
-    /// Logs which files were damaged.
-    pub(crate) fn logged(self) -> Self {
-        for path in &self.set_aside {
-            tracing::error!(path = %path.display(), "a damaged file was set aside, and is ignored");
-        }
-        if self.is_half {
-            tracing::warn!(
-                "one of the two copies of the state was damaged, and the other one is used: after a crash nothing is missing; \
-                 otherwise check the disk, since the last writes may be lost"
-            );
-        }
-        self
+        self.files.rename(file, &aside).map_err(in_file(file))?;
+        Ok(self.dir.join(aside))
     }
 }

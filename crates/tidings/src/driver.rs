@@ -12,7 +12,6 @@ mod silence;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -29,7 +28,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::clock::Clock;
 use crate::decider::{Decided, Decider};
-use crate::disk::Disk;
+use crate::disk::{Damage, Disk};
 use crate::encryption::Sealer;
 use crate::error::Error;
 use crate::exchanges::{Exchange, Exchanges};
@@ -281,10 +280,11 @@ impl Driver {
         }
     }
 
-    /// Tells the status what was damaged on disk: the files that were set aside, and whether one of the two slots was
-    /// not whole.
-    pub(crate) fn warn_of(mut self, set_aside: Vec<PathBuf>, is_half: bool) -> Self {
-        (self.books.set_aside, self.books.is_half) = (set_aside, is_half);
+    /// Tells the status what was damaged on disk.
+    pub(crate) fn warn_of(mut self, damage: Damage) -> Self {
+        self.books.given.insert("tidings/disk".to_owned(), damage.warnings());
+        self.books.is_half = !damage.recoveries.is_empty();
+        self.books.set_aside = damage.set_aside;
         self
     }
 

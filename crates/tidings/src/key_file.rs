@@ -39,6 +39,7 @@ mod file {
 
     use tidings_encryption::{Key, Keyring};
 
+    use crate::disk::fsync;
     use crate::error::Error;
 
     /// The most bytes that a key file may have.
@@ -100,9 +101,9 @@ mod file {
         #[cfg(unix)]
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         file.write_all(text.as_bytes())?;
-        file.sync_all()?;
+        fsync::sync_all(&file)?;
         fs::rename(&beside, &path)?;
-        File::open(dir)?.sync_all()
+        fsync::sync_dir(dir)
     }
 
     /// Warns if users other than the owner may read the key file.

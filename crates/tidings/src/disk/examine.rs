@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use tidings_core::NodeName;
 
 use super::files::Directory;
-use super::{Disk, LOCK, SLOTS, Slot};
+use super::{Disk, JOURNAL, LOCK, SLOTS};
 use crate::error::Error;
 
 /// Refuses what would keep the node `name`, which had the name `former` before, from using `dir`.
@@ -29,7 +29,9 @@ pub(crate) fn examine(dir: &Path, name: &NodeName, former: Option<&NodeName>) ->
         Err(error) => return Err(failed(dir)(error)),
     }
     may_write(dir).map_err(failed(dir))?;
-    for file in [LOCK].into_iter().chain(SLOTS).map(|file| dir.join(file)).filter(|file| file.exists()) {
+    for file in
+        [LOCK, JOURNAL].into_iter().chain(SLOTS).map(|file| dir.join(file)).filter(|file| file.exists())
+    {
         may_write(&file).map_err(failed(&file))?;
     }
     match File::open(dir.join(LOCK)).map(|lock| lock.try_lock()) {
@@ -39,15 +41,7 @@ pub(crate) fn examine(dir: &Path, name: &NodeName, former: Option<&NodeName>) ->
     }
     let files = Box::new(Directory(dir.to_owned()));
     let disk = Disk { dir: dir.to_owned(), files, name: name.clone(), slots: Mutex::default(), _lock: None };
-    let (mut newest, mut owner) = (0, None);
-    for slot in SLOTS {
-        if let Slot::Whole(sequence, of, _) = disk.read_slot(slot).map_err(failed(&dir.join(slot)))?
-            && sequence >= newest
-        {
-            (newest, owner) = (sequence, Some(of));
-        }
-    }
-    match owner {
+    match disk.read_slots().map_err(failed(dir))?.newest.map(|newest| newest.owner) {
         Some(owner) if owner != *name && former != Some(&owner) => {
             Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() })
         }

@@ -19,7 +19,9 @@ struct Inner {
     contents: Vec<Vec<u8>>,
     done: Vec<Deed>,
     /// The files that cannot be read.
-    unreadable: Vec<String>,
+    unreadable: Vec<(String, io::ErrorKind)>,
+    /// The file whose next read fails.
+    fails_once: Option<String>,
     /// How many bytes all files together may have. `None` if there is no limit.
     room: Option<usize>,
 }
@@ -56,7 +58,17 @@ impl Fake {
 
     /// Makes a file unreadable.
     pub(super) fn break_file(&self, file: &str) {
-        self.lock().unreadable.push(file.to_owned());
+        self.fail_reads(file, io::ErrorKind::Other);
+    }
+
+    /// Makes reads of a file fail with this kind of error.
+    pub(super) fn fail_reads(&self, file: &str, kind: io::ErrorKind) {
+        self.lock().unreadable.push((file.to_owned(), kind));
+    }
+
+    /// Makes only the next read of a file fail.
+    pub(super) fn fail_next_read(&self, file: &str) {
+        self.lock().fails_once = Some(file.to_owned());
     }
 
     /// Leaves room for this many more bytes. `None` removes the limit.
@@ -120,9 +132,12 @@ impl Inner {
 
 impl Files for Fake {
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>> {
-        let inner = self.lock();
-        if inner.unreadable.iter().any(|unreadable| unreadable == file) {
+        let mut inner = self.lock();
+        if inner.fails_once.take_if(|failing| failing == file).is_some() {
             return Err(io::ErrorKind::Other.into());
+        }
+        if let Some((_, kind)) = inner.unreadable.iter().find(|(unreadable, _)| unreadable == file) {
+            return Err((*kind).into());
         }
         Ok(inner.names.get(file).map(|file| inner.contents[*file].clone()))
     }
@@ -150,6 +165,11 @@ impl Files for Fake {
         }
         inner.done.push(Deed::Sync(number));
         Ok(())
+    }
+
+    /// Makes the bytes safe at once. Tests that need them lost remove the file from the image.
+    fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
+        self.write(file, 0, bytes)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

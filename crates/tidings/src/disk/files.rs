@@ -5,6 +5,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
+use super::fsync;
+
 /// The files of a directory, by name. Tests use a disk in memory instead, which can be full or lose its power at any
 /// moment.
 pub(crate) trait Files: fmt::Debug + Send + Sync {
@@ -17,6 +19,10 @@ pub(crate) trait Files: fmt::Debug + Send + Sync {
     /// Writes `bytes` in place, from `at` on. Returns once they are safe. The file is created if it does not exist. It
     /// never gets shorter, so that it keeps the room that it once had.
     fn write(&self, file: &str, at: usize, bytes: &[u8]) -> io::Result<()>;
+
+    /// Overwrites the start of a file, like [`write`](Self::write), but does not wait for the disk. The bytes survive the
+    /// end of the process. A power cut may lose or tear them.
+    fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()>;
 
     /// Renames a file, and replaces the file that had the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
@@ -32,6 +38,12 @@ pub(crate) trait Files: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct Directory(pub(crate) PathBuf);
 
+impl Directory {
+    fn open_for_writing(&self, file: &str) -> io::Result<File> {
+        OpenOptions::new().write(true).create(true).truncate(false).open(self.0.join(file))
+    }
+}
+
 impl Files for Directory {
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>> {
         found(fs::read(self.0.join(file)))
@@ -43,11 +55,14 @@ impl Files for Directory {
     }
 
     fn write(&self, file: &str, at: usize, bytes: &[u8]) -> io::Result<()> {
-        let options = OpenOptions::new().write(true).create(true).truncate(false).clone();
-        let mut file = options.open(self.0.join(file))?;
+        let mut file = self.open_for_writing(file)?;
         file.seek(SeekFrom::Start(at as u64))?;
         file.write_all(bytes)?;
-        file.sync_data()
+        fsync::sync_data(&file)
+    }
+
+    fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
+        self.open_for_writing(file)?.write_all(bytes)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -59,7 +74,7 @@ impl Files for Directory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.0)?.sync_all()
+        fsync::sync_dir(&self.0)
     }
 }
 
@@ -76,12 +91,19 @@ pub(super) fn create(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::
     new.into_iter().try_for_each(|dir| sync(&above(dir)))
 }
 
-/// Returns once all changes of names in `dir` are safe. Where this process may write but not read, it can't see to that.
-pub(super) fn sync(dir: &Path) -> io::Result<()> {
-    match File::open(dir) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        opened => opened?.sync_all(),
-    }
+/// Returns a function that adds the name of `file` to an error, since the system's errors name no file.
+pub(super) fn in_file(file: &str) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{file}: {error}"))
+}
+
+/// Whether a failed read says something about the file, and not about the permissions or resources of this process.
+pub(super) fn is_damage(error: &io::Error) -> bool {
+    // std has no error kind for these two, and all Unix systems number them alike.
+    const ENFILE: i32 = 23;
+    const EMFILE: i32 = 24;
+    let lacks_descriptors = cfg!(unix) && matches!(error.raw_os_error(), Some(ENFILE | EMFILE));
+    !lacks_descriptors
+        && !matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::OutOfMemory)
 }
 
 /// Turns the error for a missing file into `None`.
@@ -104,7 +126,7 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let (top, synced) = (top.path(), RefCell::new(Vec::new()));
         for _ in 0..2 {
-            let note = |dir: &Path| sync(dir).map(|()| synced.borrow_mut().push(dir.to_owned()));
+            let note = |dir: &Path| fsync::sync_dir(dir).map(|()| synced.borrow_mut().push(dir.to_owned()));
             create(&top.join("a/b"), note).unwrap();
         }
         assert_eq!(synced.take(), [top.join("a"), top.to_owned()]);

@@ -134,6 +134,17 @@ pub(crate) fn read_changes(bytes: &[u8]) -> Option<SavedChanges> {
     bytes.is_empty().then_some(SavedChanges { state: Saved { wall, ..state }, dropped })
 }
 
+/// How many records the journal of the slots `sequence` has.
+pub(crate) fn write_count(sequence: u64, records: u32) -> Vec<u8> {
+    [&sequence.to_be_bytes()[..], &records.to_be_bytes()].concat()
+}
+
+/// Reads what [`write_count`] wrote. `None` for all other bytes.
+pub(crate) fn read_count(bytes: &[u8]) -> Option<(u64, u32)> {
+    let (sequence, records) = bytes.split_first_chunk::<8>()?;
+    Some((u64::from_be_bytes(*sequence), u32::from_be_bytes(records.try_into().ok()?)))
+}
+
 /// The addresses of other nodes.
 pub(crate) fn write_peers(peers: &[SocketAddr]) -> Vec<u8> {
     let mut out = Writer::default();

@@ -6,6 +6,7 @@ use tidings_core::{Entry, Generation, Key, Value, Version};
 
 use super::fake::{Fake, Image};
 use super::format::tests::{name, saved};
+use super::journal::COUNT;
 use super::*;
 
 fn open(fake: &Fake) -> (Disk, Found) {
@@ -41,7 +42,7 @@ fn what_was_saved_is_found() {
     }
     let (_disk, found) = Disk::open(dir.path(), &name(), None).unwrap();
     assert_eq!((found.saved, found.peers), (lives(0).pop(), peers));
-    assert!(found.set_aside.is_empty() && !found.is_half);
+    assert!(found.damage.set_aside.is_empty() && found.damage.recoveries.is_empty());
 }
 
 #[test]
@@ -98,7 +99,7 @@ fn r69_after_a_power_cut_the_state_of_before_or_the_new_one_is_found() {
                 );
                 assert!(known[at..].iter().take(2).any(|(_, peers)| *peers == found.peers), "{moment}");
                 cuts += 1;
-                halves += u32::from(found.is_half);
+                halves += u32::from(found.damage.recoveries == [Recovery::Slot]);
                 let next = state(4_000_000_000_000, 7, 40);
                 disk.save(&next).unwrap();
                 assert_eq!(open(&left).1.saved, Some(next), "it goes on from there");
@@ -125,15 +126,18 @@ fn r69_a_damaged_slot_costs_nothing() {
                 image.get_mut(slot).unwrap()[bit / 8] ^= 1 << (bit % 8);
                 let (_, found) = open(&Fake::holding(&image));
                 let found_saved = found.saved.expect("the other one is whole");
-                assert!(found.is_half && found.set_aside.is_empty());
+                assert!(found.damage.recoveries == [Recovery::Slot] && found.damage.set_aside.is_empty());
                 assert_eq!(&found_saved, saved, "{slot}, bit {bit}");
             }
         }
         let damaged: Image = image.into_iter().map(|(file, bytes)| (file, bytes[..10].to_vec())).collect();
         let left = Fake::holding(&damaged);
         let (disk, found) = open(&left);
-        assert_eq!((found.saved, found.set_aside.len(), found.is_half), (None, 2, false));
-        assert_eq!(left.read(found.set_aside[0].to_str().unwrap()).unwrap(), Some(damaged[SLOTS[0]].clone()));
+        assert_eq!((found.saved, found.damage.set_aside.len(), found.damage.recoveries), (None, 2, vec![]));
+        assert_eq!(
+            left.read(found.damage.set_aside[0].to_str().unwrap()).unwrap(),
+            Some(damaged[SLOTS[0]].clone())
+        );
         disk.save(saved).unwrap();
         assert_eq!(open(&left).1.saved.as_ref(), Some(saved));
     }
@@ -149,7 +153,9 @@ fn r69_a_slot_that_cannot_be_read_is_done_without() {
         lives(40)[..2].iter().for_each(|saved| disk.save(saved).unwrap());
         fake.break_file(SLOTS[slot]);
         let (_, found) = open(&fake);
-        assert!(found.is_half && lives(40)[..2].contains(&found.saved.unwrap()));
+        assert!(
+            found.damage.recoveries == [Recovery::Slot] && lives(40)[..2].contains(&found.saved.unwrap())
+        );
         fake.break_file(SLOTS[1 - slot]);
         let refused = Disk::over(Box::new(fake), Path::new(""), (&name(), None), None);
         assert!(matches!(refused, Err(Error::DataDir { .. })));
@@ -235,26 +241,137 @@ fn r69_after_a_power_cut_all_acknowledged_changes_are_found() {
         for image in fake.after_power_cut(moment) {
             let found = open(&Fake::holding(&image)).1;
             assert!(may_be.iter().any(|(_, saved)| Some(saved) == found.saved.as_ref()), "{moment}");
+            assert!(found.damage.warnings().is_empty(), "{moment}: {:?}", found.damage);
         }
     }
 }
 
-/// Whoever finds fewer changes than there were says so. Those of an earlier state are no changes of this one.
-#[test]
-fn a_damaged_record_is_told_unless_it_was_the_last() {
+/// The files after a crash, with the state at version 1 and a record for each of the versions 2 to 4.
+fn three_records() -> Image {
     let fake = Fake::default();
     let disk = open(&fake).0;
     disk.save(&state(5, 1, 9)).unwrap();
     (2..5).for_each(|version| disk.save_changes(&changes("key", version, 9)).unwrap());
-    let image = fake.after_power_cut(fake.moment()).pop().unwrap();
-    for (record, max, is_told) in [(0, 1, true), (1, 2, true), (2, 3, false)] {
-        let mut image = image.clone();
-        image.get_mut(JOURNAL).unwrap()[4_096 * record + 40] ^= 1;
-        let found = open(&Fake::holding(&image)).1;
-        assert_eq!((found.saved.unwrap().max, found.is_half), (Version(max), is_told), "{record}");
+    fake.after_power_cut(fake.moment()).pop().unwrap()
+}
+
+/// The version of the state that a start finds in `image`, and what it reports.
+fn recover(image: &Image) -> (u64, Vec<Recovery>) {
+    let found = open(&Fake::holding(image)).1;
+    (found.saved.unwrap().max.0, found.damage.recoveries)
+}
+
+#[test]
+fn damage_to_any_byte_of_any_record_is_reported() {
+    let image = three_records();
+    for record in 0..3 {
+        let start = 4_096 * record;
+        let (_, _, len) = format::record_of(&image[JOURNAL][start..]).unwrap();
+        for byte in start..start + format::RECORD + len as usize {
+            let mut image = image.clone();
+            image.get_mut(JOURNAL).unwrap()[byte] ^= 1;
+            assert_eq!(recover(&image), (1 + record as u64, vec![Recovery::LostRecords]), "byte {byte}");
+        }
     }
-    disk.save(&state(5, 9, 9)).unwrap();
-    assert_eq!(open(&fake).1.saved, Some(state(5, 9, 9)));
+}
+
+/// Earlier releases write no record count, and a power cut can lose it.
+#[test]
+fn without_a_record_count_damage_is_reported_where_the_journal_shows_it() {
+    let mut image = three_records();
+    image.remove(COUNT).unwrap();
+    let after = |edit: fn(&mut Vec<u8>)| {
+        let mut image = image.clone();
+        edit(image.get_mut(JOURNAL).unwrap());
+        recover(&image)
+    };
+    assert_eq!(after(|_| {}), (4, vec![]));
+    assert_eq!(after(|journal| journal[4_096 + 40] ^= 1), (2, vec![Recovery::LostRecords]));
+    assert_eq!(after(|journal| journal[2 * 4_096 + 40] ^= 1), (3, vec![Recovery::JournalEnd]));
+    assert_eq!(after(|journal| journal.truncate(4_096)), (2, vec![Recovery::JournalEnd]));
+}
+
+#[test]
+fn the_directory_of_a_release_without_a_journal_is_not_damaged() {
+    let mut image = three_records();
+    image.retain(|file, _| SLOTS.contains(&file.as_str()));
+    let fake = Fake::holding(&image);
+    // The second start finds the empty journal that the first one created.
+    for _ in 0..2 {
+        assert_eq!(open(&fake).1.damage.recoveries, []);
+    }
+}
+
+/// After a downgrade, the older release moves on to later slots and leaves the count behind.
+#[test]
+fn the_record_count_of_an_earlier_state_is_ignored() {
+    let mut image = three_records();
+    for slot in SLOTS {
+        image.insert(slot.to_owned(), format::slot(2, &format::write_state(&name(), &state(6, 9, 9))));
+    }
+    assert_eq!(recover(&image), (9, vec![]));
+}
+
+/// The kernel checks for a fatal signal between the pages of a write.
+#[test]
+fn a_kill_in_the_middle_of_a_long_record_is_not_damage() {
+    let fake = Fake::default();
+    let disk = open(&fake).0;
+    disk.save(&state(5, 1, 9)).unwrap();
+    let mut image = fake.after_power_cut(fake.moment()).pop().unwrap();
+    disk.save_changes(&changes("key", 2, 5_000)).unwrap();
+    let written = fake.read(JOURNAL).unwrap().unwrap();
+    image.get_mut(JOURNAL).unwrap()[..4_096].copy_from_slice(&written[..4_096]);
+    assert_eq!(recover(&image), (1, vec![]));
+}
+
+#[test]
+fn a_journal_that_a_full_disk_kept_short_is_not_damaged() {
+    let mut image = three_records();
+    image.get_mut(JOURNAL).unwrap().truncate(4_096);
+    let fake = Fake::holding(&image);
+    let disk = open(&fake).0;
+    fake.leave_room(Some(0));
+    disk.save(&state(6, 1, 9)).unwrap();
+    disk.save_changes(&changes("key", 2, 9)).unwrap();
+    assert_eq!(disk.room(), 0);
+    assert_eq!(open(&fake).1.damage.recoveries, []);
+}
+
+/// Starting without the journal would lose writes that a `chown` brings back.
+#[test]
+fn a_journal_that_this_process_may_not_read_stops_the_start() {
+    let fake = Fake::holding(&three_records());
+    fake.fail_reads(JOURNAL, io::ErrorKind::PermissionDenied);
+    let refused = Disk::over(Box::new(fake.clone()), Path::new("data"), (&name(), None), None).unwrap_err();
+    assert_eq!(refused.to_string(), "cannot use the data directory data: journal: permission denied");
+    assert_eq!(fake.after_power_cut(fake.moment()), [three_records()]);
+}
+
+#[test]
+fn one_failed_read_of_the_journal_loses_nothing() {
+    let fake = Fake::holding(&three_records());
+    fake.fail_next_read(JOURNAL);
+    let found = open(&fake).1;
+    assert_eq!(found.saved.unwrap().max, Version(4));
+    assert!(matches!(found.damage.recoveries[..], [Recovery::JournalReread { .. }]));
+}
+
+#[test]
+fn a_damaged_member_list_is_reported_once() {
+    let mut image = three_records();
+    image.insert(MEMBERS.to_owned(), b"damage".to_vec());
+    let fake = Fake::holding(&image);
+    assert!(matches!(open(&fake).1.damage.recoveries[..], [Recovery::NodeList { file: MEMBERS, .. }]));
+    assert_eq!(open(&fake).1.damage.recoveries, []);
+}
+
+#[test]
+fn the_records_of_an_earlier_state_are_not_replayed() {
+    let fake = Fake::holding(&three_records());
+    open(&fake).0.save(&state(5, 9, 9)).unwrap();
+    let found = open(&fake).1;
+    assert_eq!((found.saved, found.damage.recoveries), (Some(state(5, 9, 9)), vec![]));
 }
 
 /// Releases without a journal read the slots alone.
@@ -296,7 +413,7 @@ fn changes_of_a_lost_state_do_not_return() {
     SLOTS.iter().for_each(|slot| image.get_mut(*slot).unwrap().truncate(10));
     let left = Fake::holding(&image);
     let (disk, found) = open(&left);
-    assert_eq!((found.saved, found.set_aside.len()), (None, 2));
+    assert_eq!((found.saved, found.damage.set_aside.len()), (None, 2));
     disk.save(&state(9, 1, 9)).unwrap();
     assert_eq!(open(&left).1.saved, Some(state(9, 1, 9)));
 }

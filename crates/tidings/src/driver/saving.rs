@@ -194,7 +194,7 @@ impl Driver {
     async fn settle_disk(&self) {
         let Some(disk) = self.disk.clone() else { return };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.settle()).await {
-            tracing::warn!(%error, "the state is safe, but only this release and later ones can read its last changes");
+            tracing::warn!(%error, "the journal could not be merged into the state, so releases without a journal would miss the last changes");
         }
     }
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use tidings::{DiskHealth, Error, EventKind, Health, Lifetime, NOTHING, Node, Notice, Registration, Request};
 
+mod damage;
+
 fn builder(name: &str, seeds: &[SocketAddr]) -> tidings::Builder {
     let seeds = seeds.iter().map(ToString::to_string);
     Node::builder(name).listen((Ipv4Addr::LOCALHOST, 0)).seeds(seeds).interval(Duration::from_millis(20))

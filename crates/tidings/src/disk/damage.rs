@@ -1,0 +1,71 @@
+//! What was wrong with the data directory at the start, and how users are told.
+
+use std::path::PathBuf;
+
+/// The damage that was found when the data directory was opened.
+#[derive(Debug, Default)]
+pub(crate) struct Damage {
+    /// The damaged files that no other copy replaces, under the names by which they were set aside.
+    pub(crate) set_aside: Vec<PathBuf>,
+    /// The damage that the node recovered from.
+    pub(crate) recoveries: Vec<Recovery>,
+}
+
+/// Damage that still let the node start with its saved state, or with most of it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Recovery {
+    #[error(
+        "one of the two copies of the state was damaged, and the other one is used: after a crash nothing is missing; \
+         otherwise check the disk, since the last writes may be lost"
+    )]
+    Slot,
+    #[error(
+        "the end of the journal was damaged: after a power cut nothing is missing; otherwise check the disk, since the \
+         last writes may be lost"
+    )]
+    JournalEnd,
+    #[error(
+        "the journal was damaged or cut short, and the last acknowledged writes before this start are lost: check the \
+         disk, and repeat them"
+    )]
+    LostRecords,
+    #[error("the journal could only be read at the second attempt ({error}): check the disk")]
+    JournalReread { error: String },
+    #[error(
+        "the journal could not be read ({error}) and was set aside as {}, so acknowledged writes may be lost: check the \
+         disk, and repeat the last writes",
+        kept_as.display()
+    )]
+    UnreadableJournal { error: String, kept_as: PathBuf },
+    #[error(
+        "the file `{file}` in the data directory could not be used ({error}), so this node remembers less about the other \
+         nodes until it reaches one: check the disk"
+    )]
+    NodeList { file: &'static str, error: String },
+}
+
+impl Damage {
+    /// Logs all damage.
+    pub(crate) fn log(&self) {
+        for path in &self.set_aside {
+            tracing::error!(path = %path.display(), "a damaged file was set aside, and is ignored");
+        }
+        for recovery in &self.recoveries {
+            tracing::warn!("{recovery}");
+        }
+    }
+
+    /// The status warnings for the recoveries that cost acknowledged writes.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.recoveries.iter().filter(|recovery| recovery.loses_writes()).map(ToString::to_string).collect()
+    }
+}
+
+impl Recovery {
+    fn loses_writes(&self) -> bool {
+        match self {
+            Self::LostRecords | Self::UnreadableJournal { .. } => true,
+            Self::Slot | Self::JournalEnd | Self::JournalReread { .. } | Self::NodeList { .. } => false,
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Flushes files and directories to stable storage, also on file systems that lack some of the calls for it.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+/// Flushes the contents of `file`.
+pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+    or_plain_fsync(file.sync_data(), file)
+}
+
+/// Flushes the contents and the metadata of `file`.
+pub(crate) fn sync_all(file: &File) -> io::Result<()> {
+    or_plain_fsync(file.sync_all(), file)
+}
+
+/// Flushes the entries of `dir`, so that created and renamed files survive a power cut.
+///
+/// Succeeds without flushing where there is no way to do it: some network and FUSE file systems can't sync a directory,
+/// and a process may be allowed to write to a directory but not to open it. PostgreSQL ignores the same errors.
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    let dir = match File::open(dir) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+        opened => opened?,
+    };
+    match sync_all(&dir) {
+        Err(error) if is_unsupported(&error) => Ok(()),
+        synced => synced,
+    }
+}
+
+/// On Apple systems, std syncs with `F_FULLFSYNC`, which SMB mounts and others refuse although they support `fsync`.
+/// Other errors are not retried: a second sync can succeed even though the data is lost.
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+fn or_plain_fsync(synced: io::Result<()>, file: &File) -> io::Result<()> {
+    match synced {
+        Err(error) if is_unsupported(&error) => Ok(rustix::fs::fsync(file)?),
+        synced => synced,
+    }
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
+fn or_plain_fsync(synced: io::Result<()>, _: &File) -> io::Result<()> {
+    synced
+}
+
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+fn is_unsupported(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS, Errno::NOTTY];
+    Errno::from_io_error(error).is_some_and(|errno| unsupported.contains(&errno))
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
+fn is_unsupported(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    /// procfs answers every `fsync` with `EINVAL`.
+    #[test]
+    fn an_unsupported_sync_is_ignored_for_directories_only() {
+        assert!(File::open("/proc").unwrap().sync_all().is_err());
+        sync_dir(Path::new("/proc")).unwrap();
+        assert!(sync_data(&File::open("/proc/self/status").unwrap()).is_err());
+        assert!(sync_dir(Path::new("/proc/missing")).is_err());
+    }
+
+    #[test]
+    fn a_refused_full_sync_falls_back_to_fsync_and_a_failed_one_does_not() {
+        let file = tempfile::tempfile().unwrap();
+        or_plain_fsync(Err(Errno::NOTSUP.into()), &file).unwrap();
+        assert!(or_plain_fsync(Err(Errno::IO.into()), &file).is_err());
+    }
+}

@@ -455,7 +455,7 @@ impl Builder {
         let (disk, found) = self.open_disk(&name).await?;
         let mut config = Config { durable: self.data_dir.is_some(), reach, ..self.config };
         let keys = self.keys.as_deref().filter(|_| self.encryption != Encryption::Off);
-        let encryption = encryption::open(keys, &mut config)?;
+        let encryption = encryption::open(keys, &mut config).await?;
         let Found { saved, peers, members, damage } = found;
         let rng_seed = match (self.rng_seed, &self.network) {
             (Some(seed), _) => seed,

@@ -62,7 +62,7 @@ pub(crate) async fn diagnose(plan: Plan) -> Result<Diagnosis, Error> {
         faults.push(error);
         port.listens
     });
-    let sealer = encryption::open(plan.keys.as_deref(), &mut config).unwrap_or_else(|error| {
+    let sealer = encryption::open(plan.keys.as_deref(), &mut config).await.unwrap_or_else(|error| {
         faults.push(error);
         None
     });

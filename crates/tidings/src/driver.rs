@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::clock::Clock;
 use crate::decider::{Decided, Decider};
 use crate::disk::{Damage, Disk};
-use crate::encryption::Sealer;
+use crate::encryption::{Reload, ReloadedKeys, Sealer};
 use crate::error::Error;
 use crate::exchanges::{Exchange, Exchanges};
 use crate::held::{Held, Thing};
@@ -98,8 +98,10 @@ pub(crate) enum Command {
     Answer(QueryId, u32, Value, oneshot::Sender<Result<bool, Error>>),
     /// Changes a setting while the node runs.
     Tune(Box<dyn FnOnce(&mut Gossiper) + Send>),
-    /// Reads the key file again. Without one, this does nothing.
-    Rekey(oneshot::Sender<Result<bool, Error>>),
+    /// Begins to reload the key file. The answer is `None` if there is none.
+    BeginReload(oneshot::Sender<Option<Reload>>),
+    /// Uses the keys that were reloaded. The answer says whether they changed.
+    FinishReload(ReloadedKeys, oneshot::Sender<bool>),
     /// Changes the keys of the cluster. The flag says to do it even if that locks nodes out.
     ChangeKeys(KeyChange, bool, oneshot::Sender<Result<(), Error>>),
     /// Demands encryption of all nodes, or no longer does. The answer names those that this would lock out.
@@ -137,7 +139,8 @@ impl std::fmt::Debug for Command {
             Self::Trace(..) => "Trace",
             Self::Answer(..) => "Answer",
             Self::Tune(_) => "Tune",
-            Self::Rekey(_) => "Rekey",
+            Self::BeginReload(_) => "BeginReload",
+            Self::FinishReload(..) => "FinishReload",
             Self::ChangeKeys(..) => "ChangeKeys",
             Self::Demand(..) => "Demand",
             Self::Meet(..) => "Meet",
@@ -686,7 +689,8 @@ impl Driver {
             }
             Command::Tune(change) => change(&mut self.core),
             // The caller may have gone.
-            Command::Rekey(reply) => drop(reply.send(self.reload_keys())),
+            Command::BeginReload(reply) => drop(reply.send(self.begin_reload())),
+            Command::FinishReload(keys, reply) => drop(reply.send(self.finish_reload(keys))),
             Command::ChangeKeys(change, is_forced, reply) => {
                 drop(reply.send(self.change_keys(&change, is_forced)));
             }

@@ -1,7 +1,8 @@
 //! Sealer between nodes: reads the keys of the cluster, and seals messages with them.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::time::Duration;
 
 use tidings_core::wire::{BARE, decode_bare, encode_bare};
 use tidings_core::{Config, ConfigError, Message, Moment};
@@ -12,16 +13,42 @@ use crate::error::Error;
 use crate::key_file::{self, KeyChange};
 use crate::recent::RECENT;
 
+/// How long a reload waits for the key file.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// What seals the datagrams of a node, and opens those of others.
 #[derive(Debug)]
 pub(crate) struct Sealer {
-    path: PathBuf,
+    file: key_file::Reader,
     datagrams: Datagrams,
     ciphers: Ciphers,
     /// Since when the keys are as they are, in milliseconds since 1970.
     since: u64,
     /// The keys as they were last changed by command, sealed for all nodes.
     keyring: Option<String>,
+}
+
+/// A reload of the key file that has yet to read it. That happens outside the driver, since it can hang.
+#[derive(Debug)]
+pub(crate) struct Reload {
+    file: key_file::Reader,
+    /// The last change by command when the reload began.
+    last_change: Option<String>,
+}
+
+/// What a [`Reload`] found in the key file.
+#[derive(Debug)]
+pub(crate) struct ReloadedKeys {
+    keys: Keyring,
+    since: u64,
+    last_change: Option<String>,
+}
+
+impl Reload {
+    pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
+        let (keys, since) = self.file.read(RELOAD_TIMEOUT).await?;
+        Ok(ReloadedKeys { keys, since, last_change: self.last_change })
+    }
 }
 
 /// Makes the ciphers of streams.
@@ -33,7 +60,7 @@ pub(crate) struct Ciphers {
 
 /// The encryption of a node with this configuration and the key file at `path`, if it has one. Leaves room for it in
 /// each datagram.
-pub(crate) fn open(path: Option<&Path>, config: &mut Config) -> Result<Option<Sealer>, Error> {
+pub(crate) async fn open(path: Option<&Path>, config: &mut Config) -> Result<Option<Sealer>, Error> {
     let Some(path) = path else { return Ok(None) };
     let (least, most) = (Config::DATAGRAM.start() + MORE, *Config::DATAGRAM.end());
     if !(least..=most).contains(&config.datagram) {
@@ -45,37 +72,44 @@ pub(crate) fn open(path: Option<&Path>, config: &mut Config) -> Result<Option<Se
         }));
     }
     config.datagram -= MORE;
-    Sealer::open(path, &config.cluster, config.max_nodes).map(Some)
+    Sealer::open(path, &config.cluster, config.max_nodes).await.map(Some)
 }
 
 impl Sealer {
     /// For a node of the cluster named `cluster`, with the key file at `path`, that knows `most` nodes at most.
-    fn open(path: &Path, cluster: &str, most: usize) -> Result<Self, Error> {
-        let (keys, since) = key_file::read(path)?;
+    async fn open(path: &Path, cluster: &str, most: usize) -> Result<Self, Error> {
+        let file = key_file::Reader::new(path);
+        // The file may be a pipe from a program that takes its time to fetch the secret.
+        let (keys, since) = file.read(Duration::MAX).await?;
         let wrong =
             |error: getrandom::Error| Error::Keys { path: path.to_owned(), reason: error.to_string() };
         let entropy = random().map_err(wrong)?;
         let datagrams = Datagrams::new(cluster, &keys, entropy, most);
         let ciphers = Ciphers { keys, cluster: cluster.to_owned() };
-        Ok(Self { path: path.to_owned(), datagrams, ciphers, since, keyring: None })
+        Ok(Self { file, datagrams, ciphers, since, keyring: None })
     }
 
-    /// Reads the key file again, and uses its keys from now on. If they can't be used, the keys stay as they are.
-    /// Returns whether they changed.
-    pub(crate) fn reload(&mut self) -> Result<bool, Error> {
-        let (keys, since) = key_file::read(&self.path)?;
-        let has_changed = keys != self.ciphers.keys;
+    /// Begins to reload the key file. [`finish_reload`](Self::finish_reload) takes what was read.
+    pub(crate) fn begin_reload(&self) -> Reload {
+        Reload { file: self.file.clone(), last_change: self.keyring.clone() }
+    }
+
+    /// Uses the reloaded keys from now on, unless a command changed the keys during the read: that change is newer, and
+    /// replaces the file. Returns whether the keys changed.
+    pub(crate) fn finish_reload(&mut self, reloaded: ReloadedKeys) -> bool {
+        let is_outdated = self.keyring.is_some() && self.keyring != reloaded.last_change;
+        let has_changed = !is_outdated && reloaded.keys != self.ciphers.keys;
         if has_changed {
             self.keyring = None;
-            self.take_keys(keys, since);
+            self.take_keys(reloaded.keys, reloaded.since);
         }
-        Ok(has_changed)
+        has_changed
     }
 
     /// Changes the keys here, and for all nodes that hear of it. `newest` is since when the keys of any node are as they
     /// are.
     pub(crate) fn change(&mut self, change: &KeyChange, now: u64, newest: u64) -> Result<(), Error> {
-        let wrong = |reason: String| Error::Keys { path: self.path.clone(), reason };
+        let wrong = |reason: String| Error::Keys { path: self.file.path().to_owned(), reason };
         let own = &self.ciphers.keys;
         let print = |key: &String| key.parse().map_err(|_| Error::UnknownKey { key: key.clone() });
         let unknown = |key: &String| Error::UnknownKey { key: key.clone() };
@@ -125,7 +159,7 @@ impl Sealer {
 
     /// What saves the present keys in the key file. It may take a while.
     pub(crate) fn saving(&self) -> impl FnOnce() -> std::io::Result<()> + Send + 'static {
-        let (path, text) = (self.path.clone(), self.ciphers.keys.file(self.since));
+        let (path, text) = (self.file.path().to_owned(), self.ciphers.keys.file(self.since));
         move || key_file::save(&path, &text)
     }
 

@@ -3,7 +3,10 @@
 #[cfg(feature = "encryption")]
 pub use file::{fingerprints, random_key};
 #[cfg(feature = "encryption")]
-pub(crate) use file::{read, save};
+pub(crate) use {file::save, reader::Reader};
+
+#[cfg(feature = "encryption")]
+mod reader;
 
 /// A change of the keys of a cluster.
 #[derive(Debug)]
@@ -66,7 +69,7 @@ mod file {
 
     /// Reads the key file at `path`. Also returns since when the keys are as they are, in milliseconds since 1970. If
     /// no node wrote the file, that is when it was last changed.
-    pub(crate) fn read(path: &Path) -> Result<(Keyring, u64), Error> {
+    pub(super) fn read(path: &Path) -> Result<(Keyring, u64), Error> {
         let wrong = |reason: String| Error::Keys { path: path.to_owned(), reason };
         let failed = |error: io::Error| wrong(error.to_string());
         let mut text = Vec::new();

@@ -18,10 +18,15 @@ impl Node {
     /// Returns whether the keys changed.
     ///
     /// # Errors
-    /// The file has no keys to use ([`Error::Keys`]), and the node goes on with those that it has. Or the node has
-    /// stopped.
+    /// The file has no keys to use, or can't be read within five seconds ([`Error::Keys`]), and the node goes on with the
+    /// keys that it has. Or the node has stopped.
     pub async fn reload_keys(&self) -> Result<bool, Error> {
-        self.command(Command::Rekey).await?
+        let Some(reload) = self.command(Command::BeginReload).await? else { return Ok(false) };
+        let keys = tokio::select! {
+            keys = reload.read() => keys?,
+            () = self.stopped() => return Err(Error::Stopped),
+        };
+        self.command(|reply| Command::FinishReload(keys, reply)).await
     }
 
     /// Requires encryption from all nodes from now on, or also accepts nodes without it: see

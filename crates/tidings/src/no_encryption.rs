@@ -24,8 +24,14 @@ pub(crate) struct StreamCipher(Never);
 #[derive(Debug)]
 pub(crate) struct Refused(Never);
 
+#[derive(Debug)]
+pub(crate) struct Reload(Never);
+
+#[derive(Debug)]
+pub(crate) struct ReloadedKeys(Never);
+
 /// Encrypts nothing: without the feature, no node has keys.
-pub(crate) fn open(_: Option<&Path>, _: &mut Config) -> Result<Option<Sealer>, Error> {
+pub(crate) async fn open(_: Option<&Path>, _: &mut Config) -> Result<Option<Sealer>, Error> {
     Ok(None)
 }
 
@@ -35,8 +41,18 @@ impl Refused {
     }
 }
 
+impl Reload {
+    pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
+        match self.0 {}
+    }
+}
+
 impl Sealer {
-    pub(crate) fn reload(&mut self) -> Result<bool, Error> {
+    pub(crate) fn begin_reload(&self) -> Reload {
+        match self.0 {}
+    }
+
+    pub(crate) fn finish_reload(&mut self, _: ReloadedKeys) -> bool {
         match self.0 {}
     }
 

@@ -7,7 +7,7 @@ use tidings_core::{MemberState, Moment, NodeName};
 use tidings_services::About;
 
 use super::Driver;
-use crate::encryption::Sealer;
+use crate::encryption::{Reload, ReloadedKeys, Sealer};
 use crate::error::Error;
 use crate::key_file::KeyChange;
 use crate::view::View;
@@ -43,13 +43,17 @@ impl Driver {
         without
     }
 
-    /// Reads the key file again. Returns whether the keys changed.
-    pub(super) fn reload_keys(&mut self) -> Result<bool, Error> {
-        let has_changed = self.encryption.as_mut().map_or(Ok(false), Sealer::reload)?;
+    pub(super) fn begin_reload(&self) -> Option<Reload> {
+        self.encryption.as_ref().map(Sealer::begin_reload)
+    }
+
+    /// Uses the keys that were read from the key file. Returns whether they changed.
+    pub(super) fn finish_reload(&mut self, keys: ReloadedKeys) -> bool {
+        let has_changed = self.encryption.as_mut().is_some_and(|encryption| encryption.finish_reload(keys));
         if has_changed {
             self.take_keys();
         }
-        Ok(has_changed)
+        has_changed
     }
 
     /// Gives the keys to the streams that begin from now on, and tells the status of them.
@@ -159,7 +163,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (path, mut config) = (dir.path().join("keys"), Config::new("test"));
         std::fs::write(&path, keys.file(0)).expect("it is written");
-        let sealer = encryption::open(Some(&path), &mut config).expect("a key");
+        let sealer = encryption::open(Some(&path), &mut config).await.expect("a key");
         let listen = (Ipv4Addr::LOCALHOST, 0);
         let socket = Udp::bind(listen).await.expect("a port");
         let listener = TcpListener::bind(listen).await.expect("a port");

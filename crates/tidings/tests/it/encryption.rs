@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use tidings::{Builder, Encryption, Error, EventKind, Network, Node, Notice, StreamDiagnosis, fingerprints};
 
+#[cfg(unix)]
+mod hung_file;
+
 /// Two keys as base64.
 const ONE: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 const OTHER: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";

@@ -1,0 +1,72 @@
+//! Reads the key file without blocking the node or the runtime's shutdown, even on a mount that hangs.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use tidings_encryption::Keyring;
+use tokio::sync::Semaphore;
+
+use super::file;
+use crate::error::Error;
+
+/// How many reads may be stuck at a time. Each of them holds a thread.
+const MAX_READS: usize = 8;
+
+type ReadResult = Result<(Keyring, u64), Error>;
+
+/// Reads one key file. Clones share the limit on stuck reads.
+#[derive(Debug, Clone)]
+pub(crate) struct Reader {
+    path: PathBuf,
+    reads: Arc<Semaphore>,
+}
+
+/// Ends the wait for a read when its future is dropped.
+struct CancelOnDrop(mpsc::Sender<Option<ReadResult>>);
+
+impl Reader {
+    pub(crate) fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), reads: Arc::new(Semaphore::new(MAX_READS)) }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the keys, and since when they are as they are. Fails if that takes longer than `timeout`.
+    pub(crate) async fn read(&self, timeout: Duration) -> ReadResult {
+        let failed = |reason: String| Error::Keys { path: self.path.clone(), reason };
+        let permit = Arc::clone(&self.reads).try_acquire_owned();
+        let permit = permit.map_err(|_| failed(format!("{MAX_READS} earlier reads of it still hang")))?;
+        let (sender, receiver) = mpsc::channel();
+        let _cancel = CancelOnDrop(sender.clone());
+        let path = self.path.clone();
+        // A runtime that shuts down waits for its blocking tasks, so the read gets a detached thread.
+        let read = move || {
+            let result = file::read(&path);
+            drop(permit);
+            // The caller may have given up.
+            let _ = sender.send(Some(result));
+        };
+        let spawned = thread::Builder::new().name("tidings-key-file".to_owned()).spawn(read);
+        spawned.map_err(|error| failed(error.to_string()))?;
+        // Unlike a timer, a blocking task keeps tokio's paused test clock from running past the timeout.
+        match tokio::task::spawn_blocking(move || receiver.recv_timeout(timeout)).await {
+            Ok(Ok(Some(result))) => result,
+            Ok(Err(RecvTimeoutError::Timeout)) => {
+                Err(failed(format!("reading it timed out after {timeout:?}")))
+            }
+            Ok(Ok(None) | Err(RecvTimeoutError::Disconnected)) | Err(_) => Err(Error::Stopped),
+        }
+    }
+}
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        // Usually the wait is over already.
+        let _ = self.0.send(None);
+    }
+}

@@ -17,9 +17,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_core::{
-    Conflict, Event, Gossiper, Key, Lifetime, Moment, NodeName, Outcome, Peer, PersistMark, QueryId,
-    RemoveError, Removed, Request, RequestId, Revision, Seal, Silence, StreamEnd, StreamId, Time, Topic,
-    Transmit, Value, Version,
+    Conflict, Event, EventKind, Gossiper, Key, Lifetime, Moment, NodeName, Outcome, Peer, PersistMark,
+    QueryId, RemoveError, Removed, Request, RequestId, Revision, Seal, Silence, StreamEnd, StreamId, Time,
+    Topic, Transmit, Value, Version,
 };
 use tidings_services::About;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -162,6 +162,9 @@ pub(crate) struct Driver {
     /// What this node says of itself.
     about: About,
     saving_keys: Option<JoinHandle<io::Result<()>>>,
+    /// The fingerprints that each known node last reported as saved in its key file. A node's description ends when it
+    /// leaves, but these are the keys that it comes back with.
+    saved_fingerprints: BTreeMap<NodeName, Vec<String>>,
     clock: Clock,
     // Fields are dropped in order. This one comes before `commands`, so that the port is free once callers see that the
     // node has stopped.
@@ -245,6 +248,7 @@ impl Driver {
             encryption: None,
             about: About::default(),
             saving_keys: None,
+            saved_fingerprints: BTreeMap::new(),
             clock,
             _port: port_of(&socket).map(Thing::hold),
             socket,
@@ -468,6 +472,9 @@ impl Driver {
             tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
             if crate::services::concerns(&event.kind) {
                 self.books.service_changes.send_replace(());
+            }
+            if matches!(event.kind, EventKind::Forgotten { .. }) {
+                self.saved_fingerprints.remove(&event.node);
             }
             // Readers of both never find one ahead of the other: the event goes out while the picture can't be read.
             // There may be no reader.

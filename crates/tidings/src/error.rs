@@ -229,7 +229,9 @@ impl Error {
             }
             Self::NoKeys => Some("start it with a key file".into()),
             Self::UnknownKey { .. } => Some("list the node's keys, and give one of them".into()),
-            Self::LockedOut { .. } => Some("give these nodes the key first, or let them leave".into()),
+            Self::LockedOut { .. } => {
+                Some("give these nodes the key first, starting them if needed; or remove them for good".into())
+            }
             Self::KeysLate { .. } => {
                 Some("wait for longer; if that does not help, let these nodes write their key files".into())
             }
@@ -298,7 +300,7 @@ impl From<RequestError> for Error {
 }
 
 /// Some of `nodes`, for an error.
-fn names(nodes: &[NodeName]) -> String {
+pub(crate) fn names(nodes: &[NodeName]) -> String {
     const NAMED: usize = 5;
     let named = nodes.iter().take(NAMED).map(ToString::to_string).collect::<Vec<_>>().join(", ");
     if nodes.len() > NAMED { format!("{named} and {} others", nodes.len() - NAMED) } else { named }

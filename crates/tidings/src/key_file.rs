@@ -24,13 +24,25 @@ impl KeyChange {
     /// Whether a node that opens `keys`, and encrypts with the first of them, could no longer speak with the others. A
     /// node without keys never could.
     pub(crate) fn locks_out(&self, keys: &[String]) -> bool {
-        let is_it = |key: &String, print: &String| key.eq_ignore_ascii_case(print.trim());
         match self {
             Self::Install(_) => false,
-            Self::Use(print) => !keys.is_empty() && !keys.iter().any(|key| is_it(key, print)),
-            Self::Remove(print) => keys.first().is_some_and(|key| is_it(key, print)),
+            Self::Use(print) => !keys.is_empty() && !keys.iter().any(|key| has_fingerprint(key, print)),
+            Self::Remove(print) => keys.first().is_some_and(|key| has_fingerprint(key, print)),
         }
     }
+
+    /// Whether this could lock out a node whose keys are unknown, in a cluster that has `keys` now.
+    pub(crate) fn may_lock_out(&self, keys: &[String]) -> bool {
+        match self {
+            Self::Install(_) => false,
+            Self::Use(print) => keys.iter().skip(1).any(|key| has_fingerprint(key, print)),
+            Self::Remove(print) => keys.iter().any(|key| has_fingerprint(key, print)),
+        }
+    }
+}
+
+fn has_fingerprint(key: &str, given: &str) -> bool {
+    key.eq_ignore_ascii_case(given.trim())
 }
 
 #[cfg(feature = "encryption")]

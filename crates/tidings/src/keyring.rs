@@ -52,8 +52,8 @@ impl Node {
     ///
     /// # Errors
     /// - [`Error::KeysLate`]: after `wait`, some nodes have not made a step yet.
-    /// - [`Error::LockedOut`]: a known node lacks the new key, such as an unreachable one. Let it come back, or
-    ///   [remove](Self::remove) it.
+    /// - [`Error::LockedOut`]: a known node lacks the new key, such as one that is unreachable or has left. Let it
+    ///   come back, or [remove](Self::remove) it.
     /// - [`Error::Keys`], [`Error::NoKeys`] and [`Error::Stopped`], as for [`install_keys`](Self::install_keys).
     ///
     /// After an error, call this again with the same key to go on.
@@ -117,6 +117,9 @@ impl Node {
     }
 
     /// Lets all nodes encrypt with the key that has this fingerprint. `is_forced` does that even if a node lacks it.
+    ///
+    /// A node that has left counts until it is [removed](Self::remove) or forgotten, since it may only be rebooting. If
+    /// this node never saw its keys, it is assumed to lack the key.
     ///
     /// # Errors
     /// A known node lacks the key, and would be locked out ([`Error::LockedOut`]). Or this node lacks it

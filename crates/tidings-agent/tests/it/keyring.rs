@@ -227,3 +227,28 @@ fn a_node_that_was_away_finds_which_key_it_lacks() {
     }
     assert_eq!(stays.json(&["status"])["live"], 1);
 }
+
+/// An agent leaves the cluster whenever its machine reboots.
+#[test]
+fn a_new_key_does_not_lock_out_an_agent_that_stopped_in_order() {
+    let dir = TempDir::new().expect("a directory");
+    let old = new_key();
+    let first = Agent::start("api-1", &["--key-file", &key_file(&dir, "api-1", &[&old])]);
+    let second_file = key_file(&dir, "api-2", &[&old]);
+    let mut second = Agent::join("api-2", &first, &["--key-file", &second_file]);
+    first.wait_for_members(2);
+    second.signal("TERM");
+    second.ended();
+    first.fetch_until("/v1/status", |status| status["live"] == 1);
+
+    let new_file = key_file(&dir, "new", &[&new_key()]);
+    first.ok(&["keyring", "install", &new_file]);
+    first.run(&["keyring", "use", &new_file]).failed(1, "this would lock out api-2");
+    let new = keys(&first, "api-1").pop().expect("the new key");
+    first.http("PUT", &format!("/v1/keyring/{new}"), b"").is_problem(409, "locked-out");
+
+    let second = Agent::join("api-2", &first, &["--key-file", &second_file]);
+    wait_for_keys(&first, |keys| keys.len() == 2);
+    first.ok(&["keyring", "use", &new_file]);
+    assert_eq!(keys(&second, "api-2")[0], new);
+}

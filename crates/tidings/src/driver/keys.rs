@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use tidings_core::{MemberState, Moment, NodeName};
+use tidings_core::{Member, MemberState, Moment, NodeName};
 use tidings_services::About;
 
 use super::Driver;
 use crate::encryption::{Reload, ReloadedKeys, Sealer};
-use crate::error::Error;
+use crate::error::{Error, names};
 use crate::key_file::KeyChange;
 use crate::view::View;
 
@@ -79,23 +79,45 @@ impl Driver {
     /// Changes the keys of the cluster, unless that locks out a node. All nodes hear of it.
     pub(super) fn change_keys(&mut self, change: &KeyChange, is_forced: bool) -> Result<(), Error> {
         let now = self.clock.now();
-        let Some(encryption) = &mut self.encryption else { return Err(Error::NoKeys) };
         let said = self.core.descriptions().into_iter();
         let about: BTreeMap<_, _> = said.map(|(name, about)| (name, About::read(&about))).collect();
-        let mut nodes: Vec<_> = self.core.members(now.moment).into_iter().collect();
-        nodes.retain(|member| {
-            let is_here = member.standing != MemberState::Departed;
-            is_here && about.get(&member.name).is_some_and(|about| change.locks_out(&about.keys))
-        });
+        let nodes = self.locked_out_by(change, &about, now.moment);
+        let Some(encryption) = &mut self.encryption else { return Err(Error::NoKeys) };
         if !is_forced && !nodes.is_empty() {
-            return Err(Error::LockedOut { nodes: nodes.into_iter().map(|member| member.name).collect() });
+            return Err(Error::LockedOut { nodes });
         }
         let newest = about.values().map(|about| about.keys_since).max().unwrap_or_default();
         encryption.change(change, now.wall.0, newest)?;
         tracing::info!("the encryption keys of the cluster were changed");
+        if !nodes.is_empty() {
+            tracing::warn!(
+                "the key change was forced: copy the key file to {} before they rejoin",
+                names(&nodes)
+            );
+        }
         self.save_keys();
         self.take_keys();
         Ok(())
+    }
+
+    /// The known nodes that could no longer take part after `change`. Those that left count, since a node also leaves for
+    /// a reboot.
+    fn locked_out_by(
+        &self,
+        change: &KeyChange,
+        about: &BTreeMap<NodeName, About>,
+        now: Moment,
+    ) -> Vec<NodeName> {
+        let is_locked_out = |member: &Member| {
+            if member.standing != MemberState::Departed {
+                return about.get(&member.name).is_some_and(|about| change.locks_out(&about.keys));
+            }
+            match self.saved_fingerprints.get(&member.name) {
+                Some(keys) => change.locks_out(keys),
+                None => change.may_lock_out(&self.books.keys),
+            }
+        };
+        self.core.members(now).into_iter().filter(is_locked_out).map(|member| member.name).collect()
     }
 
     /// Takes over what other nodes tell of: the address to which they moved, and newer keys.
@@ -104,11 +126,14 @@ impl Driver {
             if node == *self.core.name() {
                 continue;
             }
-            let About { keyring, moved_to, .. } = About::read(&about);
+            let About { keyring, moved_to, keys, keys_unsaved, .. } = About::read(&about);
             if let Some(address) = moved_to {
                 self.core.handle_moved(self.clock.now(), &node, address);
             }
             let Some(encryption) = &mut self.encryption else { continue };
+            if !keys_unsaved {
+                self.saved_fingerprints.insert(node.clone(), keys);
+            }
             if keyring.is_some_and(|keyring| encryption.hear(&keyring)) {
                 tracing::info!(by = %node, "the keys of the cluster were changed");
                 self.save_keys();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tidings::{Builder, Encryption, Error, EventKind, Network, Node, Notice, StreamDiagnosis, fingerprints};
 
+mod departed;
 #[cfg(unix)]
 mod hung_file;
 

@@ -2,6 +2,7 @@
 //! name.
 
 pub(crate) mod attempts;
+mod resolver_files;
 pub(crate) mod silence;
 mod srv;
 

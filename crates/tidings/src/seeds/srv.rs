@@ -2,13 +2,15 @@
 
 use std::fmt::Display;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use domain::base::iana::Rtype;
 use domain::base::name::{Name, RelativeName, ToName};
 use domain::rdata::Srv;
 use domain::resolv::StubResolver;
 use tokio::task::JoinSet;
+
+use super::resolver_files::{ResolverFiles, static_addresses};
 
 /// How many hosts of one name count at most. Any live one is enough.
 const MOST: usize = 64;
@@ -22,16 +24,37 @@ pub(super) fn is_service(name: &str) -> bool {
 
 /// The addresses of the hosts in the SRV records of `name`.
 pub(super) async fn look_up(name: &str) -> io::Result<Vec<SocketAddr>> {
-    // The resolver is made anew each time, since the name servers of a machine change.
-    look_up_by(&StubResolver::new(), name).await
+    // The files are read anew each time, since the name servers of a machine change.
+    let files = tokio::task::spawn_blocking(ResolverFiles::read).await?;
+    look_up_by(&StubResolver::from_conf(files.conf), &files.hosts, resolve_host, name).await
 }
 
-async fn look_up_by(resolver: &StubResolver, name: &str) -> io::Result<Vec<SocketAddr>> {
+async fn resolve_host(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
+    tokio::net::lookup_host((host, port)).await.map(Vec::from_iter)
+}
+
+/// Looks up the SRV records of `name` with `resolver`, and their targets in `hosts_file` or else with `resolve_host`.
+async fn look_up_by<R>(
+    resolver: &StubResolver,
+    hosts_file: &str,
+    resolve_host: impl Fn(String, u16) -> R,
+    name: &str,
+) -> io::Result<Vec<SocketAddr>>
+where
+    R: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
+{
+    let (mut found, mut failed) = (Vec::new(), None);
     let mut hosts = JoinSet::new();
     for (host, port) in hosts_of(resolver, name).await?.into_iter().take(MOST) {
-        hosts.spawn(async move { tokio::net::lookup_host((host, port)).await.map(Vec::from_iter) });
+        // A target is an absolute name: without its final dot, the C library may try the search domains first. With the
+        // dot, however, it recognizes neither IP addresses nor the names in the hosts file.
+        let known =
+            host.parse::<IpAddr>().map_or_else(|_| static_addresses(hosts_file, &host), |ip| vec![ip]);
+        if known.is_empty() {
+            hosts.spawn(resolve_host(format!("{host}."), port));
+        }
+        found.extend(known.into_iter().map(|ip| SocketAddr::new(ip, port)));
     }
-    let (mut found, mut failed) = (Vec::new(), None);
     while let Some(host) = hosts.join_next().await {
         match host {
             Ok(Ok(addresses)) => found.extend(addresses),
@@ -119,26 +142,44 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn srv_records_name_hosts_and_ports() {
+    /// A resolver whose name server has these records for `_gossip._udp.east.example.org`.
+    async fn resolver_with(records: &'static [(&str, u16)]) -> StubResolver {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let mut conf = ResolvConf::new();
         conf.servers = vec![ServerConf::new(socket.local_addr().unwrap(), Transport::UdpTcp)];
         conf.options.search.push("example.org".parse().unwrap());
-        let resolver = StubResolver::from_conf(conf);
-        let records = [("127.0.0.1", 7), ("localhost", 8)];
-        tokio::spawn(async move { serve(socket, "_gossip._udp.east.example.org", &records).await });
+        tokio::spawn(serve(socket, "_gossip._udp.east.example.org", records));
+        StubResolver::from_conf(conf)
+    }
+
+    /// Resolves like the C library with `ndots:5` and a search domain that has a wildcard record.
+    async fn resolve_with_wildcard(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
+        match host.as_str() {
+            "node-1.example.org." => Ok(vec![([127, 0, 0, 7], port).into()]),
+            absolute if absolute.ends_with('.') => Err(io::ErrorKind::NotFound.into()),
+            _ => Ok(vec![([127, 0, 0, 99], port).into()]),
+        }
+    }
+
+    #[tokio::test]
+    async fn srv_records_name_hosts_and_ports() {
+        let resolver = resolver_with(&[("127.0.0.1", 7), ("localhost", 8)]).await;
+        let look_up =
+            async |name| look_up_by(&resolver, "127.0.0.1 localhost", resolve_with_wildcard, name).await;
         let known = ["_gossip._udp.east.example.org", "_Gossip._udp.East.example.org.", "_gossip._udp.east"];
         for name in known {
-            let found = look_up_by(&resolver, name).await.unwrap();
-            assert!(found.contains(&(Ipv4Addr::LOCALHOST, 7).into()), "{name}: {found:?}");
-            assert!(
-                found.iter().any(|host| host.port() == 8 && host.ip().is_loopback()),
-                "{name}: {found:?}"
-            );
+            let expected = [7, 8].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+            assert_eq!(look_up(name).await.unwrap(), expected, "{name}");
         }
-        let kind = async |name| look_up_by(&resolver, name).await.unwrap_err().kind();
+        let kind = async |name| look_up(name).await.unwrap_err().kind();
         assert_eq!(kind("_gossip._udp.west").await, io::ErrorKind::NotFound);
         assert_ne!(kind("_gossip._udp.broken").await, io::ErrorKind::NotFound, "nothing is known of it");
+    }
+
+    #[tokio::test]
+    async fn targets_are_not_looked_up_below_search_domains() {
+        let resolver = resolver_with(&[("node-1.example.org", 7), ("gone.example.org", 8)]).await;
+        let found = look_up_by(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
+        assert_eq!(found, [SocketAddr::from(([127, 0, 0, 7], 7))]);
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! A node that has more than its fair share gives to those that lack some. What nobody holds, since a node is gone, is
 //! taken in equal parts after a second. What is held twice, since two groups of nodes did not know each other, is given
-//! up.
+//! up. A limit that is new to all nodes does not wait for that second: see [`Quota::start_among`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,9 +18,11 @@ use tidings_core::{Moment, Rng, Value};
 
 use bucket::Bucket;
 use demand::Demand;
+use startup::Startup;
 
 mod bucket;
 mod demand;
+mod startup;
 #[cfg(test)]
 mod tests;
 
@@ -84,11 +86,25 @@ pub struct Quota {
     told: Option<Moment>,
     /// What each other ledger has given to this one.
     received: BTreeMap<u32, f64>,
-    /// How much of the limit nobody holds, or is held twice if it is negative, and since when.
-    odd: Option<(f64, Moment)>,
+    /// Whether the ledger changed when it was too soon to tell.
+    is_changed: bool,
+    imbalance: Option<Imbalance>,
+    /// When this node last took a part of what nobody held.
+    took_at: Option<Moment>,
+    startup: Option<Startup>,
     demand: Demand,
     bucket: Bucket,
     rng: Rng,
+}
+
+/// A difference between the limit and what all ledgers hold.
+#[derive(Debug, Clone)]
+struct Imbalance {
+    /// How much nobody held before any node took its part, or how much was held twice if it is negative.
+    amount: f64,
+    since: Moment,
+    /// The ledgers that `amount` accounts for.
+    ledgers: BTreeSet<u32>,
 }
 
 /// What a node knows of a ledger that counts.
@@ -174,7 +190,10 @@ impl Quota {
             ledger,
             told: None,
             received: BTreeMap::new(),
-            odd: None,
+            is_changed: false,
+            imbalance: None,
+            took_at: None,
+            startup: None,
             demand: Demand::new(now),
             bucket: Bucket::new(now),
             rng,
@@ -224,13 +243,13 @@ impl Quota {
     pub fn share(&self) -> f64 {
         let received: f64 = self.received.values().sum();
         let given: f64 = self.ledger.given.values().sum();
-        (self.ledger.start + received - given).max(0.0)
+        (self.ledger.start + received - given - self.claimed()).max(0.0)
     }
 
     /// Whether no request has come for a while, so that only news of others can change anything.
     #[must_use]
     pub fn is_idle(&self, now: Moment) -> bool {
-        self.told.is_some() && self.odd.is_none() && self.demand.is_over(now)
+        self.told.is_some() && self.imbalance.is_none() && !self.is_changed && self.demand.is_over(now)
     }
 
     /// Takes what the other nodes tell, and returns what to tell them. An unreachable node keeps its part for as long as
@@ -248,13 +267,18 @@ impl Quota {
         let live = present.iter().filter(|other| other.lost.is_none());
         let limit = live.clone().map(|other| other.ledger.limit).fold(self.limit, f64::min);
         let demand = self.demand.estimate(now) + self.bucket.debt(now);
+        self.advance_startup(limit, &present, now);
         let mut is_news = self.told.is_none();
         if self.told.is_none_or(|told| now.since(told) >= APART) {
             let ids: BTreeSet<_> = present.iter().map(|other| other.ledger.id).collect();
             let is_expired = |id: &u32| others.iter().any(|other| other.ledger.id == *id);
             is_news |= self.settle_with_absent(&ids, is_expired);
             is_news |= self.even_out(limit, &present, now);
-            is_news |= self.give(limit, demand, &present);
+            is_news |= self.claim_free(limit, demand, &present, now);
+            is_news |= std::mem::take(&mut self.is_changed);
+            // A provisional share may have to be surrendered, which is impossible once it is given away.
+            let is_provisional = self.told.is_none() && self.startup.is_some();
+            is_news |= !is_provisional && self.give(limit, demand, &present);
             is_news |= self.ledger.limit.total_cmp(&self.limit).is_ne();
         }
         self.allow(limit, 1 + live.count(), now);
@@ -284,6 +308,7 @@ impl Quota {
             self.ledger.start = rounded(self.share(), self.limit);
             (self.ledger.id, self.ledger.given) = (id(&mut self.rng), BTreeMap::new());
             self.received.clear();
+            self.startup = None;
             return true;
         }
         for id in absent {
@@ -294,38 +319,65 @@ impl Quota {
         true
     }
 
-    /// Takes a part of what nobody has held for a while, or gives up a part of what is held twice.
-    fn even_out(&mut self, limit: f64, present: &[&Other], now: Moment) -> bool {
+    /// How much of the limit all ledgers hold together.
+    fn held_by_all(&self, present: &[&Other]) -> f64 {
         let ids: BTreeSet<_> = present.iter().map(|other| other.ledger.id).chain([self.ledger.id]).collect();
-        let ledgers = || present.iter().map(|other| &other.ledger).chain([&self.ledger]);
         let lost = |ledger: &Ledger| -> f64 {
             ledger.given.iter().filter(|(id, _)| !ids.contains(id)).map(|(_, amount)| amount).sum()
         };
-        let all: f64 = ledgers().map(|ledger| ledger.start - lost(ledger)).sum();
+        let ledgers = present.iter().map(|other| &other.ledger).chain([&self.ledger]);
+        ledgers.map(|ledger| ledger.start - lost(ledger)).sum()
+    }
+
+    /// Takes a part of what nobody has held for a while, or gives up a part of what is held twice.
+    fn even_out(&mut self, limit: f64, present: &[&Other], now: Moment) -> bool {
+        let all = self.held_by_all(present);
         let free = limit - all;
-        if free.abs() < limit / 1_000.0 {
-            self.odd = None;
+        // Right after this node took its part, the rest belongs to nodes that are about to take theirs.
+        let is_for_others = free > 0.0 && self.took_at.is_some_and(|at| now.since(at) < FREE);
+        if free.abs() < limit / 1_000.0 || is_for_others {
+            self.imbalance = None;
             return false;
         }
-        let (first, since) = *self.odd.get_or_insert((free, now));
-        if (first > 0.0) != (free > 0.0) {
-            self.odd = Some((free, now));
+        let ledgers: BTreeSet<_> = present.iter().map(|other| other.ledger.id).collect();
+        let same_sign = |imbalance: &&mut Imbalance| (imbalance.amount > 0.0) == (free > 0.0);
+        let Some(imbalance) = self.imbalance.as_mut().filter(same_sign) else {
+            self.imbalance = Some(Imbalance { amount: free, since: now, ledgers });
+            return false;
+        };
+        if free > 0.0 && !ledgers.is_subset(&imbalance.ledgers) {
+            // A new ledger began with a share of what was free.
+            imbalance.amount = imbalance.amount.min(free);
+            imbalance.ledgers = ledgers;
+        }
+        if now.since(imbalance.since) < if free > 0.0 { FREE } else { TWICE } {
             return false;
         }
-        if now.since(since) < if free > 0.0 { FREE } else { TWICE } {
-            return false;
+        if free > 0.0 {
+            let part = self.take_free(limit, present, now);
+            self.add_provisional(part);
+        } else {
+            let excess = imbalance.amount;
+            self.ledger.start = rounded(self.ledger.start + (excess * self.share() / all).max(free), limit);
+            self.imbalance = None;
         }
+        true
+    }
+
+    /// Adds this node's part of what nobody holds to its ledger, and returns how much that is.
+    fn take_free(&mut self, limit: f64, present: &[&Other], now: Moment) -> f64 {
+        let Some(imbalance) = self.imbalance.take() else { return 0.0 };
+        let live = count(1 + present.iter().filter(|other| other.lost.is_none()).count());
         // All do the same at about the same time. Whoever is late sees less than there was at first, and takes its part of
         // that.
-        let part = if free > 0.0 {
-            let live = present.iter().filter(|other| other.lost.is_none()).count();
-            (first / count(1 + live)).min(free)
-        } else {
-            (first * self.share() / all).max(free)
-        };
+        let mut part = (imbalance.amount / live).min(limit - self.held_by_all(present));
+        if self.startup.is_some() {
+            // Nodes that began without a provisional share, as those of earlier releases do, take a whole equal share.
+            part = part.min(limit / live - self.ledger.start).max(0.0);
+        }
         self.ledger.start = rounded(self.ledger.start + part, limit);
-        self.odd = None;
-        true
+        self.took_at = Some(now);
+        part
     }
 
     /// Gives to those that lack something. Returns whether there is something to tell: that, or what this node lacks.

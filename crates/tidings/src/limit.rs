@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::error::Error;
 use crate::node::Node;
 
+mod confirmation;
 mod follower;
 
 /// A limit that all nodes of the cluster keep together, such as 500 requests a second. [`Node::limit`] returns it.
@@ -38,6 +39,8 @@ struct Part {
     keep: Option<Duration>,
     /// Whether no requests come, so that nobody looks at it.
     is_idle: bool,
+    /// Whether the follower has yet to update the quota for the first time.
+    is_new: bool,
 }
 
 /// The limits that a node uses, and the task that follows them.
@@ -66,6 +69,9 @@ const MOST: usize = 128;
 impl Node {
     /// Shares a limit of so many requests a second with all nodes that use the same `name`. All together admit that many:
     /// in any second at most a twentieth more, and one request for each node.
+    ///
+    /// A limit that no node has used yet works at once: each node starts with the limit divided by the number of nodes in
+    /// the cluster, and gets the shares of nodes that don't use it about a third of a second later.
     ///
     /// ```
     /// use tidings::Node;
@@ -102,7 +108,7 @@ impl Node {
         let seed = getrandom::u64().unwrap_or_else(|_| self.name().id().0);
         let follower = self.limits().follower(self);
         let quota = Quota::new(per_second, seed, is_alone, follower.now());
-        let part = Mutex::new(Part { quota: Some(quota), keep: Some(KEEP), is_idle: false });
+        let part = Mutex::new(Part { quota: Some(quota), keep: Some(KEEP), is_idle: false, is_new: true });
         let limit = Limit(Arc::new(Inner { name: name.to_owned(), part, follower }));
         Ok(self.limits().add(limit, per_second))
     }
@@ -204,6 +210,11 @@ impl Follower {
 impl Limits {
     fn in_use(&self) -> MutexGuard<'_, InUse> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The limits that somebody uses.
+    fn all(&self) -> Vec<Arc<Inner>> {
+        self.in_use().all.values().filter_map(Weak::upgrade).collect()
     }
 
     /// The limit of this name, with this number from now on.

@@ -272,3 +272,82 @@ fn all_nodes_keep_the_limit() {
     "#]]
     .assert_eq(&table);
 }
+
+/// Gives `quota` more demand than the limit for `millis`, and returns the last ledger that it told.
+fn overload(quota: &mut Quota, others: &[&Other], now: &mut Moment, millis: u32) -> Option<Other> {
+    let mut told = None;
+    for step in 0..millis {
+        if step % 50 == 0 {
+            told = quota.update(others, None, *now).or(told);
+        }
+        let _ = quota.take(1, *now);
+        *now = *now + STEP;
+    }
+    told.map(|ledger| Other { ledger, lost: None })
+}
+
+fn new_among(nodes: usize, seed: u64) -> Quota {
+    let mut quota = Quota::new(LIMIT, seed, false, Moment::default());
+    quota.start_among(nodes);
+    quota
+}
+
+#[test]
+fn a_claim_is_used_only_once_it_is_confirmed_or_a_second_old() {
+    for is_confirmed in [true, false] {
+        let (mut quota, mut now) = (new_among(10, 1), Moment::default());
+        let told = overload(&mut quota, &[], &mut now, 900).unwrap();
+        assert_eq!((told.ledger.start, quota.share(), quota.has_unconfirmed_claim()), (LIMIT, 50.0, true));
+        if is_confirmed {
+            quota.confirm_claim();
+        }
+        overload(&mut quota, &[], &mut now, if is_confirmed { 1 } else { 400 });
+        assert_eq!((quota.share(), quota.has_unconfirmed_claim()), (LIMIT, false));
+    }
+}
+
+#[test]
+fn of_two_conflicting_claims_the_later_one_gives_way() {
+    let (mut first, mut second) = (new_among(10, 1), new_among(10, 2));
+    let (mut first_now, mut second_now) = (Moment::default(), Moment::default());
+    let first_told = overload(&mut first, &[], &mut first_now, 300).unwrap();
+    overload(&mut second, &[], &mut second_now, 300);
+    first.confirm_claim();
+    first.update(&[], None, first_now);
+    second.confirm_claim();
+    second.update(&[&first_told], None, second_now);
+    assert_eq!((first.share(), second.share()), (LIMIT, 0.0));
+    assert_eq!(overload(&mut second, &[&first_told], &mut second_now, 300).unwrap().ledger.start, 0.0);
+}
+
+#[test]
+fn a_node_takes_no_provisional_share_of_a_limit_that_is_in_use() {
+    let mut now = Moment::default();
+    let holder = overload(&mut Quota::new(LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
+    let mut quota = new_among(2, 2);
+    overload(&mut quota, &[&holder], &mut now, 3_000);
+    assert_eq!(quota.share(), 0.0);
+}
+
+#[test]
+fn a_provisional_share_is_not_given_away_before_conflicts_can_show() {
+    let mut now = Moment::default();
+    let mut busy = overload(&mut new_among(10, 1), &[], &mut now, 1).unwrap();
+    busy.ledger.demand = LIMIT;
+    let mut quota = new_among(10, 2);
+    assert!(overload(&mut quota, &[&busy], &mut now, 1).unwrap().ledger.given.is_empty());
+    busy.ledger.start = LIMIT;
+    quota.update(&[&busy], None, now);
+    assert_eq!(quota.share(), 0.0);
+}
+
+#[test]
+fn a_part_taken_after_a_second_gives_way_to_a_claim_that_was_on_its_way() {
+    let (mut idle, began) = (new_among(10, 1), Moment::default());
+    idle.update(&[], None, began);
+    idle.update(&[], None, began + FREE);
+    assert_eq!(idle.share(), LIMIT);
+    let claimer = overload(&mut new_among(10, 2), &[], &mut Moment::default(), 300).unwrap();
+    idle.update(&[&claimer], None, began + FREE + STEP);
+    assert_eq!(idle.share(), 0.0);
+}

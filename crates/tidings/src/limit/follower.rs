@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidings_core::{Event, EventKind, Lifetime, Moment, NodeName, Value, WriteError};
-use tidings_services::limit::{Ledger, Other};
+use tidings_core::{Event, EventKind, Lifetime, MemberState, Moment, NodeName, Value, View, WriteError};
+use tidings_services::limit::{Ledger, Other, Quota};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
 use crate::events::Notice;
-use crate::limit::{Follower, Inner, Limits};
+use crate::limit::confirmation::Confirmation;
+use crate::limit::{Follower, Inner, Limits, Part};
 use crate::node::{Node, WeakNode};
 use crate::watch::Watch;
 
@@ -35,6 +36,17 @@ struct Known {
     /// What is not told yet. `None` deletes a key.
     news: BTreeMap<String, Option<Value>>,
     warnings: Vec<String>,
+    confirmation: Option<Confirmation>,
+}
+
+/// How many nodes may share a new limit.
+#[derive(Clone, Copy)]
+enum ClusterSize {
+    /// No limit was new.
+    NotCounted,
+    /// This node has not fetched the state of the others yet.
+    Unknown,
+    Known(usize),
 }
 
 /// Follows the limits of `node` until it ends.
@@ -53,20 +65,82 @@ impl Known {
         let running = node.upgrade().ok_or(Error::Stopped)?;
         let (own, watch) = (running.name().clone(), running.watch(Ledger::PREFIX).await?);
         let (others, lost, news) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Ok(Self { node, own, watch, has_joined: false, others, lost, news, warnings: Vec::new() })
+        Ok(Self {
+            node,
+            own,
+            watch,
+            has_joined: false,
+            others,
+            lost,
+            news,
+            warnings: Vec::new(),
+            confirmation: None,
+        })
     }
 
     /// Looks at all limits, and waits until there may be something to do.
     async fn step(&mut self, limits: &Limits, follower: &Follower) -> Result<(), Error> {
+        // This comes first, so that the ledgers read next are at least as new as the node count.
+        let cluster_size = self.size_for_new_limits(limits).await?;
         while let Ok(notice) = timeout(Duration::ZERO, self.watch.next()).await {
             self.take(notice.ok_or(Error::Stopped)?, follower.now());
         }
-        let is_busy = self.look(limits, follower.now()).await?;
+        let is_busy = self.look(limits, cluster_size, follower.now()).await?;
         self.tell().await?;
+        self.ask_for_confirmation(limits).await?;
         tokio::select! {
             notice = self.watch.next() => self.take(notice.ok_or(Error::Stopped)?, follower.now()),
+            views = answers(&mut self.confirmation) => {
+                if let Some(confirmation) = self.confirmation.take() {
+                    confirmation.finish(&self.running()?, views).await?;
+                }
+            }
             () = follower.wake.notified() => {}
             () = sleep(if is_busy { OFTEN } else { SELDOM }) => {}
+        }
+        Ok(())
+    }
+
+    /// How many nodes the cluster has, if there is a new limit and this node has the state of all live nodes. Otherwise
+    /// the limit may be in use at a node whose ledger has not arrived yet.
+    async fn size_for_new_limits(&mut self, limits: &Limits) -> Result<ClusterSize, Error> {
+        if !self.has_joined {
+            self.has_joined = self.running()?.status().await?.joined;
+        }
+        if !limits.all().iter().any(|limit| limit.part().is_new) {
+            return Ok(ClusterSize::NotCounted);
+        }
+        if !self.has_joined {
+            return Ok(ClusterSize::Unknown);
+        }
+        let node = self.running()?;
+        node.ask(|view| {
+            // Each node writes its description first, so a node without one has not been fetched.
+            let described = view.core.descriptions();
+            let mut members = view.core.members(view.now.moment);
+            members.retain(|member| member.standing != MemberState::Departed);
+            let is_complete = members
+                .iter()
+                .all(|member| member.standing != MemberState::Live || described.contains_key(&member.name));
+            if is_complete { ClusterSize::Known(members.len()) } else { ClusterSize::Unknown }
+        })
+        .await
+    }
+
+    /// Has the other nodes confirm the claims that were told, with one query for all limits.
+    async fn ask_for_confirmation(&mut self, limits: &Limits) -> Result<(), Error> {
+        if self.confirmation.is_some() || !self.news.is_empty() {
+            return Ok(());
+        }
+        let mut claiming = limits.all();
+        claiming.retain(|limit| limit.part().quota.as_ref().is_some_and(Quota::has_unconfirmed_claim));
+        if claiming.is_empty() {
+            return Ok(());
+        }
+        match Confirmation::begin(&self.running()?, &claiming).await {
+            Ok(confirmation) => self.confirmation = Some(confirmation),
+            Err(Error::Stopped) => return Err(Error::Stopped),
+            Err(error) => tracing::debug!(%error, "the other nodes could not be asked to confirm a share"),
         }
         Ok(())
     }
@@ -123,10 +197,7 @@ impl Known {
     }
 
     /// Lets each limit take what the others tell, and gathers the news. Returns whether one has to be looked at soon.
-    async fn look(&mut self, limits: &Limits, now: Moment) -> Result<bool, Error> {
-        if !self.has_joined {
-            self.has_joined = self.running()?.status().await?.joined;
-        }
+    async fn look(&mut self, limits: &Limits, size: ClusterSize, now: Moment) -> Result<bool, Error> {
         let (mut is_busy, mut warnings) = (false, Vec::new());
         let all = limits.in_use().all.clone();
         for (name, limit) in all {
@@ -139,16 +210,23 @@ impl Known {
             let others: Vec<_> = self.others.get(&name).into_iter().flat_map(BTreeMap::values).collect();
             warnings.extend(self.difference(&name, &limit));
             let mut part = limit.part();
-            let keep = part.keep;
+            let Part { keep, is_new, .. } = *part;
             let Some(quota) = &mut part.quota else { continue };
             if !self.has_joined && (keep.is_none() || now.since(Moment::default()) < JOIN) {
                 is_busy = true;
                 continue;
             }
+            match size {
+                // It was created during this step, and has woken the task for another one.
+                ClusterSize::NotCounted if is_new => continue,
+                ClusterSize::Known(nodes) if is_new => quota.start_among(nodes),
+                ClusterSize::NotCounted | ClusterSize::Unknown | ClusterSize::Known(_) => {}
+            }
             if let Some(ledger) = quota.update(&others, keep, now) {
                 self.news.insert(key, Some(ledger.value()));
             }
             let is_idle = quota.is_idle(now);
+            part.is_new = false;
             (part.is_idle, is_busy) = (is_idle, is_busy || !is_idle);
         }
         if warnings != self.warnings {
@@ -197,5 +275,13 @@ impl Known {
             Err(error) => tracing::debug!(%error, "shares of limits could not be told"),
         }
         Ok(())
+    }
+}
+
+/// The answers to the `confirmation` under way. Waits forever if there is none.
+async fn answers(confirmation: &mut Option<Confirmation>) -> Vec<View> {
+    match confirmation {
+        Some(confirmation) => confirmation.answers().await,
+        None => std::future::pending().await,
     }
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 use tidings::{Error, Limit, Network, Node};
 use tokio::time::sleep;
 
+mod first_second;
+
 const LIMIT: f64 = 400.0;
 
 async fn nodes<const N: usize>(network: &Network) -> [(Node, Limit); N] {

@@ -1,0 +1,53 @@
+//! Finds out when all live nodes have this node's ledgers, so that the claims in them can be used.
+//!
+//! The question of a query is a key of the asking node, written after the ledgers. So a node that answers has them.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tidings_core::View;
+use tokio::task::JoinHandle;
+
+use crate::driver::Command;
+use crate::error::Error;
+use crate::limit::Inner;
+use crate::node::Node;
+use crate::queries;
+
+/// How long to wait for the answers. After that, a claim is used without them anyway.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A query that confirms the claims of some limits.
+pub(super) struct Confirmation {
+    limits: Vec<Weak<Inner>>,
+    answers: JoinHandle<Vec<View>>,
+}
+
+impl Confirmation {
+    /// Asks all nodes. The ledgers of `limits` must have been written.
+    pub(super) async fn begin(node: &Node, limits: &[Arc<Inner>]) -> Result<Self, Error> {
+        let asked = node.command(|reply| Command::Views(TIMEOUT, reply)).await??;
+        let limits = limits.iter().map(Arc::downgrade).collect();
+        Ok(Self { limits, answers: tokio::spawn(asked.gather_views()) })
+    }
+
+    /// Waits until the query is over. This is safe to cancel.
+    pub(super) async fn answers(&mut self) -> Vec<View> {
+        (&mut self.answers).await.unwrap_or_default()
+    }
+
+    /// Confirms the claims if `views` has the answers of all live nodes.
+    pub(super) async fn finish(self, node: &Node, views: Vec<View>) -> Result<(), Error> {
+        let up_to_date = views.into_iter().filter(|view| !view.behind.contains_key(node.name()));
+        let heard = up_to_date.map(|view| view.node).collect();
+        let (silent, older) = node.ask(move |view| queries::unheard(view.core, view.now, &heard)).await?;
+        if silent.is_empty() && older.is_empty() {
+            for limit in self.limits.iter().filter_map(Weak::upgrade) {
+                if let Some(quota) = &mut limit.part().quota {
+                    quota.confirm_claim();
+                }
+            }
+        }
+        Ok(())
+    }
+}

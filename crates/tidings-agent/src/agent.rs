@@ -164,10 +164,7 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     // The API first: once the node gossips, others count on it, and nothing may fail any more.
     let listening = unless_ended(api::listen(&settings), &mut signals).await;
     let Some((listeners, api, access)) = listening.transpose()? else { return Ok(()) };
-    let dns = match config.dns {
-        Some(address) => Some(Sockets::open(address).await?),
-        None => None,
-    };
+    let dns = config.dns.map(Sockets::open).transpose()?;
     let (entrance, connections) = (Entrance::new(), Connections::new());
     let consul = consul::Door::open(config, &connections).await?;
     let starting = start(api::tell(builder, &api), config, name_until);

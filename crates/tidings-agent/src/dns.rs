@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use quinn_udp::RecvMeta;
 use tidings::Node;
+use tidings::net::{bind_tcp, bind_udp};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -50,16 +51,16 @@ const REST: Duration = Duration::from_millis(200);
 
 impl Sockets {
     /// Opens a UDP and a TCP socket at `address`. Port 0 stands for any port that is free for both.
-    pub(crate) async fn open(address: SocketAddr) -> Result<Self, Failure> {
+    pub(crate) fn open(address: SocketAddr) -> Result<Self, Failure> {
         let failed = |error: io::Error| {
             let fix = "choose another address with --dns, or stop the process that uses this one; ports below 1024 need rights";
             Failure::new(Exit::Refused, format!("DNS can't be served on {address}: {error}"), fix)
         };
         let mut tries = 0;
         loop {
-            let udp = UdpSocket::bind(address).await.map_err(failed)?;
+            let udp = bind_udp(address).and_then(UdpSocket::from_std).map_err(failed)?;
             let address = udp.local_addr().map_err(failed)?;
-            match TcpListener::bind(address).await {
+            match bind_tcp(address).and_then(TcpListener::from_std) {
                 Ok(tcp) => return Ok(Self { udp: Datagrams::new(udp).map_err(failed)?, tcp, address }),
                 Err(_) if tries < 32 && address.port() != 0 => tries += 1,
                 Err(error) => return Err(failed(error)),

@@ -25,6 +25,7 @@ use crate::encryption;
 use crate::error::Error;
 use crate::events;
 use crate::held::{self, Thing};
+use crate::net;
 use crate::network::Network;
 use crate::node::Node;
 use crate::queries;
@@ -627,7 +628,7 @@ pub(crate) async fn sockets(listen: SocketAddr) -> io::Result<Sockets> {
     let mut tries = 0;
     loop {
         let socket = Udp::bind(listen).await?;
-        match TcpListener::bind(socket.local_addr()?).await {
+        match net::bind_tcp(socket.local_addr()?).and_then(TcpListener::from_std) {
             Ok(listener) => return Ok((Socket::Udp(socket), Listener::Tcp(listener), Connector::Tcp)),
             Err(error) if listen.port() != 0 || tries == TRIES => return Err(error),
             Err(_) => tries += 1,

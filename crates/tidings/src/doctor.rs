@@ -57,7 +57,7 @@ pub(crate) async fn diagnose(plan: Plan) -> Result<Diagnosis, Error> {
     config.reach = seeds::reach_of(listen);
     let datagram = config.datagram;
     let mut faults = Vec::new();
-    let port = Port::open(listen).await?;
+    let port = Port::open(listen)?;
     let advertised = reachable_at(&plan.advertise, port.listens).unwrap_or_else(|error| {
         faults.push(error);
         port.listens

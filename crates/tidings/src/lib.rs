@@ -63,6 +63,8 @@ mod live;
 mod live_service;
 mod loads;
 mod loss;
+#[doc(hidden)]
+pub mod net;
 mod network;
 mod node;
 mod queries;

@@ -61,8 +61,7 @@ pub(crate) fn over(transport: Arc<dyn AnyTransport>) -> Sockets {
 #[cfg(unix)]
 impl Udp {
     pub(crate) async fn bind(to: impl Into<SocketAddr>) -> io::Result<Self> {
-        let socket = std::net::UdpSocket::bind(to.into())?;
-        socket.set_nonblocking(true)?;
+        let socket = crate::net::bind_udp(to.into())?;
         let address = socket.local_addr()?;
         // It is deprecated, since it takes things that change their descriptor. A socket of std never does, and the function
         // in its place is unsafe.

@@ -71,9 +71,7 @@ impl Transport {
         source_ip: IpAddr,
         advertise: Option<SocketAddr>,
     ) -> io::Result<Self> {
-        let listener = std::net::TcpListener::bind(listen)?;
-        listener.set_nonblocking(true)?;
-        let listener = TcpListener::from_std(listener)?;
+        let listener = TcpListener::from_std(tidings::net::bind_tcp(listen)?)?;
         let mut reply_to = advertise.unwrap_or((source_ip, 0).into());
         if reply_to.port() == 0 {
             reply_to.set_port(listener.local_addr()?.port());

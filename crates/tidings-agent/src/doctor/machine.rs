@@ -58,7 +58,7 @@ impl Machine {
                 taken.push(format!("the API can't be served on {address} ({error}): {fix}"));
             }
             if let Some(address) = config.dns {
-                taken.extend(Sockets::open(address).await.err().map(in_a_sentence));
+                taken.extend(Sockets::open(address).err().map(in_a_sentence));
             }
         }
         let open_files = most_files(&metrics).unwrap_or_else(limits::open_files);

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::Mode;
 use rustix::process::umask;
+use tidings::net::bind_tcp;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::config::{Served, socket_url};
@@ -48,7 +49,7 @@ impl Listeners {
         let mut listeners = Self { network: None, socket: None };
         if let Some(address) = &mut served.address {
             let refused = |error| Refused { place: address.to_string(), error };
-            let listener = TcpListener::bind(*address).await.map_err(refused)?;
+            let listener = bind_tcp(*address).and_then(TcpListener::from_std).map_err(refused)?;
             *address = listener.local_addr().map_err(refused)?;
             listeners.network = Some(listener);
         }

@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+mod sysctls;
+
 /// Namespaces of a test, gone when it is dropped, with all that runs in them.
 pub(crate) struct Hosts {
     of: String,

@@ -3,9 +3,10 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::UdpSocket;
 
 use crate::error::Error;
+use crate::net::{bind_tcp, bind_udp};
 
 /// The node's own port, or another one if the node can't have that.
 #[derive(Debug)]
@@ -20,8 +21,8 @@ pub(super) struct Port {
 impl Port {
     /// Opens a socket at `listen`, as the node does. If that is refused, it takes any port of the same address, and then
     /// of any address.
-    pub(super) async fn open(listen: SocketAddr) -> Result<Self, Error> {
-        let refused = match both(listen).await {
+    pub(super) fn open(listen: SocketAddr) -> Result<Self, Error> {
+        let refused = match both(listen) {
             Ok((socket, listens)) => return Ok(Self { socket, listens, fault: None }),
             Err(refused) => refused,
         };
@@ -31,10 +32,7 @@ impl Port {
         };
         let mut other = listen;
         other.set_port(0);
-        let socket = match UdpSocket::bind(other).await {
-            Ok(socket) => Ok(socket),
-            Err(_) => UdpSocket::bind(anywhere).await,
-        };
+        let socket = bind_udp(other).or_else(|_| bind_udp(anywhere)).and_then(UdpSocket::from_std);
         let bind = |source| Error::Bind { address: listen, source };
         Ok(Self { socket: socket.map_err(bind)?, listens: listen, fault: Some(bind(refused)) })
     }
@@ -50,12 +48,12 @@ impl Port {
 }
 
 /// A socket for datagrams, if streams can be had at the same port.
-async fn both(listen: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
-    let socket = UdpSocket::bind(listen).await?;
+fn both(listen: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
+    let socket = UdpSocket::from_std(bind_udp(listen)?)?;
     let listens = socket.local_addr()?;
     // With port 0, a node goes on until it finds a port that is free for both.
     if listen.port() != 0 {
-        TcpListener::bind(listens).await?;
+        bind_tcp(listens)?;
     }
     Ok((socket, listens))
 }

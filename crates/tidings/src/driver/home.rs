@@ -1,7 +1,6 @@
 //! The address of this node. One that chose by itself where to listen follows its machine to another address.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use tokio::time::Instant;
 use super::{Driver, OtherPort};
 use crate::builder::{reachable_at, sockets};
 use crate::error::Error;
+use crate::net;
 use crate::refused::Refused;
 use crate::seeds::{reach_of, way_to};
 use crate::socket::Socket;
@@ -232,8 +232,5 @@ pub(crate) fn has_address(ip: IpAddr) -> Option<bool> {
     if ip.is_loopback() || ip.is_unspecified() {
         return Some(true);
     }
-    match UdpSocket::bind((ip, 0)) {
-        Ok(_) => Some(true),
-        Err(error) => (error.kind() == io::ErrorKind::AddrNotAvailable).then_some(false),
-    }
+    net::has_address((ip, 0).into())
 }

@@ -1,0 +1,81 @@
+//! Socket operations whose outcome must not depend on the kernel's settings. The agent shares them; they are not part of
+//! the library's API.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+
+use socket2::{Domain, Socket, Type};
+
+/// How many connections may wait to be accepted.
+const BACKLOG: i32 = 1_024;
+
+/// Binds a non-blocking UDP socket. `[::]` includes IPv4.
+///
+/// # Errors
+/// The system refuses the socket or the address.
+pub fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = dual_stack_socket(address, Type::DGRAM)?;
+    socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
+/// Binds a non-blocking TCP listener. `[::]` includes IPv4.
+///
+/// # Errors
+/// The system refuses the socket or the address.
+pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = dual_stack_socket(address, Type::STREAM)?;
+    // As std and tokio do, so that connections in TIME_WAIT don't block a restart. On Windows, it would allow hijacking.
+    #[cfg(not(windows))]
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+fn dual_stack_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    socket.set_nonblocking(true)?;
+    // The option is set by default on the BSDs, and on Linux with `net.ipv6.bindv6only`. OpenBSD refuses to clear it, and
+    // IPv6 alone is then better than nothing.
+    if address.is_ipv6()
+        && let Err(error) = socket.set_only_v6(false)
+    {
+        tracing::debug!(%address, %error, "this socket can't be used for IPv4");
+    }
+    Ok(socket)
+}
+
+/// Whether this machine has the IP of `address`. `None` if that can't be found out, as when no more files can be opened.
+#[must_use]
+pub fn has_address(mut address: SocketAddr) -> Option<bool> {
+    address.set_ip(address.ip().to_canonical());
+    address.set_port(0);
+    let socket = match UdpSocket::bind(address) {
+        Ok(socket) => socket,
+        Err(error) => return (error.kind() == io::ErrorKind::AddrNotAvailable).then_some(false),
+    };
+    // With `ip_nonlocal_bind`, Linux binds any address, and only its routes show which ones it has.
+    if !cfg!(target_os = "linux") || address.ip().is_unspecified() || is_routed_locally(&socket)? {
+        return Some(true);
+    }
+    let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+    match std::fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind")) {
+        Ok(setting) => Some(setting.trim() == "0"),
+        Err(error) => {
+            matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied).then_some(true)
+        }
+    }
+}
+
+/// Whether Linux routes the address of `socket` to this machine. Connecting a UDP socket looks up a route, and sends nothing.
+fn is_routed_locally(socket: &UdpSocket) -> Option<bool> {
+    let address = socket.local_addr().ok()?;
+    if address.is_ipv4() {
+        // IPv4 has no route from a source address that the machine lacks.
+        return Some(socket.connect(address).is_ok());
+    }
+    // IPv6 has, but it chooses the destination as the source if that is a local address (RFC 6724, section 5, rule 1).
+    let unbound = UdpSocket::bind((std::net::Ipv6Addr::UNSPECIFIED, 0)).ok()?;
+    Some(unbound.connect(address).is_ok() && unbound.local_addr().ok()?.ip() == address.ip())
+}

@@ -108,6 +108,7 @@ impl World {
             has_much,
             cookie: None,
             share: None,
+            newcomer: None,
         }));
     }
 

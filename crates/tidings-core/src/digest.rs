@@ -14,6 +14,7 @@ use crate::message::{Ack, Cookie, Evidence, News, Push, Share, ShortHeartbeats, 
 use crate::name::NodeId;
 use crate::rng::Rng;
 use crate::snapshot::MemberState;
+use crate::summary::Summary;
 use crate::time::Moment;
 use crate::wire::size;
 use compare::{Found, Named, examine, young_news};
@@ -95,6 +96,7 @@ pub(crate) fn syn(cluster: &Cluster, signs: LivenessNews, kind: SynKind, datagra
         cookie,
         share,
         unreachable,
+        rejected: Vec::new(),
     }
 }
 
@@ -194,14 +196,11 @@ pub(crate) fn ack(
     let Room { ack: room, datagram, before } = room;
     let room = if flaw!(Oversized) { room.saturating_add(400) } else { room };
     let summary = cluster.summary();
-    let (large, has_much, cookie) = (Vec::new(), false, None);
-    let (lines, deltas, missing) = (Vec::new(), Vec::new(), Vec::new());
     if summary == syn.summary {
         let mut room = room.saturating_sub(size::GREETING);
         let LivenessNews { heads, evidence, beats, share } = fitting(signs, &mut room);
         let beats = beats.filter(|beats| size::beats(beats) <= room);
-        let ack =
-            Ack { summary, heads, beats, evidence, lines, missing, deltas, large, has_much, cookie, share };
+        let ack = Ack { heads, beats, evidence, share, ..empty_ack(summary) };
         return Answer { before: Vec::new(), ack, is_behind: false, is_cut: false, is_late: false };
     }
     let of_share = size::share(signs.share.as_ref());
@@ -240,13 +239,29 @@ pub(crate) fn ack(
     take_lines(&rest.large, &mut large, &mut room);
     let share = signs.share.take();
     let LivenessNews { heads, evidence, .. } = fitting(signs, &mut room);
-    let is_cut = rest.left > 0 || lines.len() < wants.len();
+    let is_cut = rest.left > 0 || lines.len() < wants.len() || large.len() < rest.large.len();
     take_lines(&rest.unsent, &mut lines, &mut room);
     let has_much = rest.left > MUCH * datagram;
     let is_late = rest.is_late(|id| named.contains_key(&id), datagram);
-    let beats = None;
-    let ack = Ack { summary, heads, beats, evidence, lines, missing, deltas, large, has_much, cookie, share };
+    let ack = Ack { heads, evidence, lines, missing, deltas, large, has_much, share, ..empty_ack(summary) };
     Answer { before, ack, is_behind, is_cut, is_late }
+}
+
+fn empty_ack(summary: Summary) -> Ack {
+    Ack {
+        summary,
+        heads: Vec::new(),
+        beats: None,
+        evidence: Vec::new(),
+        lines: Vec::new(),
+        missing: Vec::new(),
+        deltas: Vec::new(),
+        large: Vec::new(),
+        has_much: false,
+        cookie: None,
+        share: None,
+        newcomer: None,
+    }
 }
 
 /// The news that goes before an ACK with `room` for deltas, in at most `most` datagrams.

@@ -7,11 +7,13 @@ mod check;
 mod departure;
 mod detection;
 mod exchange;
+mod join;
 mod kernel;
 mod learn;
 mod name_check;
 mod owner;
 mod programs;
+mod rejection;
 mod removal;
 mod round;
 mod rumors;
@@ -38,6 +40,8 @@ use crate::owner::saving::Freed;
 use crate::owner::tombstones::Collector;
 use crate::owner::{Owner, Persist, PersistMark, Save, SaveWhat, Saved};
 use crate::peers::contacts::Contacts;
+use crate::peers::displaced::Displaced;
+use crate::peers::joining::Joining;
 use crate::peers::name_check::NameCheck;
 use crate::peers::paths::Paths;
 use crate::peers::pending::Exchanges;
@@ -50,6 +54,7 @@ use crate::rng::Rng;
 use crate::rumor::Rumors;
 use crate::time::{Moment, Time, WallClock};
 use crate::topic::topics::Topics;
+use crate::transfer::rejections::Rejections;
 use crate::transfer::streams::Streams;
 use crate::transport::Transmit;
 use crate::version::{Heartbeat, Version};
@@ -92,6 +97,9 @@ pub struct Gossiper {
     flow: Flow,
     proofs: Proofs,
     streams: Streams,
+    joining: Joining,
+    rejections: Rejections,
+    displaced: Displaced,
     name_check: NameCheck,
     clock: Clock,
     budget: Budget,
@@ -101,7 +109,7 @@ pub struct Gossiper {
     /// deeper. `sketched` counts such SYNs in a row, and begins anew after all ways were tried.
     wide: bool,
     sketched: u8,
-    /// Whether this node ever had all that another node had. From then on, all that it learns is news.
+    /// Whether this node ever knew all that it lacked of another node. From then on, all that it learns is news.
     is_settled: bool,
     /// `window_from` is the id at which the next window begins. `head_from` is the live node whose heartbeat is relayed
     /// next, and `beat_from` the node, of all nodes, whose short heartbeat is.
@@ -203,6 +211,9 @@ impl Gossiper {
             flow: Flow::new(&config),
             proofs: Proofs::new(&mut rng, config.max_nodes, config.interval),
             streams: Streams::new(&config),
+            joining: Joining::default(),
+            rejections: Rejections::default(),
+            displaced: Displaced::default(),
             name_check: NameCheck::new(config.interval, &mut rng, now.moment),
             clock: Clock::new(now, &config, &mut rng),
             budget: Budget { parts: 0, ..Budget::OF_A_ROUND },

@@ -97,8 +97,8 @@ pub use failure::silence::Silence;
 pub use flaw::{Flaw, plant};
 pub use gossiper::{Gossiper, Identity, Load, RemoveError, Removed};
 pub use message::{
-    Ack, Age, Body, Cookie, Evidence, Fetch, FetchPieces, Marks, Message, Namesake, News, Padding, Piece,
-    ProcessId, Push, QueryId, Receipt, Refusal, ReplyPart, Rumor, Seen, Sender, Share, ShortHeartbeat,
+    Ack, Age, Body, Cookie, Evidence, Fetch, FetchPieces, Marks, Message, Namesake, Newcomer, News, Padding,
+    Piece, ProcessId, Push, QueryId, Receipt, Refusal, ReplyPart, Rumor, Seen, Sender, Share, ShortHeartbeat,
     ShortHeartbeats, Syn, Window,
 };
 pub use name::{NameError, NodeId, NodeName};
@@ -112,6 +112,7 @@ pub use snapshot::{Forgotten, Member, MemberState, NodeState, Shown, Snapshot, S
 pub use summary::Summary;
 pub use time::{Moment, Time, WallClock};
 pub use topic::{Delivery, Gap, Publication, PublishError, Published, Topic, TopicError, TopicReader};
+pub use transfer::rejections::{RejectedOwner, RejectionCause};
 pub use transport::{Peer, Rejected, StreamEnd, StreamId, Transmit};
 pub use version::{Generation, Heartbeat, HeartbeatState, NOTHING, Revision, Version};
 pub use wire::Seal;

@@ -102,6 +102,8 @@ pub struct Syn {
     /// Sums of the ids of the nodes that are unreachable for the sender. They show the receiver which ones the sender
     /// still takes for live.
     pub unreachable: Vec<u32>,
+    /// Digest entries that the sender cannot reach, because it rejects the updates of their owners.
+    pub rejected: Vec<DigestEntry>,
 }
 
 /// Digest entries in two bytes each. They can be compared, but not read.
@@ -142,6 +144,16 @@ pub struct Ack {
     pub cookie: Option<Cookie>,
     /// How much the sender may write, if that is limited.
     pub share: Option<Share>,
+    /// Present if the sender has not joined its cluster, so that its state may be incomplete.
+    pub newcomer: Option<Newcomer>,
+}
+
+/// What a node that has not joined its cluster tells other newcomers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Newcomer {
+    /// How long ago an informed node last answered the sender, or a newcomer that the sender has heard from. `None` if
+    /// none did lately. In milliseconds on the wire.
+    pub informed_ago: Option<Duration>,
 }
 
 /// How much a node may write while the cluster gets more updates than it can spread. The unit is bytes of keys and

@@ -2,6 +2,8 @@
 
 pub(crate) mod choice;
 pub(crate) mod contacts;
+pub(crate) mod displaced;
+pub(crate) mod joining;
 pub(crate) mod name_check;
 pub(crate) mod paths;
 pub(crate) mod pending;

@@ -5,6 +5,7 @@
 mod campaign;
 mod draw;
 mod shrink;
+mod transfers;
 mod weather;
 
 pub use campaign::{Campaign, Found, Report, Shard};

@@ -16,11 +16,11 @@
 //! | S8 | isolation (P5) | no node knows a node of another cluster |
 //! | S9 | a durable generation (G1) | where there is a disk: a generation is saved before it is sent, each start begins above all generations that were sent, and no acknowledged write is lost |
 //! | S10 | totality | nothing panics, and no step goes on without end |
-//! | S11 | true events | a state and the events since then give what another look shows; no event comes twice; versions rise; incarnations and their ends alternate; a request has one answer, which is true |
+//! | S11 | true events | a state and the events since then give what another look shows; no event comes twice; versions rise; incarnations and their ends alternate; a request has one answer, which is true; a node that says it has joined holds what an informed node held when that one answered it, unless it founded the cluster |
 //! | S12 | whole topics (C1, C2) | a reader gets each message of a publisher once at most, and in order; a gap says how many are missing, and these were older than the retention; a gap of unknown size comes only if the publisher crashed, was forgotten, or had no room for the topic; at the end of the calm, nothing is missing without a gap |
 //! | S13 | the present shows (G5) | what a node announces shows within 300 ms, whatever its disk does |
 //! | S14 | replacements stay (G4) | a process that was told, before it began, that its name's last one is gone does not give way to one in an earlier incarnation |
-//! | L1 | convergence | in the calm, all running nodes are equal within R = 3 (log2 N + ln N) intervals |
+//! | L1 | convergence | in the calm, all running nodes are equal within R = 3 (log2 N + ln N) intervals; while only slow links, narrow paths or unequal limits hinder them, all nodes still join, and hold each owner's state or report that they reject it |
 //! | L2 | islands merge | within the same time, all running nodes know each other |
 //! | L3 | refutation | within the same time, all running nodes are live for each other |
 //! | L4 | no starvation | while one owner writes much, the writes of an owner that writes little are everywhere within R; by push or pull alone, within 2 R |
@@ -45,7 +45,9 @@ mod claims;
 mod copies;
 mod departures;
 mod detection;
+mod flow;
 mod ghost;
+mod joining;
 mod lives;
 mod loads;
 mod names;
@@ -130,6 +132,8 @@ pub(crate) struct Checker {
     /// When the scenario's faults ended.
     calm_since: Option<Moment>,
     topics: topics::Topics,
+    /// The SYNs of nodes that have not joined, by the number of the exchange.
+    join_requests: BTreeMap<u32, Place>,
     /// The faults of links.
     troubles: Vec<troubles::Trouble>,
     broken: Option<Broken>,
@@ -160,6 +164,7 @@ struct View {
     claims: claims::Claims,
     before: names::Predecessor,
     asked: requests::Asked,
+    joining: joining::Joining,
     /// The highest generation that it told, if it has a disk.
     told: tidings_core::Generation,
     /// Whether its disk has lost something since it last ran.
@@ -226,6 +231,7 @@ impl Checker {
         view.touched.clear();
         self.look_at_load(now, place, node, core);
         self.look_at_departure(now, place, core);
+        self.check_join(now, place, node, core);
     }
 
     /// What a node is called in reports.

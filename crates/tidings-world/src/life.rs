@@ -153,6 +153,7 @@ impl Simulation {
     pub(crate) fn hear(&mut self, place: Place, peer: Peer, message: Message) {
         if let Some(checker) = &mut self.checker {
             checker.hears(self.now, place, &message);
+            checker.track_answer(self.now, place, &message);
         }
         let heard = self.tell(place, |core, now| core.handle_message(now, peer, message));
         self.counts.refused += u64::from(heard.is_err());
@@ -239,6 +240,7 @@ impl Simulation {
         let bytes = node.seal.encode(message);
         if let Some(checker) = &mut self.checker {
             checker.sends(self.now, from, node, message, bytes.len());
+            checker.track_join(from, node, message);
         } else {
             assert!(bytes.len() <= node.config.datagram, "a datagram of {} bytes", bytes.len());
         }

@@ -376,6 +376,12 @@ impl Simulation {
         self.boot(place);
     }
 
+    /// Delivers everything that is sent to `address` to a node, as port forwarding does. The node still sends from
+    /// its own address.
+    pub fn forward(&mut self, address: SocketAddr, place: Place) {
+        self.moved.insert(address, place);
+    }
+
     /// Starts another node at the address of a node that is down. `config` may be of another cluster.
     ///
     /// # Panics

@@ -3,6 +3,7 @@
 mod rule;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::Rng;
@@ -34,6 +35,11 @@ pub struct Network {
     pub hold: Duration,
     /// What goes wrong with streams.
     pub streams: StreamFault,
+    /// How many bytes per second each link carries in each direction, if that is limited. Each stream gets this rate,
+    /// and so do all datagrams on a link together.
+    pub bandwidth: Option<NonZeroU32>,
+    /// When each link will have sent the datagrams in its queue, since the start of the simulation.
+    busy_until: BTreeMap<(Place, Place), Duration>,
     rules: BTreeMap<RuleId, Standing>,
     next_rule: u64,
 }
@@ -65,6 +71,8 @@ impl Default for Network {
             held: Share(0),
             hold: Duration::ZERO,
             streams: StreamFault::None,
+            bandwidth: None,
+            busy_until: BTreeMap::new(),
             rules: BTreeMap::new(),
             next_rule: 0,
         }
@@ -128,8 +136,26 @@ impl Network {
             rule.judge(rng, sent, &mut verdict);
         }
         verdict.lost = verdict.lost || happens(rng, self.loss);
+        if !verdict.lost {
+            self.enqueue(sent, &mut verdict);
+        }
         verdict.twice = !verdict.lost && happens(rng, self.duplicates) || verdict.twice;
         verdict
+    }
+
+    /// Delays a datagram behind the earlier ones on a link with limited bandwidth, or drops it if the queue is full.
+    fn enqueue(&mut self, sent: Sent, verdict: &mut Verdict) {
+        const LONGEST_QUEUE: Duration = Duration::from_secs(1);
+        let Some(bandwidth) = self.bandwidth else { return };
+        let busy_until = self.busy_until.entry((sent.from, sent.to)).or_default();
+        let queued = busy_until.saturating_sub(sent.at);
+        if queued > LONGEST_QUEUE {
+            verdict.lost = true;
+            return;
+        }
+        let delay = queued + Duration::from_micros(sent.len as u64 * 1_000_000 / u64::from(bandwidth.get()));
+        *busy_until = sent.at + delay;
+        verdict.late += delay;
     }
 
     pub(crate) fn is_cut(&self, from: Place, to: Place) -> bool {

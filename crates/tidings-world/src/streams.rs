@@ -57,6 +57,13 @@ pub(crate) enum StreamHappening {
     Opened {
         other: End,
     },
+    /// A message that takes several seconds on a slow link, and how many of its bytes are still to be sent.
+    Sending {
+        bytes: Vec<u8>,
+        left: usize,
+    },
+    /// A part of a message arrives.
+    Progress,
     Frame(Vec<u8>),
     Written,
     Closed(StreamEnd),
@@ -108,8 +115,24 @@ impl Simulation {
         let Some(link) = self.streams.links.get_mut(&end) else { return };
         match link.other {
             None => link.waiting.push(bytes),
-            Some(_) => self.send_bytes(end, bytes),
+            Some(_) => self.send_part(end, bytes.len(), bytes),
         }
+    }
+
+    /// Sends one second's worth of the last `left` bytes of a message, or delivers the message if less is left.
+    fn send_part(&mut self, end: End, left: usize, bytes: Vec<u8>) {
+        let Some(other) = self.streams.links.get(&end).and_then(|link| link.other) else { return };
+        let per_second = self.network.bandwidth.map_or(usize::MAX, |bandwidth| bandwidth.get() as usize);
+        if left <= per_second {
+            return self.send_bytes(end, bytes);
+        }
+        let at = self.now + Duration::from_secs(1);
+        if self.network.stream_fault(end.place, other.place) != StreamFault::Stalled
+            && !self.network.is_cut(end.place, other.place)
+        {
+            self.happens(at, other, StreamHappening::Progress);
+        }
+        self.happens(at, end, StreamHappening::Sending { bytes, left: left - per_second });
     }
 
     fn send_bytes(&mut self, end: End, bytes: Vec<u8>) {
@@ -165,6 +188,10 @@ impl Simulation {
                 link.other = Some(other);
                 let waiting = std::mem::take(&mut link.waiting);
                 waiting.into_iter().for_each(|bytes| self.send_bytes(end, bytes));
+            }
+            StreamHappening::Sending { bytes, left } => self.send_part(end, left, bytes),
+            StreamHappening::Progress => {
+                self.tell(place, |core, now| core.handle_stream_progress(now, stream));
             }
             StreamHappening::Frame(bytes) => self.frame_arrives(end, &bytes),
             StreamHappening::Again(Lost::Bytes(bytes)) => self.send_bytes(end, bytes),

@@ -23,6 +23,8 @@ pub struct Silence {
     /// Whether this node has received no message from any node for three intervals. Then its own network is the
     /// likelier cause.
     pub is_alone: bool,
+    /// Nodes whose updates this node rejects, sorted by name. They may answer, but their keys are out of date here.
+    pub rejected: Vec<NodeName>,
 }
 
 impl Silence {
@@ -63,6 +65,7 @@ impl Rules<'_> {
             nodes: self.sorted_names(silent.iter().copied()),
             one_way,
             is_alone,
+            ..Silence::default()
         }
     }
 

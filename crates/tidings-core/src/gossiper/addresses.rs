@@ -17,6 +17,7 @@ impl Gossiper {
     pub fn handle_moved(&mut self, now: Time, name: &NodeName, address: SocketAddr) {
         self.enter(now);
         self.cluster.move_to(name.id(), address);
+        self.displaced.remove(name.id());
         if *name == *self.name() {
             self.hurry(now);
         } else {
@@ -63,18 +64,46 @@ impl Gossiper {
     }
 
     /// `id` answered at `address`. If it lately did not answer at its known address, that was wrong, and this is its
-    /// address now.
+    /// address now. The address that it advertises takes precedence whenever it answers there.
     pub(super) fn find(&mut self, id: NodeId, address: SocketAddr) {
         let Some(endpoint) = self.cluster.endpoint(id) else { return };
         let AddressDoubt { seen_at, missed } = self.contacts.astray(id);
         let is_home = endpoint.address() == address;
-        if !is_home && missed >= MISSES {
+        let is_advertised = self.displaced.advertised(id) == Some(address);
+        if is_advertised {
+            self.displaced.remove(id);
+        } else if !is_home && missed >= MISSES {
+            self.displaced.insert(id, endpoint.address(), self.cluster.round());
+        }
+        if is_advertised || !is_home && missed >= MISSES {
             self.cluster.move_to(id, address);
             self.look_whether_it_is_reached(id);
         }
-        if is_home || missed >= MISSES {
+        if is_home || is_advertised || missed >= MISSES {
             self.contacts.set_astray(id, AddressDoubt { seen_at, missed: 0 });
         }
+    }
+
+    /// Tries an advertised address that another one has replaced. A missing answer counts against no node.
+    pub(super) fn retry_advertised_address(&mut self, now: Time) {
+        if self.contacts.has_neighbours() {
+            return; // Only the configured addresses may be contacted.
+        }
+        if let Some(address) = self.displaced.next_to_try(&self.cluster) {
+            self.ask(now, address, None, None, self.config.datagram.min(512));
+        }
+    }
+
+    /// The address to which streams to `id` go. If only the port differs from the advertised one, NAT chose that port
+    /// for a UDP flow, and TCP does not get through there.
+    pub(super) fn stream_address(&self, id: NodeId) -> Option<SocketAddr> {
+        let address = self.cluster.endpoint(id)?.address();
+        Some(
+            self.displaced
+                .advertised(id)
+                .filter(|advertised| advertised.ip() == address.ip())
+                .unwrap_or(address),
+        )
     }
 
     /// The address at which to try `id`. If it does not answer at its known address, that one and the one that it was
@@ -113,6 +142,7 @@ impl Gossiper {
     /// `id` is in a new life. What this node knows of its addresses from earlier lives is dropped.
     pub(super) fn look_where_it_is_now(&mut self, id: NodeId) {
         let Some(life) = self.cluster.endpoint(id).map(|endpoint| endpoint.generation()) else { return };
+        self.displaced.remove(id);
         let seen_at = self.contacts.astray(id).seen_at.filter(|(_, seen_in)| *seen_in >= life);
         self.contacts.set_astray(id, AddressDoubt { seen_at, missed: 0 });
         self.look_whether_it_is_reached(id);

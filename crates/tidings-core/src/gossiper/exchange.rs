@@ -43,6 +43,7 @@ impl Gossiper {
         if let Err(rejected) = refused {
             self.drop_for(rejected.reason());
         }
+        self.check_join_targets();
         self.settle(now);
         refused
     }
@@ -150,6 +151,7 @@ impl Gossiper {
         self.hear_heads(now, &syn.heads);
         self.hear_evidence(now, sender.id, &syn.evidence);
         self.hear_lines(now, &syn.lines);
+        self.on_reported_rejections(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
             self.keep_sketch();
@@ -179,6 +181,8 @@ impl Gossiper {
         if (is_cut || !ack.large.is_empty()) && room < datagram {
             ack.cookie = Some(self.proofs.cookie(from, now.moment));
         }
+        // The room kept for the greeting is an upper bound that leaves enough for this section.
+        ack.newcomer = self.newcomer_section(now);
         if is_peer {
             self.flow.told(sender.id, is_late);
         }
@@ -284,6 +288,8 @@ impl Gossiper {
         self.flow.hear_share(ack.share, now.moment);
         let besides = self.explain(&exchange, &line_of(sender), ack);
         self.is_settled |= !self.wide;
+        let needs_everything = self.on_join_answer(now, sender, &exchange, ack);
+        self.rejections.on_owner_answer(&line_of(sender));
         if !self.wide {
             self.sketched = 0;
         }
@@ -299,7 +305,8 @@ impl Gossiper {
             self.ask_later(line);
         }
         self.hear_confirmation(&line_of(sender), &exchange, ack);
-        let fetches = self.fetch(now, exchange.to, sender.id, &ack.large, ack.has_much);
+        let large = self.large_or_rejected(ack);
+        let fetches = self.fetch(now, exchange.to, sender.id, &large, ack.has_much || needs_everything);
         // Of several datagrams, the last may come first. In the modes push and pull, it may take many rounds until this
         // node asks there again.
         let is_left = |line: &DigestEntry| self.cluster.compare(line) == Ordering::Less;
@@ -311,7 +318,7 @@ impl Gossiper {
         let has_more = ack.cookie.is_some() || (is_cut && !ack.deltas.is_empty() && !fetches);
         if has_more && self.budget.repeats > 0 {
             self.budget.repeats -= 1;
-            self.ask(now, exchange.to, exchange.with, ack.cookie, self.config.datagram);
+            self.ask(now, exchange.to, exchange.with, ack.cookie, self.room_to(exchange.with));
         }
         Ok(())
     }

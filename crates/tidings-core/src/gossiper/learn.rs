@@ -21,6 +21,8 @@ pub(super) struct Brought {
     pub news: bool,
     /// Whether a delta builds upon versions that are missing here.
     pub gap: bool,
+    /// Whether a delta was rejected because of this node's limits.
+    pub rejected: bool,
 }
 
 impl Gossiper {
@@ -161,6 +163,7 @@ impl Gossiper {
             Learned::Nothing => return,
             Learned::Refused(reason) => {
                 self.rumors.forget(id);
+                brought.rejected |= self.on_refused_delta(now, delta, reason);
                 return self.drop_for(reason);
             }
             Learned::Gap => {
@@ -190,6 +193,7 @@ impl Gossiper {
             Learned::Forgotten(certificate) => return self.forget(now, id, certificate),
         };
         self.streams.help(id);
+        self.rejections.on_update(&self.cluster, id);
         brought.news = true;
         self.heat(now, &before, from);
         self.hear_changes(now, id, changes);

@@ -79,6 +79,9 @@ impl Gossiper {
         let (ids, addresses) = self.choose();
         ids.into_iter().flatten().for_each(|id| self.gossip_with(now, id));
         addresses.into_iter().flatten().for_each(|address| self.gossip_at(now, address, None));
+        self.search_for_informed_node(now);
+        self.retry_advertised_address(now);
+        self.rejections.expire(&self.cluster, now.moment);
     }
 
     /// The partners that the three rules choose: known nodes, and addresses.
@@ -150,8 +153,10 @@ impl Gossiper {
 
     /// Gossips with the node at `address`, which should be `with`.
     fn gossip_at(&mut self, now: Time, address: SocketAddr, with: Option<NodeId>) {
+        // Only an answer shows whether a node is informed, or has updates that others reject.
+        let needs_answer = !self.is_accepted() || !self.has_joined() || !self.rejections.is_empty();
         match self.config.mode {
-            Mode::Push if self.is_accepted() => self.push(now, address, None, self.room_to(with)),
+            Mode::Push if !needs_answer => self.push(now, address, None, self.room_to(with)),
             Mode::PushPull | Mode::Pull | Mode::Push => self.begin_exchange(now, address, with),
         }
     }
@@ -208,7 +213,9 @@ impl Gossiper {
         let depth = self.depth(is_live);
         // A leaving node has to hear what the other one lacks of its departure.
         let is_pull = self.config.mode != Mode::PushPull && self.farewell.is_none();
-        let syn = digest::syn(&self.cluster, signs, SynKind { is_pull, cookie, depth }, room);
+        let (rejected, room) = self.rejections_to_report(room);
+        let mut syn = digest::syn(&self.cluster, signs, SynKind { is_pull, cookie, depth }, room);
+        syn.rejected = rejected;
         self.turn_window(syn.window.as_ref());
         let fails = Some(now.moment + self.round_trips.patience(with, self.config.interval));
         let generation = self.cluster.own().generation();

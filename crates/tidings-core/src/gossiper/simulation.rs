@@ -133,6 +133,7 @@ impl Gossiper {
         self.head_from = self.rng.below(self.cluster.live().len().max(1));
         self.beat_from = self.head_from;
         (self.wide, self.is_settled) = (false, true);
+        self.joining.finish();
         self.settle(now);
     }
 }

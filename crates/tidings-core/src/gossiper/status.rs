@@ -73,7 +73,8 @@ impl Gossiper {
     /// unreachable.
     #[must_use]
     pub fn silent(&self, now: Moment) -> Silence {
-        self.rules(now).silent()
+        let rejected = self.rejected_owners().into_iter().map(|owner| owner.name).collect();
+        Silence { rejected, ..self.rules(now).silent() }
     }
 
     /// Nodes that only smaller datagrams reach than configured, with the largest size in bytes that does.
@@ -136,10 +137,10 @@ impl Gossiper {
         if self.partners().is_empty() { Duration::ZERO } else { now.since(self.clock.caught_up) }
     }
 
-    /// Whether this node ever had all that another node had.
+    /// Whether this node has fetched the state of an informed node, or has founded a cluster that others take part in.
     #[must_use]
     pub fn has_joined(&self) -> bool {
-        self.is_settled
+        self.joining.has_joined()
     }
 
     /// Whether a node ever answered at the address `seed`, or a live node is known to be there.

@@ -7,14 +7,18 @@ use std::time::Duration;
 use super::Gossiper;
 use super::call::Received;
 use crate::cluster::endpoint::EndpointState;
+use crate::delta::Delta;
 use crate::digest_entry::DigestEntry;
 use crate::event::EventKind;
-use crate::message::{Body, Fetch, FetchPieces, Message, News, Piece, Sender};
+use crate::message::{Body, Fetch, FetchPieces, Message, News, Piece, Sender, Window};
 use crate::name::NodeId;
 use crate::query::Way;
+use crate::replica::Limits;
 use crate::time::{Moment, Time};
+use crate::transfer::backlog::{Appended, Backlog};
 use crate::transfer::pieces::{Put, Request};
-use crate::transfer::streams::{Fetching, Scope, Streams};
+use crate::transfer::rejections::RejectionCause;
+use crate::transfer::streams::{Fetching, Scope};
 use crate::transport::{Rejected, StreamEnd, StreamId, Transmit};
 use crate::version::{Heartbeat, HeartbeatState};
 use crate::wire::size;
@@ -50,6 +54,14 @@ impl Gossiper {
         self.settle(now);
     }
 
+    /// Says that some kilobytes of a message have arrived on `stream`. Without this, a stream on which a message takes
+    /// more than ten seconds counts as stalled.
+    pub fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
+        self.enter(now);
+        self.streams.advance(stream, now.moment);
+        self.settle(now);
+    }
+
     /// Says that `stream` ended by itself.
     pub fn handle_stream_closed(&mut self, now: Time, stream: StreamId, end: StreamEnd) {
         self.enter(now);
@@ -77,15 +89,25 @@ impl Gossiper {
         large: &[DigestEntry],
         has_much: bool,
     ) -> bool {
-        let wanted = |line: &&DigestEntry| self.wants(now, line);
-        let lines: Vec<DigestEntry> =
-            large.iter().filter(wanted).map(|line| self.cluster.line(line.id)).collect();
+        // A stream for everything brings the large owners too. A second copy would halve the speed of a slow link.
+        let is_covered =
+            |fetching: &Fetching| fetching.has_much && (fetching.with == id || !self.has_joined());
+        if self.streams.fetching.values().any(is_covered) {
+            return true;
+        }
+        let mut lines = Vec::new();
+        for offered in large {
+            if self.wants(now, offered) {
+                self.rejections.on_fetch(offered, now.moment);
+                lines.push(self.cluster.line(offered.id));
+            }
+        }
         let is_futile = self.streams.is_futile((id, Scope::Everything), now.moment);
         let has_much = has_much && !is_futile && !self.streams.is_fetching_much();
         if lines.is_empty() && !has_much {
             return self.streams.is_fetching_much();
         }
-        let to = self.cluster.endpoint(id).map_or(from, |endpoint| endpoint.address());
+        let to = self.stream_address(id).unwrap_or(from);
         if self.streams.is_blocked(to, now.moment) {
             lines.into_iter().for_each(|line| self.fetch_in_pieces(now, from, line));
             return false;
@@ -93,11 +115,24 @@ impl Gossiper {
         let owners: BTreeSet<_> = lines.iter().map(|line| line.id).collect();
         let opened = self.streams.open(to, id, owners, has_much, now.moment);
         if let Some(stream) = opened {
-            let window = has_much.then(|| digest::window(&self.cluster, NodeId(0), REQUEST)).flatten();
+            let window = has_much.then(|| self.window_to_fetch()).flatten();
+            if window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX)) {
+                self.joining.on_full_fetch(stream, id);
+            }
             self.outbox.transmits.push_back(Transmit::Open { stream, to });
             self.send(stream, Body::Fetch(Fetch { lines, window }));
         }
         self.streams.is_fetching_much()
+    }
+
+    /// All that this node holds, for a request for everything. It skips the updates that this node has rejected, which
+    /// could fill the stream.
+    fn window_to_fetch(&self) -> Option<Window> {
+        let mut window = digest::window(&self.cluster, NodeId(0), REQUEST)?;
+        for entry in &mut window.lines {
+            *entry = self.rejections.missing(entry.id).unwrap_or(*entry);
+        }
+        Some(window)
     }
 
     /// Whether this node would fetch the state that `line` names.
@@ -107,7 +142,8 @@ impl Gossiper {
             && bounds::is_believable(now.wall, head, line.max)
             && self.cluster.compare(line).is_lt()
             && !self.streams.is_fetching(line.id)
-            && !self.streams.is_futile((line.id, Scope::Owner), now.moment)
+            && (!self.streams.is_futile((line.id, Scope::Owner), now.moment)
+                || self.rejections.is_worth_refetching(line, now.moment))
     }
 
     fn send(&mut self, stream: StreamId, body: Body) {
@@ -204,28 +240,39 @@ impl Gossiper {
             lacks.pop_front();
         }
         let is_over = deltas.is_empty();
+        let len = deltas.iter().map(size::delta).sum();
         self.send(stream, Body::Ack2(News { deltas, ..News::default() }));
         if is_over {
             let told = self.streams.serving.get(&stream).and_then(|serving| serving.told);
             told.into_iter().for_each(|first| self.flow.served(now.moment.since(first)));
             self.close(stream);
         } else if let Some(serving) = self.streams.serving.get_mut(&stream) {
-            serving.told.get_or_insert(now.moment);
+            serving.on_answer(len, now.moment);
         }
     }
 
     fn receive_fetched(&mut self, now: Time, stream: StreamId, len: usize, sender: Sender, news: &News) {
-        self.streams.advance(stream, now.moment);
-        self.expect_strangers(now, &news.deltas, &[], true);
+        let delay =
+            self.streams.fetching.get_mut(&stream).and_then(|fetching| fetching.on_message(now.moment));
+        // After a long delay, an old heartbeat is not just a sign of a cluster that is larger than known so far.
+        self.expect_strangers(now, &news.deltas, &[], delay.is_none());
         let before: Vec<DigestEntry> =
             news.deltas.iter().map(|delta| self.cluster.line(delta.owner)).collect();
-        self.apply(now, sender.id, Way::Stream, &news.deltas);
+        let mut is_hopeless = false;
+        for delta in &news.deltas {
+            // The sender has run until just now. Any other owner may have crashed while its heartbeat was on its way.
+            let aged = delay.filter(|_| delta.owner != sender.id).map(|delay| aged(delta, delay));
+            is_hopeless |= !self.apply_fetched(now, stream, sender.id, aged.as_ref().unwrap_or(delta));
+        }
         let brought = before.iter().filter(|line| self.cluster.compare(line).is_gt()).map(|line| line.id);
         let brought: Vec<_> = brought.collect();
         let Some(fetching) = self.streams.fetching.get_mut(&stream) else { return };
         fetching.brought.extend(brought);
         fetching.bytes += len;
         if news.deltas.is_empty() {
+            self.joining.on_stream_complete(stream, (sender.id, sender.head.generation));
+        }
+        if news.deltas.is_empty() || is_hopeless && !fetching.has_much && fetching.owners.len() == 1 {
             let Fetching { to, with, owners, brought, has_much, .. } = fetching;
             let (to, with, is_futile) = (*to, *with, *has_much && brought.is_empty());
             let futile: Vec<_> = owners.difference(brought).map(|&owner| (owner, Scope::Owner)).collect();
@@ -233,9 +280,33 @@ impl Gossiper {
             futile.into_iter().chain(everything).for_each(|what| self.streams.give_up(what, now.moment));
             self.streams.succeed(to);
             self.close(stream);
-        } else if fetching.bytes > Streams::MOST_BYTES {
+        } else if fetching.is_spent(now.moment) {
             self.close(stream);
         }
+    }
+
+    /// Applies a delta from `stream`, or adds it to the stream's backlog. Returns `false` if the owner turns out to be
+    /// too large whatever follows.
+    fn apply_fetched(&mut self, now: Time, stream: StreamId, from: NodeId, delta: &Delta) -> bool {
+        let limits = Limits { keys: 2 * self.config.max_keys, bytes: 2 * self.config.max_bytes };
+        let backlog = self.streams.fetching.get_mut(&stream).and_then(|fetching| fetching.backlog.take());
+        let backlog = backlog.filter(|backlog| backlog.is_continued_by(delta));
+        let backlog = match backlog.map(|backlog| backlog.append(delta, limits)) {
+            Some(Appended::TooLarge) => return false,
+            Some(Appended::Partial(backlog)) => Some(backlog),
+            Some(Appended::Complete(whole)) => {
+                self.apply(now, from, Way::Stream, &[whole]);
+                None
+            }
+            None => {
+                let brought = self.apply(now, from, Way::Stream, std::slice::from_ref(delta));
+                (brought.rejected && delta.through < delta.max).then(|| Backlog::new(delta.clone()))
+            }
+        };
+        if let Some(fetching) = self.streams.fetching.get_mut(&stream) {
+            fetching.backlog = backlog;
+        }
+        true
     }
 
     /// Ends the streams whose time has run out, and asks again for pieces that did not come.
@@ -246,12 +317,11 @@ impl Gossiper {
         for stream in self.streams.overdue(now.moment) {
             let fetching = self.streams.fetching.remove(&stream);
             self.close(stream);
-            if let Some(fetching) = fetching.filter(|fetching| Streams::has_stalled(fetching, now.moment)) {
+            if let Some(fetching) = fetching {
                 self.stream_failed(now, fetching, StreamEnd::Stalled);
             }
         }
-        let retry_at = now.moment + self.round_trips.patience(None, self.config.interval);
-        for request in self.streams.assemblies.retry(now.moment, retry_at) {
+        for request in self.streams.assemblies.retry(now.moment, self.piece_timeout()) {
             self.ask_for_pieces(request);
         }
     }
@@ -262,6 +332,7 @@ impl Gossiper {
         self.drop_for("stream_failed");
         if self.streams.fail(to, end, now.moment) {
             self.say(now, with, EventKind::StreamFailed { address: to, end });
+            let to = self.cluster.endpoint(with).map_or(to, EndpointState::address);
             for owner in owners {
                 let line = self.cluster.line(owner);
                 self.fetch_in_pieces(now, to, line);
@@ -269,10 +340,15 @@ impl Gossiper {
         }
     }
 
+    /// How long to wait for the next piece before asking again.
+    fn piece_timeout(&self) -> Duration {
+        self.round_trips.patience(None, self.config.interval)
+    }
+
     fn fetch_in_pieces(&mut self, now: Time, to: SocketAddr, line: DigestEntry) {
         #[allow(clippy::cast_possible_truncation)] // The low half of a random word is as random.
         let number = self.rng.word() as u32;
-        let retry_at = now.moment + self.round_trips.patience(None, self.config.interval);
+        let retry_at = now.moment + self.piece_timeout();
         let request = self.streams.assemblies.begin(line, to, number, now.moment, retry_at);
         if let Some(request) = request {
             self.ask_for_pieces(request);
@@ -289,11 +365,13 @@ impl Gossiper {
         received: &Received,
         fetch: FetchPieces,
     ) -> Result<(), Rejected> {
-        let &Received { now, from, exchange, .. } = received;
+        let &Received { now, from, sender, exchange, .. } = received;
         if !self.proofs.is_proved(from, now.moment) {
             return Err(Rejected::Unproved);
         }
-        let room = self.config.datagram.min(1_200) - size::GREETING - size::PIECE;
+        let datagram = self.room_to(Some(sender.id)).min(1_200);
+        self.paths.on_piece_request(sender.id, &fetch, datagram, now.moment);
+        let room = datagram.min(self.paths.room(sender.id, now.moment)) - size::GREETING - size::PIECE;
         let cluster = &self.cluster;
         let cut = || {
             let mut delta = cluster.delta(&fetch.line, now.moment, cluster.next_room(&fetch.line))?;
@@ -311,17 +389,32 @@ impl Gossiper {
 
     pub(super) fn receive_piece(&mut self, received: &Received, piece: &Piece) -> Result<(), Rejected> {
         let &Received { now, from, sender, exchange, .. } = received;
-        let retry_at = now.moment + self.round_trips.patience(None, self.config.interval);
-        match self.streams.assemblies.put(from, exchange, piece, retry_at) {
+        match self.streams.assemblies.put(from, exchange, piece, now.moment, self.piece_timeout()) {
             Put::Unasked => return Err(Rejected::Unsolicited),
             Put::Wait => {}
             Put::Ask(request) => self.ask_for_pieces(request),
             Put::Whole(delta) => {
                 self.hear(now, sender);
-                self.apply(now, sender.id, Way::Stream, &[*delta]);
+                if self.apply(now, sender.id, Way::Stream, &[*delta]).rejected {
+                    self.streams.give_up((piece.line.id, Scope::Owner), now.moment);
+                }
+            }
+            Put::TooLong(missing, name) => {
+                self.reject(now, missing, name, RejectionCause::Bytes);
+                self.streams.give_up((missing.id, Scope::Owner), now.moment);
+                self.drop_for("too_large");
             }
             Put::Bad(reason) => self.drop_for(reason),
         }
         Ok(())
     }
+}
+
+/// `delta` with a heartbeat that is older by `delay`.
+fn aged(delta: &Delta, delay: Duration) -> Delta {
+    let mut delta = delta.clone();
+    if let Some(introduction) = &mut delta.introduction {
+        introduction.age = introduction.age.saturating_add(delay);
+    }
+    delta
 }

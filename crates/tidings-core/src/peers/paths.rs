@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::delta::Delta;
+use crate::digest_entry::DigestEntry;
+use crate::message::FetchPieces;
 use crate::name::NodeId;
 use crate::time::Moment;
 use crate::version::Version;
@@ -20,6 +22,8 @@ const MOST: usize = 1_024;
 const LASTS: Duration = Duration::from_secs(600);
 /// How many of the deltas that were sent are remembered.
 const TOLD: usize = 8;
+/// Of how many owners the last request for pieces is remembered: as many as a node assembles at a time.
+const REQUESTS: usize = 4;
 
 /// The paths to nodes that were lately told something.
 #[derive(Debug, Default)]
@@ -36,6 +40,29 @@ struct Path {
     strikes: u8,
     /// The size that gets through, if larger ones do not, and until when that is believed.
     narrow: Option<(usize, Moment)>,
+    /// The node's last requests for pieces, oldest first.
+    requests: Vec<PieceRequest>,
+}
+
+/// A request for pieces, and how often in a row it was repeated.
+#[derive(Debug)]
+struct PieceRequest {
+    entry: DigestEntry,
+    offset: u32,
+    repeats: u8,
+}
+
+impl Path {
+    /// Lowers the size if datagrams of `len` bytes were lost `strikes` times in a row. Returns whether it did.
+    fn narrow_if_lost(&mut self, len: usize, strikes: u8, now: Moment) -> bool {
+        let room = self.narrow.filter(|(_, until)| *until > now).map_or(usize::MAX, |(size, _)| size);
+        let mut sizes = SIZES.into_iter().zip(STRIKES);
+        let Some((size, _)) = sizes.find(|&(size, enough)| size < len.min(room) && strikes >= enough) else {
+            return false;
+        };
+        self.narrow = Some((size, now + LASTS));
+        true
+    }
 }
 
 impl Paths {
@@ -58,17 +85,31 @@ impl Paths {
         let told = || deltas.iter().map(|delta| (delta.owner, delta.after()));
         let is_lost = told().any(|one| path.told.contains(&one));
         path.strikes = if is_lost { path.strikes.saturating_add(1) } else { 0 };
-        for (size, strikes) in SIZES.into_iter().zip(STRIKES) {
-            if path.len > size
-                && path.strikes >= strikes
-                && path.narrow.is_none_or(|(narrow, _)| narrow > size)
-            {
-                (path.narrow, path.strikes) = (Some((size, now + LASTS)), 0);
-            }
+        if path.narrow_if_lost(path.len, path.strikes, now) {
+            path.strikes = 0;
         }
         path.told = told().take(TOLD).collect();
         path.len = size::GREETING + deltas.iter().map(size::delta).sum::<usize>();
         path.at = now;
+    }
+
+    /// Records that `id` asks for pieces, which go in datagrams of `len` bytes. If it asks for the same offset again,
+    /// the piece there was lost.
+    pub(crate) fn on_piece_request(&mut self, id: NodeId, fetch: &FetchPieces, len: usize, now: Moment) {
+        if self.0.len() >= MOST && !self.0.contains_key(&id) {
+            return;
+        }
+        let path = self.0.entry(id).or_default();
+        let earlier = path.requests.extract_if(.., |request| request.entry.id == fetch.line.id).next();
+        let same = earlier.filter(|request| (request.entry, request.offset) == (fetch.line, fetch.offset));
+        let mut repeats = same.map_or(0, |request| request.repeats.saturating_add(1));
+        if path.narrow_if_lost(len, repeats, now) {
+            repeats = 0;
+        }
+        if path.requests.len() == REQUESTS {
+            path.requests.remove(0);
+        }
+        path.requests.push(PieceRequest { entry: fetch.line, offset: fetch.offset, repeats });
     }
 
     /// The nodes that only smaller datagrams than `datagram` reach, and the size that does.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::delta::Delta;
 use crate::digest_entry::DigestEntry;
 use crate::message::{FetchPieces, Piece};
-use crate::name::NodeId;
+use crate::name::{NodeId, NodeName};
 use crate::time::Moment;
 use crate::wire;
 
@@ -15,9 +15,10 @@ use crate::wire;
 const BURST: u32 = 16;
 /// Fewest bytes of a piece, unless it is the last one. Even the smallest datagram has room for more.
 const LEAST: usize = 256;
-/// How long the pieces of a delta are awaited. The rate is in bytes a second, and gives longer deltas more time.
-const PATIENCE: Duration = Duration::from_secs(15);
-const LEAST_RATE: u32 = 32 << 10;
+/// How long an assembly may go without progress. There is no limit on its whole time, since links can be slow.
+const STALL: Duration = Duration::from_secs(10);
+/// The longest wait before pieces are asked for again, unless a round trip takes longer.
+const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Deltas that are being put together, by their owners.
 ///
@@ -34,7 +35,7 @@ struct Assembly {
     line: DigestEntry,
     to: SocketAddr,
     number: u32,
-    /// When the delta is given up. Longer deltas have more time.
+    /// When the delta is given up, unless more of it arrives before that.
     ends: Moment,
     retry_at: Moment,
     tries: u32,
@@ -43,8 +44,8 @@ struct Assembly {
     /// The bytes that came in without a gap, and the pieces that came in beyond one.
     bytes: Vec<u8>,
     ahead: BTreeMap<u32, Vec<u8>>,
-    /// How many more pieces of the last burst may come.
-    awaited: u32,
+    /// How many more new pieces the last burst may bring.
+    awaited: usize,
 }
 
 /// A request for pieces, and where it goes.
@@ -64,13 +65,16 @@ pub(crate) enum Put {
     Ask(Request),
     /// It was the last one. The delta is whole.
     Whole(Box<Delta>),
-    /// The bytes are no valid delta, or are too many. This is the reason under which that is counted.
+    /// The delta is longer than this node accepts. It would have led to this digest entry, of an owner with this name.
+    TooLong(DigestEntry, Option<NodeName>),
+    /// The bytes are no valid delta. This is the reason under which that is counted.
     Bad(&'static str),
 }
 
 impl Assembly {
     fn request(&mut self, retry_at: Moment) -> Request {
-        (self.retry_at, self.awaited) = (retry_at, BURST);
+        self.retry_at = retry_at;
+        self.awaited = (BURST as usize).saturating_sub(self.ahead.len()).max(1);
         let offset = u32::try_from(self.bytes.len()).expect("no more than a whole");
         Request {
             to: self.to,
@@ -79,25 +83,32 @@ impl Assembly {
         }
     }
 
-    /// Takes `piece`. Pieces may come in any order.
-    fn take(&mut self, piece: &Piece) {
+    /// Takes `piece`, and returns whether it is new. Pieces may come in any order, and may overlap if the sender has
+    /// changed their size.
+    fn take(&mut self, piece: &Piece, now: Moment) -> bool {
         let whole = (piece.total, piece.checksum);
-        if self.whole.is_none() {
-            self.ends = self.ends + Duration::from_secs(u64::from(piece.total / LEAST_RATE));
-        }
         if self.whole.replace(whole) != Some(whole) {
             // The owner wrote again, so that earlier pieces are of no use.
             self.bytes.clear();
             self.ahead.clear();
         }
+        let (start, assembled) = (piece.offset as usize, self.bytes.len());
+        let has_room = start <= assembled || self.ahead.len() < BURST as usize;
+        if start + piece.bytes.len() <= assembled || self.ahead.contains_key(&piece.offset) || !has_room {
+            return false;
+        }
         self.awaited = self.awaited.saturating_sub(1);
-        if self.ahead.len() < BURST as usize && piece.offset as usize >= self.bytes.len() {
-            self.ahead.insert(piece.offset, piece.bytes.clone());
-        }
-        while let Some(next) = u32::try_from(self.bytes.len()).ok().and_then(|end| self.ahead.remove(&end)) {
-            self.bytes.extend_from_slice(&next);
+        self.ahead.insert(piece.offset, piece.bytes.clone());
+        while let Some(next) =
+            self.ahead.first_entry().filter(|next| *next.key() as usize <= self.bytes.len())
+        {
+            let (offset, bytes) = next.remove_entry();
+            let overlap = self.bytes.len() - offset as usize;
+            self.bytes.extend_from_slice(bytes.get(overlap..).unwrap_or_default());
             self.tries = 0;
+            self.ends = now + STALL;
         }
+        true
     }
 }
 
@@ -112,6 +123,10 @@ impl Assemblies {
 
     pub(crate) fn is_fetching(&self, owner: NodeId) -> bool {
         self.parts.contains_key(&owner)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.parts.is_empty()
     }
 
     /// Begins to fetch the delta for a node at `line` from `to`, under `number`. `None` if enough is being fetched.
@@ -130,7 +145,7 @@ impl Assemblies {
             line,
             to,
             number,
-            ends: now + PATIENCE,
+            ends: now + STALL,
             retry_at,
             tries: 0,
             whole: None,
@@ -143,21 +158,42 @@ impl Assemblies {
         Some(request)
     }
 
-    /// Takes a piece that came from `from`, under `number`.
-    pub(crate) fn put(&mut self, from: SocketAddr, number: u32, piece: &Piece, retry_at: Moment) -> Put {
+    /// Takes a piece that came from `from`, under `number`. The next piece is awaited for `timeout`.
+    pub(crate) fn put(
+        &mut self,
+        from: SocketAddr,
+        number: u32,
+        piece: &Piece,
+        now: Moment,
+        timeout: Duration,
+    ) -> Put {
         let owner = piece.line.id;
         let asked = |assembly: &&mut Assembly| {
             (assembly.to, assembly.number, assembly.line) == (from, number, piece.line)
         };
         let Some(assembly) = self.parts.get_mut(&owner).filter(asked) else { return Put::Unasked };
         let is_last = piece.offset as usize + piece.bytes.len() == piece.total as usize;
-        if piece.total as usize > self.longest || (piece.bytes.len() < LEAST && !is_last) {
+        if piece.total as usize > self.longest {
+            if piece.offset > 0 {
+                return Put::Wait; // Only the first piece says whose delta this is.
+            }
+            self.parts.remove(&owner);
+            return match wire::read_delta_owner(&piece.bytes) {
+                Ok((entry, name)) if entry.id == owner => Put::TooLong(entry, name),
+                Ok(_) | Err(_) => Put::Bad("too_large"),
+            };
+        }
+        if piece.bytes.len() < LEAST && !is_last {
             self.parts.remove(&owner);
             return Put::Bad("too_large");
         }
-        assembly.take(piece);
+        if !assembly.take(piece, now) {
+            return Put::Wait;
+        }
         if assembly.bytes.len() < piece.total as usize {
-            return if assembly.awaited == 0 { Put::Ask(assembly.request(retry_at)) } else { Put::Wait };
+            // On a slow link, the rest of the burst is still on its way. Asking again would only fill the link.
+            assembly.retry_at = now + timeout;
+            return if assembly.awaited == 0 { Put::Ask(assembly.request(now + timeout)) } else { Put::Wait };
         }
         let Some(assembly) = self.parts.remove(&owner) else { return Put::Unasked };
         if crc32fast::hash(&assembly.bytes) != piece.checksum {
@@ -172,14 +208,16 @@ impl Assemblies {
         }
     }
 
-    /// The requests to repeat at `now`. A delta that was asked for too often is given up.
-    pub(crate) fn retry(&mut self, now: Moment, retry_at: Moment) -> Vec<Request> {
+    /// The requests to repeat at `now`. The wait for an answer starts at `timeout`, and doubles with each repetition. A
+    /// delta that was asked for too often is given up.
+    pub(crate) fn retry(&mut self, now: Moment, timeout: Duration) -> Vec<Request> {
         for assembly in self.parts.values_mut().filter(|assembly| assembly.retry_at <= now) {
             assembly.tries += 1;
         }
         self.parts.retain(|_, assembly| assembly.tries <= Self::TRIES && assembly.ends > now);
         let due = self.parts.values_mut().filter(|assembly| assembly.retry_at <= now);
-        due.map(|assembly| assembly.request(retry_at)).collect()
+        let backoff = |tries: u32| (timeout * (1 << tries)).min(LONGEST_BACKOFF).max(timeout);
+        due.map(|assembly| assembly.request(now + backoff(assembly.tries))).collect()
     }
 
     pub(crate) fn next_retry(&self) -> Option<Moment> {

@@ -8,6 +8,7 @@ use crate::config::Config;
 use crate::digest_entry::DigestEntry;
 use crate::name::NodeId;
 use crate::time::Moment;
+use crate::transfer::backlog::Backlog;
 use crate::transfer::pieces::{Assemblies, Cuts};
 use crate::transport::{StreamEnd, StreamId};
 
@@ -38,7 +39,13 @@ pub(crate) struct Fetching {
     /// The owners of which news came.
     pub brought: BTreeSet<NodeId>,
     pub bytes: usize,
-    time: Deadline,
+    /// The deltas of an owner that do not fit one by one.
+    pub backlog: Option<Backlog>,
+    opened: Moment,
+    /// When the last whole message arrived, or the stream was opened.
+    last_message: Moment,
+    /// When it counts as stalled, unless more bytes arrive before that.
+    deadline: Moment,
 }
 
 /// What a fetch is for.
@@ -57,16 +64,8 @@ pub(crate) struct Serving {
     pub lacks: Option<VecDeque<DigestEntry>>,
     /// When the first answer was sent on it.
     pub told: Option<Moment>,
-    time: Deadline,
-}
-
-/// How long a stream may last.
-#[derive(Debug)]
-struct Deadline {
-    /// When it counts as stalled, unless something goes over it before that.
-    stalls: Moment,
-    /// When it ends in any case.
-    ends: Moment,
+    /// When it is closed. Each answer adds the time that it takes on the slowest link.
+    deadline: Moment,
 }
 
 /// An address to which streams failed.
@@ -77,17 +76,34 @@ struct Blocked {
     end: StreamEnd,
 }
 
-/// How long a stream may be silent, and how long it may last.
+/// How long a stream may be silent.
 const STALL: Duration = Duration::from_secs(10);
+/// After this time, a stream ends with the next whole message. The rest is fetched anew, perhaps from a faster node.
 const LIFE: Duration = Duration::from_secs(60);
+/// The slowest reader that is served, in bytes per second.
+const MIN_RATE: u64 = 1 << 10;
 
-impl Deadline {
-    fn new(now: Moment) -> Self {
-        Self { stalls: now + STALL, ends: now + LIFE }
+impl Fetching {
+    /// Records that a whole message arrived. Returns how long it was on its way, if that is too long to ignore.
+    pub(crate) fn on_message(&mut self, now: Moment) -> Option<Duration> {
+        self.deadline = now + STALL;
+        Some(now.since(std::mem::replace(&mut self.last_message, now))).filter(|delay| *delay > STALL)
     }
 
-    fn next(&self) -> Moment {
-        self.stalls.min(self.ends)
+    /// Whether the stream has had its share of time or bytes. A backlog gets the time that it needs.
+    pub(crate) fn is_spent(&self, now: Moment) -> bool {
+        self.bytes > Streams::MOST_BYTES || self.backlog.is_none() && now.since(self.opened) >= LIFE
+    }
+}
+
+impl Serving {
+    /// Records that an answer of `len` bytes is being sent.
+    pub(crate) fn on_answer(&mut self, len: usize, now: Moment) {
+        if self.told.is_none() {
+            self.told = Some(now);
+            self.deadline = now + LIFE;
+        }
+        self.deadline = self.deadline + Duration::from_millis(len as u64 * 1_000 / MIN_RATE);
     }
 }
 
@@ -128,9 +144,19 @@ impl Streams {
             return None;
         }
         let id = self.name();
-        let time = Deadline::new(now);
-        self.fetching
-            .insert(id, Fetching { to, with, owners, has_much, brought: BTreeSet::new(), bytes: 0, time });
+        let fetching = Fetching {
+            to,
+            with,
+            owners,
+            has_much,
+            brought: BTreeSet::new(),
+            bytes: 0,
+            backlog: None,
+            opened: now,
+            last_message: now,
+            deadline: now + STALL,
+        };
+        self.fetching.insert(id, fetching);
         Some(id)
     }
 
@@ -140,7 +166,7 @@ impl Streams {
             return None;
         }
         let id = self.name();
-        self.serving.insert(id, Serving { lacks: None, told: None, time: Deadline::new(now) });
+        self.serving.insert(id, Serving { lacks: None, told: None, deadline: now + STALL });
         Some(id)
     }
 
@@ -149,12 +175,10 @@ impl Streams {
         StreamId(self.next)
     }
 
-    /// Something went over `stream`.
+    /// Bytes went over `stream`. If this node opened it, it has not stalled.
     pub(crate) fn advance(&mut self, stream: StreamId, now: Moment) {
-        let fetching = self.fetching.get_mut(&stream).map(|fetching| &mut fetching.time);
-        let serving = self.serving.get_mut(&stream).map(|serving| &mut serving.time);
-        if let Some(time) = fetching.or(serving) {
-            time.stalls = now + STALL;
+        if let Some(fetching) = self.fetching.get_mut(&stream) {
+            fetching.deadline = now + STALL;
         }
     }
 
@@ -196,6 +220,11 @@ impl Streams {
             || self.fetching.values().any(|fetching| fetching.owners.contains(&owner))
     }
 
+    /// Whether nothing is being fetched, by stream or in pieces.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.fetching.is_empty() && self.assemblies.is_empty()
+    }
+
     /// Whether everything is being fetched.
     pub(crate) fn is_fetching_much(&self) -> bool {
         self.fetching.values().any(|fetching| fetching.has_much)
@@ -203,20 +232,15 @@ impl Streams {
 
     /// The streams whose time has run out by `now`.
     pub(crate) fn overdue(&self, now: Moment) -> Vec<StreamId> {
-        let fetching = self.fetching.iter().map(|(&id, fetching)| (id, &fetching.time));
-        let serving = self.serving.iter().map(|(&id, serving)| (id, &serving.time));
-        fetching.chain(serving).filter(|(_, time)| time.next() <= now).map(|(id, _)| id).collect()
-    }
-
-    /// Whether a stream that has run out of time was silent, and not just long.
-    pub(crate) fn has_stalled(fetching: &Fetching, now: Moment) -> bool {
-        fetching.time.stalls <= now
+        let fetching = self.fetching.iter().map(|(&id, fetching)| (id, fetching.deadline));
+        let serving = self.serving.iter().map(|(&id, serving)| (id, serving.deadline));
+        fetching.chain(serving).filter(|(_, deadline)| *deadline <= now).map(|(id, _)| id).collect()
     }
 
     /// When the next one runs out of time, or something is to be asked for again.
     pub(crate) fn next_deadline(&self) -> Option<Moment> {
-        let fetching = self.fetching.values().map(|fetching| fetching.time.next());
-        let serving = self.serving.values().map(|serving| serving.time.next());
+        let fetching = self.fetching.values().map(|fetching| fetching.deadline);
+        let serving = self.serving.values().map(|serving| serving.deadline);
         fetching.chain(serving).chain(self.assemblies.next_retry()).min()
     }
 
@@ -248,9 +272,14 @@ impl Streams {
             .is_some_and(|blocked| blocked.until > now && blocked.strikes >= Self::STRIKES)
     }
 
-    /// The addresses where no stream works, and why.
+    /// The addresses where no stream works, and why. An address where streams stall stays in the list while the next
+    /// stream is tried there, since that takes a while to fail.
     pub(crate) fn blocked(&self, now: Moment) -> impl Iterator<Item = (SocketAddr, StreamEnd)> {
-        let blocked = self.blocked.iter().filter(move |(address, _)| self.is_blocked(**address, now));
+        let is_listed = move |blocked: &Blocked| {
+            let retry = if blocked.end == StreamEnd::Stalled { 2 * STALL } else { Duration::ZERO };
+            blocked.strikes >= Self::STRIKES && blocked.until + retry > now
+        };
+        let blocked = self.blocked.iter().filter(move |(_, blocked)| is_listed(blocked));
         blocked.map(|(&address, blocked)| (address, blocked.end))
     }
 }

@@ -27,7 +27,7 @@ pub use bytes::{Reader, Writer};
 pub use frames::{Frames, frame};
 pub use padding::padding_to;
 pub use parts::{read_addresses, read_entry, write_addresses, write_entry};
-pub(crate) use parts::{read_lines, read_one_delta, write_lines, write_one_delta};
+pub(crate) use parts::{read_delta_owner, read_lines, read_one_delta, write_lines, write_one_delta};
 
 use sha2::{Digest as _, Sha256};
 
@@ -88,7 +88,9 @@ const PADDING: u8 = 23;
 const GONE: u8 = 24;
 const MARKS: u8 = 25;
 const UNREACHABLE: u8 = 26;
-const VERDICTS: u8 = 27;
+const NEWCOMER: u8 = 27;
+const REJECTED: u8 = 28;
+const VERDICTS: u8 = 29;
 /// The highest tag that this release knows; later ones add above it.
 const LAST: u8 = VERDICTS;
 
@@ -281,18 +283,7 @@ fn write_sections(out: &mut Writer, message: &Message) {
     out.section(SENDER, |out| parts::write_sender(out, &message.sender));
     out.section(EXCHANGE, |out| out.half(message.exchange));
     match &message.body {
-        Body::Syn(syn) => {
-            out.section(SUMMARY, |out| out.word(syn.summary.0));
-            some_section(out, HEADS, &syn.heads, parts::write_heads);
-            some_section(out, LINES, &syn.lines, write_lines);
-            some_section(out, WINDOW, syn.window.as_slice(), parts::write_windows);
-            some_section(out, EVIDENCE, &syn.evidence, parts::write_evidence);
-            some_section(out, COOKIE, syn.cookie.as_slice(), parts::write_cookies);
-            some_section(out, SKETCH, &syn.sketch, parts::write_cells);
-            some_section(out, SHARE, syn.share.as_slice(), parts::write_shares);
-            some_section(out, MARKS, syn.marks.as_slice(), parts::write_marks);
-            some_section(out, UNREACHABLE, &syn.unreachable, parts::write_sums);
-        }
+        Body::Syn(syn) => write_syn(out, syn),
         Body::Ack(ack) => {
             out.section(SUMMARY, |out| out.word(ack.summary.0));
             some_section(out, HEADS, &ack.heads, parts::write_heads);
@@ -305,6 +296,7 @@ fn write_sections(out: &mut Writer, message: &Message) {
             some_section(out, BEATS, ack.beats.as_slice(), parts::write_beats);
             some_section(out, SHARE, ack.share.as_slice(), parts::write_shares);
             some_section(out, MARKS, &ack.missing, parts::write_missing);
+            some_section(out, NEWCOMER, ack.newcomer.as_slice(), parts::write_newcomer);
             verdicts::write(out, &ack.deltas);
         }
         Body::Ack2(news) => {
@@ -352,6 +344,20 @@ fn write_sections(out: &mut Writer, message: &Message) {
         Body::Check(padding) => padding::write(out, *padding),
         Body::Seen(seen) => write_seen(out, seen),
     }
+}
+
+fn write_syn(out: &mut Writer, syn: &Syn) {
+    out.section(SUMMARY, |out| out.word(syn.summary.0));
+    some_section(out, HEADS, &syn.heads, parts::write_heads);
+    some_section(out, LINES, &syn.lines, write_lines);
+    some_section(out, WINDOW, syn.window.as_slice(), parts::write_windows);
+    some_section(out, EVIDENCE, &syn.evidence, parts::write_evidence);
+    some_section(out, COOKIE, syn.cookie.as_slice(), parts::write_cookies);
+    some_section(out, SKETCH, &syn.sketch, parts::write_cells);
+    some_section(out, SHARE, syn.share.as_slice(), parts::write_shares);
+    some_section(out, MARKS, syn.marks.as_slice(), parts::write_marks);
+    some_section(out, UNREACHABLE, &syn.unreachable, parts::write_sums);
+    some_section(out, REJECTED, &syn.rejected, write_lines);
 }
 
 fn write_namesake(out: &mut Writer, namesake: &Namesake) {
@@ -417,6 +423,7 @@ fn read_message(kind: u8, mut sections: Sections<'_>) -> Result<Message, WireErr
             beats: sections.optional(BEATS, parts::read_beats)?,
             share: sections.optional(SHARE, parts::read_share)?,
             missing: sections.list(MARKS, parts::read_missing)?,
+            newcomer: sections.optional(NEWCOMER, parts::read_newcomer)?,
         }),
         ACK2 => Body::Ack2(News {
             deltas: sections.list(DELTAS, parts::read_deltas)?,
@@ -478,6 +485,7 @@ fn read_syn(sections: &mut Sections<'_>, is_pull: bool) -> Result<Syn, WireError
         share: sections.optional(SHARE, parts::read_share)?,
         marks: sections.optional(MARKS, parts::read_marks)?,
         unreachable: sections.list(UNREACHABLE, parts::read_sums)?,
+        rejected: sections.list(REJECTED, read_lines)?,
     })
 }
 

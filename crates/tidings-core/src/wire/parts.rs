@@ -14,8 +14,8 @@ use crate::digest::unreachable;
 use crate::digest_entry::{Cell, HeartbeatEntry};
 use crate::entry::{Entry, Key, Lifetime, Value};
 use crate::message::{
-    Age, Cookie, Evidence, FetchPieces, Marks, Namesake, Piece, ProcessId, QueryId, Receipt, ReplyPart,
-    Sender, Share, ShortHeartbeat, ShortHeartbeats, Window,
+    Age, Cookie, Evidence, FetchPieces, Marks, Namesake, Newcomer, Piece, ProcessId, QueryId, Receipt,
+    ReplyPart, Sender, Share, ShortHeartbeat, ShortHeartbeats, Window,
 };
 use crate::name::{NodeId, NodeName};
 use crate::version::{Generation, Version};
@@ -392,6 +392,28 @@ pub(crate) fn read_one_delta(bytes: &[u8]) -> Result<Delta, WireError> {
     let mut bytes = Reader::new(bytes);
     let delta = read_delta(&mut bytes, None)?;
     if bytes.is_empty() { Ok(delta) } else { Err(WireError::Malformed("a delta with a rest")) }
+}
+
+/// Reads from the first bytes of a delta how far its sender knows the owner, and the owner's name if it is introduced.
+pub(crate) fn read_delta_owner(bytes: &[u8]) -> Result<(DigestEntry, Option<NodeName>), WireError> {
+    let mut bytes = Reader::new(bytes);
+    let (id, flags) = (NodeId(bytes.word()?), bytes.byte()?);
+    let generation = known_generation(bytes.varint()?)?;
+    let (_after, _gc, _through) = (bytes.varint()?, bytes.varint()?, bytes.varint()?);
+    let max = Version(bytes.varint()?);
+    let name = if flags & INTRODUCED == 0 { None } else { Some(read_name(&mut bytes)?) };
+    Ok((DigestEntry { id, generation, max }, name))
+}
+
+pub(super) fn write_newcomer(out: &mut Writer, newcomer: &[Newcomer]) {
+    for ago in newcomer.iter().filter_map(|newcomer| newcomer.informed_ago) {
+        out.varint(millis(ago));
+    }
+}
+
+pub(super) fn read_newcomer(bytes: &mut Reader<'_>) -> Result<Newcomer, WireError> {
+    let informed_ago = if bytes.is_empty() { None } else { Some(Duration::from_millis(bytes.varint()?)) };
+    Ok(Newcomer { informed_ago })
 }
 
 fn write_delta(out: &mut Writer, delta: &Delta) {

@@ -66,6 +66,7 @@ impl Pair {
             node.handle_timeout(at(0));
             while node.poll_transmit().is_some() {}
             node.handle_neighbours(at(0), vec![neighbour]);
+            node.set_founder(true);
         }
         let mut pair = Self { nodes, seal: Seal::new("test"), seconds: 0, sent: Vec::new(), loses: None };
         // They meet, and hear of the others when their news of each other is long settled.

@@ -12,9 +12,9 @@ use tidings_core::wire::{PROTOCOL_VERSION, Reader, WireError};
 use tidings_core::{
     Ack, Age, Body, Cell, Cookie, DeathCertificate, Delta, DigestEntry, Entry, Evidence, Fetch, FetchPieces,
     Generation, Heartbeat, HeartbeatEntry, HeartbeatState, Instance, Introduction, Key, Marks, Message,
-    Moment, Namesake, News, NodeId, NodeName, Padding, Piece, Push, QueryId, Receipt, Refusal, ReplyPart,
-    Rumor, Seal, Seen, Sender, Share, ShortHeartbeat, ShortHeartbeats, Span, Summary, Syn, Value, Version,
-    WallClock, Window,
+    Moment, Namesake, Newcomer, News, NodeId, NodeName, Padding, Piece, Push, QueryId, Receipt, Refusal,
+    ReplyPart, Rumor, Seal, Seen, Sender, Share, ShortHeartbeat, ShortHeartbeats, Span, Summary, Syn, Value,
+    Version, WallClock, Window,
 };
 
 const LIFE: u64 = 1_799_999_000_000;
@@ -156,6 +156,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
         cookie,
         share,
         unreachable: Vec::new(),
+        rejected: Vec::new(),
     };
     let ack = Ack {
         summary,
@@ -172,7 +173,9 @@ fn bodies() -> Vec<(&'static str, Body)> {
         has_much: true,
         cookie,
         share,
+        newcomer: None,
     };
+    let newcomer = Some(Newcomer { informed_ago: Some(Duration::from_millis(1_500)) });
     let push = Push {
         summary,
         heads: heads.clone(),
@@ -199,8 +202,10 @@ fn bodies() -> Vec<(&'static str, Body)> {
         ("syn", Body::Syn(syn(false))),
         ("syn_marks", Body::Syn(Syn { marks, ..syn(false) })),
         ("syn_unreachable", Body::Syn(Syn { unreachable: vec![0x1122_3344, 0, 1, 2], ..syn(false) })),
+        ("syn_rejected", Body::Syn(Syn { rejected: large.clone(), ..syn(false) })),
         ("pull", Body::Syn(syn(true))),
         ("ack", Body::Ack(ack.clone())),
+        ("ack_newcomer", Body::Ack(Ack { newcomer, ..ack.clone() })),
         ("ack_missing", Body::Ack(Ack { missing: vec![0xfedc], ..ack })),
         ("ack2", Body::Ack2(News { deltas, large, has_much: true })),
         ("ack2_lives", Body::Ack2(News { deltas: vec![lives()], ..News::default() })),
@@ -254,7 +259,7 @@ fn picture(name: &str, bytes: &[u8]) -> String {
 }
 
 fn section(tag: u8) -> &'static str {
-    const NAMES: [&str; 27] = [
+    const NAMES: [&str; 29] = [
         "sender",
         "exchange",
         "summary",
@@ -281,6 +286,8 @@ fn section(tag: u8) -> &'static str {
         "gone",
         "marks",
         "unreachable",
+        "newcomer",
+        "rejected",
         "verdicts",
     ];
     NAMES[usize::from(tag) - 1]
@@ -337,7 +344,7 @@ fn verdicts_must_name_introductions_in_rising_order() {
     let decodes = |positions: &[usize]| {
         let mut bytes = seal.encode(&message);
         bytes.extend(
-            [&[27, positions.len()], positions].concat().into_iter().map(|n| u8::try_from(n).unwrap()),
+            [&[29, positions.len()], positions].concat().into_iter().map(|n| u8::try_from(n).unwrap()),
         );
         seal.reseal(&mut bytes);
         seal.decode(&bytes).is_ok()

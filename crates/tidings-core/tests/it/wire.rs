@@ -11,9 +11,9 @@ use tidings_core::wire::{Frames, WireError, decode_bare, encode_bare, frame};
 use tidings_core::{
     Ack, Age, Body, Cell, Config, Cookie, DeathCertificate, Delta, DigestEntry, Entry, Evidence, Fetch,
     FetchPieces, Generation, Gossiper, Heartbeat, HeartbeatEntry, HeartbeatState, Identity, Instance,
-    Introduction, Key, Marks, Message, Mode, Moment, Namesake, News, NodeId, NodeName, Padding, Peer, Piece,
-    Push, QueryId, Receipt, Refusal, ReplyPart, Rumor, Seal, Seen, Sender, Share, ShortHeartbeat,
-    ShortHeartbeats, Span, Summary, Syn, Time, Transmit, Value, Version, WallClock, Window,
+    Introduction, Key, Marks, Message, Mode, Moment, Namesake, Newcomer, News, NodeId, NodeName, Padding,
+    Peer, Piece, Push, QueryId, Receipt, Refusal, ReplyPart, Rumor, Seal, Seen, Sender, Share,
+    ShortHeartbeat, ShortHeartbeats, Span, Summary, Syn, Time, Transmit, Value, Version, WallClock, Window,
 };
 
 fn line() -> impl Strategy<Value = DigestEntry> {
@@ -175,10 +175,10 @@ fn syn() -> impl Strategy<Value = Body> {
         (lines(), marks),
         cells(),
         option::of(window()),
-        (cookie(), share(), sums()),
+        (cookie(), share(), sums(), lines()),
     );
     syn.prop_map(|(is_pull, s, (heads, evidence), (lines, marks), sketch, window, besides)| {
-        let (summary, (cookie, share, unreachable)) = (Summary(s), besides);
+        let (summary, (cookie, share, unreachable, rejected)) = (Summary(s), besides);
         Body::Syn(Syn {
             is_pull,
             summary,
@@ -191,6 +191,7 @@ fn syn() -> impl Strategy<Value = Body> {
             cookie,
             share,
             unreachable,
+            rejected,
         })
     })
 }
@@ -228,6 +229,8 @@ fn ack() -> impl Strategy<Value = Body> {
             has_much,
             cookie,
             share,
+            newcomer: (s % 3 > 0)
+                .then(|| Newcomer { informed_ago: (s % 3 > 1).then(|| Duration::from_millis(s >> 40)) }),
         })
     })
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use tidings_core::Rng;
 
 use super::draw::{Draw, between, pick};
+use super::transfers::Obstacle;
 use tidings_world::scenario::{Action, Scenario, Shape, Way};
 
-/// What is wrong with a whole cluster. About two seeds of five have bad weather.
+/// What is wrong with a whole cluster. About every second seed has bad weather.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Weather {
     Fine,
@@ -29,6 +30,8 @@ pub(super) enum Weather {
     Waves,
     /// Nodes crash, and new nodes take their addresses.
     Successors,
+    /// State is hard to transfer.
+    Transfers(Obstacle),
 }
 
 impl Weather {
@@ -44,6 +47,10 @@ impl Weather {
             30..33 => Self::Replacements,
             33..37 => Self::Waves,
             37..40 => Self::Successors,
+            88..91 => Self::Transfers(Obstacle::NarrowPaths),
+            91..94 => Self::Transfers(Obstacle::SlowLinks),
+            94..97 => Self::Transfers(Obstacle::UnequalLimits),
+            97..100 => Self::Transfers(Obstacle::Newcomers),
             _ => Self::Fine,
         }
     }
@@ -52,6 +59,7 @@ impl Weather {
     pub(super) fn settle(self, rng: &mut Rng, scenario: &mut Scenario) {
         let interval = match self {
             Self::Fine => return,
+            Self::Transfers(obstacle) => return obstacle.configure(scenario),
             Self::ShortIntervals => Duration::from_millis(50),
             Self::LongLinks => Duration::from_millis(200),
             Self::Waves | Self::Successors => {
@@ -87,6 +95,7 @@ impl Weather {
         let few = draw.number(1, all.len().div_ceil(5));
         match self {
             Self::Fine | Self::ShortIntervals | Self::LongLinks => {}
+            Self::Transfers(obstacle) => obstacle.add_steps(draw),
             Self::LossyNodes => {
                 let way = pick(draw.rng, &[Way::Both, Way::Out, Way::In]);
                 let share = draw.share(30, 90);
@@ -173,6 +182,10 @@ mod tests {
             Weather::Replacements,
             Weather::Waves,
             Weather::Successors,
+            Weather::Transfers(Obstacle::NarrowPaths),
+            Weather::Transfers(Obstacle::SlowLinks),
+            Weather::Transfers(Obstacle::UnequalLimits),
+            Weather::Transfers(Obstacle::Newcomers),
         ];
         for weather in all {
             let seeds = (0..2_000).filter(|&seed| Weather::of(seed) == weather).count();

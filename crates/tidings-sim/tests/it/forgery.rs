@@ -78,6 +78,7 @@ pub(crate) fn empty_syn() -> Syn {
         cookie: None,
         share: None,
         unreachable: Vec::new(),
+        rejected: Vec::new(),
     }
 }
 

@@ -14,6 +14,8 @@ fn four_seeds(seed: u64, rule: SeedRule) -> bool {
         sim.start(name, Config { seed_rule: rule, ..config() }, &all);
     }
     sim.until(MINUTE, |sim| all.iter().all(|&node| live(sim, node) == 2)).expect("the pairs meet");
+    // Until they have joined, they ask all seeds whatever the rule.
+    sim.until(MINUTE, |sim| all.iter().all(|&node| sim.core(node).has_joined())).expect("the pairs join");
     sim.network.heal();
     sim.until(2 * MINUTE, |sim| knows_all(sim, &all)).is_some()
 }

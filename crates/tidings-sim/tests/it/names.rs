@@ -371,6 +371,7 @@ fn claims_do_not_wait_for_ever() {
         cookie: None,
         share: None,
         unreachable: Vec::new(),
+        rejected: Vec::new(),
     };
     let claim = Message {
         sender: Sender { id: NodeId(77), head, max: Version(0) },

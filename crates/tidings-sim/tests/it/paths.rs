@@ -2,9 +2,9 @@
 //! there is no path, since they have addresses of different families.
 
 use tidings_core::{Config, EventKind, Reach};
-use tidings_sim::{Links, Place, Rule, Simulation, Trouble};
+use tidings_sim::{Links, Place, Rule, Simulation, StreamFault, Trouble};
 
-use crate::{MINUTE, cluster, config, knows_all, text};
+use crate::{MINUTE, SECOND, cluster, config, knows_all, text};
 
 #[test]
 fn what_a_path_does_not_carry_comes_in_smaller_datagrams() {
@@ -64,4 +64,40 @@ fn nodes_of_either_family_live_for_each_other_through_one_of_both() {
         }
         assert!(sim.core(six).silent(sim.moment()).nodes.is_empty(), "nobody is blamed");
     }
+}
+
+/// A path counts as narrow for ten minutes. After that, its size has to be found again.
+#[test]
+fn long_and_short_values_keep_arriving_over_a_narrow_path() {
+    for (largest, len) in [(1_100, 20_000), (600, 700)] {
+        let mut sim = Simulation::new(4);
+        let nodes = cluster(&mut sim, 2, &config());
+        sim.network.impose(Rule { links: Links::All, trouble: Trouble::Largest(largest) });
+        sim.network.streams = StreamFault::Stalled;
+        for color in ["green", "red"] {
+            sim.set(nodes[0], "certificate", &"x".repeat(len));
+            sim.set(nodes[0], "color", color);
+            sim.until(30 * SECOND, |sim| text(sim, nodes[1], nodes[0], "color").as_deref() == Some(color))
+                .unwrap_or_else(|| panic!("{color} does not arrive after {len} bytes"));
+            sim.run(11 * MINUTE);
+        }
+    }
+}
+
+/// NAT sends a node's datagrams from another port, and for a while nothing gets through at the advertised one.
+#[test]
+fn a_node_is_back_at_its_advertised_address_once_that_answers() {
+    let mut sim = Simulation::new(5);
+    let nodes = cluster(&mut sim, 2, &config());
+    let translated = sim.address(nodes[1]);
+    let advertised = (Place(9).address().ip(), 9_999).into();
+    let is_at = |sim: &Simulation, address| sim.member(nodes[0], nodes[1]).unwrap().address == address;
+    sim.advertise(nodes[1], advertised);
+    sim.until(MINUTE, |sim| is_at(sim, advertised)).expect("the restart is noticed");
+    sim.until(MINUTE, |sim| is_at(sim, translated)).expect("it is found where it answers");
+    sim.run(5 * MINUTE);
+    sim.forward(advertised, nodes[1]);
+    sim.until(20 * SECOND, |sim| is_at(sim, advertised)).expect("the advertised address is tried again");
+    sim.run(MINUTE);
+    assert!(is_at(&sim, advertised) && knows_all(&sim, &nodes));
 }

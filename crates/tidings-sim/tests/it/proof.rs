@@ -121,6 +121,7 @@ fn questions_in_a_name_of_ones_own_have_a_budget_too() {
         cookie,
         share: None,
         unreachable: Vec::new(),
+        rejected: Vec::new(),
     };
     let bytes = Seal::new("test").encode(&Message { sender, exchange: 7, body: Body::Syn(syn) });
     let before = sim.counts().refusals;

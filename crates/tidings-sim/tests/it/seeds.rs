@@ -19,6 +19,11 @@ macro_rules! mended {
 }
 
 mended! {
+    newcomers_that_know_only_each_other: "newcomers-that-know-only-each-other";
+    joined_before_the_state_was_fetched: "joined-before-the-state-was-fetched";
+    a_long_value_on_a_narrow_path: "a-long-value-on-a-narrow-path";
+    a_reset_on_a_slow_link: "a-reset-on-a-slow-link";
+    an_owner_beyond_the_limit_of_a_peer: "an-owner-beyond-the-limit-of-a-peer";
     the_dead_are_not_told_of_for_ever: "the-dead-are-not-told-of-for-ever";
     refused_by_all_that_it_can_ask: "refused-by-all-that-it-can-ask";
     whose_pushes_nobody_believes: "whose-pushes-nobody-believes";

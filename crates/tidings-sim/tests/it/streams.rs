@@ -1,8 +1,12 @@
 //! What no datagram carries: by stream, and in pieces where no stream can be had.
 
+mod joining;
+mod rejection;
+
+use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, EventKind, Lifetime, Mode, StreamEnd};
+use tidings_core::{Config, EventKind, Lifetime, MemberState, Mode, StreamEnd};
 use tidings_sim::{Counts, Disk, Place, Share, Simulation, StreamFault};
 
 use crate::{MINUTE, SECOND, cluster, config, text};
@@ -233,4 +237,47 @@ fn what_is_refused_is_not_fetched_for_ever() {
         sim.set(nodes[2], "color", "green");
         sim.until(MINUTE, |sim| text(sim, small, nodes[2], "color").is_some()).expect("all else arrives");
     }
+}
+
+/// An owner that has collected a tombstone reaches a newcomer as one message, which takes 84 s at 200 kbit/s.
+#[test]
+fn a_reset_arrives_over_a_slow_link_and_is_sent_once() {
+    for fault in [StreamFault::None, StreamFault::Refused] {
+        let mut sim = Simulation::new(12);
+        let hq = sim.start("hq", Config { grace: SECOND, ..config() }, &[]);
+        for number in 0..33 {
+            sim.set(hq, &format!("key-{number}"), &large("x"));
+        }
+        sim.delete(hq, "key-0");
+        sim.run(10 * SECOND);
+        sim.network.streams = fault;
+        sim.network.bandwidth = NonZeroU32::new(25_000);
+        let edge = sim.start("edge", config(), &[hq]);
+        let arrived =
+            sim.until(2 * MINUTE, |sim| sim.member(edge, hq).is_some_and(|member| member.keys == 32));
+        assert!(arrived.is_some(), "{fault:?}: {:?}", sim.counts());
+        if fault == StreamFault::None {
+            assert_eq!((sim.counts().streams, sim.counts().pieces), (1, 0));
+        } else {
+            assert!(sim.counts().pieces < 2_400, "2,010 are needed: {:?}", sim.counts());
+        }
+    }
+}
+
+#[test]
+fn an_owner_that_crashed_while_its_state_crossed_a_slow_link_does_not_arrive_as_live() {
+    let mut sim = Simulation::new(13);
+    let relay = sim.start("relay", config(), &[]);
+    let owner = sim.start("owner", Config { grace: SECOND, ..config() }, &[relay]);
+    for number in 0..12 {
+        sim.set(owner, &format!("key-{number}"), &large("x"));
+    }
+    sim.delete(owner, "key-0");
+    sim.run(15 * SECOND);
+    sim.network.bandwidth = NonZeroU32::new(2_000);
+    let edge = sim.start("edge", config(), &[relay]);
+    sim.run(3 * SECOND);
+    sim.crash(owner);
+    sim.until(10 * MINUTE, |sim| sim.member(edge, owner).is_some()).expect("its state arrives");
+    assert_eq!(sim.member(edge, owner).unwrap().standing, MemberState::Unreachable);
 }

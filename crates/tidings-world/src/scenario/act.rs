@@ -1,5 +1,6 @@
 //! Carries out the steps of a scenario.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::{Config, Generation, Key, Lifetime, Request, Value, Version};
@@ -78,7 +79,9 @@ impl Stage<'_> {
                 self.trouble_disk(number, place);
                 self.later(lasts, Turn::MendDisk(place))
             }
-            Action::Join {} => Some(self.join()).map(drop),
+            Action::Join {} => self.join(self.scenario.max_bytes),
+            Action::JoinWithLimit { bytes } => self.join(bytes.get() as usize),
+            Action::Bandwidth { bytes } => self.throttle(*bytes, lasts),
             Action::Wave { count, lifetime } => self.start_wave(*count, *lifetime),
             Action::Successor { node } => self.start_successor(*node),
             Action::Remove { node, by } => {
@@ -90,10 +93,9 @@ impl Stage<'_> {
             Action::Swap { one, other } => self.swap(*one, *other),
             Action::Stranger { node } => self.let_stranger_in(*node),
             Action::Loss { .. } | Action::LossAt { .. } | Action::Bursts { .. } => Some(()),
-            Action::Duplicates { .. } => Some(()),
+            Action::Duplicates { .. } | Action::Streams { .. } => Some(()),
             Action::Hold { .. } | Action::Damage { .. } | Action::Largest { .. } => Some(()),
             Action::Split { .. } | Action::OneWay { .. } | Action::Ring { .. } => Some(()),
-            Action::Streams { .. } => Some(()),
         }
     }
 
@@ -199,15 +201,17 @@ impl Stage<'_> {
         Some(())
     }
 
-    fn join(&mut self) -> Place {
+    fn join(&mut self, max_bytes: usize) -> Option<()> {
         let name = format!("node-{}", self.sim.nodes.len());
-        let (config, seeds) = (self.scenario.config(), self.seeds());
-        self.sim.start(&name, config, &seeds)
+        let (config, seeds) = (Config { max_bytes, ..self.scenario.config() }, self.seeds());
+        self.sim.start(&name, config, &seeds);
+        Some(())
     }
 
     fn start_wave(&mut self, count: usize, lifetime: Duration) -> Option<()> {
         for _ in 0..count {
-            let place = self.join();
+            let place = Place(self.sim.nodes.len());
+            self.join(self.scenario.max_bytes)?;
             self.later(Some(lifetime), Turn::Crash(place))?;
         }
         Some(())
@@ -221,6 +225,11 @@ impl Stage<'_> {
         let (config, seeds) = (self.scenario.config(), self.seeds());
         self.sim.occupy(place, &name, config, &seeds);
         Some(())
+    }
+
+    fn throttle(&mut self, bandwidth: NonZeroU32, lasts: Option<Duration>) -> Option<()> {
+        self.sim.network.bandwidth = Some(bandwidth);
+        self.later(lasts, Turn::Unthrottle)
     }
 
     fn start_namesake(&mut self, node: usize) -> Option<()> {

@@ -86,6 +86,7 @@ pub(super) enum Turn {
     Resume(Place),
     Hurry(Place),
     Relieve,
+    Unthrottle,
     MendDisk(Place),
     Start(Place, Disk),
     Crash(Place),
@@ -128,6 +129,9 @@ impl<'a> Stage<'a> {
     fn perform(&mut self) {
         self.start_all();
         self.act_until(self.scenario.chaos);
+        if only_hinders_transfers(self.scenario) {
+            self.sim.check_flow();
+        }
         self.heal();
         let only_overloaded =
             |step: &Step| step.action.is_write() || matches!(step.action, Action::Overload { .. });
@@ -268,6 +272,7 @@ impl<'a> Stage<'a> {
             Turn::Resume(place) => self.sim.resume(place),
             Turn::Hurry(place) => self.sim.slow(place, Duration::ZERO),
             Turn::Relieve => self.relieve(),
+            Turn::Unthrottle => self.sim.network.bandwidth = None,
             Turn::MendDisk(place) => {
                 self.sim.break_disk(place, false);
                 self.sim.hang_disk(place, false);
@@ -289,6 +294,8 @@ impl<'a> Stage<'a> {
         self.sim.network.heal();
         self.pass(None);
         self.sim.network.tail = Duration::ZERO;
+        self.sim.network.bandwidth = None;
+        self.equalize_limits();
         for (stranger, place) in std::mem::take(&mut self.strangers) {
             if self.sim.is_up(stranger) {
                 self.sim.crash(stranger);
@@ -331,6 +338,17 @@ impl<'a> Stage<'a> {
         let now = self.sim.now;
         if let Some(checker) = &mut self.sim.checker {
             checker.faults_ended(now);
+        }
+    }
+
+    /// Stops the nodes that joined with another limit, so that they restart with the limit of the scenario.
+    fn equalize_limits(&mut self) {
+        for place in self.sim.places() {
+            let config = &mut self.sim.nodes[place.0].config;
+            let limit = std::mem::replace(&mut config.max_bytes, self.scenario.max_bytes);
+            if limit != self.scenario.max_bytes && self.sim.is_up(place) {
+                self.sim.crash(place);
+            }
         }
     }
 
@@ -411,6 +429,34 @@ fn slowness(scenario: &Scenario) -> u32 {
         Shape::Star => scenario.nodes / 2 + 1,
     };
     u32::try_from(diameter.max(1)).unwrap_or(u32::MAX)
+}
+
+/// Whether the only faults are slow links, narrow paths and unequal limits, and the last write or join leaves enough
+/// of the chaos for all state to arrive in spite of them.
+fn only_hinders_transfers(scenario: &Scenario) -> bool {
+    /// The time for convergence, apart from the time that the bytes take on a slow link.
+    const QUIET: Duration = Duration::from_secs(120);
+    let (mut is_hindered, mut bandwidth) = (false, usize::MAX);
+    let (mut written, mut last_change) = (0, Duration::ZERO);
+    for Step { at, every, action, .. } in &scenario.steps {
+        if every.is_some() {
+            return false;
+        } else if action.is_write() || action.is_join() {
+            last_change = last_change.max(*at);
+            written += action.nodes().into_iter().map(|node| action.writes(Place(node))).sum::<usize>();
+            is_hindered |= matches!(action, Action::JoinWithLimit { .. });
+        } else if let Action::Bandwidth { bytes } = action {
+            bandwidth = bandwidth.min(bytes.get() as usize);
+            is_hindered = true;
+        } else if let Action::Largest { bytes: 512.. } = action {
+            is_hindered = true;
+        } else if !matches!(action, Action::Streams { .. }) {
+            return false;
+        }
+    }
+    let needed = QUIET.max(120 * scenario.interval) + Duration::from_secs(2 * (written / bandwidth) as u64);
+    let is_usual = scenario.shape == Shape::Full && scenario.mode == Mode::PushPull;
+    is_hindered && is_usual && bandwidth >= 4_000 && last_change + needed <= scenario.chaos
 }
 
 /// What the checker may expect, given the faults of the scenario.

@@ -1,5 +1,6 @@
 //! The steps of a scenario: what happens at a moment, or for a while.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -118,6 +119,8 @@ pub enum Action {
     BreakDisk { node: usize },
     /// A new node joins.
     Join {},
+    /// A new node joins whose `max_bytes` is `bytes`. At the end of the chaos, it restarts with the limit of the others.
+    JoinWithLimit { bytes: NonZeroU32 },
     /// The node `by` removes another one, which it takes for gone.
     Remove { node: usize, by: usize },
     /// Another process starts elsewhere under the name of a node.
@@ -158,6 +161,8 @@ pub enum Action {
     Damage { share: f64 },
     /// Datagrams of more bytes are lost.
     Largest { bytes: usize },
+    /// Each link carries this many bytes per second.
+    Bandwidth { bytes: NonZeroU32 },
     /// Nodes on different sides cannot reach each other. A node on no side is a bridge, which reaches all.
     Split { sides: Vec<Vec<usize>> },
     /// Nothing gets from the nodes in `from` to those in `to`. The way back is open.
@@ -221,7 +226,7 @@ impl Streams {
 
 impl Action {
     /// All names that [`name`](Self::name) can return.
-    pub const NAMES: [&'static str; 44] = [
+    pub const NAMES: [&'static str; 46] = [
         "broken disks",
         "bursts of losses",
         "clock jumps ahead",
@@ -232,6 +237,7 @@ impl Action {
         "deletes",
         "duplications",
         "joins",
+        "joins with a lower limit",
         "leaves",
         "losses",
         "lossy nodes",
@@ -256,6 +262,7 @@ impl Action {
         "sets",
         "sets for a time",
         "sets of several keys",
+        "slow links",
         "slow nodes",
         "slow streams",
         "small paths",
@@ -295,6 +302,7 @@ impl Action {
             Self::Clock { .. } => "clock jumps ahead",
             Self::BreakDisk { .. } => "broken disks",
             Self::Join {} => "joins",
+            Self::JoinWithLimit { .. } => "joins with a lower limit",
             Self::Remove { .. } => "removals",
             Self::Namesake { .. } => "name clashes",
             Self::Swap { .. } => "swapped addresses",
@@ -308,6 +316,7 @@ impl Action {
             Self::Hold { .. } => "reorderings",
             Self::Damage { .. } => "corruptions",
             Self::Largest { .. } => "small paths",
+            Self::Bandwidth { .. } => "slow links",
             Self::Split { sides } if sides.len() > 2 => "splits into many",
             Self::Split { .. } => "splits",
             Self::OneWay { .. } => "one-way links",
@@ -347,6 +356,8 @@ impl Action {
             Self::Hold { share: held, most } => on_all(Trouble::Hold { share: share(*held), most: *most }),
             Self::Damage { share: damaged } => on_all(Trouble::Damage(share(*damaged))),
             Self::Largest { bytes } => on_all(Trouble::Largest(*bytes)),
+            // The network itself limits the bandwidth. This rule only tells the checker that all links are in trouble.
+            Self::Bandwidth { .. } => on_all(Trouble::Loss(Share(0))),
             Self::Streams { fault } => on_all(Trouble::Streams(fault.fault())),
             Self::OneWay { from, to } => vec![cut(Links::from_to(places(from), places(to)))],
             Self::Ring { reach } => vec![cut(Links::BeyondRing { reach: *reach, nodes })],
@@ -363,6 +374,7 @@ impl Action {
             }
             Self::Slow { .. } | Self::Clock { .. } | Self::BreakDisk { .. } | Self::Join {} => Vec::new(),
             Self::Overload { .. } | Self::Successor { .. } | Self::Wave { .. } => Vec::new(),
+            Self::JoinWithLimit { .. } => Vec::new(),
             Self::Namesake { .. } | Self::Swap { .. } | Self::Stranger { .. } | Self::Remove { .. } => {
                 Vec::new()
             }
@@ -397,8 +409,12 @@ impl Action {
         let stays = if let Self::Crash { stays, .. } = self { *stays } else { false };
         // Neighbours are known by their addresses.
         let moves = matches!(self, Self::Swap { .. } | Self::Successor { .. });
-        let joins = matches!(self, Self::Join {} | Self::Namesake { .. } | Self::Wave { .. });
+        let joins = self.is_join() || matches!(self, Self::Namesake { .. } | Self::Wave { .. });
         stays || moves || joins || matches!(self, Self::Leave { .. })
+    }
+
+    pub(super) fn is_join(&self) -> bool {
+        matches!(self, Self::Join {} | Self::JoinWithLimit { .. })
     }
 
     /// How many nodes the action adds to the simulation.
@@ -406,10 +422,8 @@ impl Action {
         if let Self::Wave { count, .. } = self {
             return *count;
         }
-        usize::from(matches!(
-            self,
-            Self::Join {} | Self::Namesake { .. } | Self::Stranger { .. } | Self::Successor { .. }
-        ))
+        let replaces = matches!(self, Self::Namesake { .. } | Self::Stranger { .. } | Self::Successor { .. });
+        usize::from(self.is_join() || replaces)
     }
 
     /// Whether it can last for a while.
@@ -439,7 +453,8 @@ impl Action {
             Self::MassRestart { .. } | Self::Join {} | Self::Loss { .. } | Self::Bursts { .. } => Vec::new(),
             Self::Duplicates { .. } | Self::Hold { .. } | Self::Damage { .. } => Vec::new(),
             Self::Largest { .. } | Self::Ring { .. } | Self::Streams { .. } => Vec::new(),
-            Self::Overload { .. } | Self::Wave { .. } => Vec::new(),
+            Self::Overload { .. } | Self::Bandwidth { .. } | Self::JoinWithLimit { .. } => Vec::new(),
+            Self::Wave { .. } => Vec::new(),
         }
     }
 
@@ -464,6 +479,7 @@ impl Action {
     /// Whether it delays no messages.
     pub(super) fn is_prompt(&self) -> bool {
         !matches!(self, Self::Hold { .. } | Self::Pause { .. } | Self::Slow { .. } | Self::Overload { .. })
+            && !matches!(self, Self::Bandwidth { .. })
     }
 }
 

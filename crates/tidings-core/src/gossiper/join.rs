@@ -1,0 +1,94 @@
+//! Decides when this node has joined its cluster (PROTOCOL.md, "Joining").
+
+use super::Gossiper;
+use super::exchange::line_of;
+use crate::bounds;
+use crate::digest_entry::DigestEntry;
+use crate::message::{Ack, Newcomer, Sender};
+use crate::name::NodeId;
+use crate::peers::joining::SEEDS_PER_ROUND;
+use crate::peers::pending::Exchange;
+use crate::time::Time;
+
+impl Gossiper {
+    /// Sets whether this node founds a cluster by itself, so that newcomers may take its state for complete. By default
+    /// it does if it has no seeds, neighbours or remembered addresses. A driver may know better, for example while the
+    /// names of the seeds are not resolved. This has no effect once the node has joined.
+    pub fn set_founder(&mut self, is_founder: bool) {
+        self.joining.is_founder = Some(is_founder);
+    }
+
+    /// Whether an informed node has answered, and this node has not [joined](Self::has_joined) only because it still
+    /// has to fetch that node's state.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        self.joining.is_fetching()
+    }
+
+    /// What this node's ACKs say while it has not joined. A founder joins with its first ACK.
+    pub(super) fn newcomer_section(&mut self, now: Time) -> Option<Newcomer> {
+        let has_no_contacts = || self.contacts.seeds().is_empty() && self.contacts.remembered().is_empty();
+        if !self.has_joined() && !self.is_joining() && self.joining.is_founder.unwrap_or_else(has_no_contacts)
+        {
+            self.joining.finish();
+        }
+        self.joining.newcomer(now.moment, &self.config)
+    }
+
+    /// Takes an ACK whose deltas are not applied yet, after `explain` has looked at it. Returns whether to fetch
+    /// everything from its sender by stream.
+    pub(super) fn on_join_answer(
+        &mut self,
+        now: Time,
+        sender: Sender,
+        exchange: &Exchange,
+        ack: &Ack,
+    ) -> bool {
+        if self.has_joined() {
+            return false;
+        }
+        let source = (sender.id, sender.head.generation);
+        if let Some(newcomer) = ack.newcomer {
+            let seeds = self.contacts.seeds().len() + self.contacts.remembered().len();
+            let times = (exchange.sent, now.moment);
+            if !self.joining.on_newcomer_answer((source, newcomer), times, seeds, &self.config) {
+                return false;
+            }
+        } else {
+            self.joining.on_informed_answer(source, now.moment);
+        }
+        // If the ACK explains the difference of the summaries, it names every owner in which the sender is ahead.
+        if !self.wide {
+            let of_deltas = ack.deltas.iter().map(|delta| DigestEntry { max: delta.max, ..delta.line() });
+            let named = ack.lines.iter().chain(&ack.large).copied().chain(of_deltas).chain([line_of(sender)]);
+            let is_needed = |entry: &DigestEntry| {
+                entry.id != self.cluster.me()
+                    && entry.certificate().is_none()
+                    && bounds::is_believable_line(now.wall, entry)
+            };
+            self.joining.add_target(named.filter(is_needed).collect());
+        }
+        self.joining.is_overdue(now.moment, &self.config) && self.streams.is_idle()
+    }
+
+    /// Joins if this node holds all that a source held. Owners that it rejects do not keep it from that.
+    pub(super) fn check_join_targets(&mut self) {
+        self.joining.advance(|entry| self.cluster.compare(entry).is_ge() || self.rejections.is_own(entry.id));
+    }
+
+    /// Asks some seeds in turn, while only newcomers answer. A round's own partners would find the few informed nodes
+    /// among many newcomers too late.
+    pub(super) fn search_for_informed_node(&mut self, now: Time) {
+        let Some(round) = self.joining.begin_round(now.moment, &self.config) else { return };
+        let seeds = [self.contacts.seeds(), self.contacts.remembered()].concat();
+        // Each newcomer starts at another seed, so that together they cover a long list soon.
+        let offset = usize::try_from(self.cluster.me().0 >> 48).unwrap_or_default() + round * SEEDS_PER_ROUND;
+        for turn in 0..seeds.len().min(SEEDS_PER_ROUND) {
+            let seed = seeds[(offset + turn) % seeds.len()];
+            // A SYN to a known live node is much shorter than one to a bare address.
+            let is_there = |id: &NodeId| self.address_of(*id) == Some(seed);
+            let node = self.cluster.live().iter().copied().find(is_there);
+            self.begin_exchange(now, seed, node);
+        }
+    }
+}

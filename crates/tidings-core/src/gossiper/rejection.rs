@@ -1,0 +1,120 @@
+//! Notices owners whose updates exceed this node's limits, and tells peers of them (PROTOCOL.md, "Rejected owners").
+
+use super::Gossiper;
+use crate::bounds;
+use crate::delta::Delta;
+use crate::digest_entry::DigestEntry;
+use crate::message::Ack;
+use crate::name::NodeName;
+use crate::snapshot::MemberState;
+use crate::time::Time;
+use crate::transfer::rejections::{RejectedOwner, RejectionCause};
+use crate::wire::size;
+
+/// How many rejected owners a SYN reports.
+const REPORTED: usize = 4;
+/// For how many intervals this node tries to get an update that a peer rejects, before it calls its copy out of date.
+const REPORT_GRACE: u32 = 10;
+
+impl Gossiper {
+    /// The owners whose updates this node rejects, sorted by name. What it shows of them is out of date.
+    #[must_use]
+    pub fn rejected_owners(&self) -> Vec<RejectedOwner> {
+        let current = self.rejections.current(&self.cluster, self.clock.now);
+        let mut owners: Vec<_> = current.map(|(owner, _)| owner.clone()).collect();
+        owners.sort_by(|a, b| a.name.cmp(&b.name));
+        owners
+    }
+
+    /// Records that `delta` was refused for `reason`. Returns whether that was because of this node's limits.
+    pub(super) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
+        self.joining.advance(|entry| entry.id == delta.owner);
+        let cause = match reason {
+            "full" if delta.line().certificate().is_none() => RejectionCause::Nodes,
+            "too_large" if self.keys_with(delta) > 2 * self.config.max_keys => RejectionCause::Keys,
+            "too_large" => RejectionCause::Bytes,
+            _ => return false,
+        };
+        let name = delta.introduction.as_ref().map(|introduction| introduction.name.clone());
+        self.reject(now, DigestEntry { max: delta.max, ..delta.line() }, name, cause);
+        true
+    }
+
+    /// How many keys the owner of `delta` would have here if the delta were applied.
+    fn keys_with(&self, delta: &Delta) -> usize {
+        let extended = self.cluster.endpoint(delta.owner).filter(|_| delta.introduction.is_none());
+        let entries = delta.entries.iter().map(|(key, entry)| (key, entry.value.as_ref()));
+        extended.map_or(delta.entries.len(), |endpoint| endpoint.replica().size_with(entries).keys)
+    }
+
+    /// Records that this node cannot reach `missing`. `introduced` is the owner's name, if the update had it.
+    pub(super) fn reject(
+        &mut self,
+        now: Time,
+        missing: DigestEntry,
+        introduced: Option<NodeName>,
+        cause: RejectionCause,
+    ) {
+        let known = self.cluster.endpoint(missing.id).map(|endpoint| endpoint.name().clone());
+        let name = known.or(introduced).filter(|name| name.id() == missing.id);
+        if let Some(name) = name.filter(|_| self.lacks(now, &missing)) {
+            self.rejections.add(&self.cluster, RejectedOwner { name, cause }, missing, now.moment);
+        }
+    }
+
+    fn lacks(&self, now: Time, entry: &DigestEntry) -> bool {
+        entry.id != self.cluster.me()
+            && entry.certificate().is_none()
+            && bounds::is_believable_line(now.wall, entry)
+            && self.cluster.compare(entry).is_lt()
+    }
+
+    /// The rejections to report in a SYN of at most `room` bytes, in turn, and the room that they leave.
+    ///
+    /// Nodes do not relay what they reject. Without these reports, a node would notice the fault only when it happens
+    /// to gossip with the owner, which takes minutes in a large cluster.
+    pub(super) fn rejections_to_report(&self, room: usize) -> (Vec<DigestEntry>, usize) {
+        let current = self.rejections.current(&self.cluster, self.clock.now).map(|(_, missing)| missing);
+        let mut entries: Vec<_> = current.filter(|entry| self.cluster.endpoint(entry.id).is_some()).collect();
+        let Some(turn) = self.cluster.round().checked_rem(entries.len() as u64) else {
+            return (entries, room);
+        };
+        entries.rotate_left(usize::try_from(turn).unwrap_or_default());
+        entries.truncate(REPORTED);
+        let len = size::LIST + entries.iter().map(size::line).sum::<usize>();
+        if len <= room / 3 { (entries, room - len) } else { (Vec::new(), room) }
+    }
+
+    /// Asks the owners for the updates that a peer rejects. This node then either has them, or rejects them itself.
+    pub(super) fn on_reported_rejections(&mut self, now: Time, reported: &[DigestEntry]) {
+        for entry in reported.iter().take(REPORTED) {
+            let is_live = self.cluster.standing(entry.id) == Some(MemberState::Live);
+            if !is_live || self.rejections.is_own(entry.id) || !self.lacks(now, entry) {
+                continue;
+            }
+            let Some(name) = self.cluster.endpoint(entry.id).map(|owner| owner.name().clone()) else {
+                continue;
+            };
+            self.rejections.add_report(name, *entry, now.moment + REPORT_GRACE * self.config.interval);
+            self.ask_later(entry);
+            self.outbox.concerned.insert(entry.id);
+        }
+    }
+
+    /// The owners to fetch by stream after `ack`. A rejected owner may fit again only as a whole, and not datagram by
+    /// datagram: see [`Backlog`](crate::transfer::backlog::Backlog).
+    pub(super) fn large_or_rejected(&self, ack: &Ack) -> Vec<DigestEntry> {
+        let is_rejected = |delta: &&Delta| {
+            delta.through < delta.max
+                && self.rejections.is_own(delta.owner)
+                && self.cluster.endpoint(delta.owner).is_some()
+                && ack.large.iter().all(|large| large.id != delta.owner)
+        };
+        let rejected = ack.deltas.iter().filter(is_rejected);
+        ack.large
+            .iter()
+            .copied()
+            .chain(rejected.map(|delta| DigestEntry { max: delta.max, ..delta.line() }))
+            .collect()
+    }
+}

@@ -34,7 +34,8 @@ pub struct Instance {
     /// Whether clients can use it now, as far as is known: its health is passing, and its node runs and answers.
     pub is_live: bool,
     /// Whether it is unknown if the instance is live. It was last known to be passing, but its node is unreachable, does not
-    /// answer, or [can no longer observe it](Registration::doubtful).
+    /// answer, [can no longer observe it](Registration::doubtful), or sends updates that are
+    /// [rejected](Silence::rejected).
     pub is_doubtful: bool,
     /// Why it is not live. `None` if it is.
     pub reason: Option<String>,
@@ -153,7 +154,7 @@ impl Serialize for Instance {
 }
 
 /// The instances that `nodes` have registered, sorted by service, ID and node. Those of the nodes in `silence` are not
-/// live, since these nodes do not answer.
+/// live, since these nodes do not answer, or their updates are rejected.
 #[must_use]
 pub fn instances(nodes: &[NodeState], silence: &Silence) -> Vec<Instance> {
     let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), silence);
@@ -212,13 +213,15 @@ fn instance(state: &NodeState, key: &Key, shown: &Shown, silence: &Silence) -> O
     let load = state.entries.get(&load_key(&service, &id));
     let load = load.and_then(|shown| Load::read(&shown.value, shown.version));
     let ip: IpAddr = address.unwrap_or_else(|| state.member.address.ip());
+    let is_outdated = silence.rejected.binary_search(&state.member.name).is_ok();
     let reason = why_not(&state.member, silence).map(str::to_owned).or(match health {
+        Health::Passing if is_outdated => Some("its node's updates are rejected here".to_owned()),
         Health::Passing if doubtful => Some(reason.unwrap_or_else(|| "its node can't observe it".to_owned())),
         Health::Passing => None,
         Health::Failing => Some(reason.unwrap_or_else(|| "it says so".to_owned())),
         Health::Maintenance => Some(reason.unwrap_or_else(|| "it is in maintenance".to_owned())),
     });
-    let is_unobserved = doubtful && answers(&state.member, silence);
+    let is_unobserved = (doubtful || is_outdated) && answers(&state.member, silence);
     Some(Instance {
         service,
         id,

@@ -40,10 +40,14 @@ pub struct Status {
     /// are normal. It is zero if there is no other node to ask.
     #[cfg_attr(feature = "serde", serde(rename = "lag_ms", serialize_with = "crate::serialized::millis"))]
     pub lag: Duration,
-    /// Whether the node has joined its cluster: it once had all that another node had. A node without seeds has no other
-    /// node to join, and counts as joined. So does one with no seed but itself, unless it
+    /// Whether the node has joined its cluster: it has fetched the state of a node that had joined, or has founded the
+    /// cluster together with other newcomers. A node without seeds has no other node to join, and counts as joined.
+    /// So does one with no seed but itself, unless it
     /// [expects others](crate::Builder::expect_others), or its data directory names some.
     pub joined: bool,
+    /// Whether the node has found its cluster, and has not [joined](Self::joined) only because it is still fetching the
+    /// cluster's state.
+    pub joining: bool,
     /// Whether it takes only what is encrypted with a key of its own, and encrypts all that it sends.
     pub encrypted: bool,
     /// The live nodes with which it communicates without encryption, although it has keys: see [`Encryption::Accept`].

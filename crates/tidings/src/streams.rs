@@ -38,7 +38,7 @@ pub(crate) enum StreamNews {
     Message(Box<Message>, usize),
     /// Bytes that are not a message came in, and the stream was closed. This is the reason.
     Refused(&'static str),
-    /// A message was written.
+    /// A message was written. On a stream that this node opened, a part of an answer may have arrived instead.
     Written,
     /// The stream ended.
     Closed(StreamEnd),
@@ -54,8 +54,13 @@ const NEWS: usize = 64;
 const WAITING: usize = 4;
 /// The longest message on a stream that another node opened, in bytes. Such a message asks for something.
 const LONGEST_REQUEST: usize = 1 << 20;
-/// How long it may take to open a stream, and to write a message.
+/// How long it may take to open a stream, and to close it.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a peer may take no bytes at all. A socket becomes writable only once a good part of its buffer is free,
+/// which takes many seconds on a slow link.
+const WRITE_STALL: Duration = Duration::from_secs(30);
+/// How many bytes of an unfinished message count as progress. A peer that sends fewer in ten seconds has stalled.
+const PROGRESS: usize = 4 << 10;
 /// How many bytes are read at a time.
 const CHUNK: usize = 64 << 10;
 
@@ -119,7 +124,18 @@ impl Streams {
         self.writers.insert(id, writer);
         let (seal, frames, news) = (self.seal.clone(), Frames::new(longest), self.news.clone());
         let cipher = self.ciphers.as_ref().map(|ciphers| ciphers.stream(is_opener));
-        (Task { id, seal, cipher, accepts_plain: false, frames, messages, news: news.clone() }, news)
+        let task = Task {
+            id,
+            seal,
+            cipher,
+            accepts_plain: false,
+            is_opener,
+            unreported: 0,
+            frames,
+            messages,
+            news: news.clone(),
+        };
+        (task, news)
     }
 
     /// Writes `message` to a stream. Returns how many bytes that takes.
@@ -145,6 +161,9 @@ struct Task {
     cipher: Option<StreamCipher>,
     /// Whether the other side may do without.
     accepts_plain: bool,
+    is_opener: bool,
+    /// How many bytes have arrived since the node last heard of progress.
+    unreported: usize,
     frames: Frames,
     messages: mpsc::Receiver<Vec<u8>>,
     news: mpsc::Sender<(StreamId, StreamNews)>,
@@ -164,11 +183,9 @@ impl Task {
         loop {
             let happened = tokio::select! {
                 message = self.messages.recv() => match message {
-                    // A node that does not read must not keep the stream for ever.
                     Some(bytes) => {
                         let bytes = self.cipher.as_mut().map(|cipher| cipher.seal(&bytes)).unwrap_or(bytes);
-                        let written = timeout(PATIENCE, stream.write_all(&bytes)).await;
-                        written.map_err(io::Error::from).flatten().map(|()| Some(StreamNews::Written))
+                        write(&mut *stream, &bytes).await.map(|()| Some(StreamNews::Written))
                     }
                     None => return drop(timeout(PATIENCE, stream.shutdown()).await),
                 },
@@ -216,6 +233,7 @@ impl Task {
 
     /// Takes bytes that came in, and passes on the messages in them.
     async fn take(&mut self, bytes: &[u8]) -> io::Result<Option<StreamNews>> {
+        self.unreported += bytes.len();
         match self.cipher.as_mut().map(|cipher| cipher.take(bytes)) {
             None => self.frames.push(bytes),
             Some(Ok(content)) => self.frames.push(&content),
@@ -227,7 +245,14 @@ impl Task {
                 bytes.map(|bytes| Ok((self.seal.decode(&bytes)?, bytes.len()))).transpose()
             });
             match read {
-                Ok(Some((message, len))) => self.say(StreamNews::Message(Box::new(message), len)).await,
+                Ok(Some((message, len))) => {
+                    self.unreported = 0;
+                    self.say(StreamNews::Message(Box::new(message), len)).await;
+                }
+                Ok(None) if self.is_opener && self.unreported >= PROGRESS => {
+                    self.unreported = 0;
+                    return Ok(Some(StreamNews::Written));
+                }
                 Ok(None) => return Ok(None),
                 Err(error) => return self.refuse(error.reason()).await,
             }
@@ -243,5 +268,40 @@ impl Task {
     async fn say(&self, news: StreamNews) {
         // The node may have stopped.
         let _ = self.news.send((self.id, news)).await;
+    }
+}
+
+/// Writes all of `bytes`, however long that takes on a slow link. Fails if the peer stops reading.
+async fn write(stream: &mut dyn Duplex, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let written = timeout(WRITE_STALL, stream.write(bytes)).await??;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        bytes = bytes.get(written..).unwrap_or_default();
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::duplex;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_lasts_for_as_long_as_the_peer_reads() {
+        let (mut near, mut far) = duplex(1_000);
+        let read_slowly = async {
+            for _ in 0..99 {
+                sleep(Duration::from_secs(5)).await;
+                far.read_exact(&mut [0; 1_000]).await.unwrap();
+            }
+        };
+        let bytes = vec![7; 100_000];
+        let written = async { write(&mut near, &bytes).await.expect("the peer reads") };
+        tokio::join!(written, read_slowly);
+        assert_eq!(write(&mut near, &bytes).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

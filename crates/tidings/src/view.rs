@@ -1,5 +1,7 @@
 //! What a node shows of itself, and what its status says.
 
+mod transfer;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -89,6 +91,8 @@ pub(crate) struct Books {
     pub(crate) accepts_plain: bool,
     /// The key that another node said is in use there, if this node does not have it.
     pub(crate) key_in_use: Option<String>,
+    /// The rejected owners that the log has named.
+    pub(crate) rejections: transfer::RejectionLog,
 }
 
 impl Books {
@@ -115,6 +119,7 @@ impl Books {
         let mut recent = std::mem::take(&mut self.recent);
         recent.note(|| self.all_dropped(core));
         self.recent = recent;
+        self.rejections.update(core);
     }
 
     /// All that was refused, by the driver and by the core.
@@ -150,6 +155,7 @@ impl View<'_> {
             converged: self.core.is_converged() && self.has_joined(),
             lag: self.core.lag(self.now.moment),
             joined: self.has_joined(),
+            joining: !self.has_joined() && self.core.is_joining(),
             encrypted: !self.books.keys.is_empty() && !self.books.accepts_plain,
             unencrypted: if self.books.accepts_plain { self.without_key() } else { Vec::new() },
             rounds: self.core.heartbeat().0,
@@ -211,15 +217,9 @@ impl View<'_> {
         warnings.extend(self.missing());
         warnings.extend(self.refusals(dropped));
         warnings.extend(self.other_keys(dropped));
-        if let [BlockedStream { address, end }, rest @ ..] = blocked {
-            let more = if rest.is_empty() { String::new() } else { format!(" and {}", others(rest.len())) };
-            let fix = if self.books.has_transport {
-                "see whether the transport opens streams both ways"
-            } else {
-                "if this stays, open the TCP port with the same number as the UDP port"
-            };
-            warnings.push(format!("no stream to {address}{more} could be opened ({end}): {fix}"));
-        }
+        warnings.extend(self.join_warning());
+        warnings.extend(transfer::rejection_warnings(self.core));
+        warnings.extend(self.stream_warning(blocked));
         if let Some(limit) = self.core.write_limit().filter(|_| self.core.holds_writes_back()) {
             warnings.push(format!(
                 "the cluster receives more updates than it can process: this node may write only {limit} bytes per interval for \

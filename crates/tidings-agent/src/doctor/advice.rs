@@ -201,7 +201,7 @@ impl Address<'_> {
         let fix = if longest < least {
             "let longer ones through".to_owned()
         } else {
-            format!("let them through, or set `datagram = {longest}` on all nodes")
+            format!("let them through, or set `datagram = \"{longest}B\"` on all nodes")
         };
         Some(format!(
             "datagrams of more than {longest} bytes do not get to {place} and back, and nodes send up to {most}: {fix}"

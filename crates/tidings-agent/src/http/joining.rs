@@ -23,7 +23,9 @@ pub(crate) async fn report(desk: Arc<Desk>) {
             return;
         }
         if begun.elapsed() >= due {
-            let why = if status.warnings.is_empty() {
+            let why = if status.warnings.is_empty() && status.joining {
+                "it is still fetching the cluster's state".to_owned()
+            } else if status.warnings.is_empty() {
                 "no seed has answered".to_owned()
             } else {
                 status.warnings.join("; ")

@@ -73,10 +73,18 @@ impl Catalog {
     }
 
     /// What the agent may say of services. It says nothing before the node has joined its cluster, or counts as ready.
+    /// It counts as ready alone only while it has not found its cluster.
     pub(crate) async fn directory(&self) -> Result<Arc<Directory>, Unknown> {
         let known = self.all().await?;
-        let is_ready = || self.ready_alone.get().is_some_and(|from| Instant::now() >= *from);
-        if known.has_joined() || is_ready() { Ok(known) } else { Err(Unknown::NotJoined) }
+        if known.has_joined() {
+            return Ok(known);
+        }
+        let has_waited = self.ready_alone.get().is_some_and(|from| Instant::now() >= *from);
+        if !has_waited || self.node.status().await?.joining {
+            return Err(Unknown::NotJoined);
+        }
+        // The node may have joined since the first look.
+        Ok(self.all().await?)
     }
 
     /// Returns an error unless the node has joined its cluster, or counts as ready without that.

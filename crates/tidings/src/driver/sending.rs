@@ -9,8 +9,19 @@ use super::{Driver, as_sent};
 use crate::encryption::Sealer;
 use crate::exchanges::{Exchange, Exchanges};
 use crate::trouble::{Fate, Troubled};
+use crate::view::View;
 
 impl Driver {
+    /// Tells the core whether its answers may say that this node is informed, although it has met no other node yet.
+    pub(super) fn update_founder(&mut self) {
+        if !self.core.has_joined() {
+            let view =
+                View { core: &self.core, now: self.clock.now(), books: &self.books, events: &self.events };
+            let is_founder = view.is_founder();
+            self.core.set_founder(is_founder);
+        }
+    }
+
     pub(super) async fn send(&mut self, to: SocketAddr, message: &Message) {
         // Most of the time, nobody looks.
         if let Some(exchanges) = &mut self.exchanges {

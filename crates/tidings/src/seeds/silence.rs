@@ -41,9 +41,15 @@ impl Said {
 impl View<'_> {
     /// Whether this node has joined its cluster: see [`Status::joined`](crate::Status::joined).
     pub(crate) fn has_joined(&self) -> bool {
-        let Some(seeds) = &self.books.seeds else { return true };
-        let knows_others = self.books.expects_others || !self.books.before.is_empty();
-        self.core.has_joined() || self.is_the_only_seed(&seeds.borrow()) && !knows_others
+        self.books.seeds.is_none() || self.core.has_joined() || self.is_founder()
+    }
+
+    /// Whether this node starts a new cluster, so that newcomers may take its state for complete. A node that remembers
+    /// other members does not, even without seeds: their state is missing until it has met them again.
+    pub(crate) fn is_founder(&self) -> bool {
+        let is_first = |seeds: &Found| !self.books.expects_others && self.is_the_only_seed(seeds);
+        self.books.before.is_empty()
+            && self.books.seeds.as_ref().is_none_or(|seeds| is_first(&seeds.borrow()))
     }
 
     /// Whether all addresses of the seeds are this node's own.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidings::{ByteStream, Error, Node, Transport};
-use tokio::io::duplex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, duplex, split};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
@@ -228,4 +228,67 @@ async fn what_cannot_work_is_refused_with_its_fix() {
     let nowhere = Place { address: ([10, 0, 0, 1], 0).into(), ..Place::new(&hub, 1, false) };
     let error = Node::builder("ann").transport(nowhere).start().await.unwrap_err();
     assert!(matches!(error, Error::Advertise { .. }));
+}
+
+/// A transport whose streams bring 1,000 bytes, and then pause for this long.
+struct Throttled(Place, Duration);
+
+impl Transport for Throttled {
+    fn address(&self) -> SocketAddr {
+        self.0.address
+    }
+
+    async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        self.0.send(datagram, to).await
+    }
+
+    async fn receive(&self) -> io::Result<(Vec<u8>, SocketAddr)> {
+        self.0.receive().await
+    }
+
+    async fn connect(&self, to: SocketAddr) -> io::Result<ByteStream> {
+        let ((here, near), (far, there)) = (duplex(1_000), duplex(1_000));
+        let opened = self.0.hub.lock().unwrap().doors[&to].1.send((ByteStream::new(there), self.0.address));
+        opened.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        let ((mut requests, mut to_here), (mut answers, mut to_there)) = (split(near), split(far));
+        let pause = self.1;
+        tokio::spawn(async move { copy(&mut requests, &mut to_there).await });
+        tokio::spawn(async move {
+            let mut chunk = [0; 1_000];
+            while let Ok(len @ 1..) = answers.read(&mut chunk).await {
+                to_here.write_all(&chunk[..len]).await?;
+                tokio::time::sleep(pause).await;
+            }
+            io::Result::Ok(())
+        });
+        Ok(ByteStream::new(here))
+    }
+}
+
+/// The status of bob once he has joined ann, who has a value of 64 KiB, over throttled streams.
+async fn join_over_throttled_streams(pause: Duration) -> tidings::Status {
+    let hub = Arc::default();
+    let ann = Node::builder("ann").transport(Place::new(&hub, 1, true)).start().await.unwrap();
+    ann.set("large", vec![7; 64 << 10]).await.unwrap();
+    let throttled = Throttled(Place::new(&hub, 2, true), pause);
+    let bob = Node::builder("bob").transport(throttled).seeds(["10.0.0.1:1"]).start().await.unwrap();
+    while !bob.status().await.unwrap().joined {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(bob.get("ann", "large").await.unwrap().is_some(), "it has joined without the state");
+    bob.status().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_may_take_more_than_a_minute_on_a_slow_stream() {
+    let status = join_over_throttled_streams(Duration::from_secs(1)).await;
+    assert!(status.received.stream_bytes > 64 << 10, "{status:?}");
+    assert_eq!((status.sent.streams, status.blocked_streams), (1, vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_names_the_node_whose_stream_stalled() {
+    let status = join_over_throttled_streams(Duration::from_secs(3_600)).await;
+    let is_named = |warning: &String| warning.starts_with("a stream to 10.0.0.1:1 (ann) stalled: ");
+    assert!(status.warnings.iter().any(is_named), "{status:?}");
 }

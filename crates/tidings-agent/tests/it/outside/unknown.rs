@@ -1,5 +1,7 @@
 //! A node that has not joined its cluster does not know what the others have.
 
+mod transfers;
+
 use serde_json::json;
 use tempfile::TempDir;
 

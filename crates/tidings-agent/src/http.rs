@@ -158,10 +158,11 @@ impl Desk {
         }
     }
 
-    /// Whether the node has joined its cluster, or has waited for it long enough.
+    /// Whether the node has joined its cluster, or has looked for it long enough without finding it.
     pub(crate) async fn is_ready(&self) -> Result<bool, tidings::Error> {
         let was_long = self.alone_after.is_some_and(|span| self.begun.elapsed() >= span);
-        Ok(was_long || self.node.status().await?.joined)
+        let status = self.node.status().await?;
+        Ok(status.joined || was_long && !status.joining)
     }
 
     /// Returns once the node is ready, or has stopped.

@@ -443,6 +443,7 @@ impl Driver {
 
     /// Does all that the core wants done.
     async fn drain(&mut self) {
+        self.update_founder();
         self.decide();
         self.hear_descriptions();
         self.tell_events();
@@ -556,6 +557,7 @@ impl Driver {
                 }
             }
             StreamNews::Refused(reason) => self.drop_for(reason),
+            StreamNews::Progress => self.core.handle_stream_progress(now, stream),
             StreamNews::Written => self.core.handle_stream_written(now, stream),
             StreamNews::Closed(end) => self.forget_stream(stream, end),
             StreamNews::Unsupported => {

@@ -38,7 +38,9 @@ pub(crate) enum StreamNews {
     Message(Box<Message>, usize),
     /// Bytes that are not a message came in, and the stream was closed. This is the reason.
     Refused(&'static str),
-    /// A message was written. On a stream that this node opened, a part of an answer may have arrived instead.
+    /// A part of a message came in.
+    Progress,
+    /// A message was written.
     Written,
     /// The stream ended.
     Closed(StreamEnd),
@@ -251,7 +253,7 @@ impl Task {
                 }
                 Ok(None) if self.is_opener && self.unreported >= PROGRESS => {
                     self.unreported = 0;
-                    return Ok(Some(StreamNews::Written));
+                    return Ok(Some(StreamNews::Progress));
                 }
                 Ok(None) => return Ok(None),
                 Err(error) => return self.refuse(error.reason()).await,

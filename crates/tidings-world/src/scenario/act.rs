@@ -48,12 +48,7 @@ impl Stage<'_> {
             }
             Action::Subscribe { node, topic, since } => self.subscribe(*node, topic, *since),
             Action::MoveSubscribers { node, to } => self.move_subscribers(*node, *to),
-            Action::Leave { node } => {
-                let place = self.awake(*node)?;
-                self.staying.insert(place);
-                self.sim.leave(place);
-                Some(())
-            }
+            Action::Leave { node } => self.leave(*node),
             Action::Crash { node, stays } => self.crash(*node, *stays),
             Action::Restart { node, disk } => {
                 let place = self.down_at(*node)?;
@@ -169,6 +164,13 @@ impl Stage<'_> {
         let (to, all) = (self.awake(to)?, self.sim.subscribers(Place(node)));
         all.iter().for_each(|&subscriber| self.sim.resubscribe(subscriber, to));
         (!all.is_empty()).then_some(())
+    }
+
+    fn leave(&mut self, node: usize) -> Option<()> {
+        let place = self.awake(node)?;
+        self.staying.insert(place);
+        self.sim.leave(place);
+        Some(())
     }
 
     pub(super) fn crash(&mut self, node: usize, stays: bool) -> Option<()> {

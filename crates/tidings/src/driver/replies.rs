@@ -44,7 +44,6 @@ impl Driver {
 
     /// Asks the user's function about the requests of other nodes, one after the other.
     pub(super) fn decide(&mut self) {
-        self.update_founder();
         let (Some(decider), None) = (&self.decider, &self.deciding) else { return };
         self.deciding = self.core.poll_question().map(|question| decider.decide(question));
     }

@@ -4,12 +4,13 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use domain::base::iana::{Rcode, Rtype};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Answer, http, logged, reserved, run};
+use crate::harness::{Agent, Answer, http, logged, look_again, reserved, run};
 use crate::services::dns;
 
 const FRONT_ENDS: [&str; 4] = ["--dns", "127.0.0.1:0", "--consul", "127.0.0.1:0"];
@@ -58,6 +59,7 @@ fn an_agent_is_not_ready_until_it_has_fetched_the_state_even_if_it_may_be_ready_
     let edge = Agent::start("edge", &[&place[..], &FRONT_ENDS, &["--ready-alone-after", "0s"]].concat());
     edge.fetch_until("/v1/status", |status| status.to_string().contains("still fetching the state"));
 
+    edge.http("GET", "/readyz", b"").is_problem(503, "alone");
     assert_eq!(edge.run(&["status", "--check"]).code, Some(1));
     for path in ["services", "services/db?live=true", "services/db/pick", "route/user", "sd/prometheus"] {
         edge.http("GET", &format!("/v1/{path}"), b"").is_problem(503, "starting");
@@ -89,6 +91,11 @@ fn the_instances_of_a_rejected_owner_are_doubtful_until_its_updates_are_accepted
     assert_eq!(small.fetch("/v1/services/web/pick")["doubtful"], true);
     let targets = small.fetch("/v1/sd/prometheus?service=web");
     assert_eq!(targets[0]["labels"]["__meta_tidings_live"], "false");
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while consul(&small, "health/service/web?passing").body != "[]" {
+        assert!(Instant::now() < deadline, "Consul's clients still get the instance");
+        look_again();
+    }
     let check = small.run(&["status", "--check"]);
     let cause = ["updates from big are rejected", "`max_bytes`"];
     let said = format!("{}{}", check.out, check.err);

@@ -290,7 +290,7 @@ impl Driver {
     /// Tells the status what was damaged on disk.
     pub(crate) fn warn_of(mut self, damage: Damage) -> Self {
         self.books.given.insert("tidings/disk".to_owned(), damage.warnings());
-        self.books.is_half = !damage.recoveries.is_empty();
+        self.books.is_recovered = !damage.recoveries.is_empty();
         self.books.set_aside = damage.set_aside;
         self
     }

@@ -157,9 +157,8 @@ pub enum DiskHealth {
     None,
     /// All acknowledged writes are saved.
     Well,
-    /// All acknowledged writes are saved. But at the start, one of the two copies of the state was not whole, and the
-    /// other one was used. If the process or the machine had crashed, nothing is missing. Otherwise the last writes
-    /// before the restart may be missing.
+    /// Writes are saved. But at the start, a file was damaged or unreadable, and the node recovered its state from the
+    /// others. If acknowledged writes were lost, [`Status::warnings`] says so. The log has the details.
     Recovered,
     /// At the start, a damaged file was set aside. What it held is lost.
     Damaged,

@@ -48,10 +48,10 @@ pub(crate) struct Books {
     /// Signals each event that may concern services.
     pub(crate) service_changes: watch::Sender<()>,
     pub(crate) dropped: BTreeMap<&'static str, u64>,
-    /// `set_aside` are the damaged files that were set aside at the start. `is_half` says that one of the two copies of
-    /// the state was not whole.
+    /// `set_aside` are the damaged files that were set aside at the start. `is_recovered` says that the node recovered
+    /// its state from damaged files.
     pub(crate) set_aside: Vec<PathBuf>,
-    pub(crate) is_half: bool,
+    pub(crate) is_recovered: bool,
     /// Why the state could not be saved the last time, and why the addresses and names of other nodes could not.
     pub(crate) unsaved: Option<String>,
     /// Since when the disk has not answered, if that is long.
@@ -190,7 +190,7 @@ impl View<'_> {
             _ if self.books.hangs_since.is_some() => DiskHealth::Failing,
             (Some(_), _) => DiskHealth::Failing,
             (None, false) => DiskHealth::Damaged,
-            (None, true) if self.books.is_half => DiskHealth::Recovered,
+            (None, true) if self.books.is_recovered => DiskHealth::Recovered,
             (None, true) => DiskHealth::Well,
         }
     }

@@ -83,6 +83,13 @@ impl Assembly {
         }
     }
 
+    /// How long to wait after a repeated request. Once pieces have arrived, silence suggests a congested link, so the
+    /// wait doubles each time. A peer that never answered is given up quickly, so that another one can be asked.
+    fn backoff(&self, timeout: Duration) -> Duration {
+        let doublings = if self.whole.is_some() { self.tries } else { 0 };
+        (timeout * (1 << doublings)).min(LONGEST_BACKOFF).max(timeout)
+    }
+
     /// Takes `piece`, and returns whether it is new. Pieces may come in any order, and may overlap if the sender has
     /// changed their size.
     fn take(&mut self, piece: &Piece, now: Moment) -> bool {
@@ -208,16 +215,15 @@ impl Assemblies {
         }
     }
 
-    /// The requests to repeat at `now`. The wait for an answer starts at `timeout`, and doubles with each repetition. A
-    /// delta that was asked for too often is given up.
+    /// The requests to repeat at `now`, each awaited for `timeout` or longer. A delta that was asked for too often is
+    /// given up.
     pub(crate) fn retry(&mut self, now: Moment, timeout: Duration) -> Vec<Request> {
         for assembly in self.parts.values_mut().filter(|assembly| assembly.retry_at <= now) {
             assembly.tries += 1;
         }
         self.parts.retain(|_, assembly| assembly.tries <= Self::TRIES && assembly.ends > now);
         let due = self.parts.values_mut().filter(|assembly| assembly.retry_at <= now);
-        let backoff = |tries: u32| (timeout * (1 << tries)).min(LONGEST_BACKOFF).max(timeout);
-        due.map(|assembly| assembly.request(now + backoff(assembly.tries))).collect()
+        due.map(|assembly| assembly.request(now + assembly.backoff(timeout))).collect()
     }
 
     pub(crate) fn next_retry(&self) -> Option<Moment> {

@@ -127,7 +127,7 @@ fn three_hundred_nodes_with_large_values_converge_with_streams_and_without() {
                 core.value(&name, "large").is_some()
             })
         };
-        let times = sim.until_each(&nodes, 5 * MINUTE, has_all);
+        let times = sim.until_each(&nodes, MINUTE, has_all);
         assert_eq!(times.len(), nodes.len(), "{fault:?}: {:?}", sim.counts());
         println!("{fault:?}: all after {:?}, {:?}", times.last().unwrap(), sim.counts());
         assert!(sim.counts().largest <= 1_200);

@@ -24,6 +24,9 @@ pub fn state(bytes: &[u8]) -> bool {
     if let Some(peers) = &peers {
         assert_eq!(format::write_peers(peers), content, "addresses have one form");
     }
+    if let Some((sequence, records)) = format::read_count(content) {
+        assert_eq!(format::write_count(sequence, records), content, "a count has one form");
+    }
     let state = format::read_state(content);
     if let Some((name, saved)) = &state {
         assert_eq!(format::write_state(name, saved), content, "a state has one form");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 
-use crate::body::{EntryBody, InstanceBody, StatusBody, ValueBody};
+use crate::body::{EntryBody, InstanceBody, ProblemBody, StatusBody, ValueBody};
 use crate::client::{CallError, Client, To, escape, key_path};
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -160,18 +160,14 @@ fn look(args: &WaitArgs, client: &Client) -> Result<Vec<Condition>, Failure> {
                 found: if status.converged { "converged" } else { "not converged" }.to_owned(),
             });
         }
+        // Scripts count the nodes and then look up services, which fails until the agent has its cluster's state.
+        if status.live > 1 && !args.ready {
+            let joining = why_not_ready(client)?.filter(|problem| problem.kind.ends_with(":alone"));
+            conditions.extend(joining.map(|problem| readiness(Some(problem))));
+        }
     }
     if args.ready {
-        let why_not = match client.get("/readyz") {
-            Ok(_) => None,
-            Err(CallError::Refused(problem)) if problem.status == 503 => Some(problem.detail),
-            Err(error) => return Err(error.into()),
-        };
-        conditions.push(Condition {
-            asked: "ready".to_owned(),
-            holds: why_not.is_none(),
-            found: why_not.unwrap_or_else(|| "ready".to_owned()),
-        });
+        conditions.push(readiness(why_not_ready(client)?));
     }
     for ServiceIs { name, least } in &args.services {
         let live = match client.get(&format!("/v1/services/{}?live=true", escape(name))) {
@@ -191,6 +187,23 @@ fn look(args: &WaitArgs, client: &Client) -> Result<Vec<Condition>, Failure> {
         conditions.push(look_at_key(wish, client)?);
     }
     Ok(conditions)
+}
+
+/// Asks `/readyz`, and returns its problem if the agent is not ready.
+fn why_not_ready(client: &Client) -> Result<Option<ProblemBody>, Failure> {
+    match client.get("/readyz") {
+        Ok(_) => Ok(None),
+        Err(CallError::Refused(problem)) if problem.status == 503 => Ok(Some(problem)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn readiness(problem: Option<ProblemBody>) -> Condition {
+    Condition {
+        asked: "ready".to_owned(),
+        holds: problem.is_none(),
+        found: problem.map_or_else(|| "ready".to_owned(), |problem| problem.detail),
+    }
 }
 
 fn look_at_key(wish: &KeyIs, client: &Client) -> Result<Condition, Failure> {

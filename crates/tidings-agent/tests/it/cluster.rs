@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, look_again};
+use crate::harness::{Agent, look_again, reserved};
 
 /// Agents that all know each other; the first is the seed. The last has a data directory.
 fn cluster(agents: usize, data: &TempDir) -> Vec<Agent> {
@@ -114,4 +114,17 @@ fn a_second_signal_changes_nothing_and_the_log_says_if_nobody_confirmed() {
     goes.signal("TERM");
     assert_eq!(goes.ended().code(), Some(0));
     assert!(said("nobody confirmed the departure") && said("left"));
+}
+
+/// Newcomers see each other at once, but are ready only after they have searched for an informed node.
+#[test]
+fn lookups_work_once_wait_has_counted_the_nodes_of_a_cold_start() {
+    let addresses = [reserved(), reserved()].map(|address| address.to_string());
+    let start = |name, listen| {
+        Agent::start(name, &["--listen", listen, "--seed", &addresses[0], "--seed", &addresses[1]])
+    };
+    let first = start("a", &addresses[0]);
+    let _second = start("b", &addresses[1]);
+    first.ok(&["wait", "--at-least", "2"]);
+    assert_eq!(first.http("GET", "/readyz", b"").status, 200);
 }

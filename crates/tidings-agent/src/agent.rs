@@ -94,7 +94,7 @@ async fn start(builder: Builder, config: &AgentConfig, until: Instant) -> Result
         };
         // Heartbeats expire while the agent waits, and an agent of an earlier release may have changed the files.
         let mut at_start = AtStart::new(&config.services, config.data_dir.as_deref());
-        if config.consul.is_none() {
+        if !consul::is_served(config) {
             at_start.without_consul_api();
         }
         if is_full {

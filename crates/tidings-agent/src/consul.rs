@@ -23,6 +23,11 @@ mod probe;
 mod routes;
 mod view;
 
+/// Returns whether `config` enables Consul's API.
+pub(crate) fn is_served(config: &AgentConfig) -> bool {
+    config.consul.is_some()
+}
+
 /// Where Consul's clients come in. Nothing is served there yet.
 pub(crate) struct Door(Option<Open>);
 

@@ -15,6 +15,10 @@ use crate::services::{CheckBody, Own};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Instance {}
 
+pub(crate) fn is_served(_: &AgentConfig) -> bool {
+    false
+}
+
 /// Where Consul's API would be served.
 pub(crate) struct Door;
 

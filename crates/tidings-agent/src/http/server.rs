@@ -82,6 +82,7 @@ impl Connections {
     }
 
     /// None yet, for another port. Both ports share one connection limit and one memory budget.
+    #[cfg(feature = "consul")]
     pub(crate) fn beside(&self) -> Self {
         let resources = self.resources.clone();
         Self { open: GracefulShutdown::new(), going_on: watch::Sender::new(()), resources }

@@ -88,6 +88,7 @@ impl Catalog {
     }
 
     /// Returns an error unless the node has joined its cluster, or counts as ready without that.
+    #[cfg(feature = "consul")]
     pub(crate) async fn ready(&self) -> Result<(), Unknown> {
         self.directory().await.map(drop)
     }

@@ -80,8 +80,8 @@ impl Book {
 }
 
 impl Kept {
-    /// Notes a result, and decides what has to follow from it.
-    fn note(&mut self, status: Status, output: &str, has_changed: bool, now_ms: u64) -> Effect {
+    /// Records a check's result, and returns whether it has to be published or saved.
+    fn record_result(&mut self, status: Status, output: &str, has_changed: bool, now_ms: u64) -> Effect {
         self.since = (status == Status::Critical).then(|| self.since.unwrap_or_else(Instant::now));
         self.check.heard = Some(now_ms);
         if self.outputs.should_publish(status, has_changed, output) {
@@ -177,7 +177,8 @@ impl Consul {
             }
             // The instance keeps only the beginning of a long output.
             let stored = instance.checks().iter().find(|one| one.id == check).map_or("", |one| &one.output);
-            let effect = self.book.with(names, check, |kept| kept.note(status, stored, has_changed, now_ms));
+            let effect =
+                self.book.with(names, check, |kept| kept.record_result(status, stored, has_changed, now_ms));
             let effect = effect.unwrap_or(Effect::Publish);
             (effect, Some(effect))
         });

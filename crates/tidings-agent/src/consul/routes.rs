@@ -53,7 +53,7 @@ impl Consul {
         let method = if head.method == Method::HEAD { Method::GET } else { head.method };
         match Asked::read(method.as_str(), &path, &query, &body, &self.datacenter).map_err(text)? {
             Asked::Question(question) => {
-                self.tell(&question, path.starts_with(&["agent", "checks"].map(String::from))).await
+                self.answer_query(&question, path.starts_with(&["agent", "checks"].map(String::from))).await
             }
             Asked::Change(change) => {
                 self.change(change, body).await.map(|()| StatusCode::OK.into_response()).map_err(text)
@@ -61,7 +61,7 @@ impl Consul {
         }
     }
 
-    async fn tell(&self, question: &Question, is_for_own_checks: bool) -> Result<Response, Response> {
+    async fn answer_query(&self, question: &Question, is_for_own_checks: bool) -> Result<Response, Response> {
         let mut is_complete = true;
         if let Some(subject) = &question.subject {
             if *subject != Subject::Nothing {

@@ -60,7 +60,7 @@ impl Registry {
     }
 
     /// Puts a drained instance back in service if another process listens at its port. Returns whether it is still drained.
-    async fn look_for_successor(self: Arc<Self>, names: &Names) -> bool {
+    async fn undrain_if_restarted(self: Arc<Self>, names: &Names) -> bool {
         let own = match self.entries.lock().await.get(names) {
             Some(Entry { own, .. }) if own.drained.is_some() => own.clone(),
             _ => return false,
@@ -155,8 +155,8 @@ impl Entry {
     }
 }
 
-/// Looks for a drained instance until it is in service again.
-pub(super) async fn look_out(registry: Weak<Registry>, names: Names) {
+/// Polls a drained instance until it has restarted and is in service again.
+pub(super) async fn watch_for_restart(registry: Weak<Registry>, names: Names) {
     let begun = Instant::now();
     let mut is_reported = false;
     loop {
@@ -166,7 +166,7 @@ pub(super) async fn look_out(registry: Weak<Registry>, names: Names) {
             is_reported = true;
             registry.report(&*registry.entries.lock().await).await;
         }
-        if !registry.look_for_successor(&names).await {
+        if !registry.undrain_if_restarted(&names).await {
             return;
         }
     }

@@ -23,7 +23,7 @@ use crate::services::check::{Check, Checked, Fault, watch_for};
 use crate::services::checks::{ANSWERED, CheckBody};
 use crate::services::counter::Results;
 use crate::services::detached::DetachedTasks;
-use crate::services::draining::look_out;
+use crate::services::draining::watch_for_restart;
 use crate::services::heartbeat::{Heartbeat, HeartbeatState};
 use crate::services::saver::Saver;
 use crate::services::store::Changes;
@@ -434,7 +434,8 @@ impl Registry {
             }
         };
         let drained_since = own.drained.is_some().then(Instant::now);
-        let lookout = drained_since.map(|_| Task(tokio::spawn(look_out(Arc::downgrade(self), own.names()))));
+        let lookout =
+            drained_since.map(|_| Task(tokio::spawn(watch_for_restart(Arc::downgrade(self), own.names()))));
         let entry =
             Entry { own, results, untold: None, drained_since, task, checking_since, _lookout: lookout };
         entries.entry(names).or_insert(entry)

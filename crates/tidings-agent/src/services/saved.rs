@@ -84,14 +84,14 @@ impl Saved {
             Ok(Some(bytes)) => recovery.read_snapshot(&bytes),
             // The journal is only ever created after the file.
             Ok(None) if matches!(journal, Ok(Some(_))) => {
-                recovery.note_damage("`services` is missing".to_owned());
+                recovery.record_damage("`services` is missing".to_owned());
             }
             Ok(None) => {}
-            Err(error) => recovery.note_damage(format!("`services` can't be read: {error}")),
+            Err(error) => recovery.record_damage(format!("`services` can't be read: {error}")),
         }
         match journal {
             Ok(bytes) => recovery.read_journal(&bytes.unwrap_or_default()),
-            Err(error) => recovery.note_damage(format!("`services.journal` can't be read: {error}")),
+            Err(error) => recovery.record_damage(format!("`services.journal` can't be read: {error}")),
         }
         recovery.finish()
     }

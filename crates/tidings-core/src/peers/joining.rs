@@ -99,7 +99,7 @@ impl Joining {
     /// Records the answer of an informed node.
     pub(crate) fn on_informed_answer(&mut self, source: Source, now: Moment) {
         self.answered_at = Some(now);
-        self.hear_of_informed_node(now);
+        self.record_informed_contact(now);
         self.use_source(source, now, false);
     }
 
@@ -114,7 +114,7 @@ impl Joining {
     ) -> bool {
         // Counting from the SYN keeps hearsay from growing younger with each hop.
         if let Some(ago) = newcomer.informed_ago.filter(|ago| *ago < INFORMED_FOR * config.interval) {
-            self.hear_of_informed_node(sent - ago);
+            self.record_informed_contact(sent - ago);
         }
         self.search.was_answered = true;
         let started = *self.search.started.get_or_insert(now);
@@ -130,7 +130,7 @@ impl Joining {
         is_over
     }
 
-    fn hear_of_informed_node(&mut self, at: Moment) {
+    fn record_informed_contact(&mut self, at: Moment) {
         self.informed_at = self.informed_at.max(Some(at));
         self.fetch.take_if(|fetch| fetch.is_founding);
     }

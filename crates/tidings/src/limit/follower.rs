@@ -85,7 +85,7 @@ impl Known {
         while let Ok(notice) = timeout(Duration::ZERO, self.watch.next()).await {
             self.take(notice.ok_or(Error::Stopped)?, follower.now());
         }
-        let is_busy = self.look(limits, cluster_size, follower.now()).await?;
+        let is_busy = self.update_limits(limits, cluster_size, follower.now()).await?;
         self.tell().await?;
         self.ask_for_confirmation(limits).await?;
         tokio::select! {
@@ -196,8 +196,14 @@ impl Known {
         self.others.values_mut().filter_map(|all| all.get_mut(node)).for_each(|other| other.lost = lost);
     }
 
-    /// Lets each limit take what the others tell, and gathers the news. Returns whether one has to be looked at soon.
-    async fn look(&mut self, limits: &Limits, size: ClusterSize, now: Moment) -> Result<bool, Error> {
+    /// Updates each limit from the other nodes' shares, and collects the changes to publish. Returns whether a limit needs
+    /// another update soon.
+    async fn update_limits(
+        &mut self,
+        limits: &Limits,
+        size: ClusterSize,
+        now: Moment,
+    ) -> Result<bool, Error> {
         let (mut is_busy, mut warnings) = (false, Vec::new());
         let all = limits.in_use().all.clone();
         for (name, limit) in all {

@@ -30,7 +30,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn note_damage(&mut self, problem: String) {
+    pub(super) fn record_damage(&mut self, problem: String) {
         self.loaded.damage.push(problem);
     }
 
@@ -62,12 +62,12 @@ impl Recovery {
         match header.and_then(|header| header.count) {
             Some(count) if count == self.rows.len() => {}
             Some(count) => {
-                self.note_damage(format!(
+                self.record_damage(format!(
                     "only {} of {count} records in `services` are intact",
                     self.rows.len()
                 ));
             }
-            None => self.note_damage("`services` has no valid header".to_owned()),
+            None => self.record_damage("`services` has no valid header".to_owned()),
         }
     }
 
@@ -88,7 +88,7 @@ impl Recovery {
             if is_stale {
                 return;
             }
-            self.note_bad_line(1, first);
+            self.record_invalid_line(1, first);
             if is_legacy {
                 // Nothing shows which file these changes belong to.
                 return;
@@ -98,7 +98,7 @@ impl Recovery {
             match parse(line) {
                 Some(Change::Registered(row)) => self.insert(*row),
                 Some(Change::Deregistered { service, id }) => _ = self.rows.remove(&(service, id)),
-                None => self.note_bad_line(number, line),
+                None => self.record_invalid_line(number, line),
             }
         }
     }
@@ -117,9 +117,9 @@ impl Recovery {
         self.rows.insert((row.service.clone(), row.id.clone()), row);
     }
 
-    fn note_bad_line(&mut self, number: usize, line: &[u8]) {
+    fn record_invalid_line(&mut self, number: usize, line: &[u8]) {
         if line.ends_with(b"\n") {
-            self.note_damage(format!("line {number} of `services.journal` is damaged"));
+            self.record_damage(format!("line {number} of `services.journal` is damaged"));
         } else {
             self.loaded.is_torn = true;
         }

@@ -210,7 +210,8 @@ const SECTIONS: &[Section] = &[
         about: "One of 128 nodes crashes. Time until all others have marked it as unreachable: the median of the crashes that all \
                 detected. Each system has its default patience, or two seconds. chitchat has no such setting: there, its `phi_threshold` is 2. \
                 Half of its nodes then see a crash sooner. But it marks running nodes so often (below) that the first node (`crash/first`) \
-                is there by chance.",
+                is there by chance. The figures for Tidings come from 15 crashes, so they differ from those of \
+                [the lab's larger sample](lab.md#how-soon-is-a-crash-detected).",
         lines: &[
             line(
                 "default patience",

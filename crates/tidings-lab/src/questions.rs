@@ -124,7 +124,7 @@ pub(crate) const QUESTIONS: &[Question] = &[
     Question {
         title: "How soon is a crash detected?",
         about: "Intervals from the crash until all other nodes show the node as unreachable, with the default `patience` of two \
-                intervals:",
+                intervals. Each figure comes from 60 crashes, except for 1,000 nodes (40 crashes) and 10,000 nodes (5 crashes):",
         tables: &[
             Table {
                 experiment: Experiment::Detection,
@@ -194,7 +194,8 @@ pub(crate) const QUESTIONS: &[Question] = &[
         tables: &[
             Table {
                 experiment: Experiment::Detection,
-                about: "Seconds until a crash among 128 nodes is detected, by the time that a suspected node has to refute:",
+                about: "Seconds until a crash among 128 nodes is detected, by the time that a suspected node has to refute. This experiment \
+                        samples its own 40 crashes, so its median for Tidings differs slightly from the one above:",
                 only: &[("what", "crash beside SWIM")],
                 lines: &[("patience", "patience"), ("detector", "detector")],
                 columns: &[

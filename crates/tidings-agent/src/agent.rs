@@ -20,6 +20,7 @@ use crate::http::events::News;
 use crate::http::trace::Pace;
 use crate::http::{self, Connections, Desk, Entrance, Service};
 use crate::log::Log;
+use crate::loopback::GossipSettings;
 use crate::services::{AtStart, Catalog, Registry};
 use crate::{limits, output};
 use reload::Reload;
@@ -72,7 +73,13 @@ pub(crate) fn not_started(error: &tidings::Error) -> Failure {
             | OtherFamily { .. }
     );
     let exit = if usage { Exit::Usage } else { Exit::Refused };
-    let fix = error.fix().unwrap_or_else(|| "see `tidings agent --help`".to_owned());
+    let fix = if let tidings::Error::NameTaken { there, .. } = error {
+        format!(
+            "give this node another name with --name (the default is the hostname), or stop the process at {there}"
+        )
+    } else {
+        error.fix().unwrap_or_else(|| "see `tidings agent --help`".to_owned())
+    };
     Failure::new(exit, error.to_string(), fix)
 }
 
@@ -189,6 +196,7 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
         zone: config.zone.clone(),
         pace: Pace::from(config),
         seeds_from: settings.source_of_seeds(),
+        gossip_settings: Some(GossipSettings::new(&settings)),
     };
     let desk = Arc::new(Desk::new(node.clone(), Arc::clone(&news), service));
 
@@ -303,6 +311,9 @@ fn say_ready(node: &Node, desk: &Desk, dns: Option<SocketAddr>, consul: Option<S
     tracing::info!(name = %ready.name, gossip = %ready.gossip, api = %ready.api, "started");
     if let Some(page) = desk.page() {
         tracing::info!("the web page is at {page}");
+    }
+    if let Some(notice) = desk.loopback_notice() {
+        notice.log();
     }
     let line = serde_json::to_string(&ready).expect("text and numbers are JSON");
     // An agent goes on when nobody reads its stdout, also if that is a full pipe.

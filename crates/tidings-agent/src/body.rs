@@ -17,6 +17,7 @@ use tidings::{
 
 use crate::config::Served;
 use crate::event::before;
+use crate::loopback::LoopbackNotice;
 use crate::text::{count, some};
 
 /// A node, as the agent sees it.
@@ -392,6 +393,9 @@ pub(crate) struct StatusBody {
     /// for the status at least every ten seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unanswered: Vec<UnansweredBody>,
+    /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not affect `ok`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) loopback: Option<LoopbackNotice>,
 }
 
 /// A node that runs, and whose last answers did not arrive at the agent's node.
@@ -603,6 +607,7 @@ impl StatusBody {
             notes,
             seeds,
             unanswered: Vec::new(),
+            loopback: None,
         }
     }
 }

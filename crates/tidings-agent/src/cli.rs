@@ -19,6 +19,8 @@ use crate::topics::{PublishArgs, QueryArgs, SubscribeArgs};
 use crate::trace::TraceArgs;
 use crate::wait::WaitArgs;
 
+pub(crate) mod serf;
+
 /// Gossip for clusters: membership, failure detection, shared keys and services.
 #[derive(Debug, Parser)]
 #[command(
@@ -40,6 +42,9 @@ pub(crate) enum Command {
     /// Run a small cluster on this machine, and explain what happens
     Demo(DemoArgs),
     /// Run a node of the cluster, with its HTTP API
+    ///
+    /// To form a cluster, start the first agent with --listen and an address of its machine, and the others with --seed and
+    /// that address. An agent with neither flag listens on loopback only, so other machines cannot join it.
     ///
     /// Flags take precedence over TIDINGS_* variables, these over the file of --config, and the file over the defaults. An
     /// empty variable is ignored. `tidings config show` prints the values in use.

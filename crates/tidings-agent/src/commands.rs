@@ -13,6 +13,7 @@ use crate::client::{Client, To, escape, key_path};
 use crate::event::ago;
 use crate::failure::{Exit, Failure};
 use crate::http::LONGEST_WAIT;
+use crate::loopback;
 use crate::output::{self, Column, Format};
 use crate::stamp::Tag;
 use crate::suspected;
@@ -196,7 +197,7 @@ pub(crate) fn reasons_of(status: &StatusBody) -> Vec<String> {
 
 /// How a node is doing. A `verbose` table also has what the protocol counts.
 fn status_table(status: &StatusBody, verbose: bool) -> String {
-    let mut lines = output::verdict(&reasons_of(status), &status.notes);
+    let mut lines = loopback::verdict(&reasons_of(status), &status.notes, status.loopback.as_ref());
     if !status.unencrypted.is_empty() {
         let plain = some(&status.unencrypted, 5);
         lines.push(format!("  - without encryption: {plain}: give the key file to all nodes"));
@@ -213,7 +214,7 @@ fn status_table(status: &StatusBody, verbose: bool) -> String {
     let mut rows = vec![
         ("node", format!("{} in cluster {}{encrypted}", status.name, visible(&status.cluster))),
         ("members", members),
-        ("gossip", status.gossip.to_string()),
+        ("gossip", loopback::describe_gossip(status.gossip, status.loopback.as_ref())),
         ("api", api_of(status)),
         ("disk", visible(&status.disk)),
         ("version", visible(&status.version)),
@@ -393,6 +394,7 @@ mod tests {
             notes: vec![],
             seeds: vec![],
             unanswered: vec![],
+            loopback: None,
         };
         assert_eq!(status_table(&status, false).lines().next(), Some("all is well"));
         status.warnings.push("something is odd: mend it".to_owned());

@@ -18,7 +18,7 @@ use crate::output::Print;
 use crate::services::Own;
 
 pub(crate) use clean::{clean_text, decode};
-pub(crate) use layers::{Flags, Settings};
+pub(crate) use layers::{Flags, Origin, Settings};
 pub(crate) use places::{Place, with_brackets};
 pub(crate) use served::{Served, read_socket, socket_url};
 pub(crate) use settings::path;

@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 use tidings::{AddressDiagnosis, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 
 use crate::agent;
-use crate::body::millis;
+use crate::body::{StatusBody, millis};
 use crate::config::{Flags, Settings};
 use crate::failure::{Exit, Failure};
 use crate::limits;
+use crate::loopback::{self, GossipSettings, LoopbackNotice};
 use crate::output::{self, Print};
 use crate::text::{count, visible};
 use machine::Machine;
@@ -39,6 +40,9 @@ struct Report {
     listen: SocketAddr,
     /// Where others reach it.
     gossip: SocketAddr,
+    /// Present if the node gossips on loopback only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loopback: Option<LoopbackNotice>,
     /// The length of its longest datagram.
     datagram: usize,
     seeds: Vec<SeedReport>,
@@ -85,8 +89,16 @@ pub(crate) fn run(flags: &Flags, print: &Print) -> Result<(), Failure> {
     let diagnosis = diagnosis.map_err(|error| agent::not_started(&error))?;
     let mut findings = Findings::default();
     machine.tell(config, &diagnosis, &mut findings);
+    let status = machine.own(&diagnosis);
+    let loopback = loopback_notice(&settings, &diagnosis, status);
+    findings.notes.extend(advice::loneliness(&diagnosis, status, loopback.is_some()));
     advice::tell(config, &diagnosis, &mut findings);
-    let report = Report::new(&diagnosis, config.cluster.clone(), machine.runs(&diagnosis), findings);
+    let report = Report {
+        // The running agent may have other flags than this command.
+        gossip: status.map_or(diagnosis.advertised, |status| status.gossip),
+        loopback,
+        ..Report::new(&diagnosis, config.cluster.clone(), machine.runs(&diagnosis), findings)
+    };
     let body = serde_json::to_string(&report).expect("text and numbers are JSON");
     output::one(print.output, &body, |report: Report| Ok(report.table()))?;
     if report.ok {
@@ -94,6 +106,28 @@ pub(crate) fn run(flags: &Flags, print: &Print) -> Result<(), Failure> {
     }
     let fact = format!("{} found", count(report.reasons.len(), "problem"));
     Err(Failure::new(Exit::Refused, fact, "see the end of each line above"))
+}
+
+/// Returns the loopback notice of the running agent, which has `status`, or else the one that `settings` would lead to.
+fn loopback_notice(
+    settings: &Settings,
+    diagnosis: &Diagnosis,
+    status: Option<&StatusBody>,
+) -> Option<LoopbackNotice> {
+    let gossip_settings = GossipSettings::new(settings);
+    if let Some(status) = status {
+        // Agents of earlier releases send no notice.
+        let derive = || gossip_settings.notice(status.gossip).filter(|_| status.gossip.ip().is_loopback());
+        return status.loopback.clone().or_else(derive);
+    }
+    // An agent waits for the name of a seed, or a route to it, where the diagnosis falls back to loopback.
+    let is_remote = |seed: &SeedDiagnosis| {
+        seed.addresses.is_empty() || seed.addresses.iter().any(|found| !found.address.ip().is_loopback())
+    };
+    if settings.config.listen.is_none() && diagnosis.seeds.iter().any(is_remote) {
+        return None;
+    }
+    gossip_settings.notice_before_start(diagnosis.advertised)
 }
 
 impl Report {
@@ -108,16 +142,21 @@ impl Report {
             running,
             listen: diagnosis.listen,
             gossip: diagnosis.advertised,
+            loopback: None,
             datagram: diagnosis.datagram,
             seeds: diagnosis.seeds.iter().map(SeedReport::from).collect(),
         }
     }
 
     fn table(&self) -> String {
-        let mut lines = output::verdict(&self.reasons, &self.notes);
+        let mut lines = loopback::verdict(&self.reasons, &self.notes, self.loopback.as_ref());
         let runs = if self.running { "runs" } else { "does not run" };
         lines.push(format!("{:<10}  {} in cluster {}, {runs}", "node", self.name, visible(&self.cluster)));
-        lines.push(format!("{:<10}  {}", "gossip", self.gossip));
+        lines.push(format!(
+            "{:<10}  {}",
+            "gossip",
+            loopback::describe_gossip(self.gossip, self.loopback.as_ref())
+        ));
         lines.join("\n")
     }
 }

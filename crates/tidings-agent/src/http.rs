@@ -21,6 +21,7 @@ use crate::http::insight::LastViews;
 use crate::http::problem::{Kind, Problem};
 use crate::http::target::spelled_out;
 use crate::http::trace::Pace;
+use crate::loopback::{GossipSettings, LoopbackNotice};
 use crate::services::{Catalog, Checks, Registry};
 
 pub(crate) use access::{TokenFor, is_loopback};
@@ -97,6 +98,8 @@ pub(crate) struct Desk {
     alone_after: Option<Duration>,
     /// Where the seeds come from: a flag, a variable, or a file. `None` if no setting gives them.
     seeds_from: Mutex<Option<String>>,
+    /// `None` in the demo, whose nodes are not meant to be joined.
+    gossip_settings: Option<GossipSettings>,
 }
 
 /// What a [`Desk`] needs beside the node and its events.
@@ -112,6 +115,7 @@ pub(crate) struct Service {
     pub(crate) zone: Option<String>,
     pub(crate) pace: Pace,
     pub(crate) seeds_from: Option<String>,
+    pub(crate) gossip_settings: Option<GossipSettings>,
 }
 
 impl Desk {
@@ -129,6 +133,7 @@ impl Desk {
             zone,
             pace,
             seeds_from,
+            gossip_settings,
         } = service;
         let (seats, leaving) = (Arc::new(Semaphore::new(readers)), watch::Sender::new(false));
         let begun = Instant::now();
@@ -155,7 +160,13 @@ impl Desk {
             begun_at: event::now(),
             alone_after,
             seeds_from: Mutex::new(seeds_from),
+            gossip_settings,
         }
+    }
+
+    /// Returns the notice that other machines cannot join, if the node gossips on loopback only.
+    pub(crate) fn loopback_notice(&self) -> Option<LoopbackNotice> {
+        self.gossip_settings.as_ref()?.notice(self.node.address())
     }
 
     /// Whether the node has joined its cluster, or has looked for it long enough without finding it.
@@ -258,6 +269,7 @@ async fn status(State(desk): State<Arc<Desk>>) -> Result<Json<StatusBody>, Probl
     let unanswered = unanswered::by(&desk, &members).await?;
     Ok(Json(StatusBody {
         unanswered,
+        loopback: desk.loopback_notice(),
         ..StatusBody::new(status, &members, &desk.api, seeds.collect(), notes)
     }))
 }

@@ -31,6 +31,7 @@ mod history;
 mod http;
 mod limits;
 mod log;
+mod loopback;
 mod services;
 mod timeline;
 
@@ -58,7 +59,15 @@ mod text;
 mod tokens;
 
 fn main() -> ExitCode {
-    let given = Cli::from_arg_matches(&explain::command().get_matches()).unwrap_or_else(|error| error.exit());
+    let given = match explain::command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches))
+    {
+        Ok(given) => given,
+        Err(error) => {
+            let args: Vec<_> =
+                std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
+            return cli::serf::translate_error(&error, &args).unwrap_or_else(|| error.exit()).report();
+        }
+    };
     let done = match given.command {
         Command::Agent(flags) => return daemon::run(&flags),
         Command::Demo(args) => demo::run(&args),

@@ -2,7 +2,7 @@
 //! the library's API.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
 
@@ -44,6 +44,26 @@ fn dual_stack_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
         tracing::debug!(%address, %error, "this socket can't be used for IPv4");
     }
     Ok(socket)
+}
+
+/// Returns the address from which this machine would send to `destination`, or `None` without a route. Sends nothing.
+#[must_use]
+pub fn source_address(destination: SocketAddr) -> Option<IpAddr> {
+    crate::seeds::way_to(destination)
+}
+
+/// Formats `address` as a shell argument for `--listen` or `--seed`. The default port and port 0 are left out.
+#[must_use]
+pub fn address_argument(address: SocketAddr) -> String {
+    let port = match address.port() {
+        0 | crate::seeds::PORT => String::new(),
+        port => format!(":{port}"),
+    };
+    match address.ip() {
+        IpAddr::V4(ip) => format!("{ip}{port}"),
+        // A shell takes unquoted brackets for a glob.
+        IpAddr::V6(ip) => format!("'[{ip}]{port}'"),
+    }
 }
 
 /// Whether this machine has the IP of `address`. `None` if that can't be found out, as when no more files can be opened.

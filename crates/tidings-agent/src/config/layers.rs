@@ -29,6 +29,8 @@ pub(crate) struct Settings {
     /// Where the file says to serve the API, if `TIDINGS_API` says something else. Other commands read that variable, too,
     /// so it may name another agent.
     pub(crate) api_of_file: Option<Served>,
+    /// The configuration file, if one was given.
+    pub(crate) file: Option<PathBuf>,
     /// Where those settings come from that are not at their defaults, by key.
     origins: BTreeMap<&'static str, Origin>,
     warnings: Vec<String>,
@@ -58,7 +60,7 @@ struct Given {
 
 /// Where a setting came from.
 #[derive(Debug, Clone)]
-enum Origin {
+pub(crate) enum Origin {
     Flag(String),
     Environment(String),
     File { path: PathBuf, line: usize },
@@ -72,6 +74,7 @@ impl Settings {
         let mut settings = Self {
             config: AgentConfig::default(),
             api_of_file: None,
+            file: flags.file.clone(),
             origins: BTreeMap::new(),
             warnings: unknown_variables(),
         };
@@ -127,9 +130,14 @@ impl Settings {
         }
     }
 
+    /// Returns the layer that gave the setting `key`, or `None` if the setting has its default.
+    pub(crate) fn origin_of(&self, key: &str) -> Option<&Origin> {
+        self.origins.get(key)
+    }
+
     /// Where the setting `key` came from.
     pub(crate) fn origin(&self, key: &str) -> String {
-        self.origins.get(key).map_or_else(|| "default".to_owned(), Origin::to_string)
+        self.origin_of(key).map_or_else(|| "default".to_owned(), Origin::to_string)
     }
 }
 

@@ -86,7 +86,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         key: "listen",
         form: "IP:PORT",
         help: "The address for gossip. By default (auto), it is port 8434 of the address from which this machine reaches its \
-               first seed on another machine, or 127.0.0.1 without such a seed. Port 0 takes a free one",
+               first seed on another machine, or 127.0.0.1 without such a seed, where other machines cannot join. Port 0 takes \
+               a free one",
         accepts: "an address as 10.0.0.7:8434 or [::1]:8434, or auto; port 0 takes a free one",
         many: false,
         take: |config, given| match given.as_str()? {

@@ -47,6 +47,7 @@ pub(super) async fn serve(node: &Node, board: &Arc<Board>, interval: Duration) -
         zone: None,
         pace: Pace { interval, ..Pace::from(&config) },
         seeds_from: None,
+        gossip_settings: None,
     };
     let desk = Arc::new(Desk::new(node.clone(), news, service));
     let (stop, stopped) = oneshot::channel::<()>();

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings::net::address_argument;
 use tidings::{AddressDiagnosis, ClockDifference, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis};
 
+use crate::body::StatusBody;
 use crate::config::AgentConfig;
 use crate::doctor::Findings;
 
@@ -14,7 +16,6 @@ const NOTABLE: Duration = Duration::from_secs(5);
 
 /// Says what came of asking the seeds.
 pub(super) fn tell(config: &AgentConfig, diagnosis: &Diagnosis, findings: &mut Findings) {
-    findings.notes.extend(loneliness(diagnosis));
     let mut told = BTreeSet::new();
     for seed in &diagnosis.seeds {
         if let Some(reason) = fault_of_name(seed) {
@@ -27,8 +28,20 @@ pub(super) fn tell(config: &AgentConfig, diagnosis: &Diagnosis, findings: &mut F
     }
 }
 
-/// What to know of a node that joins nobody.
-fn loneliness(diagnosis: &Diagnosis) -> Option<String> {
+/// Returns a note if no seed leads to another node. `status` is that of the agent, if it runs.
+pub(super) fn loneliness(
+    diagnosis: &Diagnosis,
+    status: Option<&StatusBody>,
+    is_loopback_only: bool,
+) -> Option<String> {
+    if diagnosis.seeds.is_empty()
+        && let Some(seed) = status.and_then(|status| status.seeds.first())
+    {
+        return Some(format!(
+            "the running agent has seeds, which were not probed: give this command the agent's flags, such as --seed {}",
+            seed.address
+        ));
+    }
     let mut all = diagnosis.seeds.iter().flat_map(|seed| &seed.addresses);
     let why = if diagnosis.seeds.is_empty() {
         "there are no seeds"
@@ -38,9 +51,11 @@ fn loneliness(diagnosis: &Diagnosis) -> Option<String> {
     } else {
         return None;
     };
-    let at = diagnosis.advertised;
-    let whose = if at.ip().is_loopback() { ", which only nodes of this machine reach" } else { "" };
-    Some(format!("{why}: it joins no other node, and others join it at {at}{whose}"))
+    if is_loopback_only {
+        return Some(format!("{why}, so this node joins no other node"));
+    }
+    let seed = address_argument(status.map_or(diagnosis.advertised, |status| status.gossip));
+    Some(format!("{why}, so this node joins no other node; other agents join it with --seed {seed}"))
 }
 
 /// What is wrong with a seed of which no address can be asked.
@@ -156,14 +171,29 @@ impl Address<'_> {
             ),
             StreamDiagnosis::Refused => {
                 format!(
-                    "nothing listens at {place}, or connections are refused on the way: start the node there, or correct the seed"
+                    "nothing listens at {place}, or connections are refused on the way: start the node there, or correct the seed{}",
+                    self.loopback_hint()
                 )
             }
             StreamDiagnosis::Silent | _ => format!(
                 "nothing comes back from {place}, by UDP or by TCP: check that the machine runs and has this address, and let both \
-                 through to port {port}"
+                 through to port {port}{}",
+                self.loopback_hint()
             ),
         }
+    }
+
+    /// Names the most common reason why a running seed on another machine cannot be reached. Empty for a local seed.
+    fn loopback_hint(&self) -> String {
+        let address = self.found.address;
+        if address.ip().is_loopback() {
+            return String::new();
+        }
+        format!(
+            ". If an agent there was started without a seed, it listens on loopback only; restart it on that machine \
+             with --listen {}",
+            address_argument(address)
+        )
     }
 
     /// What is wrong if the node there encrypts with a key that is not in use here.

@@ -67,7 +67,7 @@ impl Machine {
     }
 
     /// The status of the agent that runs this very node.
-    fn own(&self, diagnosis: &Diagnosis) -> Option<&StatusBody> {
+    pub(super) fn own(&self, diagnosis: &Diagnosis) -> Option<&StatusBody> {
         let status = self.status.as_ref().ok().filter(|status| status.name == diagnosis.name.as_str())?;
         let is_here = diagnosis.runs
             || status.gossip.port() == diagnosis.listen.port()
@@ -103,7 +103,7 @@ impl Machine {
         }
         if let Some(namesake) = diagnosis.namesake.filter(|_| self.own(diagnosis).is_none()) {
             findings.reasons.push(format!(
-                "the name {} is taken by a process at {namesake}: give this node another name, or stop that process",
+                "the name {} is taken by a process at {namesake}: give this node another name with --name, or stop that process",
                 diagnosis.name
             ));
         }

@@ -148,6 +148,7 @@ fn status_tells_all_that_the_interface_names() {
         "generation",
         "gossip",
         "live",
+        "loopback",
         "mode",
         "name",
         "ok",

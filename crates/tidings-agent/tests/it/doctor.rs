@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 
 use crate::harness::{Agent, Done, run, tidings};
 
+mod loopback;
+
 /// Runs the doctor for a node that is not there, whose API nobody has.
 fn doctor(args: &[&str]) -> Done {
     let free = ["doctor", "--name", "ann", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"];
@@ -30,7 +32,10 @@ fn all_is_well_where_the_seed_answers() {
     let fields: Vec<_> = report.as_object().expect("an object").keys().map(String::as_str).collect();
     assert_eq!(
         fields,
-        ["cluster", "datagram", "gossip", "listen", "name", "notes", "ok", "reasons", "running", "seeds"]
+        [
+            "cluster", "datagram", "gossip", "listen", "loopback", "name", "notes", "ok", "reasons",
+            "running", "seeds"
+        ]
     );
     assert_eq!(
         (&report["ok"], &report["reasons"], &report["running"]),

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+mod first_cluster;
 mod sysctls;
 
 /// Namespaces of a test, gone when it is dropped, with all that runs in them.

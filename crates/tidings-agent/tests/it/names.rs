@@ -22,7 +22,10 @@ fn a_second_agent_of_a_name_does_not_start_and_the_first_goes_on() {
         let second = fail_to_start(&["--name", "twin", "--seed", &seed.gossip.to_string()]);
         second.failed(1, "the name twin is taken: ");
         second.failed(1, &format!("a process at {} has it, and this one is at 127.0.0.1:", first.gossip));
-        let fix = format!("\nfix: give this node another name, or stop the process at {}\n", first.gossip);
+        let fix = format!(
+            "\nfix: give this node another name with --name (the default is the hostname), or stop the process at {}\n",
+            first.gossip
+        );
         assert!(second.err.ends_with(&fix), "{}", second.err);
         assert_eq!(second.out, "", "it was never ready");
     }
@@ -47,7 +50,7 @@ fn of_two_agents_of_a_name_that_meet_soon_the_younger_ends_and_says_why() {
     let log = fs::read_to_string(&log).expect("the agent wrote it");
     let error = format!(
         "\nerror: the name twin is taken: a process at {} has it, and this one is at {}\nfix: give this node another \
-         name, or stop the process at {}\n",
+         name with --name (the default is the hostname), or stop the process at {}\n",
         elder.gossip, younger.gossip, elder.gossip
     );
     assert!(log.ends_with(&error), "{log}");

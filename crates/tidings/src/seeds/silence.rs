@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::Found;
 use crate::driver::home::has_address;
+use crate::net::address_argument;
 use crate::view::{ALONE, View};
 
 /// After this many rounds, and ten more for each known node, each seed should have answered once. A node that is alone tries
@@ -115,8 +116,14 @@ impl View<'_> {
         let since = |to: &SocketAddr| self.core.answered_before(*to, now);
         let is_silent = |to: &SocketAddr| !known.contains(to) && since(to).is_none_or(|ago| ago >= long);
         let silent = |all: &[SocketAddr]| !tried(all).is_empty() && tried(all).iter().all(is_silent);
-        let never = of(&|all| silent(all) && !tried(all).iter().any(|to| since(to).is_some()));
-        let no_more = of(&|all| silent(all) && tried(all).iter().any(|to| since(to).is_some()));
+        let has_answered = |all: &[SocketAddr]| tried(all).iter().any(|to| since(to).is_some());
+        let hint = |answered: bool| {
+            let addresses = seeds.seeds.iter().map(|(_, addresses)| addresses);
+            let affected = addresses.filter(|all| silent(all) && has_answered(all) == answered);
+            loopback_hint(affected.flat_map(|all| tried(all)))
+        };
+        let never = of(&|all| silent(all) && !has_answered(all));
+        let no_more = of(&|all| silent(all) && has_answered(all));
         let cluster = &self.core.config().cluster;
         [
             (of(&|all| all.is_empty()), "has no address: check the name".to_owned()),
@@ -131,14 +138,29 @@ impl View<'_> {
             (
                 never,
                 format!(
-                    "never answered: check that it runs, that its UDP port is open, and that its cluster is {cluster:?}"
+                    "never answered: check that it runs, that its UDP port is open, and that its cluster is {cluster:?}{}",
+                    hint(false)
                 ),
             ),
-            (no_more, "no longer answers: start it again, or give another seed".to_owned()),
+            (no_more, format!("no longer answers: start it again, or give another seed{}", hint(true))),
         ]
         .into_iter()
         .filter(|(names, _)| !names.is_empty())
         .map(|(names, why)| format!("{names} {why}"))
         .collect()
     }
+}
+
+/// Names the most common reason why a running seed on another machine is silent. Empty if all `silent` seeds are local.
+fn loopback_hint(silent: impl Iterator<Item = SocketAddr>) -> String {
+    let remote: Vec<_> = silent.filter(|address| !address.ip().is_loopback()).collect();
+    let argument = match remote[..] {
+        [] => return String::new(),
+        [address] => address_argument(address),
+        _ => "and its own address".to_owned(),
+    };
+    format!(
+        ". If an agent there was started without a seed, it listens on loopback only; restart it on that machine \
+         with --listen {argument}"
+    )
 }

@@ -2,6 +2,7 @@
 
 import { address } from "../address.js";
 import { failing } from "../agent.js";
+import { loopbackNotice } from "../alone.js";
 import { changesOf, inWords } from "../changes.js";
 import { circle, pair } from "../circle.js";
 import { h } from "../dom.js";
@@ -33,13 +34,17 @@ export function show(app) {
   const hour = lastHour(app);
   const radius = app.width < 1000 ? Math.min(170, app.width / 2 - 72) : app.width < 1300 ? 150 : 214;
   const isLong = said.headline.some(({ text }) => text.length > 60);
+  // A real problem comes before the notice.
+  const notice = loopbackNotice(app.status?.loopback, isAlone);
   return [
     h(
       "div",
       { key: "said", class: "sentence" },
       title(said.headline, isLong ? "" : "large"),
+      said.isWell ? notice : null,
       said.say.length ? h("p", { key: "say" }, said.say.flatMap((one) => [one, " "])) : null,
       said.rows.length ? facts(said.rows) : null,
+      said.isWell ? null : notice,
       said.isWell && !isAlone ? lately(app) : null,
       said.note ? h("div", { key: "note", class: "soft note" }, said.note) : null,
       said.actions.length ? h("p", { key: "actions", class: "actions" }, said.actions.map((one, i) => action(app, one, i === 0))) : null,

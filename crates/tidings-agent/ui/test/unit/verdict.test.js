@@ -118,7 +118,7 @@ test("a seed that does not answer may be a wrong address, a stopped agent, or no
   const seed = { address: "10.0.0.70:8434", attempts: 9, source: "`seed` in agent.toml, line 4" };
   const alone = known({ a: "live" }, { status: { seeds: [seed] } });
   assert.equal(headline(alone), "No seed answers. a is alone.");
-  assert.deepEqual(Object.keys(cases(alone)), ["Is the address right?", "Does an agent run there?", "Is a the first node?"]);
+  assert.deepEqual(Object.keys(cases(alone)), ["Is the address right?", "Does an agent run there?", "Can other machines join it?", "Is a the first node?"]);
   assert.equal(cases(alone)["Is the address right?"], "It comes from seed in agent.toml, line 4.");
   for (const one of [{ ...seed, attempts: 1 }, { ...seed, attempts: 0, answered_at: new Date(NOW).toISOString() }]) {
     assert.equal(headline(known({ a: "live" }, { status: { seeds: [one] } })), "One node, and no other yet.");

@@ -1,10 +1,11 @@
 //! The commands `members` and `remove`.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::body::{AnyMember, MemberBody, RemovedBody, State};
 use crate::client::{To, escape};
-use crate::commands::{census, client};
+use crate::commands::client;
 use crate::event::ago;
 use crate::failure::Failure;
 use crate::output::{self, Column, Format, paint};
@@ -42,11 +43,33 @@ fn table(members: &[AnyMember], all: bool, wide: bool, colours: bool) -> String 
     let lines: Vec<_> = table.lines().map(|line| paint(line.trim_end(), colours)).collect();
     let forgotten =
         if all { format!(" · {} forgotten", members.len() - known.len()) } else { String::new() };
-    format!(
-        "{}\n{}{forgotten}, as seen by {me}",
-        lines.join("\n"),
-        census(of(State::Live), of(State::Unreachable), of(State::Departed)),
-    )
+    let census = Census {
+        live: of(State::Live),
+        suspected: known.iter().filter(|member| member.is_suspected()).count(),
+        unreachable: of(State::Unreachable),
+        departed: of(State::Departed),
+    };
+    format!("{}\n{census}{forgotten}, as seen by {me}", lines.join("\n"))
+}
+
+/// The number of nodes in each state. It is displayed with each node counted once, so a suspected node is not called live.
+pub(crate) struct Census {
+    /// Includes the suspected nodes, as the API does.
+    pub(crate) live: usize,
+    pub(crate) suspected: usize,
+    pub(crate) unreachable: usize,
+    pub(crate) departed: usize,
+}
+
+impl fmt::Display for Census {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { live, suspected, unreachable, departed } = *self;
+        write!(f, "{} live", live.saturating_sub(suspected))?;
+        if suspected > 0 {
+            write!(f, " · {suspected} suspected")?;
+        }
+        write!(f, " · {unreachable} unreachable · {departed} departed")
+    }
 }
 
 fn row(member: &AnyMember, all: bool, wide: bool) -> Vec<String> {
@@ -57,8 +80,8 @@ fn row(member: &AnyMember, all: bool, wide: bool) -> Vec<String> {
             vec![
                 known.name.clone(),
                 if known.is_suspected() { SUSPECTED } else { known.state.as_str() }.to_owned(),
-                known
-                    .since
+                // For a suspected node, `since` is when it last became live.
+                if known.is_suspected() { &known.suspected_since } else { &known.since }
                     .as_deref()
                     .and_then(ago)
                     .map_or_else(|| "-".to_owned(), |ago| format!("{} ago", span(ago))),
@@ -133,7 +156,7 @@ fn millis(millis: u64) -> String {
 }
 
 /// The state of a live node that does not answer.
-const SUSPECTED: &str = "suspected";
+pub(crate) const SUSPECTED: &str = "suspected";
 
 impl AnyMember {
     fn known(&self) -> Option<&MemberBody> {
@@ -187,8 +210,16 @@ mod tests {
             api-1  live         -      127.0.0.1:8434  eu-1  0.1.0    this node
             api-2  suspected    -      127.0.0.1:8434  -     0.1.0
             db     unreachable  -      127.0.0.1:8434  -     0.1.0
-            2 live · 1 unreachable · 0 departed, as seen by api-1"#]]
+            1 live · 1 suspected · 1 unreachable · 0 departed, as seen by api-1"#]]
         .assert_eq(&table(&members, false, false, false));
+    }
+
+    #[test]
+    fn a_suspected_node_shows_since_when_it_is_suspected() {
+        let AnyMember::Known(known) = member("api-2", State::Live, 7.5, false) else { unreachable!() };
+        let before = |days: u64| Some(crate::event::before(Duration::from_secs(days * 86_400 + 60)));
+        let suspected = MemberBody { since: before(3), suspected_since: before(1), ..known };
+        assert_eq!(row(&AnyMember::Known(suspected), false, false)[1..3], ["suspected", "1d ago"]);
     }
 
     #[test]

@@ -1,4 +1,6 @@
-//! The table of suspected nodes: how long they have been silent, and whose probes failed.
+//! The failure detector's evidence as a table: how long each node has been silent, and whose probes failed.
+//!
+//! A row does not mean that the node is suspected, because healthy nodes have a phi too.
 
 use std::time::Duration;
 
@@ -9,15 +11,15 @@ use crate::text::visible;
 /// The table of the nodes with a notable suspicion, or of `all` nodes that can be suspected. `None` if it has no row.
 pub(crate) fn table(nodes: &[StateBody], all: bool) -> Option<String> {
     let columns = [
-        Column::Left("SUSPECTED"),
+        Column::Left("NODE"),
         Column::Left("LAST CONTACT"),
         Column::Left("FAILED PROBES"),
         Column::Right("PHI"),
-        Column::Right("OF"),
+        Column::Right("THRESHOLD"),
     ];
     let shown = |node: &StateBody| {
         let suspected = node.suspected.as_ref().filter(|suspected| all || suspected.is_notable())?;
-        let probes = |one: &AccuserBody| format!("{} of {}", one.failed, visible(&one.name));
+        let probes = |one: &AccuserBody| format!("{} by {}", one.failed, visible(&one.name));
         let probes: Vec<_> = suspected.accusers.iter().map(probes).collect();
         Some(vec![
             node.name.clone(),
@@ -52,9 +54,9 @@ mod tests {
     fn a_suspicion_shows_the_last_contact_and_whose_probes_failed() {
         let nodes = [node("api-2", 0.5, &[("00000000000000ff", 1), ("api-1", 3)]), node("db", 9.25, &[])];
         expect![[r#"
-            SUSPECTED  LAST CONTACT  FAILED PROBES                      PHI   OF
-            api-2      1.2s ago      1 of 00000000000000ff, 3 of api-1  2.6  8.0
-            db         1.2s ago      -                                  9.2  8.0"#]]
+            NODE   LAST CONTACT  FAILED PROBES                      PHI  THRESHOLD
+            api-2  1.2s ago      1 by 00000000000000ff, 3 by api-1  2.6        8.0
+            db     1.2s ago      -                                  9.2        8.0"#]]
         .assert_eq(&table(&nodes, false).expect("two rows"));
     }
 

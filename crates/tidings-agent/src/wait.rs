@@ -134,6 +134,15 @@ pub(crate) fn run(args: &WaitArgs) -> Result<(), Failure> {
     }
 }
 
+/// Describes the number of live nodes. The conditions count suspected nodes as live, so the text says how many there are.
+fn describe_live(live: usize, suspected: usize) -> String {
+    if suspected == 0 {
+        format!("{live} live")
+    } else {
+        format!("{} live and {suspected} suspected", live.saturating_sub(suspected))
+    }
+}
+
 /// Asks the agent for all that the conditions are about.
 fn look(args: &WaitArgs, client: &Client) -> Result<Vec<Condition>, Failure> {
     let mut conditions = Vec::new();
@@ -143,14 +152,14 @@ fn look(args: &WaitArgs, client: &Client) -> Result<Vec<Condition>, Failure> {
             conditions.push(Condition {
                 asked: format!("{members} live"),
                 holds: status.live == members,
-                found: format!("{} live", status.live),
+                found: describe_live(status.live, status.silent),
             });
         }
         if let Some(least) = args.at_least {
             conditions.push(Condition {
                 asked: format!("at least {least} live"),
                 holds: status.live >= least,
-                found: format!("{} live", status.live),
+                found: describe_live(status.live, status.silent),
             });
         }
         if args.converged {

@@ -87,6 +87,36 @@ fn why_tells_who_heard_from_a_node_that_is_back() {
     );
 }
 
+/// A node that crashes soon after it returned stays suspected for 60 intervals, which is ample time to look at it.
+#[test]
+fn a_suspected_node_is_not_called_live() {
+    let args = ["--interval", "500ms"];
+    let ann = Agent::start("ann", &args);
+    let bob = Agent::join("bob", &ann, &args);
+    ann.wait_for_members(2);
+    bob.signal("STOP");
+    ann.wait_for_members(1);
+    bob.signal("CONT");
+    ann.wait_for_members(2);
+    bob.signal("KILL");
+    ann.fetch_until("/v1/members/bob", |bob| bob["answers"] == false);
+
+    let why = ann.ok(&["why", "bob"]);
+    let now = why.lines().last().and_then(|line| line.strip_prefix("now")).expect("a line for the present");
+    assert!(now.trim_start().starts_with("suspected, last contact ") && now.ends_with(" s ago"), "{why}");
+    let members = ann.ok(&["members"]);
+    assert!(members.contains("\n1 live · 1 suspected · 0 unreachable"), "{members}");
+    let views = ann.ok(&["views"]);
+    assert!(views.ends_with("\nsuspected by ann: bob\n") && !views.contains("all are live"), "{views}");
+    let waited = ann.ok(&["wait", "--members", "2"]);
+    assert!(waited.starts_with("1 live and 1 suspected, after "), "{waited}");
+
+    // In JSON, a suspected node still counts as live.
+    assert_eq!(ann.member("bob")["state"], "live");
+    let status = ann.fetch("/v1/status");
+    assert_eq!((&status["live"], &status["silent"]), (&json!(2), &json!(1)));
+}
+
 #[test]
 fn views_show_who_lacks_what_and_who_is_gone() {
     let ann = Agent::start("ann", &["--interval", "100ms"]);
@@ -107,7 +137,10 @@ fn views_show_who_lacks_what_and_who_is_gone() {
         all.len() == 2 && all.iter().all(|one| one["not_live"] == json!({"cid": "unreachable"}))
     };
     ann.fetch_until("/v1/views", gone);
-    assert_eq!(ann.ok(&["views"]), "2 nodes agree: cid is unreachable\n");
+    assert_eq!(
+        ann.ok(&["views"]),
+        "the 2 nodes that answered agree: cid is unreachable\nnot asked, because unreachable from ann: cid\n"
+    );
     let table = ann.ok(&["views", "bob"]);
     let rows: Vec<_> = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()).collect();
     assert_eq!(

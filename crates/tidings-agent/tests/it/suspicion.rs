@@ -17,7 +17,8 @@ fn the_state_of_a_node_tells_what_phi_is_made_of() {
     assert_eq!(witness.fetch("/v1/kv?owner=witness")[0]["suspected"], Value::Null, "nobody suspects itself");
     let calm = witness.json(&["state", "b"])[0]["suspected"].clone();
     assert!(calm["quiet_ms"].is_u64() && calm["phi"].is_number(), "{calm}");
-    assert!(witness.ok(&["state", "b", "-o", "wide"]).contains("\nSUSPECTED  "));
+    let healthy = witness.ok(&["state", "b", "-o", "wide"]);
+    assert!(healthy.contains("  PHI  THRESHOLD\nb  ") && !healthy.contains("SUSPECTED"), "{healthy}");
 
     let [a, b] = all;
     b.signal("KILL");
@@ -36,10 +37,7 @@ fn the_state_of_a_node_tells_what_phi_is_made_of() {
     assert!((figure("phi") - figure("silence").max(figure("attempts"))).abs() < 1e-9, "{suspected}");
     assert!(figure("quiet_ms") >= 200.0, "longer than the patience: {suspected}");
     let table = witness.ok(&["state"]);
-    assert!(
-        table.contains("\nSUSPECTED  LAST CONTACT  FAILED PROBES  ") && table.contains("\nb  "),
-        "{table}"
-    );
+    assert!(table.contains("\nNODE  LAST CONTACT  FAILED PROBES  ") && table.contains("\nb  "), "{table}");
     assert!(a.ok(&["state", "witness", "-o", "wide"]).contains("\nwitness  "), "a wide table has all");
 }
 

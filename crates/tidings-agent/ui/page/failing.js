@@ -81,7 +81,8 @@ export function failing(facts) {
 function rest(facts) {
   const { live, lost, services } = facts;
   const others = services.flatMap((group) => group.instances).filter((one) => one.live).length;
-  return lost.length || live.length < 2 ? "" : `All ${figure(live.length)} nodes ${agreement(facts)}, and ${count(others, "other instance is", "other instances are")} live.`;
+  const isAnySuspected = live.some((node) => node.state === "suspected");
+  return lost.length || isAnySuspected || live.length < 2 ? "" : `All ${figure(live.length)} nodes ${agreement(facts)}, and ${count(others, "other instance is", "other instances are")} live.`;
 }
 
 /**

@@ -3,6 +3,7 @@
 import { h } from "./dom.js";
 import { plate, sign } from "./parts.js";
 import { TOGETHER } from "./past.js";
+import { chooseTicks } from "./ticks.js";
 import { clock, figure } from "./words.js";
 
 /**
@@ -139,16 +140,14 @@ function writes({ timeline, memo }, hour, width) {
 function axis(hour, width, now, mark) {
   const span = hour.to - hour.from;
   const far = (/** @type {number} */ pixels) => (pixels / width) * span;
-  const every = span / 6;
-  const first = Math.ceil((hour.from + every / 12) / every) * every;
-  const times = Array.from({ length: 6 }, (_, i) => first + i * every).filter((at) => at < hour.to);
-  const text = (/** @type {number} */ at) => new Date(at).toLocaleTimeString("en-GB").slice(0, span > MINUTE ? 5 : 8);
+  // A label at the very start would reach into the column beside the axis.
+  const ticks = chooseTicks(hour.from, hour.to).filter(({ at }) => at - hour.from > far(16));
   // A time that would stand below another one is left out.
   const isFree = (/** @type {number} */ at) => hour.to - at > far(54) && (mark === null || Math.abs(at - mark) > far(60));
   return h(
     "div",
     { key: "axis", class: "axis", "aria-hidden": "true" },
-    times.map((at) => h("span", { key: at, class: "time", style: { left: place(hour, at) } }, isFree(at) ? text(at) : "")),
+    ticks.map(({ at, label }) => h("span", { key: at, class: "time", style: { left: place(hour, at) } }, isFree(at) ? label : "")),
     mark !== null && hour.to - mark < far(66) ? null : h("span", { key: "now", class: "now" }, "now"),
     mark === null ? null : h("span", { key: "mark", class: hour.to - mark < far(36) ? "upright last" : "upright", style: { left: place(hour, mark) } }, h("span", null, clock(mark, now))),
   );

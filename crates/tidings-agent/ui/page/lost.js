@@ -32,8 +32,10 @@ export function unreachable(facts) {
   const text = isZone
     ? `All of ${list(gone.map((zone) => zone.name))} ${gone.length === 1 ? "is" : "are"} unreachable.`
     : lost.length === 1 ? `${brief(first.name)} is unreachable.` : `${figure(lost.length)} of ${figure(all.length)} nodes are unreachable.`;
-  const rest = live.length > 1 ? `The other ${figure(live.length)} ${agreement(facts)}.` : "";
-  const also = isMost && all.length > 2 ? `${figure(live.length)} of ${count(all.length, "node")} ${live.length === 1 ? "is" : "are"} left.` : lost.length === 1 && rest;
+  const answering = live.filter((node) => node.state === "live").length;
+  const stillLive = `${figure(answering)} of ${count(all.length, "node")} ${answering === 1 ? "is" : "are"} still live.`;
+  const rest = answering < live.length ? stillLive : live.length > 1 ? `The other ${figure(live.length)} ${agreement(facts)}.` : "";
+  const also = isMost && all.length > 2 ? stillLive : lost.length === 1 && rest;
   const most = isMost ? `That is ${lost.length > live.length ? "more than half" : "half of the nodes"}: perhaps it is this side that is cut off.` : "";
   const zone = isZone && gone.length === 1 ? gone[0].name : "";
   return {

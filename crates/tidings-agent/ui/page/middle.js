@@ -65,7 +65,8 @@ export function middle(app, order) {
   const write = pointed ?? state.circles[0];
   if (!write) return [];
   const live = order.filter((node) => node.state !== "unreachable");
-  const all = `${figure(live.length)}${live.length === order.length ? "" : " live"}`;
+  const isAnySuspected = live.some((node) => node.state === "suspected");
+  const all = `${figure(live.length)}${live.length === order.length || isAnySuspected ? "" : " live"}`;
   const each = live.length === 2 ? all.replace("2", "both") : `all ${all}`;
   const writes = state.circles.filter((one) => one.at !== null && now - one.at < 1_000).reduce((sum, one) => sum + one.count, 0);
   if (!pointed && writes > 1) {

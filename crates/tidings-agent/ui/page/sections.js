@@ -19,7 +19,8 @@ import { brief, count, figure, span } from "./words.js";
  * @property {Part[]} parts
  * @property {number} live
  * @property {boolean} isChecked
- * @property {string} [note] what is wrong, though all are live
+ * @property {string} [note] what is wrong, though none is unreachable
+ * @property {number} [suspected] how many of the `live` nodes are suspected
  * @property {string} to
  */
 
@@ -37,7 +38,7 @@ export function sections(app, hour) {
     parts: group.instances.map((one) => ofInstance(hour, one, byNode.get(one.node))),
     to: address("services", group.name),
   }));
-  const places = zones(all).map((zone) => ({ ...zone, name: zone.name || "no zone", isChecked: true, note: noteOf(zone.nodes), parts: zone.nodes.map((node) => ofNode(hour, node)), to: address("nodes", "", { find: zone.name }) }));
+  const places = zones(all).map((zone) => ({ ...zone, name: zone.name || "no zone", isChecked: true, note: noteOf(zone.nodes), suspected: countSuspected(zone.nodes), parts: zone.nodes.map((node) => ofNode(hour, node)), to: address("nodes", "", { find: zone.name }) }));
   // Of a few nodes without zones, each has a row.
   const isPlain = places.length === 1 && places[0].name === "no zone";
   const single = present.map((node) => ({ name: brief(node.name), level: node.level, parts: [ofNode(hour, node)], live: node.state === "unreachable" ? 0 : 1, isChecked: true, note: noteOf([node]), to: address("nodes", node.name) }));
@@ -69,21 +70,25 @@ function rows(hour, groups, judge, to) {
     if (some.length < 2) return some.map((one) => row(one));
     const parts = some.flatMap((one) => one.parts);
     const live = some.reduce((all, one) => all + one.live, 0);
-    return [row({ name: `${figure(some.length)} more`, level: worst(some), parts, live, isChecked: true, to, line: lineOf(hour, parts, judge) })];
+    const suspected = some.reduce((all, one) => all + (one.suspected ?? 0), 0);
+    return [row({ name: `${figure(some.length)} more`, level: worst(some), parts, live, suspected, isChecked: true, to, line: lineOf(hour, parts, judge) })];
   };
   return [...shown.map((one) => row(one)), ...share(busy.slice(shown.length)), ...share(calm)];
 }
 
+/** @param {import("./cluster.js").Node[]} nodes */
+const countSuspected = (nodes) => nodes.filter((node) => node.state === "suspected").length;
+
 /** What is wrong with nodes that are live. @param {import("./cluster.js").Node[]} nodes */
 function noteOf(nodes) {
-  const [suspected, late] = [nodes.filter((node) => node.state === "suspected").length, nodes.filter((node) => node.behind).length];
+  const [suspected, late] = [countSuspected(nodes), nodes.filter((node) => node.behind).length];
   return suspected ? `${figure(suspected)} suspected` : late ? `${figure(late)} behind` : undefined;
 }
 
 /** @param {Group & {line: import("./past.js").Line}} group @returns {Row} */
-function row({ name, level, parts, live, isChecked, note, to, line }) {
+function row({ name, level, parts, live, suspected = 0, isChecked, note, to, line }) {
   const present = parts.filter(({ steps }) => steps[steps.length - 1].how !== "absent").length;
-  const said = !isChecked && live === present ? count(present, "instance") : live === present && note ? note : `${figure(live)} of ${figure(present)} live`;
+  const said = !isChecked && live === present ? count(present, "instance") : live === present && note ? note : `${figure(live - suspected)} of ${figure(present)} live`;
   return { name, level, state: level || (isChecked ? "live" : "unchecked"), count: said, to, line };
 }
 

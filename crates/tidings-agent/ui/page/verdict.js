@@ -5,7 +5,8 @@ import { CATCHES_UP } from "./cluster.js";
 import { agreement, factsOf, probes } from "./facts.js";
 import { failing, withoutInstance } from "./failing.js";
 import { unreachable } from "./lost.js";
-import { ago, brief, clock, count, figure, list, sentence, span } from "./words.js";
+import { describeRecovery } from "./recovery.js";
+import { brief, clock, count, figure, list, sentence, span } from "./words.js";
 
 /**
  * @typedef {import("./facts.js").Evidence} Evidence
@@ -182,23 +183,10 @@ function calm(facts) {
     level: "",
     also: rest ? `${which} ${verb}.` : undefined,
     say: [
-      calmFor(known),
+      describeRecovery(known),
       resting.length ? `In maintenance: ${list(resting.map((one) => `${one.service} on ${brief(one.node)}`))}.` : "",
       back.length ? `Catching up: ${list(back)}.` : "",
       older ? `${count(older, "node runs", "nodes run")} a release that can't be asked what it has.` : "",
     ].filter(Boolean),
   };
-}
-
-const BAD = ["unreachable", "suspected", "failing"];
-
-/** For how long nothing has failed. @param {Known} known */
-function calmFor({ timeline, now, self }) {
-  if (!timeline) return "";
-  const last = timeline.changes.findLast((change) => BAD.includes(change.state ?? change.health ?? ""));
-  if (last) return `Nothing has failed for ${span(now - Date.parse(last.at)).replace(/(min|h) .*/, "$1")}.`;
-  // Those that are no longer kept may have been failures.
-  if (timeline.omitted) return "";
-  const began = Date.parse(timeline.began);
-  return now - began < 3_600_000 ? `Nothing has failed since ${brief(self)} started, ${ago(now - began)}.` : "Nothing has failed in the last hour.";
 }

@@ -3,7 +3,7 @@
 import { groups, nodes } from "../cluster.js";
 import { h } from "../dom.js";
 import { plate, sign, title, toNode } from "../parts.js";
-import { disputed, headline, late, oldest, owners, unasked } from "../tables/lag.js";
+import { describeAgreement, disputed, headline, late, oldest, owners, unasked } from "../tables/lag.js";
 import { sheet } from "../tables/sheet.js";
 import { isNarrow, table } from "../tables/table.js";
 import { lags } from "../views.js";
@@ -44,7 +44,7 @@ export function show(app) {
     title(headline(behind, mute, agree)),
     said(app, behind),
     behind.length || mute.length ? missing(app, behind, mute, agree) : h("p", null, "Each has all writes that are older than 2 s."),
-    differ.length ? disagreement(app, differ) : present.length > 1 ? h("p", { class: "soft" }, "No node is seen as live by some, and as unreachable by others.") : null,
+    differ.length ? disagreement(app, differ) : present.length > 1 ? h("p", { class: "soft" }, describeAgreement(present.length - mute.length, mute.length)) : null,
     pairs.length && present.length >= MANY
       ? [h("h2", null, "Who lacks writes of whom"), h("p", { class: "soft" }, "A row is what one node has, and a column what one wrote. A square lacks writes, and a large one lacks many."), sheet(app, present.map((node) => node.name), pairs)]
       : null,

@@ -7,7 +7,7 @@ import { judgeNodes, lastHour, lineOf, ofNode } from "../past.js";
 import { aside, asks } from "../tables/aside.js";
 import { folding, isOpen, sections } from "../tables/groups.js";
 import { hours } from "../tables/hours.js";
-import { WORDS, columns, headline, rowsOf, tried } from "../tables/nodes.js";
+import { WORDS, columns, headline, rowsOf, tried, zoneColumn } from "../tables/nodes.js";
 import { found, widths } from "../tables/order.js";
 import { line, narrowed, together } from "../tables/rows.js";
 import { anew, heads, isNarrow, settled, table } from "../tables/table.js";
@@ -39,16 +39,19 @@ export function show(app) {
   const all = rowsOf(app);
   const { state = "", find = "", by = "zone", sort = "name" } = app.route.params;
   const hour = lastHour(app);
-  const own = [...columns(app.now), hours(hour, (/** @type {Row} */ row) => lineOf(hour, [ofNode(hour, row)], judgeNodes))];
+  const isLong = folding(all.length) !== "flat";
+  const hasZones = all.some((row) => row.zone);
+  const isGrouped = isLong && hasZones && by === "zone";
+  const [name, ...details] = columns(app.now);
+  const own = [name, ...(hasZones && !isGrouped ? [zoneColumn] : []), ...details, hours(hour, (/** @type {Row} */ row) => lineOf(hour, [ofNode(hour, row)], judgeNodes))];
   const chosen = all.filter((row) => !state || WORDS[row.state] === state);
   const { rows, moved } = settled(app, "nodes", found(chosen, own, find), own, sort, (row) => row.name);
-  const [isLong, isChosen] = [folding(all.length) !== "flat", Boolean(state || find)];
-  const hasZones = isLong && all.some((row) => row.zone);
+  const isChosen = Boolean(state || find);
   const worst = all.filter((row) => row.state === "unreachable" || row.state === "suspected");
   const states = ["unreachable", "suspected", "left"].map((word) => /** @type {const} */ ([word, all.filter((row) => WORDS[row.state] === word).length]));
   const what = { all, rows, own, sort, isChosen };
   // Before the agent has said in which zones they are, rows would only jump.
-  const listed = () => (hasZones && by === "zone" ? inZones(app, what) : flat(app, what));
+  const listed = () => (isGrouped ? inZones(app, what) : flat(app, what));
   return h(
     "div",
     { class: "beside" },
@@ -59,7 +62,7 @@ export function show(app) {
       app.demo ? story(app.demo) : null,
       worst.length === 1 ? h("p", null, tried(worst[0].contact, app.evidence.get(worst[0].name))) : null,
       isLong || isChosen
-        ? h("div", { class: "tools" }, search(app, "Name, address, service"), filters(app, "state", all.length, states), anew(app, "nodes", moved), hasZones ? grouping(app, "by", "zone", "name") : null)
+        ? h("div", { class: "tools" }, search(app, "Name, address, service"), filters(app, "state", all.length, states), anew(app, "nodes", moved), isLong && hasZones ? grouping(app, "by", "zone", "name") : null)
         : null,
       !app.members.size ? null : rows.length ? listed() : h("p", { class: "soft" }, "No node has that."),
     ),
@@ -67,10 +70,19 @@ export function show(app) {
   );
 }
 
+/** The width in pixels that the longest state needs. */
+const STATE_WIDTH = 116;
+
+/** The width of the table in pixels. @param {App} app */
+const tableWidth = ({ width }) => width - 96 - (width < 1300 ? 0 : 364);
+
 /** @param {App} app @param {Listed} listed */
 function flat(app, { all, rows, own, sort }) {
   const shown = isNarrow(app) ? narrowed(own, sort) : own;
-  const wide = isNarrow(app) ? undefined : widths(all, own);
+  const shares = widths(all, own);
+  // Long names and zones can squeeze fixed columns until their texts overlap. The browser's own layout wraps the names instead.
+  const isCrowded = (shares[own.findIndex(({ id }) => id === "state")] / 100) * tableWidth(app) < STATE_WIDTH;
+  const wide = isNarrow(app) || isCrowded ? undefined : shares;
   return table(app, { id: "nodes", label: "Nodes", head: heads(app, shown, sort, "name"), widths: wide, lines: rows.map((row) => line(app, shown, row)) });
 }
 
@@ -80,7 +92,7 @@ const titled = (columns, title) => columns.map((column) => (column.id === "name"
 /** @param {App} app @param {Listed} listed */
 function inZones(app, { all, rows, own, sort, isChosen }) {
   const memo = (app.memo.nodes ??= { open: {}, runs: {} });
-  const room = app.width - 96 - (app.width < 1300 ? 0 : 364);
+  const room = tableWidth(app);
   const shown = isNarrow(app) ? narrowed(own, sort) : own;
   const found = sections(rows, (row) => row.zone).map((zone) => {
     const isWrong = isChosen || zone.rows.some((row) => row.level);

@@ -80,7 +80,7 @@ export function disputed({ views, self }, all) {
   const own = all.filter((node) => node.state === "unreachable").map((node) => node.name);
   const names = new Set([...own, ...asked.flatMap((view) => Object.entries(view.not_live ?? {}).flatMap(([name, state]) => (state === "unreachable" ? [name] : [])))]);
   return [...names].flatMap((name) => {
-    const others = asked.filter((view) => view.name !== name);
+    const others = asked.filter((view) => view.name !== name && view.name !== self);
     const isLost = (/** @type {typeof asked[0]} */ view) => view.not_live?.[name] === "unreachable";
     const lost = [...(own.includes(name) ? [self] : []), ...others.filter(isLost).map((view) => view.name)];
     const live = [...(own.includes(name) || name === self ? [] : [self]), ...others.filter((view) => !(name in (view.not_live ?? {}))).map((view) => view.name)];
@@ -102,6 +102,18 @@ export function headline(late, unasked, agree) {
   const [first] = late;
   const text = late.length === 1 ? `${brief(first.name)} is ${count(first.writes, "write")} behind.` : `${figure(late.length)} nodes are behind.`;
   return [{ text, level: "warn" }, rest];
+}
+
+/**
+ * Says that no disagreement about liveness was found. Nodes that could not be asked may well disagree, as they do in a partition.
+ * @param {number} answered how many nodes answered, including this one
+ * @param {number} missing how many could not be asked
+ * @returns {string}
+ */
+export function describeAgreement(answered, missing) {
+  if (!missing) return `${answered === 2 ? "Both" : `All ${figure(answered)}`} nodes agree on who is live.`;
+  if (answered < 2) return "No other node answered, so there is no view to compare with this agent's.";
+  return `The ${figure(answered)} nodes that answered agree on who is live.`;
 }
 
 /** @param {Late} late */

@@ -70,6 +70,9 @@ export const columns = (now) => [
   { id: "release", title: "Release", text: (row) => row.release },
 ];
 
+/** The column for the zone, in tables that are not grouped by zone. @type {import("./order.js").Column<Row>} */
+export const zoneColumn = { id: "zone", title: "Zone", text: (row) => row.zone };
+
 /**
  * The sentence above the table, and the one that may follow it.
  * @param {Node[]} all

@@ -38,13 +38,14 @@ const CELLS = {
 const wordOf = (row) => (row.state === "live" && row.behind ? "behind" : WORDS[row.state]);
 
 /**
- * On a phone there is the name, and what the table is sorted by.
+ * On a phone there is the name, the zone if it has a column, and what the table is sorted by.
  * @param {Column[]} columns
  * @param {string} sort
  */
 export function narrowed(columns, sort) {
   const id = sort.replace(/^-/, "");
-  return columns.filter((column) => column.id === "name" || column.id === (id === "name" ? "contact" : id));
+  const always = ["name", "zone"];
+  return columns.filter((column) => always.includes(column.id) || column.id === (always.includes(id) ? "contact" : id));
 }
 
 /**

@@ -31,10 +31,13 @@ export function agreement({ views, self }, node, all) {
   const view = (/** @type {string} */ name) => (name === self ? seen : (views.nodes.get(name)?.not_live?.[node.name] ?? "live"));
   const differ = asked.filter((one) => view(one.name) !== seen);
   if (asked.length < 2) return "";
+  // A view does not say whom its sender suspects, so it can neither confirm a suspicion nor show that the node is live.
+  if (!differ.length && node.state === "suspected") return `None of the ${figure(asked.length)} nodes that answered has marked it unreachable yet.`;
   const kind = node.state === "live" ? "other" : "live";
   if (!differ.length) return asked.length === others.length ? `All ${figure(asked.length)} ${kind} nodes see it so.` : `All ${figure(asked.length)} nodes that answered see it so.`;
   const [state] = new Set(differ.map((one) => view(one.name)));
-  return `${list(differ.map((one) => brief(one.name)))} ${differ.length === 1 ? "sees" : "see"} it as ${WORDS[/** @type {keyof typeof WORDS} */ (state)] ?? state}.`;
+  const word = state === "live" && node.state === "unreachable" ? "live or suspected" : (WORDS[/** @type {keyof typeof WORDS} */ (state)] ?? state);
+  return `${list(differ.map((one) => brief(one.name)))} ${differ.length === 1 ? "sees" : "see"} it as ${word}.`;
 }
 
 /**

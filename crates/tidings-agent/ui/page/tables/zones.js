@@ -37,7 +37,7 @@ function summary(rows, isShort) {
   const present = rows.filter((row) => row.state !== "departed");
   const count = (/** @type {string} */ of) => rows.filter((row) => stateOf(row) === of).length;
   const [lost, doubted, late] = [count("unreachable"), count("suspected"), count("behind")];
-  const live = `${figure(present.length - lost)} of ${figure(present.length)}${isShort ? "" : " live"}`;
+  const live = `${figure(present.length - lost - doubted)} of ${figure(present.length)}${isShort ? "" : " live"}`;
   if (lost) return { level: /** @type {const} */ ("alarm"), said: live };
   if (doubted || late) return { level: /** @type {const} */ ("warn"), said: doubted ? `${figure(doubted)} suspected` : `${figure(late)} behind` };
   return { level: /** @type {const} */ (""), said: live };

@@ -63,15 +63,18 @@ test("a cut appears as nodes that are unreachable, and heals", async () => {
   await headline("3 of 5 nodes are unreachable.");
   await page.locator(".exchanges .lost").first().waitFor({ state: "attached" });
   await page.getByRole("navigation").getByRole("link", { name: "Overview" }).click();
-  await headline("3 of 5 nodes are unreachable. 2 of 5 nodes are left.");
+  await headline("3 of 5 nodes are unreachable. 2 of 5 nodes are still live.");
   await sees(/^node-3, node-4 and node-5/);
   await sees(/perhaps it is this side that is cut off/);
   assert.deepEqual(await page.locator(".circle text.wrong").allTextContents(), ["node-3", "node-4", "node-5"]);
+  await page.getByRole("navigation").getByRole("link", { name: "Lag" }).click();
+  await sees("The 2 nodes that answered agree on who is live.");
   await page.getByRole("navigation").getByRole("link", { name: "Nodes" }).click();
   await press("Heal all");
   await headline("All 5 nodes are live.");
   await page.getByRole("navigation").getByRole("link", { name: "Overview" }).click();
   await headline("All 5 nodes agree.");
+  await sees(/^Recovered (just now|\d+ s ago)\. \d nodes were unreachable for /);
 });
 
 test("one node is paused on its own screen, and goes on", async () => {

@@ -21,13 +21,13 @@ const open = async (plan, screen, options) => openAt(chromium, await pageOf(inve
 /** @typedef {[headline: string, title: string, said: RegExp]} Said */
 /** @type {Record<string, Said>} */
 const OVERVIEWS = {
-  well: ["All 7 nodes agree. All 18 instances pass.", "api-1, tidings", /^Nothing has failed for 4\d min\./],
+  well: ["All 7 nodes agree. All 18 instances pass.", "api-1, tidings", /^Recovered 4\d min ago\. web on api-7 was failing for 42 s\./],
   crash: ["3 of 7 nodes are unreachable.", "3 unreachable, tidings", /Each service still has a live instance\./],
   one: ["api-6 is unreachable. The other 6 agree.", "1 unreachable, tidings", /^Since \S+ Last contact/],
   service: ["pay on api-6 is failing. The other 2 serve.", "1 failing, tidings", /^http:\S+ every 5 s$/],
   seed: ["No seed answers. api-4 is alone.", "alone, tidings", /^It comes from/],
   alone: ["One node, and no other yet.", "api-1, tidings", /^Start a second one/],
-  split: ["All of rack 2 is unreachable. 5 of 12 nodes are left.", "7 unreachable, tidings", /perhaps it is this side that is cut off/],
+  split: ["All of rack 2 is unreachable. 5 of 12 nodes are still live.", "7 unreachable, tidings", /perhaps it is this side that is cut off/],
   zone: ["All of eu-1c is unreachable. search has no live instance.", "20 unreachable, tidings", /^20 of 60 nodes since/],
   suspected: ["api-3 is suspected. The other 2 nodes are live.", "1 suspected, tidings", /^Last contact/],
   behind: ["api-4 is 214 writes behind.", "1 behind, tidings", /^It lacks 198 writes of api-2/],
@@ -47,6 +47,40 @@ for (const [name, [said, title, text]] of Object.entries(OVERVIEWS)) {
     }
   });
 }
+
+test("a suspected node is not counted as live beside an unreachable one", async () => {
+  const page = await open({ ...SCENES.one, suspected: ["api-5"] });
+  await headline(page, "api-6 is unreachable. 5 of 7 nodes are still live.");
+  await page.getByRole("link", { name: /zone b/ }).getByText("2 of 4 live").waitFor();
+  const large = await open({ ...SCENES.zone, lost: ["api-9"], suspected: ["api-10"] }, "nodes");
+  await large.getByRole("table", { name: "Nodes by zone" }).getByText("18 of 20 live").waitFor();
+});
+
+test("the ticks of the time axis are round local times with exact labels, at every span", async () => {
+  const [SECOND, MINUTE, HOUR] = [1_000, 60_000, 3_600_000];
+  const spans = [
+    { title: "The last minute", startedFor: SECOND, span: MINUTE, step: 10 * SECOND },
+    { title: "The last 10 minutes", startedFor: 3 * MINUTE, span: 10 * MINUTE, step: 2 * MINUTE },
+    { title: "The last hour", startedFor: 30 * MINUTE, span: HOUR, step: 10 * MINUTE },
+    { title: "The last day", startedFor: 48 * HOUR, span: 24 * HOUR, step: 4 * HOUR },
+  ];
+  for (const { title, startedFor, span, step } of spans) {
+    // This zone is 5 h 45 min ahead of UTC, so times that are round in UTC are not round here.
+    const page = await open({ nodes: 3, startedFor }, "?span=day", { timezoneId: "Asia/Kathmandu" });
+    await page.getByRole("heading", { name: title }).waitFor();
+    await sees(page, /^Nothing has failed/);
+    const ticks = await page.locator(".axis .time").evaluateAll((all) => all.map((tick) => ({ label: tick.textContent ?? "", left: parseFloat(tick.style.left) })));
+    const labelled = ticks.filter(({ label }) => label).map(({ label, left }) => ({ label, left, time: Date.parse(`1970-01-01T${label}Z`) }));
+    assert.ok(labelled.length >= 4, title);
+    for (const [i, { label, left, time }] of labelled.entries()) {
+      assert.equal(time % step, 0, `${title}: ${label}`);
+      if (i === 0) continue;
+      assert.equal((time - labelled[i - 1].time + 24 * HOUR) % (24 * HOUR), step, `${title}: ${label}`);
+      assert.ok(Math.abs(left - labelled[i - 1].left - (100 * step) / span) < 0.02, `${title}: ${label} at ${left}%`);
+    }
+    await page.close();
+  }
+});
 
 test("the last hour has a line for each zone and service, which leads there", async () => {
   const page = await open(SCENES.crash);

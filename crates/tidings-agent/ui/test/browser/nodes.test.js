@@ -40,6 +40,15 @@ test("a few nodes are one table, which each of its columns sorts", async () => {
   assert.equal(place(page), "#/nodes?sort=-name");
 });
 
+test("long names and zones do not make the cells of a small table overlap", async () => {
+  const nodes = ["payments-frontend-000001", "payments-frontend-000002"];
+  const plan = { nodes, zones: { "northamerica-northeast1-a": nodes }, lost: [nodes[1]], services: { payments: nodes, web: nodes } };
+  const page = await open(plan, "nodes", { viewport: { width: 1_300, height: 800 } });
+  await page.getByRole("row", { name: /northamerica-northeast1-a unreachable .*payments, web/ }).waitFor();
+  const overflowing = await page.locator("#nodes td.whole").evaluateAll((cells) => cells.filter((cell) => cell.scrollWidth > cell.clientWidth).map((cell) => cell.textContent));
+  assert.deepEqual(overflowing, []);
+});
+
 test("zones with something wrong are open, and what is chosen stands in the address", async () => {
   const page = await open(SCENES.zone);
   await headline(page, "20 of 60 nodes are unreachable. They are all of eu-1c.");

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { begin } from "../../page/store.js";
-import { disputed, headline, late, oldest, unasked } from "../../page/tables/lag.js";
+import { describeAgreement, disputed, headline, late, oldest, unasked } from "../../page/tables/lag.js";
 import { headline as ofNodes, tried } from "../../page/tables/nodes.js";
 import { merged } from "../../page/tables/strokes.js";
 import { read } from "../../page/views.js";
@@ -36,6 +36,18 @@ test("nodes disagree where some see one as live, and others as unreachable", () 
   const views = [{ name: "b", state: "answered", not_live: { c: "unreachable" } }, { name: "d", state: "answered", not_live: {} }, { name: "c", state: "answered", not_live: {} }];
   assert.deepEqual(disputed(app(views), [node("a"), node("b"), node("c"), node("d")]), [{ name: "c", lost: ["b"], live: ["a", "d"] }]);
   assert.deepEqual(disputed(app(views.slice(0, 1)), [node("a"), node("b"), node("c", "unreachable")]), []);
+});
+
+test("this agent is named once in a disagreement, although its own view is among the answers", () => {
+  const views = [{ name: "a", state: "answered", not_live: { c: "unreachable" } }, { name: "b", state: "answered", not_live: {} }];
+  assert.deepEqual(disputed(app(views), [node("a"), node("b"), node("c", "unreachable")]), [{ name: "c", lost: ["a"], live: ["b"] }]);
+});
+
+test("agreement on who is live is claimed only for the nodes that answered", () => {
+  assert.equal(describeAgreement(3, 4), "The 3 nodes that answered agree on who is live.");
+  assert.match(describeAgreement(1, 6), /^No other node answered/);
+  assert.equal(describeAgreement(7, 0), "All 7 nodes agree on who is live.");
+  assert.equal(describeAgreement(2, 0), "Both nodes agree on who is live.");
 });
 
 test("the headline of nodes says how many are how, and where", () => {

@@ -30,7 +30,13 @@ test("nodes that could not be asked are not counted as agreeing", () => {
     return agreement(/** @type {any} */ ({ self: "a", views: { nodes } }), all[3], all);
   };
   assert.equal(seen({ d: "unreachable" }), "All 3 live nodes see it so.");
-  assert.equal(seen({}), "c sees it as live.");
+  assert.equal(seen({}), "c sees it as live or suspected.");
   const silent = new Map([["b", { name: "b", state: "answered", not_live: { d: "unreachable" } }], ["c", { name: "c", state: "silent" }]]);
   assert.equal(agreement(/** @type {any} */ ({ self: "a", views: { nodes: silent } }), all[3], all), "All 2 nodes that answered see it so.");
+});
+
+test("other nodes are not said to share a suspicion, which their views cannot show", () => {
+  const all = /** @type {any[]} */ (["live", "live", "suspected"].map((state, i) => ({ name: "abc"[i], state })));
+  const views = { nodes: new Map([["b", { name: "b", state: "answered", not_live: {} }]]) };
+  assert.equal(agreement(/** @type {any} */ ({ self: "a", views }), all[2], all), "None of the 2 nodes that answered has marked it unreachable yet.");
 });

@@ -14,6 +14,7 @@ use crate::event::ago;
 use crate::failure::{Exit, Failure};
 use crate::http::LONGEST_WAIT;
 use crate::loopback;
+use crate::members::Census;
 use crate::output::{self, Column, Format};
 use crate::stamp::Tag;
 use crate::suspected;
@@ -153,7 +154,7 @@ pub(crate) fn read_stdin() -> Result<Vec<u8>, Failure> {
     ))
 }
 
-/// The table of keys, and below it the table of suspected nodes. A `wide` table also has what the protocol counts.
+/// The table of keys, and below it the failure detector's evidence. A `wide` table also has what the protocol counts.
 fn state_table(nodes: &[StateBody], me: &str, wide: bool) -> String {
     let mut columns = ["OWNER", "KEY", "VALUE", "EXPIRES"].map(Column::Left).to_vec();
     if wide {
@@ -207,13 +208,15 @@ fn status_table(status: &StatusBody, verbose: bool) -> String {
         format!("  - {answers} in a row from {} did not arrive here; others reach it", visible(&one.name))
     }));
     let encrypted = if status.encrypted { ", encrypted" } else { "" };
-    let mut members = census(status.live, status.unreachable, status.departed);
-    if status.silent > 0 {
-        members.push_str(&format!(" · {} suspected", count(status.silent, "live node")));
-    }
+    let census = Census {
+        live: status.live,
+        suspected: status.silent,
+        unreachable: status.unreachable,
+        departed: status.departed,
+    };
     let mut rows = vec![
         ("node", format!("{} in cluster {}{encrypted}", status.name, visible(&status.cluster))),
-        ("members", members),
+        ("members", census.to_string()),
         ("gossip", loopback::describe_gossip(status.gossip, status.loopback.as_ref())),
         ("api", api_of(status)),
         ("disk", visible(&status.disk)),
@@ -268,10 +271,6 @@ fn api_of(status: &StatusBody) -> String {
     let socket = status.api_socket.as_ref().filter(|socket| **socket != status.api);
     let all = [Some(&status.api), socket].into_iter().flatten();
     all.map(|place| visible(place)).collect::<Vec<_>>().join(" · ")
-}
-
-pub(crate) fn census(live: usize, unreachable: usize, departed: usize) -> String {
-    format!("{live} live · {unreachable} unreachable · {departed} departed")
 }
 
 fn traffic(traffic: &TrafficBody) -> String {
@@ -401,6 +400,7 @@ mod tests {
         status.notes.push("something is worth a look".to_owned());
         status.api_socket = Some("unix:/run/t.sock".to_owned());
         status.unreachable = 1;
+        status.silent = 1;
         expect![[r#"
             2 problems:
               ! something is odd: mend it
@@ -408,7 +408,7 @@ mod tests {
               - something is worth a look
               - without encryption: api-2: give the key file to all nodes
             node        api-1 in cluster tidings, encrypted
-            members     5 live · 1 unreachable · 0 departed
+            members     4 live · 1 suspected · 1 unreachable · 0 departed
             gossip      127.0.0.1:8434
             api         127.0.0.1:8435 · unix:/run/t.sock
             disk        well

@@ -89,7 +89,7 @@ test("a rack without power and a rack behind a dead switch look the same", () =>
 test("of a split, neither side takes the other one for down", () => {
   const lost = Object.fromEntries(["c", "d", "e"].map((name) => [name, "unreachable"]));
   const minority = known({ a: "live", b: "live", ...lost });
-  assert.equal(headline(minority), "3 of 5 nodes are unreachable. 2 of 5 nodes are left.");
+  assert.equal(headline(minority), "3 of 5 nodes are unreachable. 2 of 5 nodes are still live.");
   assert.match(said(minority), /That is more than half: perhaps it is this side that is cut off\./);
   assert.match(cases(minority)["If it shows this side as lost"], /Remove no node\.$/);
   const majority = known({ c: "live", d: "live", e: "live", a: "unreachable", b: "unreachable" });

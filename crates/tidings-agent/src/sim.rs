@@ -71,3 +71,12 @@ fn tell(broken: &Broken) -> String {
     let at = broken.at.as_secs_f64();
     format!("{} after {at:.3} s{node}: {}", broken.promise, visible(&broken.what))
 }
+
+/// Joins `items` as in a sentence: `a, b and c`.
+fn list(items: &[String]) -> String {
+    match items {
+        [] => String::new(),
+        [only] => only.clone(),
+        [others @ .., last] => format!("{} and {last}", others.join(", ")),
+    }
+}

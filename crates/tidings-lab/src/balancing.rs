@@ -35,6 +35,10 @@ enum Chooser {
 
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mean = |chooser: Chooser, age: f64| {
+        // Fresh figures are slow to simulate, and these choosers never read them.
+        let ignores_figures =
+            matches!(chooser, Chooser::Oracle | Chooser::Callers(By::RoundRobin | By::Random));
+        let age = if ignores_figures { AGES[AGES.len() - 1] } else { age };
         // All choosers get the same requests.
         let waits = lab.measure("balancing", RUNS, |chance| wait(chooser, age, REQUESTS, chance));
         Sample::new(waits).mean()

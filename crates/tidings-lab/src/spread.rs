@@ -74,8 +74,19 @@ pub(crate) fn run(lab: &Lab<'_>, asked: &Spread) -> Findings {
             }
         }
     }
+    for row in &mut rows {
+        if lab.runs.is_some_and(|runs| runs < runs_to_judge(row)) {
+            (row.low, row.high) = (None, None);
+        }
+    }
     let figures = figures(asked, &rows);
     Findings { experiment: Experiment::Spread, rows, figures }
+}
+
+/// How many runs the accepted range of `row` needs. With fewer, chance alone often puts the figure outside it.
+fn runs_to_judge(row: &Row) -> usize {
+    let is_tail_or_fit = ["p99", "slope", "residual"].iter().any(|metric| row.is("metric", metric));
+    if is_tail_or_fit { 1_000 } else { 100 }
 }
 
 impl Case<'_> {
@@ -294,11 +305,7 @@ mod tests {
     fn models_and_protocol_are_what_theory_expects() {
         let asked = Spread { nodes: vec![100, 1_000, 10_000], ..Spread::default() };
         let wrong = wrong(&asked, 100);
-        // A hundred runs are too few for the tail and the fit.
-        let by_chance =
-            |row: &&Row| ["p99", "slope", "residual"].iter().any(|metric| row.is("metric", metric));
-        let means: Vec<_> = wrong.iter().filter(|row| !by_chance(row)).collect();
-        assert!(means.is_empty(), "{means:#?}");
+        assert!(wrong.is_empty(), "{wrong:#?}");
     }
 
     #[test]

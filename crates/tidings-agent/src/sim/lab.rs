@@ -1,5 +1,7 @@
 //! `tidings sim lab`: measures what theory expects, and prints both.
 
+mod summary;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -188,13 +190,15 @@ fn table(findings: &Findings) -> String {
         title => Column::Left(title),
     };
     let columns: Vec<_> = columns.iter().map(column).collect();
-    let failures = match findings.failures() {
-        0 => "all ok".to_owned(),
-        failures => format!("{failures} NOT OK"),
-    };
     let judged = findings.rows.iter().filter(|row| row.is_judged()).count();
+    let verdict = match (judged, findings.failures()) {
+        (0, _) => "none of them judged: there were too few runs or nodes to compare with theory".to_owned(),
+        (_, 0) => format!("{judged} of them judged, all ok"),
+        (_, failures) => format!("{judged} of them judged, {failures} NOT OK"),
+    };
+    let summary = summary::result(findings).map(|lines| lines.join("\n") + "\n\n").unwrap_or_default();
     format!(
-        "{}: {}\n\n{}\n\n{}: {}, {judged} of them judged, {failures}\n",
+        "{summary}{}: {}\n\n{}\n\n{}: {}, {verdict}\n",
         findings.experiment,
         findings.experiment.text().what,
         output::table(&columns, findings.lines()),

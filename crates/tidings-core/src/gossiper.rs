@@ -63,7 +63,7 @@ pub(crate) use call::Received;
 use departure::Farewell;
 pub(crate) use kernel::{Kernel, Parts};
 pub use removal::{RemoveError, Removed};
-pub use simulation::Load;
+pub use simulation::{Load, RoundTargets};
 
 /// Who a node is when it starts.
 #[derive(Debug, Clone)]
@@ -116,6 +116,7 @@ pub struct Gossiper {
     window_from: NodeId,
     head_from: usize,
     beat_from: usize,
+    round_targets: RoundTargets,
     outbox: Outbox,
 }
 
@@ -225,6 +226,7 @@ impl Gossiper {
             window_from: NodeId(rng.word()),
             head_from: 0,
             beat_from: 0,
+            round_targets: RoundTargets::default(),
             outbox: Outbox::default(),
             config,
             rng,

@@ -95,7 +95,7 @@ pub use failure::silence::Silence;
 #[cfg(checked)]
 #[doc(hidden)]
 pub use flaw::{Flaw, plant};
-pub use gossiper::{Gossiper, Identity, Load, RemoveError, Removed};
+pub use gossiper::{Gossiper, Identity, Load, RemoveError, Removed, RoundTargets};
 pub use message::{
     Ack, Age, Body, Cookie, Evidence, Fetch, FetchPieces, Marks, Message, Namesake, Newcomer, News, Padding,
     Piece, ProcessId, Push, QueryId, Receipt, Refusal, ReplyPart, Rumor, Seen, Sender, Share, ShortHeartbeat,

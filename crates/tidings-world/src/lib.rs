@@ -16,6 +16,7 @@ mod life;
 mod machines;
 mod network;
 mod node;
+mod observer;
 mod queue;
 mod simulation;
 mod streams;

@@ -49,6 +49,7 @@ impl Simulation {
         if let Some(checker) = &mut self.checker {
             checker.booted(now, place, &self.nodes[place.0]);
         }
+        self.observe(|observer, sim| observer.on_start(sim, place));
         self.drain(place);
     }
 
@@ -155,7 +156,11 @@ impl Simulation {
             checker.hears(self.now, place, &message);
             checker.track_answer(self.now, place, &message);
         }
+        self.observe(|observer, sim| {
+            observer.is_handling_rumor = sim.core(place).is_rumor_delivery(&message);
+        });
         let heard = self.tell(place, |core, now| core.handle_message(now, peer, message));
+        self.observe(|observer, _| observer.is_handling_rumor = false);
         self.counts.refused += u64::from(heard.is_err());
     }
 
@@ -173,6 +178,7 @@ impl Simulation {
     pub(crate) fn drain(&mut self, place: Place) {
         let now = self.now;
         let node = &mut self.nodes[place.0];
+        let first_event = node.events.len();
         let core = node.core.as_mut().expect("the node is up");
         // Polling never gives a core anything new to say.
         while let Some(event) = core.poll_event() {
@@ -188,6 +194,7 @@ impl Simulation {
             }
             node.answers.push(answer);
         }
+        self.observe(|observer, sim| observer.on_step(sim, place, first_event));
         self.read_published(place);
         let Some(core) = self.nodes[place.0].core_mut() else { return };
         if let Some(save) = core.poll_save(DISK_ROOM) {
@@ -245,6 +252,7 @@ impl Simulation {
             assert!(bytes.len() <= node.config.datagram, "a datagram of {} bytes", bytes.len());
         }
         self.counts.sent(message, bytes.len());
+        self.observe(|observer, _| observer.traffic.on_send(message));
         match &mut self.nodes[from.0].encryption {
             None => self.carry(from, to, bytes, name(message)),
             Some(encryption) => {

@@ -72,6 +72,8 @@ impl Simulation {
     /// Kills a node. What it had not saved is lost, and so is what waited for it.
     pub fn crash(&mut self, place: Place) {
         self.trace.line(self.now, place, format_args!("crash"));
+        let mut is_crash = false;
+        self.observe(|observer, sim| is_crash = observer.before_stop(sim, place));
         self.break_streams(place);
         self.end_subscriptions(place);
         let node = &mut self.nodes[place.0];
@@ -79,6 +81,7 @@ impl Simulation {
         if let Some(checker) = &mut self.checker {
             checker.crashed(self.now, place);
         }
+        self.observe(|observer, sim| observer.after_stop(sim, is_crash));
     }
 
     /// Starts a crashed node again. `disk` says what is left on its disk.

@@ -27,6 +27,7 @@
 
 mod act;
 mod check;
+mod file;
 mod run;
 mod step;
 
@@ -35,6 +36,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidings_core::{Config, Mode, Policy, RumorSpread};
 
+pub use crate::observer::{
+    Convergence, CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread,
+};
+pub use file::{ScenarioFile, Setup};
 pub use run::{Outcome, run, run_with_trace};
 pub use step::{Action, Expected, Step, Streams, Way};
 
@@ -162,17 +167,22 @@ pub enum ScenarioError {
 }
 
 impl Scenario {
-    /// Reads a scenario from TOML.
+    /// Reads a scenario from TOML. [`ScenarioFile::parse`] also accepts the keys of [`Setup`].
     ///
     /// # Errors
     /// The text is no scenario, or has a value that is not allowed.
     #[inline] // So callers compile TOML. It would be a third of this crate, which tests optimise.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
-        let mut scenario: Self = toml::from_str(text)
+        let scenario: Self = toml::from_str(text)
             .map_err(|error| ScenarioError::Syntax(error.to_string().trim().to_owned()))?;
-        scenario.check()?;
-        scenario.steps.sort_by_key(|step| step.at);
-        Ok(scenario)
+        scenario.validated()
+    }
+
+    /// Checks all values, and sorts the steps by time.
+    fn validated(mut self) -> Result<Self, ScenarioError> {
+        self.check()?;
+        self.steps.sort_by_key(|step| step.at);
+        Ok(self)
     }
 
     /// The scenario in TOML.

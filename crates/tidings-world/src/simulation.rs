@@ -12,6 +12,7 @@ use crate::counts::Counts;
 use crate::hosts::Running;
 use crate::network::Network;
 use crate::node::{Answer, Place, SimNode};
+use crate::observer::Observer;
 use crate::queue::{Queue, What};
 use crate::streams::Streams;
 use crate::topics::Subscription;
@@ -47,6 +48,8 @@ pub struct Simulation {
     pub(crate) subscriptions: Vec<Subscription>,
     /// Compares every step with the promises, if that was asked for.
     pub(crate) checker: Option<Box<Checker>>,
+    /// Measures the run, if a report was asked for.
+    pub(crate) observer: Option<Box<Observer>>,
     /// Lets the cores share equal records of nodes, which saves memory.
     pub(crate) interner: Interner,
     /// The keys of nodes that start from now on.
@@ -75,6 +78,7 @@ impl Simulation {
             trace: Trace::default(),
             subscriptions: Vec::new(),
             checker: None,
+            observer: None,
             interner: Interner::default(),
             keys: None,
             accepts_plain: false,

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tidings_sim::scenario;
 
 use super::run::{again, judge, read};
 use crate::failure::{Exit, Failure};
@@ -58,9 +57,10 @@ struct Compared {
 
 impl Figures {
     fn of(file: &Path) -> Result<Self, Failure> {
-        let scenario = read(file)?;
-        let outcome = scenario::run(&scenario);
-        judge(&scenario, &outcome, &again(&file.to_string_lossy(), None))?;
+        let parsed = read(file)?;
+        let scenario = &parsed.scenario;
+        let (outcome, _) = parsed.run();
+        judge(scenario, &outcome, &again(&file.to_string_lossy(), None))?;
         let rounds = outcome.simulated.as_millis() / scenario.interval.as_millis().max(1);
         Ok(Self {
             rounds: u64::try_from(rounds).unwrap_or(u64::MAX),

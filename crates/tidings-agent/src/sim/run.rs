@@ -1,5 +1,8 @@
 //! `tidings sim run` and `tidings sim replay`: run a scenario, and tell what happens in it.
 
+mod json;
+mod summary;
+
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -7,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
-use tidings_sim::scenario::{self, Outcome, Scenario};
+use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioFile};
 use tidings_sim::swarm;
 
 use super::{broken_body, hash, tell};
@@ -50,12 +53,12 @@ pub(crate) struct ReplayArgs {
 }
 
 /// Reads the scenario in `file`.
-pub(super) fn read(file: &Path) -> Result<Scenario, Failure> {
+pub(super) fn read(file: &Path) -> Result<ScenarioFile, Failure> {
     let text = fs::read_to_string(file).map_err(|error| {
         let fact = format!("{} can't be read: {error}", file.display());
         Failure::new(Exit::Usage, fact, "name a scenario's file; there are some in the folder scenarios")
     })?;
-    Scenario::parse(&text).map_err(|error| {
+    ScenarioFile::parse(&text).map_err(|error| {
         let fact = format!("{} is not a scenario: {error}", file.display());
         Failure::new(
             Exit::Usage,
@@ -67,15 +70,22 @@ pub(super) fn read(file: &Path) -> Result<Scenario, Failure> {
 
 /// `tidings sim run`.
 pub(crate) fn run(args: &RunArgs) -> Result<(), Failure> {
-    let mut scenario = read(Path::new(&args.file))?;
-    scenario.seed = args.seed.unwrap_or(scenario.seed);
-    let outcome = scenario::run(&scenario);
-    match args.print.output {
-        Format::Table | Format::Wide => output::line(&table(&scenario, &outcome))?,
-        Format::Json | Format::Jsonl => output::line(&body(&scenario, &outcome).to_string())?,
-    }
-    tell_idle(&scenario, &outcome);
-    judge(&scenario, &outcome, &again(&args.file, args.seed))
+    let mut file = read(Path::new(&args.file))?;
+    file.scenario.seed = args.seed.unwrap_or(file.scenario.seed);
+    let (outcome, measured) = file.run();
+    let scenario = &file.scenario;
+    let report = match args.print.output {
+        Format::Table | Format::Wide => format!(
+            "{}\n\n{}\n\n{}",
+            summary::result(scenario, &outcome, &measured).join("\n"),
+            summary::traffic(&measured).join("\n"),
+            table(scenario, &outcome)
+        ),
+        Format::Json | Format::Jsonl => body(scenario, &outcome, &measured).to_string(),
+    };
+    output::line(&report)?;
+    tell_idle(scenario, &outcome);
+    judge(scenario, &outcome, &again(&args.file, args.seed))
 }
 
 /// The command that runs the scenario of a file again, and tells what happens.
@@ -104,7 +114,7 @@ fn tell_idle(scenario: &Scenario, outcome: &Outcome) {
     }
 }
 
-fn body(scenario: &Scenario, outcome: &Outcome) -> Value {
+fn body(scenario: &Scenario, outcome: &Outcome, measured: &Measurements) -> Value {
     let counts = outcome.counts;
     json!({
         "name": scenario.name,
@@ -128,16 +138,26 @@ fn body(scenario: &Scenario, outcome: &Outcome) -> Value {
         "coverage": outcome.coverage,
         "broken": outcome.broken.as_ref().map(broken_body),
         "trace_hash": hash(outcome.trace_hash),
+        "summary": summary::result(scenario, outcome, measured),
+        "measured": json::measurements(measured),
     })
 }
 
 fn table(scenario: &Scenario, outcome: &Outcome) -> String {
-    let Value::Object(body) = body(scenario, outcome) else { return String::new() };
-    let numbers = body.into_iter().filter(|(name, value)| value.is_number() && name != "seed");
-    let happened = outcome.coverage.iter().filter(|(_, count)| **count > 0);
-    let happened = happened.map(|(name, count)| vec![count.to_string(), (*name).to_owned()]);
-    let numbers = numbers.map(|(name, value)| vec![value.to_string(), name.replace('_', " ")]);
-    let columns = [Column::Right("TIMES"), Column::Left("WHAT")];
+    let counts = outcome.counts;
+    let totals = [
+        ("nodes at the start", scenario.nodes as u64),
+        ("simulated seconds", outcome.simulated.as_secs()),
+        ("datagrams", counts.messages()),
+        ("bytes in datagrams", counts.bytes),
+        ("bytes in the largest datagram", counts.largest as u64),
+        ("bytes on streams", counts.stream_bytes),
+        ("copies of values sent", counts.entries),
+    ];
+    let events = outcome.coverage.iter().map(|(name, count)| (event_label(name), *count));
+    let rows = totals.into_iter().chain(events).filter(|(_, count)| *count > 0);
+    let rows = rows.map(|(label, count)| vec![count.to_string(), label.to_owned()]);
+    let columns = [Column::Right("COUNT"), Column::Left("WHAT")];
     let verdict = outcome
         .broken
         .as_ref()
@@ -146,9 +166,28 @@ fn table(scenario: &Scenario, outcome: &Outcome) -> String {
         "{}, seed {}\n\n{}\n\n{verdict}, trace {}",
         visible(&scenario.name),
         scenario.seed,
-        output::table(&columns, numbers.chain(happened)),
+        output::table(&columns, rows),
         hash(outcome.trace_hash)
     )
+}
+
+/// Explains the names in [`Outcome::coverage`] that are jargon. JSON output keeps the short names.
+fn event_label(name: &str) -> &str {
+    match name {
+        "calls for help" => "messages of indirect probes",
+        "convictions" => "times a node marked another as unreachable",
+        "false convictions" => "times the marked node was in fact running",
+        "revivals" => "times a node saw an unreachable node as live again",
+        "restarts seen" => "times a node noticed that another had restarted",
+        "departures seen" => "times a node noticed that another had left",
+        "pushes" => "PUSH messages",
+        "pieces" => "messages that request or carry a piece of a large delta",
+        "sets" => "writes of one key",
+        "sets of several keys" => "writes of several keys",
+        "sets for a time" => "writes of a key that expires",
+        "requests" => "change requests",
+        other => other,
+    }
 }
 
 pub(super) fn judge(scenario: &Scenario, outcome: &Outcome, again: &str) -> Result<(), Failure> {
@@ -159,16 +198,16 @@ pub(super) fn judge(scenario: &Scenario, outcome: &Outcome, again: &str) -> Resu
 
 /// `tidings sim replay`.
 pub(crate) fn replay(args: &ReplayArgs) -> Result<(), Failure> {
-    let mut scenario = match args.what.parse() {
-        Ok(drawn) if args.seed.is_none() => swarm::draw(drawn),
+    let mut file = match args.what.parse() {
+        Ok(drawn) if args.seed.is_none() => swarm::draw(drawn).into(),
         Ok(_) => {
             let fact = format!("{} is a seed already", args.what);
             return Err(Failure::new(Exit::Usage, fact, "leave out --seed, or name a scenario's file"));
         }
         Err(_) => read(Path::new(&args.what))?,
     };
-    scenario.seed = args.seed.unwrap_or(scenario.seed);
-    let (outcome, trace) = scenario::run_with_trace(&scenario);
+    file.scenario.seed = args.seed.unwrap_or(file.scenario.seed);
+    let (outcome, trace) = file.run_with_trace();
     let shown = |line: &&str| {
         let mut words = line.split_whitespace();
         let at = words.next().and_then(|at| at.parse().ok()).map(Duration::from_micros);
@@ -182,7 +221,7 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), Failure> {
         Format::Table | Format::Wide => {
             // A seed draws its scenario, which no file shows.
             if args.what.parse::<u64>().is_ok() {
-                output::line(&scenario.to_toml())?;
+                output::line(&file.scenario.to_toml())?;
             }
             output::line("          us NODE WHAT HAPPENS")?;
             lines.iter().try_for_each(|line| output::line(&visible(line)))?;
@@ -197,5 +236,5 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), Failure> {
             output::line(&body.to_string())?;
         }
     }
-    judge(&scenario, &outcome, &again(&args.what, args.seed))
+    judge(&file.scenario, &outcome, &again(&args.what, args.seed))
 }

@@ -1,5 +1,7 @@
 //! The laboratory: rows for programs, tables and reports for people.
 
+mod reports;
+
 use std::fs;
 
 use serde_json::{Value, json};

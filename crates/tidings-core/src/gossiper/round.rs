@@ -114,6 +114,10 @@ impl Gossiper {
             .filter(|place| *place < lost.len())
             .map(|place| choice::favor_recent(&mut self.rng, &lost, place, last_heard));
         let live = one.copied().map(|id| self.avoid_suspected(id));
+        self.round_targets.rounds += 1;
+        self.round_targets.live += u64::from(partners.live.is_some());
+        self.round_targets.unreachable += u64::from(partners.unreachable.is_some());
+        self.round_targets.seed += u64::from(partners.seed.is_some());
         ([live, unreachable], addresses)
     }
 

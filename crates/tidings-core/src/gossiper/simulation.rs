@@ -6,6 +6,7 @@ use crate::failure::phi::HeartbeatHistory;
 use crate::time::Time;
 use std::time::Duration;
 
+use crate::message::{Body, Message};
 use crate::name::NodeId;
 use crate::replica::Replica;
 use crate::snapshot::MemberState;
@@ -43,7 +44,39 @@ pub struct Load {
     pub wanted: usize,
 }
 
+/// How many gossip rounds a node has run, and how often it chose each target. One round can have all three.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct RoundTargets {
+    /// All rounds.
+    pub rounds: u64,
+    /// Rounds that contacted a random live node, which may happen to be a seed.
+    pub live: u64,
+    /// Rounds that contacted an unreachable node, or an address remembered from before a restart.
+    pub unreachable: u64,
+    /// Rounds that added an exchange with a seed.
+    pub seed: u64,
+}
+
 impl Gossiper {
+    /// Returns the rounds that this node has run since it started, with their targets.
+    #[must_use]
+    pub fn round_targets(&self) -> RoundTargets {
+        self.round_targets
+    }
+
+    /// Returns whether `message`, which this node is about to handle, is a rumor or delivers what a rumor offered.
+    #[must_use]
+    pub fn is_rumor_delivery(&self, message: &Message) -> bool {
+        if let Body::Ack2(news) = &message.body {
+            return news
+                .deltas
+                .first()
+                .is_some_and(|delta| self.rumors.is_offered(delta.owner, message.exchange));
+        }
+        matches!(message.body, Body::Rumor(_))
+    }
+
     /// The ids of all known nodes, this one included, in rising order.
     #[must_use]
     pub fn ids(&self) -> &[NodeId] {

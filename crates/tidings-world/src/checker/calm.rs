@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings_core::{Entry, Generation, MemberState, Mode, Moment, NodeId, Value, Version};
+use tidings_core::{Entry, Generation, MemberState, Mode, Moment, NodeId, SeedRule, Value, Version};
 
 use super::loads::Most;
 use super::{Checker, Promise};
@@ -236,7 +236,7 @@ impl Simulation {
         settled
     }
 
-    fn running(&self) -> Vec<Place> {
+    pub(crate) fn running(&self) -> Vec<Place> {
         self.places().into_iter().filter(|&place| self.is_up(place)).collect()
     }
 
@@ -245,6 +245,14 @@ impl Simulation {
         self.run(interval);
         self.end_the_superfluous();
         self.check_detection_time();
+        self.observe(|observer, sim| observer.traffic.on_calm_interval(sim));
+    }
+
+    /// The groups of nodes that have to converge. All running nodes form one group, unless the seed rule is off: then
+    /// nothing promises that islands merge.
+    fn converging_groups(&self) -> Vec<Vec<Place>> {
+        let has_seed_rule = self.nodes.iter().any(|node| node.config.seed_rule == SeedRule::NoSeedOrFewLive);
+        if has_seed_rule { vec![self.running()] } else { self.islands() }
     }
 
     /// Ends the nodes that gave way to another process of their name, or have left, as their processes would end.
@@ -273,8 +281,11 @@ impl Simulation {
     /// The first thing that should have come true, and has not. All running nodes have to know each other (L2), take
     /// each other for live (L3), and hold all that each of them has (L1).
     fn not_yet_true(&self) -> Option<(Promise, Place, String)> {
-        let running = self.running();
-        for &place in &running {
+        self.converging_groups().iter().find_map(|group| self.not_yet_true_among(group))
+    }
+
+    fn not_yet_true_among(&self, running: &[Place]) -> Option<(Promise, Place, String)> {
+        for &place in running {
             let core = self.core(place);
             if !core.has_begun() {
                 return Some((Promise::L2, place, "has not begun".to_owned()));
@@ -324,7 +335,7 @@ impl Simulation {
     }
 
     /// How far a node knows the state of another one, or its own.
-    fn copy_at(&self, place: Place, owner: Place) -> Option<(Generation, Version)> {
+    pub(crate) fn copy_at(&self, place: Place, owner: Place) -> Option<(Generation, Version)> {
         let replica = self.core(place).replica(self.id(owner))?;
         Some((replica.generation(), replica.max_version()))
     }
@@ -384,8 +395,9 @@ impl Simulation {
         if let Some(checker) = &mut self.checker {
             checker.look_at_readers(now, &running);
         }
-        for &place in &running {
-            if let Some(name) = self.misses_a_departure(place, &running) {
+        let groups = self.converging_groups();
+        for (place, group) in groups.iter().flat_map(|group| group.iter().map(move |&place| (place, group))) {
+            if let Some(name) = self.misses_a_departure(place, group) {
                 let what = format_args!("does not know that {name} departed");
                 self.break_promise(Promise::F6, place, what);
             }

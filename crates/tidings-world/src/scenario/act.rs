@@ -7,6 +7,7 @@ use tidings_core::{Config, Generation, Key, Lifetime, Request, Value, Version};
 
 use super::run::{Stage, Turn};
 use super::{Action, Expected, Step};
+use crate::observer::Written;
 use crate::{Arrivals, Disk, Place};
 
 impl Stage<'_> {
@@ -37,10 +38,7 @@ impl Stage<'_> {
                 let lifetime = Lifetime { ttl: *ttl, is_ephemeral: *ephemeral };
                 self.set(*node, std::slice::from_ref(key), &filling(number, 8), lifetime)
             }
-            Action::Delete { node, key } => {
-                let (place, key) = (self.awake(*node)?, Key::new(key).ok()?);
-                self.sim.try_delete(place, key).ok().map(drop)
-            }
+            Action::Delete { node, key } => self.delete(*node, key),
             Action::Request { .. } => self.request(number, action),
             Action::Publish { node, topic, bytes } => {
                 let text = filling(number, bytes.unwrap_or(8));
@@ -131,7 +129,24 @@ impl Stage<'_> {
     fn set(&mut self, node: usize, keys: &[String], text: &str, lifetime: Lifetime) -> Option<()> {
         let pair = |key: &String| Some((Key::new(key).ok()?, Value::from(text)));
         let pairs = keys.iter().map(pair).collect::<Option<_>>()?;
-        self.sim.try_set_for(self.awake(node)?, pairs, lifetime).ok().map(drop)
+        let owner = self.awake(node)?;
+        let version = self.sim.try_set_for(owner, pairs, lifetime).ok()?;
+        if let Some(key) = keys.first() {
+            self.sim.observe(|observer, sim| {
+                observer
+                    .on_write(sim, Written { owner, key: key.clone(), value: Some(text.into()), version });
+            });
+        }
+        Some(())
+    }
+
+    fn delete(&mut self, node: usize, key: &str) -> Option<()> {
+        let owner = self.awake(node)?;
+        let version = self.sim.try_delete(owner, Key::new(key).ok()?).ok()?;
+        self.sim.observe(|observer, sim| {
+            observer.on_write(sim, Written { owner, key: key.to_owned(), value: None, version });
+        });
+        Some(())
     }
 
     fn request(&mut self, number: usize, action: &Action) -> Option<()> {
@@ -151,7 +166,9 @@ impl Stage<'_> {
         let value = (!delete).then(|| Value::from(filling(number, 8)));
         let lifetime = Lifetime { ttl: *ttl, is_ephemeral: *ephemeral };
         let request = Request { key: Key::new(key).ok()?, value, lifetime, expected };
-        self.sim.request(place, owner, request, *wait).ok().map(drop)
+        let id = self.sim.request(place, owner, request, *wait).ok()?;
+        self.sim.observe(|observer, _| observer.on_request(id, place, owner, key));
+        Some(())
     }
 
     fn subscribe(&mut self, node: usize, topic: &str, since: Option<Duration>) -> Option<()> {
@@ -205,7 +222,7 @@ impl Stage<'_> {
 
     fn join(&mut self, max_bytes: usize) -> Option<()> {
         let name = format!("node-{}", self.sim.nodes.len());
-        let (config, seeds) = (Config { max_bytes, ..self.scenario.config() }, self.seeds());
+        let (config, seeds) = (Config { max_bytes, ..self.config() }, self.seeds());
         self.sim.start(&name, config, &seeds);
         Some(())
     }
@@ -224,7 +241,7 @@ impl Stage<'_> {
         self.crash(node, true)?;
         self.succeeded.insert(place);
         let name = format!("node-{}", self.sim.nodes.len());
-        let (config, seeds) = (self.scenario.config(), self.seeds());
+        let (config, seeds) = (self.config(), self.seeds());
         self.sim.occupy(place, &name, config, &seeds);
         Some(())
     }
@@ -236,7 +253,7 @@ impl Stage<'_> {
 
     fn start_namesake(&mut self, node: usize) -> Option<()> {
         let name = self.sim.name(self.up(node)?).to_string();
-        let (config, seeds) = (self.scenario.config(), self.seeds());
+        let (config, seeds) = (self.config(), self.seeds());
         let namesake = self.sim.add(&name, config, &seeds);
         // No two machines show the same time. If two processes of one name began in the same millisecond, other nodes
         // would take them for one.
@@ -256,7 +273,7 @@ impl Stage<'_> {
     fn let_stranger_in(&mut self, node: usize) -> Option<()> {
         let place = self.up(node)?;
         self.sim.crash(place);
-        let config = Config { cluster: "another".to_owned(), ..self.scenario.config() };
+        let config = Config { cluster: "another".to_owned(), ..self.config() };
         let all: Vec<_> = (0..self.scenario.nodes).map(Place).collect();
         let name = format!("stranger-{}", self.sim.nodes.len());
         let stranger = self.sim.occupy(place, &name, config, &all);

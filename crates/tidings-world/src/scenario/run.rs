@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use tidings_core::{Mode, NodeId};
+use tidings_core::{Config, Mode, NodeId, SeedRule};
 
-use super::{Action, Scenario, Shape, Step};
+use super::{Action, Disturbance, Measurements, Scenario, ScenarioFile, Setup, Shape, Step};
 use crate::RuleId;
 use crate::checker::{Broken, Checker, Expectation, Load, Promise, rounds};
 use crate::{Counts, Host, HostId, Simulation};
@@ -32,37 +32,41 @@ pub struct Outcome {
 /// Runs `scenario`.
 #[must_use]
 pub fn run(scenario: &Scenario) -> Outcome {
-    perform(scenario, false).0
+    Stage::new(scenario, Setup::default()).run()
 }
 
 /// Runs `scenario`, and keeps the [trace](Simulation::trace).
 #[must_use]
 pub fn run_with_trace(scenario: &Scenario) -> (Outcome, String) {
-    perform(scenario, true)
+    Stage::new(scenario, Setup::default()).run_with_trace()
 }
 
-fn perform(scenario: &Scenario, keep_trace: bool) -> (Outcome, String) {
-    let mut stage = Stage::new(scenario);
-    if keep_trace {
-        stage.sim.keep_trace();
+impl ScenarioFile {
+    /// Runs the scenario, and measures how the cluster behaves.
+    #[must_use]
+    pub fn run(&self) -> (Outcome, Measurements) {
+        let mut stage = Stage::new(&self.scenario, self.setup);
+        stage.sim.observer = Some(Box::default());
+        let outcome = stage.run();
+        let observer = stage.sim.observer.take().unwrap_or_default();
+        let measurements = observer.finish(&stage.sim, outcome.broken.is_none());
+        (outcome, measurements)
     }
-    let panicked = quietly(|| catch_unwind(AssertUnwindSafe(|| stage.perform())));
-    let broken = match panicked {
-        Ok(()) => stage.sim.checker.as_ref().and_then(|checker| checker.broken().cloned()),
-        Err(panic) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
-            let (promise, at, place) = (Promise::S10, stage.sim.now(), None);
-            Some(Broken { promise, at, place, what: text.to_owned() })
-        }
-    };
-    (stage.outcome(broken), stage.sim.trace().to_owned())
+
+    /// Runs the scenario, and keeps the [trace](Simulation::trace).
+    #[must_use]
+    pub fn run_with_trace(&self) -> (Outcome, String) {
+        Stage::new(&self.scenario, self.setup).run_with_trace()
+    }
 }
 
 /// A scenario that is being run.
 pub(super) struct Stage<'a> {
     pub(super) scenario: &'a Scenario,
+    setup: Setup,
     pub(super) sim: Simulation,
+    /// Whether some fault lasts until the end of the chaos.
+    has_open_ended_fault: bool,
     /// What is to happen, in order of time. Things of the same time come in the order in which they were put in.
     agenda: BTreeMap<(Duration, usize), Turn>,
     /// The host of all nodes, if it is ever overloaded.
@@ -92,6 +96,12 @@ pub(super) enum Turn {
     Crash(Place),
 }
 
+impl Turn {
+    fn ends_fault(&self) -> bool {
+        !matches!(self, Self::Step(_) | Self::Start(..) | Self::Crash(_))
+    }
+}
+
 /// How many milliseconds a clock may be wrong for good: half of what other nodes believe.
 const BELIEVABLE: u64 = 12 * 3_600_000;
 
@@ -99,7 +109,7 @@ const BELIEVABLE: u64 = 12 * 3_600_000;
 const STARTS: Duration = Duration::from_millis(500);
 
 impl<'a> Stage<'a> {
-    fn new(scenario: &'a Scenario) -> Self {
+    fn new(scenario: &'a Scenario, setup: Setup) -> Self {
         let mut sim = Simulation::new(scenario.seed);
         (sim.network.latency, sim.network.tail) = (scenario.latency, scenario.tail);
         sim.checker = Some(Box::new(Checker::new(expectation(scenario))));
@@ -114,7 +124,9 @@ impl<'a> Stage<'a> {
         let (staying, strangers) = (BTreeSet::new(), BTreeMap::new());
         Self {
             scenario,
+            setup,
             sim,
+            has_open_ended_fault: !scenario.tail.is_zero(),
             agenda,
             host: None,
             staying,
@@ -124,6 +136,30 @@ impl<'a> Stage<'a> {
             acted: BTreeSet::new(),
             idle: BTreeSet::new(),
         }
+    }
+
+    fn run(&mut self) -> Outcome {
+        let panicked = quietly(|| catch_unwind(AssertUnwindSafe(|| self.perform())));
+        let broken = match panicked {
+            Ok(()) => self.sim.broken().cloned(),
+            Err(panic) => {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
+                Some(Broken { promise: Promise::S10, at: self.sim.now(), place: None, what: text.to_owned() })
+            }
+        };
+        self.outcome(broken)
+    }
+
+    fn run_with_trace(mut self) -> (Outcome, String) {
+        self.sim.keep_trace();
+        (self.run(), self.sim.trace().to_owned())
+    }
+
+    /// The configuration of each node.
+    pub(super) fn config(&self) -> Config {
+        let seed_rule = if self.setup.seed_rule { SeedRule::NoSeedOrFewLive } else { SeedRule::NoSeed };
+        Config { seed_rule, ..self.scenario.config() }
     }
 
     fn perform(&mut self) {
@@ -191,15 +227,19 @@ impl<'a> Stage<'a> {
         }
         let seeds = self.seeds();
         for number in 0..self.scenario.nodes {
-            let place = self.sim.add(&format!("node-{number}"), self.scenario.config(), &seeds);
+            let place = self.sim.add(&format!("node-{number}"), self.config(), &seeds);
             self.host.into_iter().for_each(|host| self.sim.put_on_host(host, &[place]));
             self.sim.drift(place, self.scenario.drift.get(number).copied().unwrap_or(0));
             if let Some(neighbours) = neighbours(self.scenario, number) {
                 self.sim.nodes[place.0].neighbours = Some(neighbours);
             }
         }
+        self.act_until(self.setup.start);
         for number in 0..self.scenario.nodes {
-            self.sim.boot(Place(number));
+            // A `restart` step may have started the node early.
+            if !self.sim.is_up(Place(number)) {
+                self.sim.boot(Place(number));
+            }
             self.sim.run(STARTS / u32::try_from(self.scenario.nodes).unwrap_or(u32::MAX));
         }
     }
@@ -254,13 +294,29 @@ impl<'a> Stage<'a> {
         Some(())
     }
 
+    /// Restarts the measurement of convergence after a step. The simulation itself records starts and crashes.
+    fn record_step(&mut self, step: &Step) {
+        let action = &step.action;
+        if matches!(action, Action::Request { .. }) {
+            self.sim.record_disturbance(Disturbance::Request);
+        } else if action.is_write() {
+            self.sim.record_disturbance(Disturbance::Write);
+        } else if matches!(action, Action::Leave { .. } | Action::Remove { .. }) {
+            self.sim.record_disturbance(Disturbance::Departure);
+        } else if action.lasts() && step.lasts.is_none() {
+            self.has_open_ended_fault = true;
+        }
+    }
+
     fn take(&mut self, turn: Turn) {
+        let ends_fault = turn.ends_fault();
         match turn {
             Turn::Step(number) => {
                 let step = &self.scenario.steps[number];
                 if self.act(number, step) {
                     *self.done.entry(step.action.name()).or_default() += 1;
                     self.acted.insert(number);
+                    self.record_step(step);
                 } else {
                     self.idle.insert(number);
                 }
@@ -286,10 +342,14 @@ impl<'a> Stage<'a> {
                 }
             }
         }
+        if ends_fault {
+            self.sim.record_disturbance(Disturbance::FaultEnd);
+        }
     }
 
     /// Ends all faults, sets clocks right, and starts the nodes that crashed.
     fn heal(&mut self) {
+        let mut ends_fault = self.has_open_ended_fault || self.agenda.values().any(Turn::ends_fault);
         self.relieve();
         self.sim.network.heal();
         self.pass(None);
@@ -317,6 +377,7 @@ impl<'a> Stage<'a> {
             // A clock that is so wrong is set right, since other nodes would never believe its generations.
             if self.sim.nodes[place.0].skew.unsigned_abs() > BELIEVABLE {
                 self.sim.skew(place, 0);
+                ends_fault = true;
             }
             let lost = self.sim.nodes[place.0].has_given_way;
             if !self.sim.is_up(place) && !self.staying.contains(&place) && !lost {
@@ -335,6 +396,9 @@ impl<'a> Stage<'a> {
             }
         }
         self.sim.places().into_iter().for_each(|place| self.sim.look_up(place));
+        if ends_fault {
+            self.sim.record_disturbance(Disturbance::FaultEnd);
+        }
         let now = self.sim.now;
         if let Some(checker) = &mut self.sim.checker {
             checker.faults_ended(now);

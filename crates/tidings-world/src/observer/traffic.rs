@@ -1,0 +1,68 @@
+//! Sums up messages, rounds and uptime across restarts.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tidings_core::{Body, Message};
+
+use super::Traffic;
+use crate::{Place, Simulation};
+
+/// Over how many intervals the traffic at rest is measured. The calm ends with at least twice as many quiet ones.
+const REST_INTERVALS: usize = 30;
+
+#[derive(Debug, Default)]
+pub(crate) struct TrafficMeter {
+    pulls: u64,
+    /// When each running node started.
+    started: BTreeMap<Place, Duration>,
+    /// The rounds and uptime of the processes that have stopped.
+    stopped: Traffic,
+    /// The totals after each of the latest calm intervals.
+    samples: VecDeque<Traffic>,
+}
+
+impl TrafficMeter {
+    pub(crate) fn on_send(&mut self, message: &Message) {
+        self.pulls += u64::from(matches!(&message.body, Body::Syn(syn) if syn.is_pull));
+    }
+
+    pub(super) fn on_start(&mut self, sim: &Simulation, place: Place) {
+        self.started.insert(place, sim.now());
+    }
+
+    pub(super) fn on_stop(&mut self, sim: &Simulation, place: Place) {
+        if let Some(started) = self.started.remove(&place) {
+            add_process(&mut self.stopped, sim, place, started);
+        }
+    }
+
+    pub(crate) fn on_calm_interval(&mut self, sim: &Simulation) {
+        self.samples.push_back(self.total(sim));
+        if self.samples.len() > REST_INTERVALS + 1 {
+            self.samples.pop_front();
+        }
+    }
+
+    /// The traffic since the start of the simulation.
+    pub(super) fn total(&self, sim: &Simulation) -> Traffic {
+        let mut total = Traffic { counts: sim.counts(), pulls: self.pulls, ..self.stopped };
+        for (&place, &started) in &self.started {
+            add_process(&mut total, sim, place, started);
+        }
+        total
+    }
+
+    pub(super) fn at_rest(&self) -> Option<Traffic> {
+        Some(self.samples.get(REST_INTERVALS)?.since(*self.samples.front()?))
+    }
+}
+
+fn add_process(total: &mut Traffic, sim: &Simulation, place: Place, started: Duration) {
+    let targets = sim.core(place).round_targets();
+    total.targets.rounds += targets.rounds;
+    total.targets.live += targets.live;
+    total.targets.unreachable += targets.unreachable;
+    total.targets.seed += targets.seed;
+    total.uptime += sim.now() - started;
+}

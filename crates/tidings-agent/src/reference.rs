@@ -193,17 +193,18 @@ fn skeleton(page: &str) -> Vec<String> {
             all.push("a row".to_owned());
         }
         let links = line.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0.to_owned()));
-        all.extend(links.map(|link| link.split('#').next().unwrap_or_default().to_owned()));
+        all.extend(links.map(|link| link.split('#').next().unwrap_or_default().replace(".zh-CN", "")));
     }
     all
 }
 
 #[test]
-fn the_chinese_readme_says_as_much() {
-    let [english, chinese] = ["README.md", "README.zh-CN.md"]
-        .map(|page| skeleton(&fs::read_to_string(root().join(page)).unwrap()));
-    let differs = english.iter().zip(&chinese).position(|(one, other)| one != other);
-    let at = differs.map(|place| (&english[place], &chinese[place]));
-    assert_eq!(at, None);
-    assert_eq!(english.len(), chinese.len());
+fn chinese_pages_have_the_same_sections_examples_and_links() {
+    for page in ["README", "docs/how-gossip-works"] {
+        let [english, chinese] = [".md", ".zh-CN.md"]
+            .map(|suffix| skeleton(&fs::read_to_string(root().join(format!("{page}{suffix}"))).unwrap()));
+        let difference = english.iter().zip(&chinese).find(|(english, chinese)| english != chinese);
+        assert_eq!(difference, None, "{page}");
+        assert_eq!(english.len(), chinese.len(), "{page}");
+    }
 }

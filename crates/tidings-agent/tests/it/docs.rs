@@ -14,7 +14,7 @@ const PARSED: [(&str, &str); 8] = [
     ("systemctl ", "needs systemd"),
     ("install ", "writes into the system"),
     ("tidings sim fuzz ", "takes minutes"),
-    ("tidings sim lab ", "takes minutes"),
+    ("tidings sim lab mongering", "takes minutes"),
     ("pip ", "needs the internet"),
     ("openapi-python-client ", "is a program of others"),
 ];
@@ -30,6 +30,8 @@ const MEET: &str = "tidings wait --at-least 3 --converged";
 const WEB: &str = "mkdir site; echo fine >site/health; hostname >site/index.html
     python3 -m http.server --directory site 8080 >web.log 2>&1 &
     curl -s --retry 9 --retry-connrefused http://127.0.0.1:8080/";
+/// Provides the scenario files that a reader has in a checkout.
+const SCENARIOS: &str = concat!("cp -r '", env!("CARGO_MANIFEST_DIR"), "/../../scenarios' .");
 
 /// What a page takes for granted: the page, the beginning of the command before which it is done (the first one if that is
 /// empty), the machines, and what is typed there.
@@ -38,6 +40,7 @@ const GIVEN: &[(&str, &str, &[&str], &str)] = &[
     ("docs/command-line.md", "", &MACHINES, MEET),
     ("docs/command-line.md", "tidings wait", &["api-1"], "tidings set service/web 10.0.0.7:8080"),
     ("docs/configuration.md", "", &["api-1"], "echo 'cluster = \"shop\"' >tidings.toml"),
+    ("docs/how-gossip-works.md", "", &["api-1"], SCENARIOS),
     ("docs/http.md", "", &["api-1"], ALONE),
     ("docs/messages.md", "", &["api-1"], ALONE),
     // The subscriber that was just started is there.
@@ -83,6 +86,7 @@ const GIVEN: &[(&str, &str, &[&str], &str)] = &[
     ("docs/services.md", "", &MACHINES, START),
     ("docs/services.md", "", &MACHINES, MEET),
     ("docs/services.md", "", &["api-1"], WEB),
+    ("docs/simulator.md", "", &["api-1"], SCENARIOS),
 ];
 
 /// What a page invents, and the command that says what it is here.
@@ -136,6 +140,15 @@ fn without_chance(command: &str, text: &str) -> String {
     words.fold(out.replace(" \n", "\n"), |out, word| out.replace(word, "?"))
 }
 
+/// Returns whether `quoted` is an exact excerpt of `output`. A line of three dots stands for omitted lines.
+fn is_excerpt(quoted: &[&str], output: &[&str]) -> bool {
+    match quoted {
+        [] => output.is_empty(),
+        ["...", rest @ ..] => (1..=output.len()).any(|omitted| is_excerpt(rest, &output[omitted..])),
+        [line, rest @ ..] => output.first() == Some(line) && is_excerpt(rest, &output[1..]),
+    }
+}
+
 /// How many lines to read of a command that goes on until it is interrupted, if it is one.
 fn lines(Command { text, output }: &Command) -> Option<usize> {
     let runs_on = text.starts_with("tidings agent") && !text.ends_with('&') || text.ends_with("--watch");
@@ -151,6 +164,9 @@ fn run(machines: &mut Machines, machine: &str, command: &Command, is_shown: bool
     let said = machines.run(machine, &typed, lines(command));
     let is_right = if output.is_empty() || is_parsed || !is_shown {
         said.code == "0"
+    } else if text.starts_with("tidings sim ") {
+        // The simulator is deterministic, so the numbers have to match as well.
+        said.code == "0" && is_excerpt(&Vec::from_iter(output.lines()), &Vec::from_iter(said.out.lines()))
     } else {
         without_chance(text, &said.out) == without_chance(text, output)
     };
@@ -233,6 +249,7 @@ play! {
     configuration "docs/configuration.md"
     figures "docs/figures.md"
     getting_started "docs/getting-started.md"
+    how_gossip_works "docs/how-gossip-works.md"
     http "docs/http.md"
     messages "docs/messages.md"
     operations "docs/operations.md"
@@ -275,4 +292,25 @@ fn only_what_is_measured_may_differ() {
     assert!(!same("", "api-2 at 10.0.0.8:8080", "api-2 at 10.0.0.9:8080"));
     assert!(same("curl $(tidings pick web)", "api-2", "api-3"));
     assert!(!same("curl $(tidings pick web)", "api-2", "api-1"));
+}
+
+#[test]
+fn an_excerpt_omits_lines_only_where_it_says_so() {
+    let output = ["a", "b", "c"];
+    assert!(is_excerpt(&["a", "b", "c"], &output));
+    assert!(is_excerpt(&["a", "..."], &output));
+    assert!(is_excerpt(&["...", "b", "..."], &output));
+    assert!(!is_excerpt(&["a", "b"], &output));
+    assert!(!is_excerpt(&["b", "..."], &output));
+    assert!(!is_excerpt(&["a", "b", "c", "..."], &output));
+}
+
+#[test]
+fn every_command_of_the_introduction_to_gossip_really_runs() {
+    let examples = pages::examples(&pages::read("docs/how-gossip-works.md"));
+    let commands: Vec<_> = examples.iter().flat_map(|example| pages::commands(&example.text)).collect();
+    assert!(!commands.is_empty());
+    for Command { text, .. } in commands {
+        assert!(!PARSED.iter().any(|(begin, _)| text.starts_with(begin)), "{text} is only parsed");
+    }
 }

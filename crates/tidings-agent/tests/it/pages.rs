@@ -23,11 +23,12 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The README and the pages in `docs/`.
+/// The README and the pages in `docs/`, without translations. `reference.rs` checks that those have the same examples.
 pub(crate) fn all() -> Vec<String> {
     let files = std::fs::read_dir(root().join("docs")).expect("the folder is there");
     let names = files.map(|file| format!("docs/{}", file.expect("it can be read").file_name().display()));
-    names.filter(|name| name.ends_with(".md")).chain(["README.md".to_owned()]).collect()
+    let is_page = |name: &String| name.ends_with(".md") && !name.ends_with(".zh-CN.md");
+    names.filter(is_page).chain(["README.md".to_owned()]).collect()
 }
 
 pub(crate) fn read(page: &str) -> String {

@@ -31,7 +31,7 @@ pub(super) enum Record {
 pub(super) enum Found {
     /// The name exists, and has these records.
     Records(Vec<Record>),
-    /// The same, but nobody can say whether anything answers there.
+    /// Records of which at least one may lead nowhere.
     Doubtful(Vec<Record>),
     NoSuchName,
     NotOurs,
@@ -90,7 +90,7 @@ impl Dns {
             Err(_) => return Found::Records(Vec::new()),
         };
         shuffle(&mut named);
-        let is_doubtful = named.iter().all(|instance| instance.is_doubtful);
+        let is_doubtful = named.iter().any(|instance| instance.is_doubtful);
         let mut records: Vec<Record> = Vec::new();
         for instance in named {
             let (ip, port) = (instance.address.ip(), instance.address.port());
@@ -109,6 +109,8 @@ impl Dns {
 
     /// The address of a node, unless it has left or another node has taken that address.
     async fn of_node(&self, name: &str) -> Result<Found, Error> {
+        // Asked first, because a member list from before the node joined may be incomplete.
+        let has_joined = self.catalog.joined().await.is_ok();
         let members = self.node.members().await?;
         let found = members.iter().find(|member| member.name.as_str().eq_ignore_ascii_case(name));
         let Some(member) = found else {
@@ -116,7 +118,7 @@ impl Dns {
             let is_above = |name: &str| name.to_ascii_lowercase().ends_with(&below);
             return Ok(if members.iter().any(|member| is_above(member.name.as_str())) {
                 Found::Records(Vec::new())
-            } else if self.catalog.joined().await.is_ok() {
+            } else if has_joined {
                 Found::NoSuchName
             } else {
                 Found::Unknown

@@ -79,6 +79,29 @@ fn the_last_instance_is_named_as_doubtful() {
     one.http("GET", "/v1/services/web/pick", b"").is_problem(503, "none-live");
 }
 
+#[test]
+fn srv_records_that_mix_live_and_doubtful_instances_are_marked_as_stale() {
+    let one = Agent::start("one", &["--dns", "127.0.0.1:0"]);
+    one.ok(&["service", "register", "web", "--address", "10.0.0.1:80"]);
+    let others = [2, 3, 4].map(|number| {
+        let other = Agent::join(&format!("other-{number}"), &one, &[]);
+        other.ok(&["service", "register", "web", "--address", &format!("10.0.0.{number}:80")]);
+        other
+    });
+    one.ok(&["wait", "--service", "web=4"]);
+    // An agent that loses all its peers at once assumes that it is cut off, and keeps their instances in lists.
+    for other in &others {
+        other.signal("STOP");
+    }
+    one.fetch_until("/v1/services/web?live=true", |named| {
+        named.as_array().is_some_and(|named| named.iter().filter(|one| one["doubtful"] == true).count() == 3)
+    });
+
+    let answer = ask(one.dns.expect("it serves DNS"), "web.service.tidings", Rtype::SRV, 0);
+    let error = answer.opt().and_then(|opt| opt.opt().extended_error()).map(|error| error.code());
+    assert_eq!((answer.header_counts().ancount(), error), (4, Some(ExtendedErrorCode::STALE_ANSWER)));
+}
+
 /// Nothing between the agents passes, and the services on their machines are as reachable as before.
 #[test]
 #[ignore = "needs root, ip and nft"]

@@ -110,10 +110,10 @@ impl Consul {
 
     /// Whether all instances of the cluster are known. It is an error if none but this node's may be.
     async fn is_complete(&self) -> Result<bool, Response> {
-        if self.catalog.joined().await.is_ok() && self.view.complete().await {
-            return Ok(true);
-        }
-        self.catalog.ready().await.map(|()| false).map_err(|_| no_leader())
+        // Readiness comes first. The other way round, a node that joins between the two calls would count as ready alone,
+        // and would answer from a view that has not caught up.
+        self.catalog.ready().await.map_err(|_| no_leader())?;
+        Ok(self.catalog.joined().await.is_ok() && self.view.complete().await)
     }
 
     /// Returns an error if a node is still finding out which instances the service has.

@@ -150,3 +150,27 @@ fn cassandra_is_unknown_until_it_has_been_observed() {
     watch(&other, "catalog/nodes", |nodes| len(nodes) == 1);
     assert_eq!(other.fetch("/v1/services/cassandra"), json!([]), "nobody observes it any more");
 }
+
+#[test]
+fn lookups_that_are_under_way_while_the_agent_joins_get_all_instances_or_an_error() {
+    const INSTANCES: usize = 100;
+    let seed = Agent::start("seed", &CONSUL);
+    for id in 0..INSTANCES {
+        put(&seed, "agent/service/register", &json!({"Name": "web", "ID": id.to_string(), "Port": 80}));
+    }
+    for round in 0..10 {
+        seed.signal("STOP");
+        let newcomer = Agent::join(&format!("newcomer-{round}"), &seed, &CONSUL);
+        let first_answer = || loop {
+            let answer = ask(&newcomer, "GET", "health/service/web", &Value::Null);
+            if answer.status == 200 {
+                return len(&answer.json());
+            }
+        };
+        thread::scope(|scope| {
+            let clients = [(); 8].map(|()| scope.spawn(first_answer));
+            seed.signal("CONT");
+            assert_eq!(clients.map(|client| client.join().unwrap()), [INSTANCES; 8]);
+        });
+    }
+}

@@ -308,16 +308,18 @@ impl Reading<'_> {
         self.place.begin(&self.lives, self.place.life);
     }
 
-    /// Goes on to the row of numbers that begins with `first`, if it is later than that of the place. A row ends with a
-    /// crash, which was told with the new life, or because there was no room for the topic.
+    /// Goes on to the row of numbers that begins with `first`, if it is later than that of the place.
+    ///
+    /// A row ends with a crash, or because there was no room for the topic. Either way its last messages may be lost, so
+    /// the reader gets a gap here unless it has had one since the last message.
     fn enter(&mut self, first: u64) {
         if first <= self.place.first {
             return;
         }
-        if self.place.first >= self.lives.first(self.place.life).0 {
+        let has_begun = self.place.first > 0;
+        if has_begun {
             self.end();
         }
-        let has_begun = self.place.first > 0;
         (self.place.first, self.place.last, self.place.is_told) = (first, first - 1, false);
         if !has_begun {
             self.place.begin(&self.lives, self.place.life);

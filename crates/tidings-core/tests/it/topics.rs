@@ -197,6 +197,27 @@ fn a_life_that_ended_well_leaves_no_gap_and_a_crash_leaves_one() {
 }
 
 #[test]
+fn every_crash_that_a_reader_slept_through_leaves_its_own_gap() {
+    let durable = || Config { durable: true, ..config() };
+    let mut ann = node("ann", None, durable(), at(0));
+    saved(&mut ann, 0);
+    let mut reader = ann.reader(at(0), topic(), Duration::ZERO);
+    publish(&mut ann, 0, &["a"]);
+    assert_eq!(read(&ann, &mut reader, &ann, 0), "a");
+    for (now, kept) in [(1_000, "b"), (2_000, "c")] {
+        // A write saves the messages before it. The one after it is lost in the crash.
+        publish(&mut ann, now, &[kept]);
+        ann.set(at(now), [(tidings_core::Key::new("k").unwrap(), Value::from(kept))]).unwrap();
+        let disk = saved(&mut ann, now);
+        publish(&mut ann, now, &["lost"]);
+        ann = node("ann", Some(disk), durable(), at(now + 500));
+        saved(&mut ann, now + 500);
+    }
+    publish(&mut ann, 3_000, &["d"]);
+    assert_eq!(read(&ann, &mut reader, &ann, 3_000), "b -? c -? d");
+}
+
+#[test]
 fn topics_take_no_room_from_keys_and_make_room_for_each_other() {
     let mut ann = node("ann", None, Config { max_keys: 20, ..config() }, at(0));
     for count in 0..100 {

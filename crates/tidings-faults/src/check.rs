@@ -1,0 +1,154 @@
+//! Checks a history against the guarantees in `docs/guarantees.md`.
+//!
+//! Gossip takes time, so an answer cannot be compared with the truth at one instant. Most rules therefore have this form:
+//! if something was true throughout a window that ends with the answer, and nothing kept the news from reaching the
+//! agent, then the answer must agree with it. Answers for which no such window exists are not judged.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::history::Condition::{
+    Ballast, Degraded, Isolated, LowLimits, PacketLoss, Paused, Rejecting, Running, Stall,
+};
+use crate::history::{History, Node, Span, Time};
+
+mod keys;
+mod lookups;
+mod messages;
+mod resources;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use resources::trends;
+
+/// How many seconds an agent has to reflect a change. The longest time in the manual is 13 s, for a service that hangs.
+pub(crate) const WINDOW: f64 = 20.0;
+/// The same on a slow or narrow link, where a transfer has to stall before the agent tries another way.
+pub(crate) const LONG_WINDOW: f64 = 60.0;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Guarantee {
+    DeadIsNotLive,
+    LiveIsNotDead,
+    ReadyMeansInformed,
+    HealthyComesBack,
+    ChangesSurvive,
+    UpdatesFlow,
+    BoundedResources,
+    Messages,
+    AgentKeepsRunning,
+}
+
+impl Guarantee {
+    pub(crate) const ALL: [Self; 9] = [
+        Self::DeadIsNotLive,
+        Self::LiveIsNotDead,
+        Self::ReadyMeansInformed,
+        Self::HealthyComesBack,
+        Self::ChangesSurvive,
+        Self::UpdatesFlow,
+        Self::BoundedResources,
+        Self::Messages,
+        Self::AgentKeepsRunning,
+    ];
+}
+
+impl fmt::Display for Guarantee {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::DeadIsNotLive => "1. Dead is not reported as live",
+            Self::LiveIsNotDead => "2. Live is not reported as dead",
+            Self::ReadyMeansInformed => "3. Ready means informed",
+            Self::HealthyComesBack => "4. Healthy comes back by itself",
+            Self::ChangesSurvive => "5. Acknowledged changes survive",
+            Self::UpdatesFlow => "6. Updates keep flowing",
+            Self::BoundedResources => "7. Memory stays bounded",
+            Self::Messages => "Messages arrive once and in order",
+            Self::AgentKeepsRunning => "Agents start and stop when told",
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Violation {
+    pub(crate) time: Time,
+    /// The agent that answered.
+    pub(crate) observer: Node,
+    /// The node that the answer was about.
+    pub(crate) subject: Node,
+    pub(crate) text: String,
+}
+
+/// The result for one guarantee.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    /// How many facts were judged. This shows whether a run without violations means anything.
+    pub(crate) judged: usize,
+    pub(crate) violations: Vec<Violation>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Verdict(pub(crate) BTreeMap<Guarantee, Tally>);
+
+impl Verdict {
+    /// Counts one judgement of `guarantee`, which is a violation unless `holds`.
+    fn judge(&mut self, guarantee: Guarantee, holds: bool, violation: impl FnOnce() -> Violation) {
+        let tally = self.0.entry(guarantee).or_default();
+        tally.judged += 1;
+        if !holds {
+            tally.violations.push(violation());
+        }
+    }
+
+    pub(crate) fn is_clean(&self) -> bool {
+        self.0.values().all(|tally| tally.violations.is_empty())
+    }
+}
+
+pub(crate) fn check(history: &History) -> Verdict {
+    let mut verdict = Verdict::default();
+    lookups::check(history, &mut verdict);
+    keys::check(history, &mut verdict);
+    messages::check(history, &mut verdict);
+    resources::check(history, &mut verdict);
+    verdict
+}
+
+/// Returns whether the machine stalled so often that no rule could be applied at the end of the run.
+pub(crate) fn is_inconclusive(history: &History) -> bool {
+    history.ever(Stall, Span { start: history.end - WINDOW, end: history.end })
+}
+
+/// Returns the window before `answer` in which news from `owner` has to reach `observer`, given the state of their links.
+///
+/// Returns `None` if there is no bound, because either agent or the machine stood still, or because megabytes of
+/// ballast had to cross a bad link.
+fn delivery_window(history: &History, observer: Node, owner: Node, answer: Span) -> Option<Span> {
+    let short = answer.extend_back(WINDOW);
+    let is_degraded =
+        observer != owner && [observer, owner].into_iter().any(|node| history.ever(Degraded(node), short));
+    let window = if is_degraded { answer.extend_back(LONG_WINDOW) } else { short };
+    let is_congested =
+        (is_degraded || history.ever(PacketLoss, window)) && history.ever_on_any_host(Ballast, window);
+    let stood_still =
+        [Stall, Paused(observer), Paused(owner)].into_iter().any(|fault| history.ever(fault, window));
+    (!is_congested && !stood_still).then_some(window)
+}
+
+/// Returns whether `owner` ran throughout `window`, and `observer` could take its updates whenever it ran itself.
+fn is_reachable(history: &History, observer: Node, owner: Node, window: Span) -> bool {
+    let is_cut_off =
+        observer != owner && [observer, owner].into_iter().any(|node| history.ever(Isolated(node), window));
+    // The manual gives a rejection 30 s to end. One that lasts for a whole window is an excuse only if the status reports it.
+    let is_rejected = history.ever(LowLimits(observer), window)
+        && history.ever(Ballast(owner), window.extend_back(30.0))
+        && (history.ever(Rejecting { observer, owner }, window) || !history.always(Ballast(owner), window));
+    history.always(Running(owner), window) && !is_cut_off && !is_rejected
+}
+
+/// Like [`delivery_window`], but only if both agents ran and could reach each other throughout the window.
+fn connected_window(history: &History, observer: Node, owner: Node, answer: Span) -> Option<Span> {
+    delivery_window(history, observer, owner, answer).filter(|&window| {
+        history.always(Running(observer), window) && is_reachable(history, observer, owner, window)
+    })
+}

@@ -1,0 +1,77 @@
+//! Guarantees 5 and 6: acknowledged writes survive at their owner, and reach every other node.
+
+use super::Guarantee::{ChangesSurvive, UpdatesFlow};
+use super::{Verdict, Violation, connected_window};
+use crate::history::Condition::{PreviousRelease, ReportedLoss, Running};
+use crate::history::{HOSTS, History, Node, Outcome, Read, Time, Value, Write};
+
+pub(super) fn check(history: &History, verdict: &mut Verdict) {
+    for read in &history.reads {
+        let observer = read.observer;
+        if !history.always(Running(observer), read.time) || history.ever(PreviousRelease(observer), read.time)
+        {
+            continue;
+        }
+        for owner in HOSTS {
+            // The owner must show a write as soon as it is acknowledged, and other nodes a window later.
+            let (guarantee, cutoff) = if owner == observer {
+                (ChangesSurvive, read.time.start)
+            } else if let Some(window) = connected_window(history, observer, owner, read.time) {
+                (UpdatesFlow, window.start)
+            } else {
+                continue;
+            };
+            let error = find_stale_key(history, read, owner, cutoff);
+            verdict.judge(guarantee, error.is_none(), || Violation {
+                time: read.time.end,
+                observer,
+                subject: owner,
+                text: error.unwrap_or_default(),
+            });
+        }
+    }
+}
+
+/// Describes a key of `owner` for which `read` returned neither the last write acknowledged by `cutoff` nor a later one.
+fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: Time) -> Option<String> {
+    // After a loss that the owner reported, nothing written before it is guaranteed any more.
+    let losses = history.spans_of(ReportedLoss(owner)).iter().map(|loss| loss.start);
+    let last_loss = losses.filter(|&start| start < read.time.end).fold(0.0, Time::max);
+    let is_required = |write: &Write| {
+        write.outcome == Outcome::Acknowledged && write.time.start > last_loss && write.time.end <= cutoff
+    };
+    for (key, writes) in history.writes.iter().filter(|(key, _)| key.owner == owner) {
+        let value = read.values.get(key).copied();
+        let required = writes.iter().rposition(is_required);
+        let mut candidates = writes[required.unwrap_or(0)..].iter();
+        let is_explained = (required.is_none() && value.is_none())
+            || candidates.any(|write| {
+                write.value == value && write.outcome != Outcome::Refused && write.time.start <= read.time.end
+            });
+        if !is_explained {
+            let expected = required.map_or_else(
+                || "no such value was written".to_owned(),
+                |index| {
+                    format!(
+                        "{} was acknowledged at {:.1} s",
+                        describe(writes[index].value),
+                        writes[index].time.end
+                    )
+                },
+            );
+            let found = describe(value);
+            return Some(format!(
+                "{} returns {found} for data/{} of {owner}, although {expected}",
+                read.observer, key.index
+            ));
+        }
+    }
+    None
+}
+
+fn describe(value: Option<Value>) -> String {
+    value.map_or_else(
+        || "no value".to_owned(),
+        |value| format!("value {} ({} bytes)", value.number, value.len),
+    )
+}

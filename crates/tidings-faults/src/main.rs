@@ -1,0 +1,154 @@
+//! A fault test for real agents, in the style of Jepsen. `CONTRIBUTING.md` explains how to run it and read its output.
+//!
+//! The test knows nothing about the agent's internals. It runs any `tidings` binary in network namespaces, and uses only
+//! signals, files, HTTP, DNS and the Consul API:
+//!
+//! - `plan` turns a seed into a schedule of faults.
+//! - `run` starts the cluster, `workload` has its clients, and `inject` applies the faults.
+//! - All of them write to the `history`, which records both the truth and the agents' answers.
+//! - `check` is a pure function of that history. Read it to see exactly what is demanded of an agent.
+
+use std::fs;
+use std::io::Read as _;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode, Stdio};
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
+
+use crate::plan::Plan;
+use crate::report::Report;
+use crate::run::Run;
+
+mod api;
+mod check;
+mod history;
+mod inject;
+mod network;
+mod plan;
+mod process;
+mod report;
+mod run;
+mod workload;
+
+/// The exit code of a run that could not reach a verdict. A violation exits with 1.
+const NO_VERDICT: u8 = 2;
+
+/// Runs real agents under random faults, and checks their answers against the manual's guarantees.
+///
+/// Needs Linux, root, iproute2 and nftables. Exits with 0 if the run is clean, 1 after a violation, and 2 without a verdict.
+#[derive(Parser)]
+struct Args {
+    /// The `tidings` executable to test
+    #[arg(required_unless_present = "serve")]
+    binary: Option<PathBuf>,
+    /// Selects the configuration and the faults
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// How long to inject faults. Starting the cluster and letting it recover take about 40 seconds more
+    #[arg(long, default_value = "3m", value_parser = humantime::parse_duration)]
+    duration: Duration,
+    /// An executable of the previous release, which one host starts with in half of the seeds
+    #[arg(long, value_name = "BINARY")]
+    previous: Option<PathBuf>,
+    /// Use every kind of fault but keep two agents running, to check that their resources level off. Needs 30 minutes or more
+    #[arg(long)]
+    soak: bool,
+    /// Where to put the agents' logs and the history, in a folder named after the seed
+    #[arg(long, value_name = "DIR", default_value = "target/faults")]
+    out: PathBuf,
+    /// Act as a service on this port
+    #[arg(long, hide = true)]
+    serve: Option<u16>,
+    /// Run the test in this process, which already has its own namespaces
+    #[arg(long, hide = true)]
+    isolated: bool,
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    let result = match args.serve {
+        Some(port) => process::serve(port).map(|()| ExitCode::SUCCESS),
+        None if args.isolated => run_test(&args),
+        None => run_isolated(&args),
+    };
+    result.unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        NO_VERDICT.into()
+    })
+}
+
+/// Runs this program again as the first process of new PID, network and mount namespaces.
+///
+/// The test's traffic then cannot leave the machine, and the kernel removes every process and link when the test ends.
+fn run_isolated(args: &Args) -> Result<ExitCode> {
+    ensure!(rustix::process::geteuid().is_root(), "network namespaces need root; run this command with sudo");
+    for binary in args.binary.iter().chain(&args.previous) {
+        let works =
+            Command::new(binary).arg("--version").output().is_ok_and(|output| output.status.success());
+        ensure!(works, "could not run {}; give the path of a `tidings` executable", binary.display());
+    }
+    let mut child = Command::new("unshare")
+        .args(["--pid", "--fork", "--kill-child", "--mount-proc", "--net"])
+        .arg(std::env::current_exe()?)
+        .args(std::env::args_os().skip(1))
+        .arg("--isolated")
+        .stdin(Stdio::piped())
+        .spawn()
+        .context("could not run `unshare`; install util-linux")?;
+    // The test ends when this pipe closes, so it never outlives this process.
+    let _lifeline = child.stdin.take();
+    let code = child.wait()?.code().and_then(|code| u8::try_from(code).ok());
+    Ok(code.unwrap_or(NO_VERDICT).into())
+}
+
+fn run_test(args: &Args) -> Result<ExitCode> {
+    ensure!(std::process::id() == 1, "--isolated is for internal use; run the test without it");
+    exit_on_panic_or_closed_stdin();
+    let seed = args.seed;
+    let dir = args.out.join(format!("seed-{seed}"));
+    if dir.exists() {
+        fs::remove_dir_all(&dir)?;
+    }
+    fs::create_dir_all(&dir).with_context(|| format!("could not create {}", dir.display()))?;
+
+    let plan = Plan::generate(seed, args.duration.as_secs_f64(), args.soak);
+    let Plan { ageing, unequal_limits, .. } = plan;
+    let mixed = plan.mixed_releases && args.previous.is_some();
+    let faults = plan.steps.len();
+    println!(
+        "seed {seed}: {faults} faults, ageing: {ageing}, unequal limits: {unequal_limits}, mixed releases: {mixed}"
+    );
+    let start = SystemTime::now();
+    let run = Run::new(args.binary.clone().expect("it is required"), dir.clone(), plan);
+    let history = run.execute(seed, args.previous.as_deref())?;
+
+    let verdict = check::check(&history);
+    let report = Report { history: &history, verdict: &verdict, start };
+    fs::write(dir.join("timeline.txt"), report.timeline())?;
+    history.save(&dir.join("history.txt"))?;
+    print!("{}", report.summary());
+    let (result, code) = if !verdict.is_clean() {
+        ("FAILED", ExitCode::FAILURE)
+    } else if check::is_inconclusive(&history) {
+        ("inconclusive, because the machine kept stalling", NO_VERDICT.into())
+    } else {
+        ("clean", ExitCode::SUCCESS)
+    };
+    println!("\nseed {seed}: {result}; the logs are in {}", dir.display());
+    Ok(code)
+}
+
+/// Ends the whole process if any thread panics, since the history would be incomplete, or if the parent has gone.
+fn exit_on_panic_or_closed_stdin() {
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print_panic(info);
+        std::process::exit(NO_VERDICT.into());
+    }));
+    std::thread::spawn(|| {
+        let _ = std::io::stdin().read(&mut [0]);
+        std::process::exit(NO_VERDICT.into());
+    });
+}

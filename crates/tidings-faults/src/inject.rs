@@ -161,8 +161,14 @@ fn pause(run: &Run, host: Node, duration: f64) {
         sleep(duration);
         signal(&agent.child, Signal::CONT);
     });
+    let mut history = run.recorder.history();
     if time.end - time.start > HARMLESS_PAUSE {
-        run.recorder.history().add(Paused(host), time.start, time.end);
+        history.add(Paused(host), time.start, time.end);
+    }
+    // A paused agent could not have received a heartbeat, so it starts a running TTL again when it wakes.
+    let job = MaybeHealthy(run.port(host, Service::Job));
+    if history.ever(job, time) {
+        history.add(job, time.start, time.end + f64::from(workload::job_ttl(host)));
     }
 }
 

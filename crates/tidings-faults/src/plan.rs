@@ -226,6 +226,7 @@ impl fmt::Display for Fault {
     }
 }
 
+/// A fault, with its start and length in seconds.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Step {
     pub(crate) at: Time,

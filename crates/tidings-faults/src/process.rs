@@ -172,9 +172,11 @@ impl Server {
 /// Answers every request on `port` with 200. This is the main function of a service process.
 pub(crate) fn serve(port: Port) -> Result<()> {
     for mut stream in TcpListener::bind(("0.0.0.0", port))?.incoming().flatten() {
-        // A client that has gone away is no reason to stop serving.
-        let _ = stream.read(&mut [0; 4096]);
-        let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        // Each connection has its own thread, so that one silent client cannot make the service look unhealthy.
+        std::thread::spawn(move || {
+            let _request_len = stream.read(&mut [0; 4096])?;
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+        });
     }
     Ok(())
 }

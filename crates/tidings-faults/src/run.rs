@@ -122,9 +122,7 @@ impl Run {
             workload::register(self, host, service, self.port(host, service));
             self.server(host, service).start(self)?;
         }
-        // With the long TTL, an agent that forgets a heartbeat when it restarts is wrong for long enough to be caught.
-        let ttl = if rng.bool() { 5 } else { 60 };
-        thread::spawn(move || workload::send_heartbeats(self, self.port(host, Service::Job), ttl));
+        thread::spawn(move || workload::send_heartbeats(self, host));
         thread::spawn(move || workload::write_keys(self, host, writes));
         thread::spawn(move || workload::read_keys(self, host));
         thread::spawn(move || workload::watch_status(self, host));

@@ -157,8 +157,17 @@ pub(crate) fn subscribe(run: &Run, subscriber: Node) {
     }
 }
 
+/// Returns the TTL of a host's job, in seconds.
+///
+/// With the long one, an agent that forgets a heartbeat when it restarts is wrong for long enough to be caught.
+pub(crate) fn job_ttl(host: Node) -> u32 {
+    if host.0.is_multiple_of(2) { 60 } else { 5 }
+}
+
 /// Sends heartbeats for the job as long as its process answers.
-pub(crate) fn send_heartbeats(run: &Run, port: Port, ttl: u32) {
+pub(crate) fn send_heartbeats(run: &Run, host: Node) {
+    let port = run.port(host, Service::Job);
+    let ttl = job_ttl(host);
     loop {
         let renewed = answers(port).is_ok() && register_with_ttl(run, Service::Job.name(), port, ttl);
         sleep(if renewed { f64::from(ttl) * 0.6 } else { 0.5 });

@@ -109,6 +109,7 @@ impl World {
             cookie: None,
             share: None,
             newcomer: None,
+            outdated: Vec::new(),
         }));
     }
 

@@ -261,6 +261,7 @@ fn empty_ack(summary: Summary) -> Ack {
         cookie: None,
         share: None,
         newcomer: None,
+        outdated: Vec::new(),
     }
 }
 

@@ -18,6 +18,7 @@ mod removal;
 mod round;
 mod rumors;
 mod simulation;
+mod staleness;
 mod status;
 mod transfer;
 mod writes;
@@ -55,6 +56,7 @@ use crate::rumor::Rumors;
 use crate::time::{Moment, Time, WallClock};
 use crate::topic::topics::Topics;
 use crate::transfer::rejections::Rejections;
+use crate::transfer::staleness::Staleness;
 use crate::transfer::streams::Streams;
 use crate::transport::Transmit;
 use crate::version::{Heartbeat, Version};
@@ -99,6 +101,7 @@ pub struct Gossiper {
     streams: Streams,
     joining: Joining,
     rejections: Rejections,
+    staleness: Staleness,
     displaced: Displaced,
     name_check: NameCheck,
     clock: Clock,
@@ -214,6 +217,7 @@ impl Gossiper {
             streams: Streams::new(&config),
             joining: Joining::default(),
             rejections: Rejections::default(),
+            staleness: Staleness::default(),
             displaced: Displaced::default(),
             name_check: NameCheck::new(config.interval, &mut rng, now.moment),
             clock: Clock::new(now, &config, &mut rng),

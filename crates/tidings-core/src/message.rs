@@ -146,6 +146,8 @@ pub struct Ack {
     pub share: Option<Share>,
     /// Present if the sender has not joined its cluster, so that its state may be incomplete.
     pub newcomer: Option<Newcomer>,
+    /// Versions of live owners that the sender knows to exist, but can't request because the owners don't answer.
+    pub outdated: Vec<DigestEntry>,
 }
 
 /// What a node that has not joined its cluster tells other newcomers.

@@ -23,6 +23,8 @@ pub(crate) struct Outbox {
     pub reports: Vec<Report>,
     /// Nodes to ask whether they run.
     pub probes: Vec<NodeId>,
+    /// Nodes with which contact has resumed, so that their updates may have been missed.
+    pub returned: Vec<NodeId>,
     /// Nodes that wait for what this one wrote.
     pub concerned: BTreeSet<NodeId>,
 }

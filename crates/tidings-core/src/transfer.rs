@@ -3,4 +3,5 @@
 pub(crate) mod backlog;
 pub(crate) mod pieces;
 pub(crate) mod rejections;
+pub(crate) mod staleness;
 pub(crate) mod streams;

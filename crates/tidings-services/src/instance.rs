@@ -154,7 +154,7 @@ impl Serialize for Instance {
 }
 
 /// The instances that `nodes` have registered, sorted by service, ID and node. Those of the nodes in `silence` are not
-/// live, since these nodes do not answer, or their updates are rejected.
+/// live, since these nodes do not answer, or their keys are [stale](Silence::is_stale).
 #[must_use]
 pub fn instances(nodes: &[NodeState], silence: &Silence) -> Vec<Instance> {
     let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), silence);
@@ -213,15 +213,17 @@ fn instance(state: &NodeState, key: &Key, shown: &Shown, silence: &Silence) -> O
     let load = state.entries.get(&load_key(&service, &id));
     let load = load.and_then(|shown| Load::read(&shown.value, shown.version));
     let ip: IpAddr = address.unwrap_or_else(|| state.member.address.ip());
-    let is_outdated = silence.rejected.binary_search(&state.member.name).is_ok();
+    let is_rejected = silence.rejected.binary_search(&state.member.name).is_ok();
+    let is_stale = silence.is_stale(&state.member.name);
     let reason = why_not(&state.member, silence).map(str::to_owned).or(match health {
-        Health::Passing if is_outdated => Some("its node's updates are rejected here".to_owned()),
+        Health::Passing if is_rejected => Some("its node's updates are rejected here".to_owned()),
+        Health::Passing if is_stale => Some("its node's latest updates may not have arrived".to_owned()),
         Health::Passing if doubtful => Some(reason.unwrap_or_else(|| "its node can't observe it".to_owned())),
         Health::Passing => None,
         Health::Failing => Some(reason.unwrap_or_else(|| "it says so".to_owned())),
         Health::Maintenance => Some(reason.unwrap_or_else(|| "it is in maintenance".to_owned())),
     });
-    let is_unobserved = (doubtful || is_outdated) && answers(&state.member, silence);
+    let is_unobserved = (doubtful || is_stale) && answers(&state.member, silence);
     Some(Instance {
         service,
         id,

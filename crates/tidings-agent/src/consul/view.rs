@@ -194,8 +194,7 @@ impl View {
         let there = members.into_iter().filter(|member| member.standing != MemberState::Departed);
         let host = |member: tidings::Member| {
             let is_silent = !member.is_self && silence.excludes(&member.name);
-            let is_rejected = silence.rejected.binary_search(&member.name).is_ok();
-            let is_up = member.standing == MemberState::Live && !is_silent && !is_rejected;
+            let is_up = member.standing == MemberState::Live && !is_silent && !silence.is_stale(&member.name);
             (member.name.to_string(), Host { address: member.address.ip(), is_up })
         };
         let hosts = there.map(host).collect();

@@ -101,7 +101,14 @@ impl EndpointState {
     /// Its introduction, for a node that does not know it.
     pub(crate) fn introduction(&self, now: Moment) -> Introduction {
         let (name, address, heartbeat) = (self.name().clone(), self.address(), self.heartbeat);
-        let is_unreachable = self.seat.standing() == Some(MemberState::Unreachable);
+        let is_unreachable = match self.seat.standing() {
+            Some(MemberState::Unreachable) => true,
+            // The verdict can be pending for a minute (D7), and the receiver has none of the evidence.
+            Some(MemberState::Live) => {
+                self.pulse.suspicion.as_ref().is_some_and(|known| known.is_enough || known.is_persistent)
+            }
+            Some(MemberState::Departed) | None => false,
+        };
         Introduction { name, address, heartbeat, age: now.since(self.authored), is_unreachable }
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct Company {
     returned: BTreeMap<NodeId, (Moment, NodeId)>,
     /// The nodes that were marked as unreachable, and since when they had not answered then.
     unanswered: BTreeMap<NodeId, Moment>,
+    /// When the first heartbeat of an unreachable node arrived that was too old to bring it back.
+    old_heartbeats: BTreeMap<NodeId, Moment>,
 }
 
 impl Company {
@@ -40,6 +42,7 @@ impl Company {
             speaker: NodeId(0),
             returned,
             unanswered,
+            old_heartbeats: BTreeMap::new(),
         }
     }
 
@@ -109,8 +112,14 @@ impl Company {
         self.unanswered.get(&id).copied()
     }
 
+    /// Records that an old heartbeat of the unreachable node `id` arrived at `now`. Returns when the first one did.
+    pub(crate) fn record_old_heartbeat(&mut self, id: NodeId, now: Moment) -> Moment {
+        *self.old_heartbeats.entry(id).or_insert(now)
+    }
+
     /// `id` is back at `now`, as the present speaker shows.
     pub(crate) fn take_back(&mut self, id: NodeId, now: Moment) {
+        self.old_heartbeats.remove(&id);
         self.unanswered.remove(&id);
         self.returned.insert(id, (now, self.speaker));
     }
@@ -132,6 +141,7 @@ impl Company {
 
     /// `id` is in another life, has departed, or is forgotten. What is known of it from before no longer counts.
     pub(crate) fn forget(&mut self, id: NodeId) {
+        self.old_heartbeats.remove(&id);
         self.unanswered.remove(&id);
         self.returned.remove(&id);
     }

@@ -82,7 +82,7 @@ impl Detection<'_> {
         self.detector.company.hear(id, at);
         if let Some(suspicion) = refuted {
             if suspicion.is_enough {
-                self.detector.company.take_back(id, self.now.moment);
+                self.record_return(id);
             }
             self.detector.probe_loss.failed(suspicion.failed);
             self.tell_helpers(id, at, &suspicion);
@@ -113,13 +113,29 @@ impl Detection<'_> {
         let unanswered_since = self.detector.company.unanswered_since(id);
         let has_run = Some(at) >= unanswered_since.map(|since| since + late) || flaw!(Haunting);
         let forgiven = has_run && !is_silent && !fails_probes && !flaw!(Unforgiven);
-        if forgiven && self.cluster.enter(id, MemberState::Live) {
-            self.detector.company.take_back(id, self.now.moment);
+        if forgiven && self.shows_life_now(id, at) && self.cluster.enter(id, MemberState::Live) {
+            self.record_return(id);
             self.look_again(id);
             self.say(id, EventKind::Live);
             self.tell_of_return(id);
             self.try_another();
         }
+    }
+
+    /// Whether the unreachable node `id`, which ran at `at`, can be taken to run now.
+    ///
+    /// When a partition heals, peers relay the last heartbeats of nodes that died during it, and these are new here. So a
+    /// heartbeat that is older than usual counts only if it was authored after the first such heartbeat arrived. A running
+    /// node gets there however long its heartbeats travel, and a dead one never does.
+    fn shows_life_now(&mut self, id: NodeId, at: Moment) -> bool {
+        let (now, floor) = (self.now.moment, self.rules().floor());
+        let spacing = self.cluster.endpoint(id).map_or(floor, |endpoint| endpoint.pulse.mean(floor));
+        now.since(at) <= SILENT * spacing || at >= self.detector.company.record_old_heartbeat(id, now)
+    }
+
+    fn record_return(&mut self, id: NodeId) {
+        self.detector.company.take_back(id, self.now.moment);
+        self.outbox.returned.push(id);
     }
 
     /// So many unknown nodes were named. The age of heartbeats depends on the size of the cluster. If there are `many` more,
@@ -209,12 +225,15 @@ impl Detection<'_> {
     /// fault.
     pub(crate) fn hear_any(&mut self) {
         let (now, interval) = (self.now.moment, self.config.interval);
-        let was_alone = self.rules().alone_for() >= SILENT * interval;
+        let alone_for = self.rules().alone_for();
         self.detector.company.hear_message(now);
-        if !was_alone {
+        if alone_for < SILENT * interval {
             return;
         }
         self.detector.company.end_alone(now);
+        if alone_for > self.config.patience() + SILENT * interval {
+            self.outbox.returned.extend_from_slice(self.cluster.live());
+        }
         (self.detector.hold_until, self.detector.resumed) =
             (self.detector.hold_until.max(now + 2 * interval), now);
         for id in std::mem::take(&mut self.detector.suspected) {

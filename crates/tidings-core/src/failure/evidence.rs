@@ -39,6 +39,8 @@ pub(crate) struct Suspicion {
     /// Whether the evidence would be enough to mark the node as unreachable. It waits because the node had come back
     /// shortly before.
     pub is_enough: bool,
+    /// Whether probes have failed for three intervals beyond the patience, although there is no verdict yet.
+    pub is_persistent: bool,
     /// What all nodes were told of the suspicion so far.
     pub told: Told,
 }
@@ -78,6 +80,7 @@ impl Suspicion {
             around: OnceLock::new(),
             check_at: None,
             is_enough: false,
+            is_persistent: false,
             told: Told::Nothing,
         }
     }

@@ -6,6 +6,7 @@
 use crate::event::{Cause, EventKind};
 use crate::failure::detection::Detection;
 use crate::failure::indirect::FULL_REPORT;
+use crate::failure::rules::SILENT;
 use crate::failure::verdict::Verdict;
 use crate::name::NodeId;
 use crate::snapshot::MemberState;
@@ -39,7 +40,13 @@ impl Detection<'_> {
         if verdict == Verdict::CameBackLately {
             self.note_return(id);
         }
-        let Verdict::Unreachable { phi, cause, since } = verdict else { return true };
+        let Verdict::Unreachable { phi, cause, since } = verdict else {
+            let span = self.config.patience() + SILENT * self.config.interval;
+            if let Some(suspicion) = self.pulse_mut(id).and_then(|pulse| pulse.suspicion.as_mut()) {
+                suspicion.is_persistent = suspicion.is_ripe(span);
+            }
+            return true;
+        };
         self.mark_unreachable(id, since, phi, cause);
         false
     }

@@ -91,7 +91,14 @@ impl Detection<'_> {
         if gone.is_empty() || !self.detector.company.has_returns_since(then) {
             return;
         }
-        if let Some(&id) = self.rng.pick(gone).filter(|_| self.detector.retries > 0) {
+        if let Some(&id) = self.rng.pick(gone) {
+            self.request_probe(id);
+        }
+    }
+
+    /// Probes `id` beside the rounds, unless this round's retries are used up.
+    pub(crate) fn request_probe(&mut self, id: NodeId) {
+        if self.detector.retries > 0 {
             self.detector.retries -= 1;
             self.outbox.probes.push(id);
         }

@@ -6,7 +6,7 @@ use crate::name::{NodeId, NodeName};
 use crate::snapshot::{MemberState, Suspected};
 
 /// How many answers in a row a running node has to miss before it is reported as `one_way`.
-const ONE_WAY: u8 = 12;
+pub(crate) const ONE_WAY: u8 = 12;
 
 /// Live nodes that do not answer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -25,6 +25,9 @@ pub struct Silence {
     pub is_alone: bool,
     /// Nodes whose updates this node rejects, sorted by name. They may answer, but their keys are out of date here.
     pub rejected: Vec<NodeName>,
+    /// Live nodes whose updates this node may have missed, sorted by name. Either contact with them has only just resumed,
+    /// or they have updates that this node can't request.
+    pub outdated: Vec<NodeName>,
 }
 
 impl Silence {
@@ -32,6 +35,13 @@ impl Silence {
     #[must_use]
     pub fn excludes(&self, name: &NodeName) -> bool {
         self.nodes.binary_search(name).is_ok() && self.within_patience.binary_search(name).is_err()
+    }
+
+    /// Returns whether the keys of the node `name` can't be relied on, because the node is [rejected](Self::rejected) or
+    /// [outdated](Self::outdated).
+    #[must_use]
+    pub fn is_stale(&self, name: &NodeName) -> bool {
+        self.rejected.binary_search(name).is_ok() || self.outdated.binary_search(name).is_ok()
     }
 }
 
@@ -69,7 +79,7 @@ impl Rules<'_> {
         }
     }
 
-    fn sorted_names(&self, ids: impl Iterator<Item = NodeId>) -> Vec<NodeName> {
+    pub(crate) fn sorted_names(&self, ids: impl Iterator<Item = NodeId>) -> Vec<NodeName> {
         let mut names: Vec<_> =
             ids.filter_map(|id| Some(self.cluster.endpoint(id)?.name().clone())).collect();
         names.sort_unstable();

@@ -38,6 +38,7 @@ impl Gossiper {
         if !self.is_present() {
             return;
         }
+        self.track_returns(now);
         self.answer_claims(now);
         self.settle_programs(now);
         for Report { to, of, at } in std::mem::take(&mut self.outbox.reports) {

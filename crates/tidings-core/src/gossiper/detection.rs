@@ -82,6 +82,7 @@ impl Gossiper {
             self.fail_probe(now, exchange);
         }
         self.find(id, exchange.to);
+        self.staleness.on_answer(id);
         self.round_trips.answered(id, now.moment.since(exchange.sent), self.config.interval);
         self.detection(now).answered(id, exchange);
     }
@@ -182,7 +183,10 @@ impl Gossiper {
             self.detection(now).refute_by_report(head.id, now.moment - *since);
         }
         for report in reports {
-            self.hear_heads(now, std::slice::from_ref(&report.head));
+            // A heartbeat that comes with evidence against its node must not bring that node back.
+            if self.cluster.standing(report.head.id) != Some(MemberState::Unreachable) {
+                self.hear_heads(now, std::slice::from_ref(&report.head));
+            }
             self.detection(now).hear_reports(report);
         }
     }

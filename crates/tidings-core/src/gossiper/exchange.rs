@@ -101,6 +101,7 @@ impl Gossiper {
             Body::Fetch(_) | Body::Who(_) | Body::Namesake(_) => return Err(Rejected::Unsolicited),
             Body::Check(_) | Body::Seen(_) => return Err(Rejected::Unsolicited),
         }
+        self.compare_with_owner(now, line_of(sender));
         Ok(())
     }
 
@@ -151,6 +152,8 @@ impl Gossiper {
         self.hear_heads(now, &syn.heads);
         self.hear_evidence(now, sender.id, &syn.evidence);
         self.hear_lines(now, &syn.lines);
+        let window = syn.window.iter().flat_map(|window| &window.lines);
+        self.compare_with_peer(now, sender.id, window.chain(&syn.lines));
         self.on_reported_rejections(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
@@ -175,7 +178,8 @@ impl Gossiper {
         let asks = syn.is_pull || is_alone;
         let room = datagram.min(if asks { allowed - allowed / 3 } else { allowed });
         let before = if is_proved { self.budget.parts } else { 0 };
-        let sizes = Room { ack: room, datagram, before };
+        let (outdated, remaining) = self.outdated_to_report(now.moment, room);
+        let sizes = Room { ack: remaining, datagram, before };
         let Answer { before, mut ack, is_behind, is_cut, is_late } =
             digest::ack(&self.cluster, &line, syn, signs, &mut self.rng, now.moment, sizes);
         if (is_cut || !ack.large.is_empty()) && room < datagram {
@@ -183,6 +187,7 @@ impl Gossiper {
         }
         // The room kept for the greeting is an upper bound that leaves enough for this section.
         ack.newcomer = self.newcomer_section(now);
+        ack.outdated = outdated;
         if is_peer {
             self.flow.told(sender.id, is_late);
         }
@@ -255,6 +260,7 @@ impl Gossiper {
             !is_mine && self.cluster.compare(line) == Ordering::Less && !(is_proved && is_large(line))
         };
         let lacking: Vec<DigestEntry> = shown.filter(lacks).copied().collect();
+        self.compare_with_peer(now, sender.id, &lacking);
         self.compare_summaries(sender.id, push.summary);
         if gap || !lacking.is_empty() {
             lacking.iter().for_each(|line| self.ask_later(line));
@@ -285,6 +291,7 @@ impl Gossiper {
         }
         self.hear_evidence(now, sender.id, &ack.evidence);
         self.hear_lines(now, &ack.lines);
+        self.compare_with_peer(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow.hear_share(ack.share, now.moment);
         let besides = self.explain(&exchange, &line_of(sender), ack);
         self.is_settled |= !self.wide;
@@ -301,6 +308,7 @@ impl Gossiper {
         }
         self.expect_strangers(now, &ack.deltas, &ack.lines, ack.has_much);
         let Brought { gap, .. } = self.apply(now, sender.id, Way::Round, &ack.deltas);
+        self.on_reported_outdated(now, &ack.outdated);
         for line in ack.lines.iter().chain([&line_of(sender)]) {
             self.ask_later(line);
         }

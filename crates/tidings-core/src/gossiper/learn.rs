@@ -108,6 +108,7 @@ impl Gossiper {
             } else {
                 self.apply_to_other(now, from, delta, &mut brought);
                 self.see_copy(delta, way);
+                self.compare_with_peer(now, from, [&DigestEntry { max: delta.max, ..line }]);
             }
         }
         brought

@@ -11,8 +11,8 @@ use crate::time::Time;
 use crate::transfer::rejections::{RejectedOwner, RejectionCause};
 use crate::wire::size;
 
-/// How many rejected owners a SYN reports.
-const REPORTED: usize = 4;
+/// How many rejected or outdated owners a message reports.
+pub(super) const REPORTED: usize = 4;
 /// For how many intervals this node tries to get an update that a peer rejects, before it calls its copy out of date.
 const REPORT_GRACE: u32 = 10;
 
@@ -62,7 +62,8 @@ impl Gossiper {
         }
     }
 
-    fn lacks(&self, now: Time, entry: &DigestEntry) -> bool {
+    /// Whether `entry` is a believable state of another node, which this node has not reached.
+    pub(super) fn lacks(&self, now: Time, entry: &DigestEntry) -> bool {
         entry.id != self.cluster.me()
             && entry.certificate().is_none()
             && bounds::is_believable_line(now.wall, entry)
@@ -75,7 +76,15 @@ impl Gossiper {
     /// to gossip with the owner, which takes minutes in a large cluster.
     pub(super) fn rejections_to_report(&self, room: usize) -> (Vec<DigestEntry>, usize) {
         let current = self.rejections.current(&self.cluster, self.clock.now).map(|(_, missing)| missing);
-        let mut entries: Vec<_> = current.filter(|entry| self.cluster.endpoint(entry.id).is_some()).collect();
+        self.select_reports(current.filter(|entry| self.cluster.endpoint(entry.id).is_some()).collect(), room)
+    }
+
+    /// Returns those of `entries` whose turn it is, unless they would crowd a message of `room` bytes, and the room left.
+    pub(super) fn select_reports(
+        &self,
+        mut entries: Vec<DigestEntry>,
+        room: usize,
+    ) -> (Vec<DigestEntry>, usize) {
         let Some(turn) = self.cluster.round().checked_rem(entries.len() as u64) else {
             return (entries, room);
         };

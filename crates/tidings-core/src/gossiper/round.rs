@@ -82,6 +82,7 @@ impl Gossiper {
         self.search_for_informed_node(now);
         self.retry_advertised_address(now);
         self.rejections.expire(&self.cluster, now.moment);
+        self.probe_lagging_owners(now);
     }
 
     /// The partners that the three rules choose: known nodes, and addresses.

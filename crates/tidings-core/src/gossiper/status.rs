@@ -74,7 +74,7 @@ impl Gossiper {
     #[must_use]
     pub fn silent(&self, now: Moment) -> Silence {
         let rejected = self.rejected_owners().into_iter().map(|owner| owner.name).collect();
-        Silence { rejected, ..self.rules(now).silent() }
+        Silence { rejected, outdated: self.outdated_owners(now), ..self.rules(now).silent() }
     }
 
     /// Nodes that only smaller datagrams reach than configured, with the largest size in bytes that does.

@@ -91,8 +91,9 @@ const UNREACHABLE: u8 = 26;
 const NEWCOMER: u8 = 27;
 const REJECTED: u8 = 28;
 const VERDICTS: u8 = 29;
+const OUTDATED: u8 = 30;
 /// The highest tag that this release knows; later ones add above it.
-const LAST: u8 = VERDICTS;
+const LAST: u8 = OUTDATED;
 
 /// Why bytes are no message for this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -298,6 +299,7 @@ fn write_sections(out: &mut Writer, message: &Message) {
             some_section(out, MARKS, &ack.missing, parts::write_missing);
             some_section(out, NEWCOMER, ack.newcomer.as_slice(), parts::write_newcomer);
             verdicts::write(out, &ack.deltas);
+            some_section(out, OUTDATED, &ack.outdated, write_lines);
         }
         Body::Ack2(news) => {
             some_section(out, DELTAS, &news.deltas, parts::write_deltas);
@@ -424,6 +426,8 @@ fn read_message(kind: u8, mut sections: Sections<'_>) -> Result<Message, WireErr
             share: sections.optional(SHARE, parts::read_share)?,
             missing: sections.list(MARKS, parts::read_missing)?,
             newcomer: sections.optional(NEWCOMER, parts::read_newcomer)?,
+            // This section follows the verdicts, and is read below.
+            outdated: Vec::new(),
         }),
         ACK2 => Body::Ack2(News {
             deltas: sections.list(DELTAS, parts::read_deltas)?,
@@ -468,6 +472,9 @@ fn read_message(kind: u8, mut sections: Sections<'_>) -> Result<Message, WireErr
         _ => return Err(WireError::Malformed("an unknown kind")),
     };
     verdicts::read(&mut sections, &mut body)?;
+    if let Body::Ack(ack) = &mut body {
+        ack.outdated = sections.list(OUTDATED, read_lines)?;
+    }
     sections.finish()?;
     Ok(Message { sender, exchange, body })
 }

@@ -174,6 +174,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
         cookie,
         share,
         newcomer: None,
+        outdated: Vec::new(),
     };
     let newcomer = Some(Newcomer { informed_ago: Some(Duration::from_millis(1_500)) });
     let push = Push {
@@ -206,6 +207,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
         ("pull", Body::Syn(syn(true))),
         ("ack", Body::Ack(ack.clone())),
         ("ack_newcomer", Body::Ack(Ack { newcomer, ..ack.clone() })),
+        ("ack_outdated", Body::Ack(Ack { outdated: large.clone(), ..ack.clone() })),
         ("ack_missing", Body::Ack(Ack { missing: vec![0xfedc], ..ack })),
         ("ack2", Body::Ack2(News { deltas, large, has_much: true })),
         ("ack2_lives", Body::Ack2(News { deltas: vec![lives()], ..News::default() })),
@@ -259,7 +261,7 @@ fn picture(name: &str, bytes: &[u8]) -> String {
 }
 
 fn section(tag: u8) -> &'static str {
-    const NAMES: [&str; 29] = [
+    const NAMES: [&str; 30] = [
         "sender",
         "exchange",
         "summary",
@@ -289,6 +291,7 @@ fn section(tag: u8) -> &'static str {
         "newcomer",
         "rejected",
         "verdicts",
+        "outdated",
     ];
     NAMES[usize::from(tag) - 1]
 }

@@ -218,6 +218,7 @@ fn ack() -> impl Strategy<Value = Body> {
         .filter(|_| heads.is_empty());
         let summary = Summary(s);
         Body::Ack(Ack {
+            outdated: if s % 2 == 0 { large.clone() } else { Vec::new() },
             summary,
             heads,
             beats,

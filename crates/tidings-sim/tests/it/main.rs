@@ -16,6 +16,7 @@ mod modes;
 mod names;
 mod neighbours;
 mod overload;
+mod partitions;
 mod paths;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;

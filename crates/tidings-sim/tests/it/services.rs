@@ -60,7 +60,7 @@ fn count_omissions(sim: &mut Simulation, healthy: &[Place], viewers: &[Place], s
     omissions
 }
 
-/// Healthy nodes pause in turn for almost the whole patience, while datagrams are lost and two other nodes crash.
+/// Healthy nodes pause in turn for nine tenths of the patience, while datagrams are lost and two other nodes crash.
 #[test]
 fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others() {
     for (count, patience, loss) in
@@ -83,7 +83,7 @@ fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others()
             }
             let mut omissions = count_omissions(&mut sim, healthy, &viewers, SECOND);
             sim.pause(paused, Arrivals::Wait);
-            omissions += count_omissions(&mut sim, healthy, &viewers, patience * SECOND - SECOND / 5);
+            omissions += count_omissions(&mut sim, healthy, &viewers, patience * SECOND * 9 / 10);
             sim.resume(paused);
             omissions += count_omissions(&mut sim, healthy, &viewers, 5 * SECOND);
             assert_eq!(omissions, 0, "{count} nodes, patience {patience}, loss {loss}, turn {turn}");

@@ -1,0 +1,156 @@
+//! What lookups say during and just after a partition. A node must not present what it missed as current.
+
+use std::time::Duration;
+
+use tidings_core::{EventKind, MemberState};
+use tidings_services::{Health, Label, Registration, instances};
+use tidings_sim::{Place, Simulation};
+
+use crate::{MINUTE, SECOND, cluster, config, live, standing};
+
+/// A cluster of six nodes that has run for a minute, in which the last node has a healthy instance.
+fn settled(seed: u64) -> (Simulation, Vec<Place>) {
+    let mut sim = Simulation::new(seed);
+    let nodes = cluster(&mut sim, 6, &config());
+    set_health(&mut sim, nodes[5], Health::Passing);
+    sim.run(MINUTE);
+    (sim, nodes)
+}
+
+fn set_health(sim: &mut Simulation, owner: Place, health: Health) {
+    let label = Label::new("web").expect("a label");
+    let mut registration = Registration::new(8080);
+    registration.health = health;
+    let key = Registration::key(&label, &label);
+    sim.set(owner, key.as_str(), registration.value().as_str().expect("it is JSON"));
+}
+
+fn reports_live(sim: &Simulation, viewer: Place) -> bool {
+    let (core, now) = (sim.core(viewer), sim.moment());
+    instances(&core.snapshot(now).nodes, &core.silent(now)).iter().any(|instance| instance.is_live)
+}
+
+/// Drops everything that the nodes in `from` send to those in `to`.
+fn cut(sim: &mut Simulation, from: &[Place], to: &[Place]) {
+    for &sender in from {
+        for &receiver in to {
+            sim.network.cut(sender, receiver);
+        }
+    }
+}
+
+fn became_live(sim: &Simulation, viewer: Place, subject: Place, since: Duration) -> bool {
+    sim.events(viewer).iter().any(|(at, event)| {
+        at.since(Default::default()) >= since
+            && event.node == *sim.name(subject)
+            && event.kind == EventKind::Live
+    })
+}
+
+#[test]
+fn a_node_that_died_during_a_partition_does_not_come_back_when_it_heals() {
+    for seed in 0..20 {
+        let (mut sim, nodes) = settled(seed);
+        cut(&mut sim, &nodes[2..], &nodes[..2]);
+        sim.run(15 * SECOND);
+        sim.crash(nodes[5]);
+        sim.run(10 * SECOND);
+        let healed = sim.now();
+        sim.network.heal();
+        sim.run(20 * SECOND);
+        for &viewer in &nodes[..2] {
+            assert!(!became_live(&sim, viewer, nodes[5], healed), "seed {seed}");
+            assert_eq!(live(&sim, viewer), 5, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn an_instance_that_failed_during_a_partition_is_not_live_when_it_heals() {
+    for seed in 0..20 {
+        let (mut sim, nodes) = settled(seed);
+        sim.network.part(&nodes[..5], &nodes[5..]);
+        set_health(&mut sim, nodes[5], Health::Failing);
+        sim.run(20 * SECOND);
+        sim.network.heal();
+        let is_wrong = |sim: &Simulation| nodes.iter().any(|&viewer| reports_live(sim, viewer));
+        assert_eq!(sim.until(20 * SECOND, is_wrong), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_healthy_instance_is_live_again_soon_after_a_partition() {
+    for seed in 0..20 {
+        let (mut sim, nodes) = settled(seed);
+        sim.network.part(&nodes[..5], &nodes[5..]);
+        sim.run(20 * SECOND);
+        sim.network.heal();
+        let is_back = |sim: &Simulation| nodes.iter().all(|&viewer| reports_live(sim, viewer));
+        assert!(sim.until(5 * SECOND, is_back).is_some(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_node_that_cannot_send_does_not_keep_a_failed_instance_live() {
+    for (seed, mute) in (0..20).zip([1, 2].into_iter().cycle()) {
+        let (mut sim, nodes) = settled(seed);
+        cut(&mut sim, &nodes[..mute], &nodes[mute..]);
+        sim.run(10 * SECOND);
+        set_health(&mut sim, nodes[5], Health::Failing);
+        sim.run(8 * SECOND);
+        assert_eq!(sim.until(MINUTE, |sim| reports_live(sim, nodes[0])), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_failed_instance_of_a_node_that_cannot_receive_is_not_live_for_newcomers() {
+    for (seed, first_deaf) in (0..20).zip([4, 5].into_iter().cycle()) {
+        let (mut sim, nodes) = settled(seed);
+        cut(&mut sim, &nodes[..first_deaf], &nodes[first_deaf..]);
+        let join = |sim: &mut Simulation, name: &str| {
+            let newcomer = sim.start(name, config(), &nodes[..1]);
+            cut(sim, &[newcomer], &nodes[first_deaf..]);
+            newcomer
+        };
+        let early = join(&mut sim, "early");
+        sim.run(15 * SECOND);
+        set_health(&mut sim, nodes[5], Health::Failing);
+        sim.run(12 * SECOND);
+        let late = join(&mut sim, "late");
+        let is_wrong = |sim: &Simulation| {
+            [nodes[0], early, late]
+                .into_iter()
+                .any(|node| sim.core(node).has_joined() && reports_live(sim, node))
+        };
+        assert_eq!(sim.until(MINUTE, is_wrong), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn an_instance_stays_live_if_its_updates_arrive_through_other_nodes() {
+    for seed in 0..10 {
+        let (mut sim, nodes) = settled(seed);
+        sim.network.part(&nodes[..1], &nodes[5..]);
+        for turn in 0..60 {
+            sim.set(nodes[5], "turn", &turn.to_string());
+            assert_eq!(sim.until(SECOND, |sim| !reports_live(sim, nodes[0])), None, "seed {seed}");
+        }
+    }
+}
+
+/// A node that came back lately is not marked as unreachable again for sixty intervals.
+#[test]
+fn a_newcomer_does_not_report_a_node_as_live_whose_verdict_is_pending() {
+    for seed in 0..10 {
+        let (mut sim, nodes) = settled(seed);
+        sim.network.part(&nodes[..5], &nodes[5..]);
+        sim.run(20 * SECOND);
+        sim.network.heal();
+        sim.run(10 * SECOND);
+        sim.crash(nodes[5]);
+        sim.run(10 * SECOND);
+        assert_eq!(standing(&sim, nodes[0], nodes[5]), Some(MemberState::Live));
+        let newcomer = sim.start("newcomer", config(), &nodes[..1]);
+        assert_eq!(sim.until(20 * SECOND, |sim| reports_live(sim, newcomer)), None, "seed {seed}");
+    }
+}

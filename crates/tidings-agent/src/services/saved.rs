@@ -5,6 +5,10 @@
 //!
 //! `services` is JSON with one instance on each line, and the journal has one change on each line. Every line has a checksum,
 //! so damage costs only the lines that it touches.
+//!
+//! A journal that has lost its last lines looks like a shorter journal, so `services.count` holds its length. That file is
+//! updated before a change is acknowledged, without a sync of its own. It is therefore exact after `kill -9`, and never too
+//! high after a power cut. Earlier releases neither read nor write it.
 
 mod checksum;
 mod recovery;
@@ -76,6 +80,10 @@ impl Saved {
         self.0.with_extension("journal")
     }
 
+    pub(super) fn count(&self) -> PathBuf {
+        self.0.with_extension("count")
+    }
+
     /// Reads everything that is intact. This changes no file.
     pub(super) fn load(&self) -> Loaded {
         let mut recovery = Recovery::default();
@@ -90,7 +98,12 @@ impl Saved {
             Err(error) => recovery.record_damage(format!("`services` can't be read: {error}")),
         }
         match journal {
-            Ok(bytes) => recovery.read_journal(&bytes.unwrap_or_default()),
+            Ok(bytes) => {
+                let bytes = bytes.unwrap_or_default();
+                recovery.read_journal(&bytes);
+                recovery
+                    .check_journal_len(bytes.len(), &read(&self.count()).ok().flatten().unwrap_or_default());
+            }
             Err(error) => recovery.record_damage(format!("`services.journal` can't be read: {error}")),
         }
         recovery.finish()
@@ -137,6 +150,11 @@ pub(super) fn line(stamp: u128, (service, id): &(Label, Label), own: Option<&Own
     let mut line = LineFormat::change(stamp).seal(&serde_json::to_vec(&change)?);
     line.push(b'\n');
     Ok(line)
+}
+
+/// The content of `services.count` for a journal of `len` bytes. It never gets shorter as the journal grows.
+pub(super) fn count_line(stamp: u128, len: u64) -> Vec<u8> {
+    LineFormat::change(stamp).seal(format!(r#"{{"journal":{{"bytes":{len}}}}}"#).as_bytes())
 }
 
 /// The content of a file, or `None` if there is no such file.

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, Seek as _, Write as _};
 
 use tidings::Label;
 
 use crate::disk::{sync_data, sync_directory};
-use crate::services::saved::{Saved, line};
+use crate::services::saved::{Saved, count_line, line};
 use crate::services::wanted::Own;
 
 /// Instances by service and ID. `None` stands for one that is gone.
@@ -28,6 +28,8 @@ pub(super) struct Store {
 #[derive(Debug)]
 struct Journal {
     file: File,
+    /// The file `services.count`, if it could be created.
+    count: Option<File>,
     /// Identifies the `services` file that this journal continues.
     stamp: u128,
     len: usize,
@@ -79,7 +81,8 @@ impl Store {
         file.write_all(format!("{}\n", written.stamp).as_bytes())?;
         sync_data(&file)?;
         sync_directory(&path)?;
-        Ok(Journal { file, stamp: written.stamp, len: 0, most: written.len.max(LEAST) })
+        let count = File::create(self.saved.count()).ok();
+        Ok(Journal { file, count, stamp: written.stamp, len: 0, most: written.len.max(LEAST) })
     }
 }
 
@@ -96,7 +99,17 @@ impl Journal {
         self.file.write_all(&lines)?;
         sync_data(&self.file)?;
         self.len += lines.len();
+        // The changes are safe either way. A count that is too low only makes damage harder to notice.
+        if let Err(error) = self.save_count() {
+            tracing::debug!(%error, "the length of `services.journal` could not be saved");
+        }
         Ok(self)
+    }
+
+    fn save_count(&mut self) -> io::Result<()> {
+        let Some(count) = &mut self.count else { return Ok(()) };
+        count.rewind()?;
+        count.write_all(&count_line(self.stamp, self.file.stream_position()?))
     }
 }
 
@@ -141,6 +154,8 @@ mod tests {
         }
         assert_eq!(states.last().expect("there are four").1, [own("2", 3)]);
         let whole = fs::read(saved.journal()).expect("it is there");
+        // A crash never leaves the count ahead of the journal.
+        fs::remove_file(saved.count()).expect("it is there");
         for len in states[0].0..=whole.len() {
             fs::write(saved.journal(), &whole[..len]).expect("the directory takes a file");
             // A line that lacks only its newline is complete.

@@ -103,6 +103,17 @@ impl Recovery {
         }
     }
 
+    /// Compares the journal's length with the content of `services.count`, if that is intact and belongs to `services`.
+    pub(super) fn check_journal_len(&mut self, len: usize, count: &[u8]) {
+        let is_valid = self.written.is_some_and(|written| LineFormat::change(written).verify(count));
+        let count = serde_json::from_slice::<serde_json::Value>(count).ok().filter(|_| is_valid);
+        if let Some(saved) = count.and_then(|count| count["journal"]["bytes"].as_u64())
+            && saved > len as u64
+        {
+            self.record_damage(format!("`services.journal` has only {len} of its {saved} bytes"));
+        }
+    }
+
     pub(super) fn finish(mut self) -> Loaded {
         for ((service, id), row) in self.rows {
             match row.restore() {

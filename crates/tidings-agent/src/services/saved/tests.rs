@@ -109,6 +109,32 @@ fn an_empty_or_missing_file_is_damage() {
 }
 
 #[test]
+fn a_journal_that_lost_acknowledged_changes_is_damage() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (saved, all) = save_four(dir.path());
+    let whole = fs::read(saved.journal()).expect("it was written");
+    for len in 0..whole.len() {
+        fs::write(saved.journal(), &whole[..len]).expect("the directory takes a file");
+        assert_eq!(saved.load().health(), DiskHealth::Damaged, "after {len} of {} bytes", whole.len());
+    }
+    fs::remove_file(saved.journal()).expect("it is there");
+    assert_eq!((saved.load().health(), saved.load().instances), (DiskHealth::Damaged, all[..2].to_vec()));
+}
+
+#[test]
+fn a_damaged_count_costs_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (saved, all) = save_four(dir.path());
+    let intact = fs::read(saved.count()).expect("it was written");
+    for offset in 0..intact.len() {
+        let mut damaged = intact.clone();
+        damaged[offset] ^= 1;
+        fs::write(saved.count(), damaged).expect("the directory takes a file");
+        assert_eq!((saved.load().health(), saved.load().instances), (DiskHealth::Well, all.to_vec()));
+    }
+}
+
+#[test]
 fn a_file_that_cannot_be_read_is_set_aside_instead_of_overwritten() {
     let dir = tempfile::tempdir().expect("a directory");
     let (saved, all) = save_four(dir.path());

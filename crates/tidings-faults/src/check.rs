@@ -125,11 +125,15 @@ pub(crate) fn is_inconclusive(history: &History) -> bool {
 /// ballast had to cross a bad link.
 fn delivery_window(history: &History, observer: Node, owner: Node, answer: Span) -> Option<Span> {
     let short = answer.extend_back(WINDOW);
+    let long = answer.extend_back(LONG_WINDOW);
+    // A transfer of ballast can go on for as long as a stream lives, even after the ballast is gone.
+    let has_ballast = history.ever_on_any_host(Ballast, long);
     let is_degraded =
         observer != owner && [observer, owner].into_iter().any(|node| history.ever(Degraded(node), short));
-    let window = if is_degraded { answer.extend_back(LONG_WINDOW) } else { short };
-    let is_congested =
-        (is_degraded || history.ever(PacketLoss, window)) && history.ever_on_any_host(Ballast, window);
+    // A long value may be fetched from any host, whose bad link may be busy with ballast.
+    let is_relay_congested = observer != owner && has_ballast && history.ever_on_any_host(Degraded, short);
+    let window = if is_degraded || is_relay_congested { long } else { short };
+    let is_congested = has_ballast && (is_degraded || history.ever(PacketLoss, short));
     let stood_still =
         [Stall, Paused(observer), Paused(owner)].into_iter().any(|fault| history.ever(fault, window));
     (!is_congested && !stood_still).then_some(window)

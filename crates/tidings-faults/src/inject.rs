@@ -25,13 +25,14 @@ use crate::workload::{self, POD_SERVICES, send_until_acknowledged};
 /// A shorter pause is well below the default patience of two seconds, so it must have no visible effect.
 const HARMLESS_PAUSE: f64 = 1.5;
 const BALLAST_KEYS: u32 = 40;
-const DATA_FILES: [&str; 9] = [
+const DATA_FILES: [&str; 10] = [
     "state-0",
     "state-1",
     "journal",
     "journal.count",
     "services",
     "services.journal",
+    "services.count",
     "peers",
     "members",
     "history",

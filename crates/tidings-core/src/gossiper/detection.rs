@@ -81,8 +81,8 @@ impl Gossiper {
             // Another node is at that address now.
             self.fail_probe(now, exchange);
         }
+        self.on_lagging_owner_answer(now, id);
         self.find(id, exchange.to);
-        self.staleness.on_answer(id);
         self.round_trips.answered(id, now.moment.since(exchange.sent), self.config.interval);
         self.detection(now).answered(id, exchange);
     }

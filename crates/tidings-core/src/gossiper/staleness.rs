@@ -70,6 +70,14 @@ impl Gossiper {
         }
     }
 
+    /// Takes an answer of `id`, before that resets its count of missed probes.
+    pub(super) fn on_lagging_owner_answer(&mut self, now: Time, id: NodeId) {
+        if self.staleness.is_tracked(id) {
+            let is_outdated = self.outdated(now.moment).any(|(outdated, _)| outdated == id);
+            self.staleness.on_answer(id, is_outdated);
+        }
+    }
+
     fn is_one_way(&self, id: NodeId) -> bool {
         self.contacts.astray(id).missed >= ONE_WAY
     }

@@ -68,10 +68,14 @@ impl Staleness {
         self.0.remove(&id);
     }
 
-    /// Records that `id` has answered, which shows that its updates can be requested.
-    pub(crate) fn on_answer(&mut self, id: NodeId) {
-        if let Some(Lag::Unrequested { .. } | Lag::Reported { .. }) = self.0.get(&id) {
+    /// Records that `id` has answered, so that its updates can be requested. If it `is_outdated` already, it stays so until
+    /// they have arrived.
+    pub(crate) fn on_answer(&mut self, id: NodeId, is_outdated: bool) {
+        if let Some(&(Lag::Unrequested { missing, .. } | Lag::Reported { missing })) = self.0.get(&id) {
             self.0.remove(&id);
+            if is_outdated {
+                self.0.insert(id, Lag::CatchingUp { missing });
+            }
         }
     }
 

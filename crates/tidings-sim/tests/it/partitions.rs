@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidings_core::{EventKind, MemberState};
 use tidings_services::{Health, Label, Registration, instances};
-use tidings_sim::{Place, Simulation};
+use tidings_sim::{Place, Simulation, StreamFault};
 
 use crate::{MINUTE, SECOND, cluster, config, live, standing};
 
@@ -123,6 +123,21 @@ fn a_failed_instance_of_a_node_that_cannot_receive_is_not_live_for_newcomers() {
                 .any(|node| sim.core(node).has_joined() && reports_live(sim, node))
         };
         assert_eq!(sim.until(MINUTE, is_wrong), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_failed_instance_stays_doubtful_while_the_missed_updates_are_fetched() {
+    for seed in 0..10 {
+        let (mut sim, nodes) = settled(seed);
+        cut(&mut sim, &nodes[..5], &nodes[5..]);
+        sim.run(15 * SECOND);
+        sim.set(nodes[5], "long", &"x".repeat(30_000));
+        set_health(&mut sim, nodes[5], Health::Failing);
+        sim.run(15 * SECOND);
+        sim.network.streams = StreamFault::Slow(3 * SECOND);
+        sim.network.heal();
+        assert_eq!(sim.until(MINUTE, |sim| reports_live(sim, nodes[0])), None, "seed {seed}");
     }
 }
 

@@ -262,7 +262,9 @@ pub(crate) fn send_until_acknowledged(
     body: &str,
 ) {
     let client = Client::new();
-    let deadline = run.recorder.now() + 200.0;
+    // The run has failed already if the agent has, and waiting in full for each further request would take hours.
+    let has_failed = run.recorder.history().process_failures.iter().any(|failure| failure.node == Some(host));
+    let deadline = run.recorder.now() + if has_failed { 1.0 } else { 200.0 };
     while client.send(method, server, path, body) != Outcome::Acknowledged {
         if run.recorder.now() > deadline {
             return run.recorder.process_failed(host, &format!("kept refusing {method} {path}"));

@@ -172,6 +172,8 @@ fn a_torn_journal_is_logged_and_its_last_instance_fails() {
     register(&agent, "2", &with_ttl(2));
     drop(agent);
     data.edit("services.journal", |text| text[..text.len() - 5].to_owned());
+    // A power cut in the middle of a change never leaves the count ahead of the journal.
+    data.edit("services.count", |_| String::new());
     let agent = data.start(&[]);
     assert_eq!(instances(&agent), ["1 1 passing", "2 2 failing"]);
     assert!(reasons(&agent).contains("the check of web 2 was lost"));

@@ -119,24 +119,38 @@ pub(crate) fn is_inconclusive(history: &History) -> bool {
     history.ever(Stall, Span { start: history.end - WINDOW, end: history.end })
 }
 
-/// Returns the window before `answer` in which news from `owner` has to reach `observer`, given the state of their links.
+/// Returns the window before `answer` in which `observer` has to notice that `owner` is dead, given the state of the links.
 ///
 /// Returns `None` if there is no bound, because either agent or the machine stood still, or because megabytes of
 /// ballast had to cross a bad link.
-fn delivery_window(history: &History, observer: Node, owner: Node, answer: Span) -> Option<Span> {
+fn detection_window(history: &History, observer: Node, owner: Node, answer: Span) -> Option<Span> {
     let short = answer.extend_back(WINDOW);
     let long = answer.extend_back(LONG_WINDOW);
-    // A transfer of ballast can go on for as long as a stream lives, even after the ballast is gone.
-    let has_ballast = history.ever_on_any_host(Ballast, long);
     let is_degraded =
         observer != owner && [observer, owner].into_iter().any(|node| history.ever(Degraded(node), short));
-    // A long value may be fetched from any host, whose bad link may be busy with ballast.
-    let is_relay_congested = observer != owner && has_ballast && history.ever_on_any_host(Degraded, short);
-    let window = if is_degraded || is_relay_congested { long } else { short };
-    let is_congested = has_ballast && (is_degraded || history.ever(PacketLoss, short));
-    let stood_still =
-        [Stall, Paused(observer), Paused(owner)].into_iter().any(|fault| history.ever(fault, window));
-    (!is_congested && !stood_still).then_some(window)
+    let window = if is_degraded { long } else { short };
+    // A transfer of ballast can go on for as long as a stream lives, even after the ballast is gone.
+    let is_congested =
+        (is_degraded || history.ever(PacketLoss, short)) && history.ever_on_any_host(Ballast, long);
+    (!is_congested && !stood_still(history, observer, owner, window)).then_some(window)
+}
+
+/// Like [`detection_window`], but for an update of `owner`, which may have to wait behind a long value.
+///
+/// Such a value comes over TCP, which is slow while packets are lost. It may also come from any host, whose bad link may
+/// be busy with ballast.
+fn delivery_window(history: &History, observer: Node, owner: Node, answer: Span) -> Option<Span> {
+    let short = detection_window(history, observer, owner, answer)?;
+    let long = answer.extend_back(LONG_WINDOW);
+    let is_relay_congested =
+        history.ever_on_any_host(Degraded, short) && history.ever_on_any_host(Ballast, long);
+    let is_slow = observer != owner && (is_relay_congested || history.ever(PacketLoss, short));
+    let window = if is_slow { long } else { short };
+    (!stood_still(history, observer, owner, window)).then_some(window)
+}
+
+fn stood_still(history: &History, observer: Node, owner: Node, window: Span) -> bool {
+    [Stall, Paused(observer), Paused(owner)].into_iter().any(|fault| history.ever(fault, window))
 }
 
 /// Returns whether `owner` ran throughout `window`, and `observer` could take its updates whenever it ran itself.

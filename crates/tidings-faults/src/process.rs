@@ -93,6 +93,8 @@ pub(crate) fn data_dir(run: &Run, host: Node) -> PathBuf {
 /// Samples an agent's resources until it exits, and reports an exit that nobody asked for.
 fn monitor(run: &Run, node: Node, pid: u32) {
     let start = run.recorder.now();
+    // Just after the spawn, the process may still show the memory of the test itself.
+    sleep(0.1);
     while let Some(sample) = measure(run, node, pid) {
         run.recorder.history().samples.entry((node, pid)).or_default().push(sample);
         sleep(1.0);

@@ -21,6 +21,8 @@ use crate::workload::{self, send_until_acknowledged};
 
 /// A thread that wakes up this many seconds late shows that the machine, not an agent, is too slow.
 const STALL_THRESHOLD: f64 = 0.5;
+/// If tasks wait for a processor during this percentage of the time, agents deliberately probe less (D9 in PROTOCOL.md).
+const MAX_CPU_PRESSURE: f64 = 90.0;
 
 /// The state that all threads of a run share. It lives until the process exits, which also ends the clients.
 pub(crate) struct Run {
@@ -162,6 +164,11 @@ impl Run {
             if now - last > STALL_THRESHOLD {
                 self.recorder.history().add(Stall, last, now);
                 self.recorder.log(None, format!("the machine stalled for {:.1} s", now - last));
+            } else if now.floor() > last.floor()
+                && cpu_pressure().is_some_and(|share| share > MAX_CPU_PRESSURE)
+            {
+                self.recorder.history().add(Stall, last, now);
+                self.recorder.log(None, "the machine is overloaded");
             }
             last = now;
         }
@@ -182,4 +189,10 @@ fn in_parallel<const N: usize>(tasks: [impl FnOnce() -> Result<()> + Send; N]) -
         let threads = tasks.map(|task| scope.spawn(task));
         threads.into_iter().try_for_each(|thread| thread.join().expect("a panic ends the process"))
     })
+}
+
+/// Returns the percentage of the last ten seconds in which some task waited for a processor, if the kernel reports it.
+fn cpu_pressure() -> Option<f64> {
+    let report = std::fs::read_to_string("/proc/pressure/cpu").ok()?;
+    report.strip_prefix("some avg10=")?.split(' ').next()?.parse().ok()
 }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::Guarantee::{DeadIsNotLive, HealthyComesBack, LiveIsNotDead, ReadyMeansInformed, UpdatesFlow};
-use super::{Verdict, Violation, WINDOW, connected_window, delivery_window, is_reachable};
+use super::{
+    LONG_WINDOW, Verdict, Violation, WINDOW, connected_window, delivery_window, detection_window,
+    is_reachable,
+};
 use crate::history::Condition::{
     Degraded, Healthy, Isolated, MaybeHealthy, Paused, PreviousRelease, Replaced, Running, Stall,
 };
@@ -69,7 +72,7 @@ fn check_dead(history: &History, lookup: &Lookup, port: Port, listing: Listing, 
         });
     };
     let owner = instance.node;
-    let Some(window) = delivery_window(history, observer, owner, lookup.time) else { return };
+    let Some(window) = detection_window(history, observer, owner, lookup.time) else { return };
     // A newcomer adopts the view of a peer. That view is stale after a pause, and the previous release does not send it.
     if !history.always(Running(observer), window)
         && (history.ever_on_any_host(Paused, window) || history.ever_on_any_host(PreviousRelease, window))
@@ -77,9 +80,11 @@ fn check_dead(history: &History, lookup: &Lookup, port: Port, listing: Listing, 
         return;
     }
     // When the previous release wakes from a pause, it spreads old heartbeats as new ones, which no peer can detect.
+    // That can revive dozens of dead nodes at once, and each has to be found dead again.
+    let long = lookup.time.extend_back(LONG_WINDOW);
     if HOSTS
         .into_iter()
-        .any(|host| history.ever(PreviousRelease(host), window) && history.ever(Paused(host), window))
+        .any(|host| history.ever(PreviousRelease(host), long) && history.ever(Paused(host), long))
     {
         return;
     }
@@ -90,7 +95,9 @@ fn check_dead(history: &History, lookup: &Lookup, port: Port, listing: Listing, 
         judge(listing == Listing::NotLive, "another node has taken its address");
     } else if !history.ever(Running(owner), window) {
         judge(listing != Listing::Live, "its node is dead");
-    } else if !history.ever(MaybeHealthy(port), window) {
+    } else if delivery_window(history, observer, owner, lookup.time)
+        .is_some_and(|window| !history.ever(MaybeHealthy(port), window))
+    {
         judge(listing != Listing::Live, "it is unhealthy or out of service");
     }
 }

@@ -194,7 +194,7 @@ impl Cluster {
 
     /// The hash of all state of live nodes that `hash` makes. Nothing is hashed if nothing changed since the last time.
     pub(crate) fn contents(&self, hash: impl Fn() -> u64) -> u64 {
-        invariant!(self.contents.get().is_none_or(|cached| *cached == hash()), "a change was not noticed");
+        debug_assert!(self.contents.get().is_none_or(|cached| *cached == hash()), "a change was not noticed");
         *self.contents.get_or_init(hash)
     }
 
@@ -275,7 +275,7 @@ impl Cluster {
 
     /// Takes what `delta` says of another node. If it is not taken, nothing has changed.
     pub(crate) fn apply(&mut self, delta: &Delta, now: Moment, mean: Duration) -> Learned {
-        invariant!(delta.owner != self.me, "only I change what is mine");
+        debug_assert!(delta.owner != self.me, "only I change what is mine");
         if let Span::Forgotten(certificate) = &delta.span {
             if certificate.name.id() != delta.owner {
                 return Learned::Refused("forged");

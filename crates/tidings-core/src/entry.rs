@@ -98,7 +98,7 @@ impl Key {
 
     /// A key of the protocol's own.
     pub(crate) fn of_protocol(key: &str) -> Self {
-        invariant!(key.starts_with(Self::RESERVED) && key.len() <= Self::MAX_LEN);
+        debug_assert!(key.starts_with(Self::RESERVED) && key.len() <= Self::MAX_LEN);
         Self(key.into())
     }
 

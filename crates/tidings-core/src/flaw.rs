@@ -1,37 +1,28 @@
 //! Faults that tests plant in the protocol. A checker that finds nothing says something only if it finds these.
 //!
-//! The fault is chosen at run time, for one thread. Optimised builds for release have none, and no trace of them, unless they have
-//! the feature `planted`. All others have them: `build.rs` sets `cfg(checked)` there.
+//! The fault is chosen at run time, for one thread. Only builds with the feature `planted` contain any, and only this
+//! workspace's dev-dependencies enable that.
 
-/// An assertion in all builds that have planted faults. It takes the place of `debug_assert!`, which is off in tests of whole clusters.
-macro_rules! invariant {
-    ($($assertion:tt)*) => {
-        if cfg!(checked) {
-            assert!($($assertion)*);
-        }
-    };
-}
-
-#[cfg(checked)]
+#[cfg(feature = "planted")]
 macro_rules! flaw {
     ($flaw:ident) => {
         $crate::flaw::is_planted($crate::flaw::Flaw::$flaw)
     };
 }
 
-#[cfg(not(checked))]
+#[cfg(not(feature = "planted"))]
 macro_rules! flaw {
     ($flaw:ident) => {
         false
     };
 }
 
-#[cfg(checked)]
+#[cfg(feature = "planted")]
 pub(crate) use planted::is_planted;
-#[cfg(checked)]
+#[cfg(feature = "planted")]
 pub use planted::{Flaw, plant};
 
-#[cfg(checked)]
+#[cfg(feature = "planted")]
 mod planted {
     use std::cell::Cell;
 

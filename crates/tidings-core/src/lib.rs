@@ -92,7 +92,7 @@ pub use digest_entry::{Cell, DigestEntry, HeartbeatEntry};
 pub use entry::{Entry, Key, KeyError, Lifetime, Value, WriteError};
 pub use event::{Cause, Event, EventKind};
 pub use failure::silence::Silence;
-#[cfg(checked)]
+#[cfg(feature = "planted")]
 #[doc(hidden)]
 pub use flaw::{Flaw, plant};
 pub use gossiper::{Gossiper, Identity, Load, RemoveError, Removed, RoundTargets};

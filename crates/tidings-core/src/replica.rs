@@ -152,7 +152,7 @@ impl Replica {
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         let numbers = |of: &Self| (of.generation, of.max, of.gc, of.entries.len(), of.bytes);
         let is_like = numbers(self) == numbers(other);
-        invariant!(!is_like || self == other, "{self:?} is not {other:?}");
+        debug_assert!(!is_like || self == other, "{self:?} is not {other:?}");
         is_like
     }
 

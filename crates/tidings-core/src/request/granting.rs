@@ -173,7 +173,7 @@ impl Kernel<'_> {
             return self.put(vec![change]);
         }
         let version = self.put(write)?;
-        invariant!(version == stamp.1, "an outcome tells the version of its change");
+        debug_assert!(version == stamp.1, "an outcome tells the version of its change");
         *known = after;
         Ok(version)
     }

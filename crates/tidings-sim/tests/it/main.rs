@@ -18,7 +18,6 @@ mod neighbours;
 mod overload;
 mod partitions;
 mod paths;
-#[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod present;
 mod proof;

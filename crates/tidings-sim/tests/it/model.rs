@@ -222,7 +222,6 @@ fn delta(generation: u64, after: Option<u64>, through: u64, gc: u64) -> Delta {
 }
 
 /// The model bites: each fault is found, and named.
-#[cfg(any(feature = "planted", debug_assertions))]
 mod planted {
     use tidings_core::{Flaw, plant};
 

@@ -23,12 +23,12 @@ impl Gossiper {
     /// As for [`set`](Self::set).
     pub fn describe(&mut self, now: Time, about: Value) -> Result<Version, WriteError> {
         let entry = Entry::write(Some(about), Lifetime::ephemeral(), now.moment);
-        self.call(now, |kernel| kernel.put(vec![(Key::of_protocol(Key::ABOUT), entry)]))
+        self.call::<Descriptions, _>(now, |kernel| kernel.put(vec![(Key::of_protocol(Key::ABOUT), entry)]))
     }
 
     /// The next node that said something new of itself, with what it said.
     pub fn poll_description(&mut self) -> Option<(NodeName, Value)> {
-        let Parts { cluster, descriptions, .. } = self.parts();
+        let Parts { cluster, data: descriptions, .. } = self.parts::<Descriptions>();
         std::iter::from_fn(|| descriptions.0.pop_first()).find_map(|id| description(cluster, id))
     }
 

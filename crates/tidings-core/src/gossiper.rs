@@ -48,6 +48,7 @@ use crate::peers::paths::Paths;
 use crate::peers::pending::Exchanges;
 use crate::peers::proof::Proofs;
 use crate::peers::round_trips::RoundTrips;
+use crate::programs::Programs;
 use crate::query::Queries;
 use crate::replica::{Limits, Replica};
 use crate::request::{Policy, Requests};
@@ -92,10 +93,7 @@ pub struct Gossiper {
     paths: Paths,
     contacts: Contacts,
     rumors: Rumors,
-    requests: Requests,
-    queries: Queries,
-    topics: Topics,
-    descriptions: Descriptions,
+    programs: Programs,
     flow: Flow,
     proofs: Proofs,
     streams: Streams,
@@ -107,7 +105,7 @@ pub struct Gossiper {
     clock: Clock,
     budget: Budget,
     farewell: Option<Farewell>,
-    backlog: Option<backlog::Backlog>,
+    backlog: backlog::Backlog,
     /// `wide` says whether other nodes may differ in more than recent digest entries can settle. Then the next SYN goes
     /// deeper. `sketched` counts such SYNs in a row, and begins anew after all ways were tried.
     wide: bool,
@@ -208,10 +206,12 @@ impl Gossiper {
             paths: Paths::default(),
             contacts: Contacts::default(),
             rumors: Rumors::new(&config),
-            requests,
-            queries: Queries::default(),
-            topics,
-            descriptions: Descriptions::default(),
+            programs: Programs {
+                requests,
+                queries: Queries::default(),
+                topics,
+                descriptions: Descriptions::default(),
+            },
             flow: Flow::new(&config),
             proofs: Proofs::new(&mut rng, config.max_nodes, config.interval),
             streams: Streams::new(&config),
@@ -223,7 +223,7 @@ impl Gossiper {
             clock: Clock::new(now, &config, &mut rng),
             budget: Budget { parts: 0, ..Budget::OF_A_ROUND },
             farewell: None,
-            backlog: None,
+            backlog: backlog::Backlog::default(),
             wide: true,
             is_settled: false,
             sketched: 0,
@@ -246,10 +246,10 @@ impl Gossiper {
         self.depart_without_disk(now);
         self.kernel(now).expire_queries();
         if self.owner.is_announced {
-            self.search(now);
+            self.name_checker().search(now);
         }
         if self.is_present() {
-            self.expire_streams(now);
+            self.transfers().expire_streams(now);
             self.kernel(now).expire_requests();
             self.fail_exchanges(now);
             self.detection(now).judge_all();
@@ -258,7 +258,7 @@ impl Gossiper {
             }
             // A round brings new retries.
             self.retry_suspects(now);
-            self.spread_rumors(now);
+            self.rumor_handler().spread_rumors(now);
             self.kernel(now).go_on_with_queries();
             self.announce_departure(now);
         }
@@ -269,7 +269,7 @@ impl Gossiper {
     /// that knows no live node turns to new seeds at once.
     pub fn handle_seeds(&mut self, now: Time, seeds: Vec<SocketAddr>) {
         self.enter(now);
-        let seeds = self.others(seeds);
+        let seeds = self.routes().others(seeds);
         if self.contacts.tell_seeds(seeds, now.moment) {
             self.hurry(now);
         }
@@ -280,20 +280,11 @@ impl Gossiper {
     /// alone, whatever other nodes it knows. Seeds no longer count.
     pub fn handle_neighbours(&mut self, now: Time, neighbours: Vec<SocketAddr>) {
         self.enter(now);
-        let neighbours = self.others(neighbours);
+        let neighbours = self.routes().others(neighbours);
         if self.contacts.tell_neighbours(&neighbours, now.moment) {
             self.hurry(now);
         }
         self.settle(now);
-    }
-
-    /// `addresses` in order, each once, and without this node's own.
-    fn others(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        let own = self.cluster.own().address();
-        addresses.sort_unstable();
-        addresses.dedup();
-        addresses.retain(|address| *address != own);
-        addresses
     }
 
     /// Begins a round at once if no live node is known, since there are new addresses to try.
@@ -323,7 +314,7 @@ impl Gossiper {
     /// Adds addresses of other nodes from an earlier incarnation of this node. They are contacted like unreachable
     /// nodes, until the first live node is known.
     pub fn handle_remembered(&mut self, addresses: Vec<SocketAddr>) {
-        let others = self.others(addresses);
+        let others = self.routes().others(addresses);
         self.contacts.remember(others);
     }
 
@@ -431,23 +422,23 @@ impl Gossiper {
     pub fn poll_timeout(&self) -> Moment {
         let disk = self.owner.saving.retry_at();
         if self.owner.is_announced && !self.has_begun() {
-            return self.name_check.timeout(self.clock.now).min(self.next_expiry());
+            return self.name_check.timeout(self.clock.now).min(self.own_state().next_expiry());
         }
         if !self.is_present() {
-            return disk.unwrap_or(Moment::NEVER).min(self.queries.next_end());
+            return disk.unwrap_or(Moment::NEVER).min(self.programs.queries.next_end());
         }
         let retry = self.rules(self.clock.now).next_retry();
         let end = self.farewell_due();
         let streams = self.streams.next_deadline();
-        let requests = self.requests.next_end();
-        let queries = self.queries.due();
+        let requests = self.programs.requests.next_end();
+        let queries = self.programs.queries.due();
         let others =
             [self.exchanges.next_failure(), retry, self.detector.alarm_due(), disk, end, streams, requests];
         others
             .map(|due| due.unwrap_or(Moment::NEVER))
             .into_iter()
-            .fold(self.clock.next.min(self.rumors_due()), Moment::min)
-            .min(self.next_expiry())
+            .fold(self.clock.next.min(self.rumors.next_due()), Moment::min)
+            .min(self.own_state().next_expiry())
             .min(queries)
     }
 

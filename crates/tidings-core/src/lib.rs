@@ -67,6 +67,7 @@ mod name;
 mod outbox;
 mod owner;
 mod peers;
+mod programs;
 mod query;
 mod replica;
 mod request;

@@ -3,16 +3,47 @@
 use std::net::SocketAddr;
 
 use super::Gossiper;
+use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::config::Reach;
 use crate::message::Sender;
 use crate::name::{NodeId, NodeName};
 use crate::peers::contacts::AddressDoubt;
+use crate::peers::contacts::Contacts;
+use crate::peers::displaced::Displaced;
+use crate::peers::paths::Paths;
+use crate::snapshot::MemberState;
+use crate::time::Moment;
 use crate::time::Time;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 /// How often a node is missed at its address before another address is tried.
 const MISSES: u8 = 2;
 
 impl Gossiper {
+    /// Borrows what address tracking may change.
+    pub(super) fn addresses(&mut self) -> AddressTracker<'_> {
+        AddressTracker {
+            config: &self.config,
+            cluster: &mut self.cluster,
+            contacts: &mut self.contacts,
+            displaced: &mut self.displaced,
+        }
+    }
+
+    /// Returns the routes to other nodes.
+    pub(super) fn routes(&self) -> Routes<'_> {
+        Routes {
+            now: self.clock.now,
+            config: &self.config,
+            cluster: &self.cluster,
+            contacts: &self.contacts,
+            displaced: &self.displaced,
+            paths: &self.paths,
+        }
+    }
+
     /// Says that others reach the node `name` at `address` from now on: this node itself, or another one that told so.
     pub fn handle_moved(&mut self, now: Time, name: &NodeName, address: SocketAddr) {
         self.enter(now);
@@ -21,7 +52,7 @@ impl Gossiper {
         if *name == *self.name() {
             self.hurry(now);
         } else {
-            self.look_whether_it_is_reached(name.id());
+            self.addresses().look_whether_it_is_reached(name.id());
         }
         self.settle(now);
     }
@@ -31,11 +62,110 @@ impl Gossiper {
         self.enter(now);
         self.config.reach = reach;
         for id in self.cluster.endpoints().ids().to_vec() {
-            self.look_whether_it_is_reached(id);
+            self.addresses().look_whether_it_is_reached(id);
         }
         self.settle(now);
     }
 
+    /// Tries an advertised address that another one has replaced. A missing answer counts against no node.
+    pub(super) fn retry_advertised_address(&mut self, now: Time) {
+        if self.contacts.has_neighbours() {
+            return; // Only the configured addresses may be contacted.
+        }
+        if let Some(address) = self.displaced.next_to_try(&self.cluster) {
+            self.ask(now, address, None, None, self.config.datagram.min(512));
+        }
+    }
+}
+
+/// Answers where messages for a node go, and how long they may be.
+pub(super) struct Routes<'a> {
+    pub now: Moment,
+    pub config: &'a Config,
+    pub cluster: &'a Cluster,
+    pub contacts: &'a Contacts,
+    pub displaced: &'a Displaced,
+    pub paths: &'a Paths,
+}
+
+impl<'a> Routes<'a> {
+    /// The live nodes that this node may gossip with.
+    pub(super) fn partners(&self) -> Cow<'a, [NodeId]> {
+        self.contacts.among(self.cluster, MemberState::Live)
+    }
+
+    /// The address at which to try `id`. If it does not answer at its known address, that one and the one that it was
+    /// heard from take turns. `None` if `id` is not known, or nothing can be sent there.
+    pub(super) fn address_to_try(&self, id: NodeId) -> Option<SocketAddr> {
+        let endpoint = self.cluster.endpoint(id)?;
+        let AddressDoubt { seen_at, missed } = self.contacts.astray(id);
+        let elsewhere = seen_at.map(|(address, _)| address).filter(|_| missed >= MISSES);
+        // Whatever a round adds to the misses, both have their turn soon. So this is as good as random.
+        let draw = (self.cluster.round() << 8 | u64::from(missed)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let address = elsewhere.filter(|_| draw >> 63 == 0).unwrap_or(endpoint.address());
+        self.contacts.reaches(self.cluster, self.config.reach, (id, address)).then_some(address)
+    }
+
+    /// The address of `id`, if anything can be sent there.
+    pub(super) fn address_of(&self, id: NodeId) -> Option<SocketAddr> {
+        self.contacts.address_of(self.cluster, self.config.reach, id)
+    }
+
+    /// The address to which streams to `id` go. If only the port differs from the advertised one, NAT chose that port
+    /// for a UDP flow, and TCP does not get through there.
+    pub(super) fn stream_address(&self, id: NodeId) -> Option<SocketAddr> {
+        let address = self.cluster.endpoint(id)?.address();
+        Some(
+            self.displaced
+                .advertised(id)
+                .filter(|advertised| advertised.ip() == address.ip())
+                .unwrap_or(address),
+        )
+    }
+
+    /// How many bytes a datagram to `id` may have. There are fewer after some that did not arrive.
+    pub(super) fn room_to(&self, id: Option<NodeId>) -> usize {
+        const FEWER: [(u8, usize); 2] = [(6, 512), (3, 1_200)];
+        let Some(id) = id else { return self.config.datagram };
+        let missed = self.contacts.astray(id).missed;
+        let fewer =
+            FEWER.into_iter().find(|(misses, _)| missed >= *misses).map_or(usize::MAX, |(_, room)| room);
+        self.config.datagram.min(self.paths.room(id, self.now)).min(fewer)
+    }
+
+    /// Whether `id` is live here, and known to be at `address`.
+    pub(super) fn is_live_at(&self, id: NodeId, address: SocketAddr) -> bool {
+        let known = self.cluster.endpoint(id);
+        known.is_some_and(|known| known.address() == address)
+            && self.cluster.standing(id) == Some(MemberState::Live)
+    }
+
+    /// How many addresses this node could ask for a second opinion, including `asked`.
+    pub(super) fn askable(&self, asked: SocketAddr) -> usize {
+        let live = self.cluster.live().iter().filter_map(|&id| Some(self.cluster.endpoint(id)?.address()));
+        let told = self.contacts.seeds().iter().chain(self.contacts.remembered()).copied();
+        live.chain(told).chain([asked]).take(64).collect::<BTreeSet<_>>().len()
+    }
+
+    /// `addresses` in order, each once, and without this node's own.
+    pub(super) fn others(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let own = self.cluster.own().address();
+        addresses.sort_unstable();
+        addresses.dedup();
+        addresses.retain(|address| *address != own);
+        addresses
+    }
+}
+
+/// Updates the address of a node from where it answers and where it does not.
+pub(super) struct AddressTracker<'a> {
+    config: &'a Config,
+    cluster: &'a mut Cluster,
+    contacts: &'a mut Contacts,
+    displaced: &'a mut Displaced,
+}
+
+impl AddressTracker<'_> {
     /// `sender` sent a message from `from`. That address is worth a try if the node does not answer at its known one. A
     /// sender in an earlier life is another process, which will soon be gone.
     pub(super) fn see_at(&mut self, sender: Sender, from: SocketAddr) {
@@ -84,59 +214,11 @@ impl Gossiper {
         }
     }
 
-    /// Tries an advertised address that another one has replaced. A missing answer counts against no node.
-    pub(super) fn retry_advertised_address(&mut self, now: Time) {
-        if self.contacts.has_neighbours() {
-            return; // Only the configured addresses may be contacted.
-        }
-        if let Some(address) = self.displaced.next_to_try(&self.cluster) {
-            self.ask(now, address, None, None, self.config.datagram.min(512));
-        }
-    }
-
-    /// The address to which streams to `id` go. If only the port differs from the advertised one, NAT chose that port
-    /// for a UDP flow, and TCP does not get through there.
-    pub(super) fn stream_address(&self, id: NodeId) -> Option<SocketAddr> {
-        let address = self.cluster.endpoint(id)?.address();
-        Some(
-            self.displaced
-                .advertised(id)
-                .filter(|advertised| advertised.ip() == address.ip())
-                .unwrap_or(address),
-        )
-    }
-
-    /// The address at which to try `id`. If it does not answer at its known address, that one and the one that it was
-    /// heard from take turns. `None` if `id` is not known, or nothing can be sent there.
-    pub(super) fn address_to_try(&self, id: NodeId) -> Option<SocketAddr> {
-        let endpoint = self.cluster.endpoint(id)?;
-        let AddressDoubt { seen_at, missed } = self.contacts.astray(id);
-        let elsewhere = seen_at.map(|(address, _)| address).filter(|_| missed >= MISSES);
-        // Whatever a round adds to the misses, both have their turn soon. So this is as good as random.
-        let draw = (self.cluster.round() << 8 | u64::from(missed)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        let address = elsewhere.filter(|_| draw >> 63 == 0).unwrap_or(endpoint.address());
-        self.contacts.reaches(&self.cluster, self.config.reach, (id, address)).then_some(address)
-    }
-
-    /// The address of `id`, if anything can be sent there.
-    pub(super) fn address_of(&self, id: NodeId) -> Option<SocketAddr> {
-        self.contacts.address_of(&self.cluster, self.config.reach, id)
-    }
-
     /// Checks whether anything can be sent to `id`, since its address may have changed.
     pub(super) fn look_whether_it_is_reached(&mut self, id: NodeId) {
-        let is_beyond = self.cluster.endpoint(id).is_some() && self.address_of(id).is_none();
+        let is_beyond = self.cluster.endpoint(id).is_some()
+            && self.contacts.address_of(self.cluster, self.config.reach, id).is_none();
         self.contacts.set_beyond(id, is_beyond);
-    }
-
-    /// How many bytes a datagram to `id` may have. There are fewer after some that did not arrive.
-    pub(super) fn room_to(&self, id: Option<NodeId>) -> usize {
-        const FEWER: [(u8, usize); 2] = [(6, 512), (3, 1_200)];
-        let Some(id) = id else { return self.config.datagram };
-        let missed = self.contacts.astray(id).missed;
-        let fewer =
-            FEWER.into_iter().find(|(misses, _)| missed >= *misses).map_or(usize::MAX, |(_, room)| room);
-        self.config.datagram.min(self.paths.room(id, self.clock.now)).min(fewer)
     }
 
     /// `id` is in a new life. What this node knows of its addresses from earlier lives is dropped.
@@ -192,14 +274,14 @@ mod tests {
     fn tried(ann: &mut Gossiper, bob: NodeId) -> [SocketAddr; 2] {
         let all = [(); 8].map(|()| {
             ann.cluster.begin_round();
-            ann.address_to_try(bob).unwrap()
+            ann.routes().address_to_try(bob).unwrap()
         });
         [*all.iter().min().unwrap(), *all.iter().max().unwrap()]
     }
 
     fn hear(ann: &mut Gossiper, bob: NodeId, life: u64, last: u8) {
         let head = HeartbeatState { generation: Generation(life), heartbeat: Heartbeat(2) };
-        ann.see_at(Sender { id: bob, head, max: Version(0) }, place(last));
+        ann.addresses().see_at(Sender { id: bob, head, max: Version(0) }, place(last));
     }
 
     fn ann() -> Gossiper {
@@ -228,14 +310,14 @@ mod tests {
         for misses in 1..=4 {
             let mut ann = ann();
             let bob = introduce(&mut ann, 1, 2);
-            (0..MISSES).for_each(|_| ann.miss(bob, place(2)));
+            (0..MISSES).for_each(|_| ann.addresses().miss(bob, place(2)));
             hear(&mut ann, bob, 1, 3);
             for start in 0..10 {
                 let is_found = (0..12).any(|_| {
                     ann.cluster.begin_round();
                     (0..misses).any(|_| {
-                        let tried = ann.address_to_try(bob).unwrap();
-                        ann.miss(bob, tried);
+                        let tried = ann.routes().address_to_try(bob).unwrap();
+                        ann.addresses().miss(bob, tried);
                         tried == place(3)
                     })
                 });
@@ -250,7 +332,7 @@ mod tests {
         let bob = introduce(&mut ann, 1, 2);
         for (reach, tried) in [(Reach::V6, None), (Reach::V4, Some(place(2)))] {
             ann.handle_reach(NOW, reach);
-            assert_eq!(ann.address_to_try(bob), tried);
+            assert_eq!(ann.routes().address_to_try(bob), tried);
         }
     }
 
@@ -261,18 +343,18 @@ mod tests {
         let mut ann = ann();
         let bob = introduce(&mut ann, 1, 2);
         hear(&mut ann, bob, 1, 3);
-        (0..MISSES).for_each(|_| ann.miss(bob, place(2)));
+        (0..MISSES).for_each(|_| ann.addresses().miss(bob, place(2)));
         assert_eq!(tried(&mut ann, bob), [place(2), place(3)]);
 
         introduce(&mut ann, 2, 4);
         hear(&mut ann, bob, 1, 3);
-        (0..MISSES).for_each(|_| ann.miss(bob, place(4)));
+        (0..MISSES).for_each(|_| ann.addresses().miss(bob, place(4)));
         assert_eq!(tried(&mut ann, bob), [place(4); 2]);
 
         hear(&mut ann, bob, 3, 5);
         introduce(&mut ann, 3, 6);
         assert_eq!(tried(&mut ann, bob), [place(6); 2]);
-        (0..MISSES).for_each(|_| ann.miss(bob, place(6)));
+        (0..MISSES).for_each(|_| ann.addresses().miss(bob, place(6)));
         assert!(tried(&mut ann, bob).contains(&place(5)));
     }
 }

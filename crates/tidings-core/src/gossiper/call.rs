@@ -34,13 +34,13 @@ impl Gossiper {
 
     /// Ends a call: does what its steps left to do.
     pub(super) fn settle(&mut self, now: Time) {
-        self.answer_itself(now);
+        self.kernel(now).answer_itself();
         if !self.is_present() {
             return;
         }
-        self.track_returns(now);
+        self.staleness_tracker().track_returns(now);
         self.answer_claims(now);
-        self.settle_programs(now);
+        self.kernel(now).settle_requests();
         for Report { to, of, at } in std::mem::take(&mut self.outbox.reports) {
             self.detection(now).report(to, of, Vec::new(), now.moment.since(at));
         }
@@ -54,7 +54,7 @@ impl Gossiper {
     /// Gossips at once with the nodes that wait for it, as often as this node may repeat its exchanges.
     fn tell_concerned(&mut self, now: Time) {
         for id in take_all(&mut self.outbox.concerned) {
-            if self.budget.repeats > 0 && self.is_present() && self.partners().contains(&id) {
+            if self.budget.repeats > 0 && self.is_present() && self.routes().partners().contains(&id) {
                 self.budget.repeats -= 1;
                 self.gossip_with(now, id);
             }

@@ -8,7 +8,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
+use super::addresses::Routes;
+use crate::cluster::Cluster;
 use crate::cluster::recent::{self, Item};
+use crate::config::Config;
 use crate::digest_entry::DigestEntry;
 use crate::entry::{Entry, Key, Value};
 use crate::event::EventKind;
@@ -16,7 +19,9 @@ use crate::failure::phi::LEAST_APART;
 use crate::message::{Ack, Syn};
 use crate::name::NodeId;
 use crate::owner::Step;
+use crate::peers::contacts::Contacts;
 use crate::peers::pending::Exchange;
+use crate::rng::Rng;
 use crate::snapshot::MemberState;
 use crate::time::{Moment, Time};
 use crate::version::Version;
@@ -52,6 +57,25 @@ const SAVING: Duration = Duration::from_millis(2_500);
 const ANNOUNCED: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(5));
 
 impl Gossiper {
+    /// Borrows what the confirmation of a departure may change.
+    pub(super) fn departure(&mut self) -> Departure<'_> {
+        Departure {
+            config: &self.config,
+            cluster: &self.cluster,
+            contacts: &self.contacts,
+            routes: Routes {
+                now: self.clock.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                contacts: &self.contacts,
+                displaced: &self.displaced,
+                paths: &self.paths,
+            },
+            farewell: &mut self.farewell,
+            rng: &mut self.rng,
+        }
+    }
+
     /// Withdraws this node's requests, and announces that it leaves. The announcement begins when the last writes are
     /// on disk, or when the disk has been [late](Self::handle_persist_late) with them for 2.5 seconds. It ends when a node
     /// that stays has confirmed it. [`has_left`](Self::has_left) says when that is done.
@@ -67,14 +91,6 @@ impl Gossiper {
             self.depart_if_ready(now);
         }
         self.settle(now);
-    }
-
-    /// Gives the departure `span` more time, since this node slept for as long: it told nobody meanwhile.
-    pub(super) fn extend_departure(&mut self, span: Duration) {
-        let has_departed = self.cluster.own().has_departed();
-        if let Some(farewell) = self.farewell.as_mut().filter(|_| has_departed) {
-            farewell.until = farewell.until + span;
-        }
     }
 
     /// Whether the departure is over: the node may stop now.
@@ -141,7 +157,7 @@ impl Gossiper {
         };
         let least = self.round_trips.smoothed().unwrap_or_default().max(farewell.wait);
         (farewell.next, farewell.wait) = (now.moment + least, farewell.wait * 3 / 2);
-        let told = self.whom_to_tell();
+        let told = self.departure().whom_to_tell();
         if told.is_empty()
             && let Some(farewell) = &mut self.farewell
         {
@@ -154,21 +170,41 @@ impl Gossiper {
             self.begin_exchange(now, address, with);
         }
     }
+}
+
+/// Chooses whom to tell of this node's departure, and judges their answers.
+pub(super) struct Departure<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    contacts: &'a Contacts,
+    routes: Routes<'a>,
+    farewell: &'a mut Option<Farewell>,
+    rng: &'a mut Rng,
+}
+
+impl Departure<'_> {
+    /// Gives the departure `span` more time, since this node slept for as long: it told nobody meanwhile.
+    pub(super) fn extend_departure(&mut self, span: Duration) {
+        let has_departed = self.cluster.own().has_departed();
+        if let Some(farewell) = self.farewell.as_mut().filter(|_| has_departed) {
+            farewell.until = farewell.until + span;
+        }
+    }
 
     /// Nodes that may stay, to tell them of the departure. These are live nodes. If there are none, they are
     /// unreachable nodes, and addresses at which no node is known.
     fn whom_to_tell(&mut self) -> Vec<(SocketAddr, Option<NodeId>)> {
-        let mut ids = self.partners().into_owned();
+        let mut ids = self.routes.partners().into_owned();
         let is_alone = ids.is_empty();
         if is_alone {
-            ids = self.contacts.among(&self.cluster, MemberState::Unreachable).into_owned();
+            ids = self.contacts.among(self.cluster, MemberState::Unreachable).into_owned();
         }
         self.rng.shuffle(&mut ids);
         let nearest = self.farewell.as_ref().and_then(|farewell| farewell.nearest);
         if let Some(place) = nearest.and_then(|(_, id)| ids.iter().position(|other| *other == id)) {
             ids.swap(0, place);
         }
-        let known = ids.into_iter().filter_map(|id| Some((self.address_to_try(id)?, Some(id))));
+        let known = ids.into_iter().filter_map(|id| Some((self.routes.address_to_try(id)?, Some(id))));
         let mut told: Vec<_> = known.take(TOLD).collect();
         if is_alone {
             let gone = self.cluster.roll(MemberState::Departed).iter();

@@ -45,8 +45,8 @@ impl Gossiper {
             return;
         }
         self.clock.next = self.clock.next.max(now.moment);
-        self.extend_departure(slept);
-        self.expect_backlog(now.moment, now.moment.since(last_call));
+        self.departure().extend_departure(slept);
+        self.backlog.on_resume(now.moment, now.moment.since(last_call), &self.config);
         self.detection(now).wake_up(slept);
     }
 
@@ -82,7 +82,7 @@ impl Gossiper {
             self.fail_probe(now, exchange);
         }
         self.on_lagging_owner_answer(now, id);
-        self.find(id, exchange.to);
+        self.addresses().find(id, exchange.to);
         self.round_trips.answered(id, now.moment.since(exchange.sent), self.config.interval);
         self.detection(now).answered(id, exchange);
     }
@@ -99,7 +99,7 @@ impl Gossiper {
     /// Counts `exchange` as a failed probe of the node that should have answered it, if one was expected.
     pub(super) fn fail_probe(&mut self, now: Time, exchange: &Exchange) {
         if let Some(id) = exchange.with {
-            self.miss(id, exchange.to);
+            self.addresses().miss(id, exchange.to);
             self.detection(now).count_failed_probe(id, exchange.sent);
         }
     }
@@ -169,7 +169,7 @@ impl Gossiper {
 
     /// Adds the evidence that `from` sent to what is known.
     pub(super) fn hear_evidence(&mut self, now: Time, from: NodeId, evidence: &[Evidence]) {
-        if evidence.is_empty() || self.is_reading_backlog(now.moment) {
+        if evidence.is_empty() || self.backlog.is_pending(now.moment, &self.config) {
             return;
         }
         if self.cluster.standing(from) != Some(MemberState::Live) {
@@ -198,9 +198,10 @@ impl Gossiper {
             return;
         }
         let few = self.cluster.live().len() <= HELPERS;
-        for id in if few { self.partners().into_owned() } else { self.offered_to() } {
+        for id in if few { self.routes().partners().into_owned() } else { self.rumor_handler().offered_to() }
+        {
             let rumor = Rumor { evidence: evidence.clone(), ..Rumor::default() };
-            self.tell_rumor(now, id, Subject::State, rumor);
+            self.rumor_handler().tell_rumor(now, id, Subject::State, rumor);
         }
     }
 }

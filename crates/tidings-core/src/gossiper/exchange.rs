@@ -1,7 +1,6 @@
 //! What each kind of message does.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::call::Received;
@@ -17,7 +16,6 @@ use crate::message::{Ack, Body, Message, News, Push, Refusal, Sender, Syn};
 use crate::name::NodeId;
 use crate::peers::pending::Exchange;
 use crate::query::Way;
-use crate::snapshot::MemberState;
 use crate::summary::Summary;
 use crate::time::Time;
 use crate::transfer::streams::Scope;
@@ -35,7 +33,7 @@ impl Gossiper {
             Peer::Datagram { from, len } => {
                 let Message { sender, exchange, body } = message;
                 let taken = self.receive(&Received { now, from, len, sender, exchange }, body);
-                self.look_into_claims(now, from);
+                self.name_checker().look_into_claims(now, from);
                 taken
             }
             Peer::Stream { stream, len } => self.receive_frame(now, stream, len, message),
@@ -43,7 +41,7 @@ impl Gossiper {
         if let Err(rejected) = refused {
             self.drop_for(rejected.reason());
         }
-        self.check_join_targets();
+        self.join().check_join_targets();
         self.settle(now);
         refused
     }
@@ -51,10 +49,10 @@ impl Gossiper {
     fn receive(&mut self, received: &Received, body: Body) -> Result<(), Rejected> {
         // A node answers these even before its own life begins.
         if let Body::Who(instance) = body {
-            return self.receive_who(received, instance);
+            return self.name_checker().receive_who(received, instance);
         }
         if let Body::Namesake(namesake) = body {
-            return self.receive_namesake(received, namesake);
+            return self.name_checker().receive_namesake(received, namesake);
         }
         if let Body::Check(_) = body {
             return self.receive_check(received);
@@ -74,7 +72,8 @@ impl Gossiper {
 
     fn receive_from_other(&mut self, received: &Received, body: Body) -> Result<(), Rejected> {
         let &Received { now, from, sender, .. } = received;
-        self.check_backlog(received, &body)?;
+        let answered = self.exchanges.get(received.exchange).filter(|_| matches!(body, Body::Ack(_)));
+        self.backlog.check(now.moment, answered, &self.config)?;
         let quarters = quarters(&body);
         if quarters > 0 && !self.proofs.spend(from, quarters, now.moment) {
             return Err(Rejected::Flood);
@@ -83,7 +82,7 @@ impl Gossiper {
             self.refuse_if_beyond_belief(received, &body);
             return Err(Rejected::Unbelievable);
         }
-        self.see_at(sender, from);
+        self.addresses().see_at(sender, from);
         self.detection(now).hear_any();
         match body {
             Body::Syn(syn) => self.receive_syn(received, &syn),
@@ -111,7 +110,7 @@ impl Gossiper {
         let refuses =
             matches!(body, Body::Syn(_)) && sender.head.generation > bounds::highest_generation(now.wall);
         if refuses {
-            let others = self.some_live_addresses(3);
+            let others = self.partner_chooser().some_live_addresses(3);
             self.transmit(from, exchange, Body::Refusal(Refusal { clock: now.wall, others }));
         }
         refuses
@@ -128,7 +127,7 @@ impl Gossiper {
             // One of the two, not both: together they might exceed what an address gets before it has shown that it is
             // there.
             if !self.refuse_if_beyond_belief(received, body) {
-                self.look_for_namesake(now, from);
+                self.name_checker().look_for_namesake(now, from);
             }
             return Rejected::OwnName;
         };
@@ -153,7 +152,7 @@ impl Gossiper {
         self.hear_evidence(now, sender.id, &syn.evidence);
         self.hear_lines(now, &syn.lines);
         let window = syn.window.iter().flat_map(|window| &window.lines);
-        self.compare_with_peer(now, sender.id, window.chain(&syn.lines));
+        self.staleness_tracker().compare_with_peer(now, sender.id, window.chain(&syn.lines));
         self.on_reported_rejections(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
@@ -165,11 +164,11 @@ impl Gossiper {
             if is_idle { self.signs_for_equal(now, sender) } else { self.signs(now, Some(sender)) };
         signs.evidence.splice(..0, self.rules(now.moment).missed(&syn.unreachable));
         let is_proved = self.proofs.is_proved(from, now.moment);
-        let is_peer = is_proved && self.is_live_at(sender.id, from);
+        let is_peer = is_proved && self.routes().is_live_at(sender.id, from);
         if is_peer {
             signs.share = self.flow.share_with(syn.share, now.moment);
         }
-        let (line, datagram) = (line_of(sender), self.room_to(Some(sender.id)));
+        let (line, datagram) = (line_of(sender), self.routes().room_to(Some(sender.id)));
         let allowed = if is_proved { usize::MAX } else { self.allowance(received) };
         // A node that knows no other one and was never answered cannot tell two cases apart: no node runs, or none
         // believes its generation (G3).
@@ -178,7 +177,7 @@ impl Gossiper {
         let asks = syn.is_pull || is_alone;
         let room = datagram.min(if asks { allowed - allowed / 3 } else { allowed });
         let before = if is_proved { self.budget.parts } else { 0 };
-        let (outdated, remaining) = self.outdated_to_report(now.moment, room);
+        let (outdated, remaining) = self.gaps().outdated_to_report(now.moment, room);
         let sizes = Room { ack: remaining, datagram, before };
         let Answer { before, mut ack, is_behind, is_cut, is_late } =
             digest::ack(&self.cluster, &line, syn, signs, &mut self.rng, now.moment, sizes);
@@ -186,7 +185,7 @@ impl Gossiper {
             ack.cookie = Some(self.proofs.cookie(from, now.moment));
         }
         // The room kept for the greeting is an upper bound that leaves enough for this section.
-        ack.newcomer = self.newcomer_section(now);
+        ack.newcomer = self.join().newcomer_section(now);
         ack.outdated = outdated;
         if is_peer {
             self.flow.told(sender.id, is_late);
@@ -200,13 +199,6 @@ impl Gossiper {
         if is_behind && (pulls || is_alone) {
             self.repair(now, from, sender.id, datagram.min(allowed / 3));
         }
-    }
-
-    /// Whether `id` is live here, and known to be at `address`.
-    fn is_live_at(&self, id: NodeId, address: SocketAddr) -> bool {
-        let known = self.cluster.endpoint(id);
-        known.is_some_and(|known| known.address() == address)
-            && self.cluster.standing(id) == Some(MemberState::Live)
     }
 
     /// Whether this node has forgotten the node that `line` is of, and `line` does not show that it is back.
@@ -260,7 +252,7 @@ impl Gossiper {
             !is_mine && self.cluster.compare(line) == Ordering::Less && !(is_proved && is_large(line))
         };
         let lacking: Vec<DigestEntry> = shown.filter(lacks).copied().collect();
-        self.compare_with_peer(now, sender.id, &lacking);
+        self.staleness_tracker().compare_with_peer(now, sender.id, &lacking);
         self.compare_summaries(sender.id, push.summary);
         if gap || !lacking.is_empty() {
             lacking.iter().for_each(|line| self.ask_later(line));
@@ -269,7 +261,7 @@ impl Gossiper {
             self.clock.caught_up = now.moment;
         }
         if is_proved {
-            self.fetch(now, from, sender.id, &push.large, false);
+            self.transfers().fetch(now, from, sender.id, &push.large, false);
         }
     }
 
@@ -291,11 +283,11 @@ impl Gossiper {
         }
         self.hear_evidence(now, sender.id, &ack.evidence);
         self.hear_lines(now, &ack.lines);
-        self.compare_with_peer(now, sender.id, ack.lines.iter().chain(&ack.large));
+        self.staleness_tracker().compare_with_peer(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow.hear_share(ack.share, now.moment);
         let besides = self.explain(&exchange, &line_of(sender), ack);
         self.is_settled |= !self.wide;
-        let needs_everything = self.on_join_answer(now, sender, &exchange, ack);
+        let needs_everything = self.join().on_join_answer(now, sender, &exchange, ack);
         self.rejections.on_owner_answer(&line_of(sender));
         if !self.wide {
             self.sketched = 0;
@@ -308,13 +300,14 @@ impl Gossiper {
         }
         self.expect_strangers(now, &ack.deltas, &ack.lines, ack.has_much);
         let Brought { gap, .. } = self.apply(now, sender.id, Way::Round, &ack.deltas);
-        self.on_reported_outdated(now, &ack.outdated);
+        self.staleness_tracker().on_reported_outdated(now, &ack.outdated);
         for line in ack.lines.iter().chain([&line_of(sender)]) {
             self.ask_later(line);
         }
-        self.hear_confirmation(&line_of(sender), &exchange, ack);
-        let large = self.large_or_rejected(ack);
-        let fetches = self.fetch(now, exchange.to, sender.id, &large, ack.has_much || needs_everything);
+        self.departure().hear_confirmation(&line_of(sender), &exchange, ack);
+        let large = self.gaps().large_or_rejected(ack);
+        let fetches =
+            self.transfers().fetch(now, exchange.to, sender.id, &large, ack.has_much || needs_everything);
         // Of several datagrams, the last may come first. In the modes push and pull, it may take many rounds until this
         // node asks there again.
         let is_left = |line: &DigestEntry| self.cluster.compare(line) == Ordering::Less;
@@ -326,7 +319,7 @@ impl Gossiper {
         let has_more = ack.cookie.is_some() || (is_cut && !ack.deltas.is_empty() && !fetches);
         if has_more && self.budget.repeats > 0 {
             self.budget.repeats -= 1;
-            self.ask(now, exchange.to, exchange.with, ack.cookie, self.room_to(exchange.with));
+            self.ask(now, exchange.to, exchange.with, ack.cookie, self.routes().room_to(exchange.with));
         }
         Ok(())
     }
@@ -341,11 +334,12 @@ impl Gossiper {
         self.apply(now, sender.id, way, &news.deltas);
         news.large.iter().for_each(|line| self.rumors.forget(line.id));
         if self.proofs.is_proved(from, now.moment) {
-            let has_much =
-                news.has_much && self.is_live_at(sender.id, from) && self.proofs.spend(from, 4, now.moment);
-            self.fetch(now, from, sender.id, &news.large, has_much);
+            let has_much = news.has_much
+                && self.routes().is_live_at(sender.id, from)
+                && self.proofs.spend(from, 4, now.moment);
+            self.transfers().fetch(now, from, sender.id, &news.large, has_much);
         } else if self.budget.repairs > 0
-            && news.large.iter().any(|line| self.wants(now, line))
+            && news.large.iter().any(|line| self.transfers().wants(now, line))
             && self.proofs.spend(from, 4, now.moment)
         {
             // The answer to this repair will show that the sender is at its address. The repair is charged like a
@@ -387,7 +381,7 @@ impl Gossiper {
         let confirms = self.farewell.as_ref().is_some_and(|farewell| farewell.is_nearest(with));
         let parts = if confirms { Budget::OF_A_ROUND.parts } else { self.budget.parts };
         let more = if self.proofs.is_proved(to, now.moment) { parts } else { 0 };
-        let room = self.room_to(Some(with));
+        let room = self.routes().room_to(Some(with));
         let (all, is_late) = digest::ack2s(&self.cluster, lines, now.moment, room, 1 + more);
         all.last().into_iter().for_each(|news| self.note_told(now, with, &news.deltas));
         self.flow.told(with, is_late);
@@ -398,9 +392,10 @@ impl Gossiper {
     fn receive_refusal(&mut self, received: &Received, refusal: Refusal) -> Result<(), Rejected> {
         let now = received.now;
         let exchange = self.exchanges.end(received.exchange).ok_or(Rejected::Unsolicited)?;
-        self.contacts.remember(self.others(refusal.others));
+        self.contacts.remember(self.routes().others(refusal.others));
         // Two nodes have to agree on it, or all that can be asked if there are fewer.
-        let enough = self.contacts.neighbour_count().unwrap_or_else(|| self.askable(exchange.to)).min(2);
+        let enough =
+            self.contacts.neighbour_count().unwrap_or_else(|| self.routes().askable(exchange.to)).min(2);
         let own = self.cluster.own().generation();
         if exchange.generation != own {
             return Ok(());
@@ -408,13 +403,6 @@ impl Gossiper {
         let believable = self.owner.hear_refusal(exchange.to, refusal.clock, enough, own, now);
         self.take_generation(now, believable);
         Ok(())
-    }
-
-    /// How many addresses this node could ask for a second opinion, including `asked`.
-    fn askable(&self, asked: SocketAddr) -> usize {
-        let live = self.cluster.live().iter().filter_map(|&id| Some(self.cluster.endpoint(id)?.address()));
-        let told = self.contacts.seeds().iter().chain(self.contacts.remembered()).copied();
-        live.chain(told).chain([asked]).take(64).collect::<BTreeSet<_>>().len()
     }
 
     /// Lists an owner in the next exchange, if `theirs` shows that there is more of it than came.

@@ -3,14 +3,33 @@
 use super::Gossiper;
 use super::exchange::line_of;
 use crate::bounds;
+use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::digest_entry::DigestEntry;
 use crate::message::{Ack, Newcomer, Sender};
 use crate::name::NodeId;
+use crate::peers::contacts::Contacts;
+use crate::peers::joining::Joining;
 use crate::peers::joining::SEEDS_PER_ROUND;
 use crate::peers::pending::Exchange;
 use crate::time::Time;
+use crate::transfer::rejections::Rejections;
+use crate::transfer::streams::Streams;
 
 impl Gossiper {
+    /// Borrows what joining may change.
+    pub(super) fn join(&mut self) -> Join<'_> {
+        Join {
+            config: &self.config,
+            cluster: &self.cluster,
+            contacts: &self.contacts,
+            rejections: &self.rejections,
+            streams: &self.streams,
+            wide: self.wide,
+            joining: &mut self.joining,
+        }
+    }
+
     /// Sets whether this node founds a cluster by itself, so that newcomers may take its state for complete. By default
     /// it does if it has no seeds, neighbours or remembered addresses. A driver may know better, for example while the
     /// names of the seeds are not resolved. This has no effect once the node has joined.
@@ -25,14 +44,45 @@ impl Gossiper {
         self.joining.is_fetching()
     }
 
+    /// Asks some seeds in turn, while only newcomers answer. A round's own partners would find the few informed nodes
+    /// among many newcomers too late.
+    pub(super) fn search_for_informed_node(&mut self, now: Time) {
+        let Some(round) = self.joining.begin_round(now.moment, &self.config) else { return };
+        let seeds = [self.contacts.seeds(), self.contacts.remembered()].concat();
+        // Each newcomer starts at another seed, so that together they cover a long list soon.
+        let offset = usize::try_from(self.cluster.me().0 >> 48).unwrap_or_default() + round * SEEDS_PER_ROUND;
+        for turn in 0..seeds.len().min(SEEDS_PER_ROUND) {
+            let seed = seeds[(offset + turn) % seeds.len()];
+            // A SYN to a known live node is much shorter than one to a bare address.
+            let is_there = |id: &NodeId| self.routes().address_of(*id) == Some(seed);
+            let node = self.cluster.live().iter().copied().find(is_there);
+            self.begin_exchange(now, seed, node);
+        }
+    }
+}
+
+/// Tracks a newcomer's progress towards an informed node's state.
+pub(super) struct Join<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    contacts: &'a Contacts,
+    rejections: &'a Rejections,
+    streams: &'a Streams,
+    wide: bool,
+    joining: &'a mut Joining,
+}
+
+impl Join<'_> {
     /// What this node's ACKs say while it has not joined. A founder joins with its first ACK.
     pub(super) fn newcomer_section(&mut self, now: Time) -> Option<Newcomer> {
         let has_no_contacts = || self.contacts.seeds().is_empty() && self.contacts.remembered().is_empty();
-        if !self.has_joined() && !self.is_joining() && self.joining.is_founder.unwrap_or_else(has_no_contacts)
+        if !self.joining.has_joined()
+            && !self.joining.is_fetching()
+            && self.joining.is_founder.unwrap_or_else(has_no_contacts)
         {
             self.joining.finish();
         }
-        self.joining.newcomer(now.moment, &self.config)
+        self.joining.newcomer(now.moment, self.config)
     }
 
     /// Takes an ACK whose deltas are not applied yet, after `explain` has looked at it. Returns whether to fetch
@@ -44,14 +94,14 @@ impl Gossiper {
         exchange: &Exchange,
         ack: &Ack,
     ) -> bool {
-        if self.has_joined() {
+        if self.joining.has_joined() {
             return false;
         }
         let source = (sender.id, sender.head.generation);
         if let Some(newcomer) = ack.newcomer {
             let seeds = self.contacts.seeds().len() + self.contacts.remembered().len();
             let times = (exchange.sent, now.moment);
-            if !self.joining.on_newcomer_answer((source, newcomer), times, seeds, &self.config) {
+            if !self.joining.on_newcomer_answer((source, newcomer), times, seeds, self.config) {
                 return false;
             }
         } else {
@@ -68,27 +118,11 @@ impl Gossiper {
             };
             self.joining.add_target(named.filter(is_needed).collect());
         }
-        self.joining.is_overdue(now.moment, &self.config) && self.streams.is_idle()
+        self.joining.is_overdue(now.moment, self.config) && self.streams.is_idle()
     }
 
     /// Joins if this node holds all that a source held. Owners that it rejects do not keep it from that.
     pub(super) fn check_join_targets(&mut self) {
         self.joining.advance(|entry| self.cluster.compare(entry).is_ge() || self.rejections.is_own(entry.id));
-    }
-
-    /// Asks some seeds in turn, while only newcomers answer. A round's own partners would find the few informed nodes
-    /// among many newcomers too late.
-    pub(super) fn search_for_informed_node(&mut self, now: Time) {
-        let Some(round) = self.joining.begin_round(now.moment, &self.config) else { return };
-        let seeds = [self.contacts.seeds(), self.contacts.remembered()].concat();
-        // Each newcomer starts at another seed, so that together they cover a long list soon.
-        let offset = usize::try_from(self.cluster.me().0 >> 48).unwrap_or_default() + round * SEEDS_PER_ROUND;
-        for turn in 0..seeds.len().min(SEEDS_PER_ROUND) {
-            let seed = seeds[(offset + turn) % seeds.len()];
-            // A SYN to a known live node is much shorter than one to a bare address.
-            let is_there = |id: &NodeId| self.address_of(*id) == Some(seed);
-            let node = self.cluster.live().iter().copied().find(is_there);
-            self.begin_exchange(now, seed, node);
-        }
     }
 }

@@ -1,10 +1,9 @@
-//! What programs on the protocol may use of it. This page is all of that.
+//! The interface through which programs use the protocol.
 //!
-//! Requests, queries, topics and descriptions are such programs. Each has its data, its rules and its tests in a place of its
-//! own. What other nodes have to know of it stands in keys of its node's state. It begins to act by
-//! [`call`](Gossiper::call), and `programs.rs` tells it which of its keys changed, at any node. The fields of [`Gossiper`] are
-//! private to this folder, so the compiler keeps programs from all else.
+//! A program starts to act with [`call`](Gossiper::call), and `programs.rs` tells it which of its keys changed at any node.
+//! The fields of [`Gossiper`] are private to this folder, so a program can reach nothing else.
 
+use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,31 +11,30 @@ use super::Gossiper;
 use super::call::Received;
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::description::Descriptions;
 use crate::entry::{Key, WriteError};
 use crate::message::Body;
 use crate::name::NodeId;
 use crate::owner::{Reserve, Step, Write};
-use crate::query::Queries;
+use crate::programs::ProgramData;
 use crate::replica::Replica;
-use crate::request::Requests;
 use crate::rng::Rng;
 use crate::time::{Moment, Time};
 use crate::topic::topics::Topics;
 use crate::version::{Revision, Version};
 use crate::wire::size;
 
-/// The protocol, for a program that acts.
+/// The protocol, as the program with the data `P` sees it while it acts.
 #[derive(Debug)]
-pub(crate) struct Kernel<'a> {
+pub(crate) struct Kernel<'a, P> {
     /// The present time.
     pub now: Time,
     node: &'a mut Gossiper,
+    program: PhantomData<P>,
 }
 
-/// What programs read, and their own data.
+/// What a program may read, and its own data.
 #[derive(Debug)]
-pub(crate) struct Parts<'a> {
+pub(crate) struct Parts<'a, P> {
     /// The last time that this node was told.
     pub now: Moment,
     pub config: &'a Config,
@@ -45,10 +43,7 @@ pub(crate) struct Parts<'a> {
     pub cluster: &'a Cluster,
     /// This node's own state, as it will be once all that waits for the disk shows.
     pub own: &'a Replica,
-    pub requests: &'a mut Requests,
-    pub topics: &'a mut Topics,
-    pub queries: &'a mut Queries,
-    pub descriptions: &'a mut Descriptions,
+    pub data: &'a mut P,
 }
 
 /// The way to a node.
@@ -63,7 +58,7 @@ pub(crate) struct Route {
 
 impl Gossiper {
     /// Lets a program `act`, as a call of its own.
-    pub(crate) fn call<T>(&mut self, now: Time, act: impl FnOnce(&mut Kernel<'_>) -> T) -> T {
+    pub(crate) fn call<P, T>(&mut self, now: Time, act: impl FnOnce(&mut Kernel<'_, P>) -> T) -> T {
         self.enter(now);
         let done = act(&mut self.kernel(now));
         self.settle(now);
@@ -71,22 +66,19 @@ impl Gossiper {
     }
 
     /// The protocol, for a program that is told something within a call.
-    pub(super) fn kernel(&mut self, now: Time) -> Kernel<'_> {
-        Kernel { now, node: self }
+    pub(super) fn kernel<P>(&mut self, now: Time) -> Kernel<'_, P> {
+        Kernel { now, node: self, program: PhantomData }
     }
 
-    /// What programs read, and their own data.
-    pub(crate) fn parts(&mut self) -> Parts<'_> {
+    /// What a program may read, and its own data.
+    pub(crate) fn parts<P: ProgramData>(&mut self) -> Parts<'_, P> {
         Parts {
             now: self.clock.now,
             config: &self.config,
             rng: &mut self.rng,
             cluster: &self.cluster,
             own: self.owner.saving.drafted(self.cluster.own().replica()),
-            requests: &mut self.requests,
-            topics: &mut self.topics,
-            queries: &mut self.queries,
-            descriptions: &mut self.descriptions,
+            data: P::select(&mut self.programs),
         }
     }
 
@@ -97,13 +89,13 @@ impl Gossiper {
 
     /// What the program for topics keeps.
     pub(crate) fn topics(&self) -> &Topics {
-        &self.topics
+        &self.programs.topics
     }
 }
 
-impl Kernel<'_> {
-    /// What programs read, and their own data.
-    pub(crate) fn parts(&mut self) -> Parts<'_> {
+impl<P: ProgramData> Kernel<'_, P> {
+    /// What the program may read, and its own data.
+    pub(crate) fn parts(&mut self) -> Parts<'_, P> {
         self.node.parts()
     }
 
@@ -116,7 +108,7 @@ impl Kernel<'_> {
 
     /// Refuses if `key` does not show the `expected` write: see [`Request::expected`](crate::Request::expected).
     pub(crate) fn expect(&self, key: &Key, expected: Option<Revision>) -> Result<(), WriteError> {
-        self.node.expect(key, expected)
+        self.node.own_state().expect(key, expected)
     }
 
     /// Makes room for `write`, if it lacks some and tombstones can be collected. That takes a version.
@@ -126,7 +118,7 @@ impl Kernel<'_> {
 
     /// The revision of the next write.
     pub(crate) fn next_revision(&self) -> Revision {
-        self.node.next_revision()
+        self.node.own_state().next_revision()
     }
 
     /// Writes keys. What has to last shows once it is on disk.
@@ -148,8 +140,8 @@ impl Kernel<'_> {
     /// Deletes what is over, even while writes are limited, since that makes room. Keys that are gone already, and a lack of
     /// versions, do no harm.
     pub(crate) fn clear(&mut self, write: Write) {
-        if self.node.check(self.now, (&write, Reserve::Nothing), false).is_ok() {
-            let step = if self.node.is_ephemeral(&write) { Step::Present } else { Step::Write };
+        if self.node.own_state().check(self.now, (&write, Reserve::Nothing), false).is_ok() {
+            let step = if self.node.own_state().is_ephemeral(&write) { Step::Present } else { Step::Write };
             self.node.take(self.now, step(write));
         }
     }
@@ -158,8 +150,8 @@ impl Kernel<'_> {
 
     /// The way to `id`. `None` if the node is not known, or nothing can be sent there.
     pub(crate) fn route(&self, id: NodeId) -> Option<Route> {
-        let to = self.node.address_to_try(id)?;
-        let room = self.node.room_to(Some(id)) - size::GREETING;
+        let to = self.node.routes().address_to_try(id)?;
+        let room = self.node.routes().room_to(Some(id)) - size::GREETING;
         Some(Route { to, room, is_proved: self.node.proofs.is_proved(to, self.now.moment) })
     }
 
@@ -191,7 +183,9 @@ impl Kernel<'_> {
 
     /// This message answers one that was [sent](Self::send) to its sender. It may come from another address.
     pub(crate) fn prove(&mut self, received: &Received) {
-        for address in self.node.address_to_try(received.sender.id).into_iter().chain([received.from]) {
+        for address in
+            self.node.routes().address_to_try(received.sender.id).into_iter().chain([received.from])
+        {
             self.node.proofs.check_number(address, received.exchange, self.now.moment);
         }
     }

@@ -29,7 +29,9 @@ impl Gossiper {
     /// A message came from `sender` itself. This is the freshest sign of life there can be.
     pub(super) fn hear(&mut self, now: Time, sender: Sender) {
         self.detector.company.listen_to(sender.id);
-        if !self.is_reading_backlog(now.moment) && !self.hear_life(now, sender.id, sender.head, now.moment) {
+        if !self.backlog.is_pending(now.moment, &self.config)
+            && !self.hear_life(now, sender.id, sender.head, now.moment)
+        {
             self.detection(now).hear_directly(sender.id, sender.head);
         }
     }
@@ -42,7 +44,7 @@ impl Gossiper {
                 self.drop_for("unbelievable");
             } else if line.id == self.cluster.me() {
                 self.hear_of_myself(now, head);
-            } else if !self.is_reading_backlog(now.moment) {
+            } else if !self.backlog.is_pending(now.moment, &self.config) {
                 self.hear_life(now, line.id, head, now.moment - line.age);
             }
         }
@@ -51,7 +53,7 @@ impl Gossiper {
     /// Takes short heartbeats from a node that holds the same as this one.
     pub(super) fn hear_beats(&mut self, now: Time, run: &ShortHeartbeats) {
         for (place, beat) in (run.first as usize..).zip(&run.beats) {
-            if let Some(head) = self.head_of(place, beat) {
+            if let Some(head) = self.heartbeat_relay().head_of(place, beat) {
                 self.hear_heads(now, std::slice::from_ref(&head));
             }
         }
@@ -98,7 +100,7 @@ impl Gossiper {
                 self.hear_of_my_end(now, end);
             } else if delta.owner == self.cluster.me() {
                 if let Some(who) = &delta.introduction {
-                    self.hear_of_namesake(now, delta.generation, who.address);
+                    self.name_checker().hear_of_namesake(now, delta.generation, who.address);
                 }
                 if flaw!(Overwritten) {
                     let limits = Limits { keys: self.config.max_keys, bytes: self.config.max_bytes };
@@ -107,8 +109,12 @@ impl Gossiper {
                 self.hear_of_my_state(delta.generation, delta.through);
             } else {
                 self.apply_to_other(now, from, delta, &mut brought);
-                self.see_copy(delta, way);
-                self.compare_with_peer(now, from, [&DigestEntry { max: delta.max, ..line }]);
+                self.programs.queries.count_copy(delta, way);
+                self.staleness_tracker().compare_with_peer(
+                    now,
+                    from,
+                    [&DigestEntry { max: delta.max, ..line }],
+                );
             }
         }
         brought
@@ -153,7 +159,7 @@ impl Gossiper {
         let learned = if self.is_long_gone(delta) {
             Learned::Refused("forgotten")
         } else {
-            self.cluster.apply(&self.bounded(delta), now.moment, floor)
+            self.cluster.apply(&self.retention().bounded(delta), now.moment, floor)
         };
         let is_unreachable = delta.introduction.as_ref().is_some_and(|who| who.is_unreachable);
         let changes = match learned {
@@ -164,7 +170,7 @@ impl Gossiper {
             Learned::Nothing => return,
             Learned::Refused(reason) => {
                 self.rumors.forget(id);
-                brought.rejected |= self.on_refused_delta(now, delta, reason);
+                brought.rejected |= self.rejection_tracker().on_refused_delta(now, delta, reason);
                 return self.drop_for(reason);
             }
             Learned::Gap => {
@@ -174,7 +180,7 @@ impl Gossiper {
             Learned::Newcomer(changes) => {
                 self.say(now, id, EventKind::Joined);
                 self.detection(now).judge_newcomer(id, is_unreachable);
-                self.look_whether_it_is_reached(id);
+                self.addresses().look_whether_it_is_reached(id);
                 self.see_life_begin(id, delta.max);
                 changes
             }
@@ -182,13 +188,13 @@ impl Gossiper {
                 if !flaw!(RestartUntold) {
                     self.say(now, id, EventKind::Restarted);
                 }
-                self.look_where_it_is_now(id);
+                self.addresses().look_where_it_is_now(id);
                 self.detection(now).judge_restart(id, is_unreachable);
                 self.see_life_begin(id, delta.max);
                 changes
             }
             Learned::News(changes) => {
-                self.see_news(id);
+                self.programs.topics.see_state(&self.cluster, id);
                 changes
             }
             Learned::Forgotten(certificate) => return self.forget(now, id, certificate),
@@ -196,7 +202,7 @@ impl Gossiper {
         self.streams.help(id);
         self.rejections.on_update(&self.cluster, id);
         brought.news = true;
-        self.heat(now, &before, from);
+        self.rumor_handler().heat(now, &before, from);
         self.hear_changes(now, id, changes);
         let departed = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed());
         if departed && self.cluster.standing(id) != Some(MemberState::Departed) {

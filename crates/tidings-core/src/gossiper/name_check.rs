@@ -5,15 +5,39 @@ use std::net::SocketAddr;
 use super::Gossiper;
 use super::call::Received;
 use crate::bounds;
+use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::message::{Body, Namesake, ProcessId};
 use crate::name::NodeId;
+use crate::outbox::Outbox;
+use crate::owner::Owner;
+use crate::peers::contacts::Contacts;
+use crate::peers::name_check::NameCheck;
 use crate::peers::name_check::{Answerer, Conflict, Question};
+use crate::peers::proof::Proofs;
+use crate::rng::Rng;
 use crate::snapshot::MemberState;
+use crate::time::Moment;
 use crate::time::Time;
 use crate::transport::Rejected;
 use crate::version::{Generation, Heartbeat};
 
 impl Gossiper {
+    /// Borrows what the name check may change.
+    pub(super) fn name_checker(&mut self) -> NameChecker<'_> {
+        NameChecker {
+            config: &self.config,
+            cluster: &self.cluster,
+            owner: &self.owner,
+            name_check: &mut self.name_check,
+            contacts: &mut self.contacts,
+            proofs: &mut self.proofs,
+            next_round: &mut self.clock.next,
+            rng: &mut self.rng,
+            outbox: &mut self.outbox,
+        }
+    }
+
     /// The other process that has this node's name, if this node gave way to it. It then takes no part any more.
     #[must_use]
     pub fn conflict(&self) -> Option<Conflict> {
@@ -32,11 +56,26 @@ impl Gossiper {
     pub fn has_begun(&self) -> bool {
         self.owner.is_announced && self.name_check.is_settled()
     }
+}
 
+/// Asks and answers whether another process uses a name.
+pub(super) struct NameChecker<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    owner: &'a Owner,
+    name_check: &'a mut NameCheck,
+    contacts: &'a mut Contacts,
+    proofs: &'a mut Proofs,
+    next_round: &'a mut Moment,
+    rng: &'a mut Rng,
+    outbox: &'a mut Outbox,
+}
+
+impl NameChecker<'_> {
     /// Looks for another process of this name before this one takes part.
     pub(super) fn search(&mut self, now: Time) {
         let was_settled = self.name_check.is_settled();
-        let questions = self.name_check.search(&self.contacts, &mut self.rng, now.moment);
+        let questions = self.name_check.search(self.contacts, self.rng, now.moment);
         self.begin_if_settled(now, was_settled);
         questions.into_iter().for_each(|question| self.ask_who(question));
     }
@@ -44,20 +83,20 @@ impl Gossiper {
     /// Begins a round at once, if the search is over that was not before.
     fn begin_if_settled(&mut self, now: Time, was_settled: bool) {
         if !was_settled && self.name_check.is_settled() {
-            self.clock.next = now.moment;
+            *self.next_round = now.moment;
         }
     }
 
     fn ask_who(&mut self, (number, address): Question) {
         let process = self.name_check.process();
-        self.transmit(address, number, Body::Who(process));
+        self.outbox.send(self.cluster, address, number, Body::Who(process));
     }
 
     /// Asks `address` who uses this node's name. Another process used the name from there, or a node said that one is
     /// there.
     pub(super) fn look_for_namesake(&mut self, now: Time, address: SocketAddr) {
         if address != self.cluster.own().address() {
-            let question = self.name_check.look_into(&mut self.rng, address, now.moment);
+            let question = self.name_check.look_into(self.rng, address, now.moment);
             question.into_iter().for_each(|question| self.ask_who(question));
         }
     }
@@ -103,7 +142,7 @@ impl Gossiper {
             self.name_check.answer(self.cluster.own().head(), (sender.head, process))
         };
         if self.owner.is_announced {
-            self.transmit(from, exchange, Body::Namesake(answer));
+            self.outbox.send(self.cluster, from, exchange, Body::Namesake(answer));
         }
         Ok(())
     }
@@ -134,7 +173,7 @@ impl Gossiper {
         let is_namesake = sender.id == self.cluster.me();
         let own = (self.cluster.own().head(), self.cluster.own().address());
         let answerer = Answerer { is_namesake, head: sender.head, address: from };
-        let heard = self.name_check.hear(&mut self.rng, exchange, own, (answerer, namesake), now.moment);
+        let heard = self.name_check.hear(self.rng, exchange, own, (answerer, namesake), now.moment);
         let question = heard.ok_or(Rejected::Unsolicited)?;
         question.into_iter().for_each(|question| self.ask_who(question));
         self.begin_if_settled(now, was_settled);

@@ -2,40 +2,44 @@
 
 use super::Gossiper;
 use crate::bounds;
+use crate::cluster::Cluster;
 use crate::cluster::recent;
+use crate::config::Config;
 use crate::entry::{Key, WriteError};
 use crate::event::EventKind;
 use crate::name::NodeId;
+use crate::owner::Owner;
+use crate::owner::tombstones::Collector;
 use crate::owner::{Reserve, Step, Write};
 use crate::replica::{self, Replica};
 use crate::time::{Moment, Time};
+use crate::topic::topics::Topics;
 use crate::version::{Generation, Heartbeat, NOTHING, Revision, Version};
 
 impl Gossiper {
+    /// Returns this node's own state.
+    pub(super) fn own_state(&self) -> OwnState<'_> {
+        OwnState {
+            config: &self.config,
+            cluster: &self.cluster,
+            owner: &self.owner,
+            collector: &self.collector,
+            topics: &self.programs.topics,
+        }
+    }
+
     /// Writes what the protocol may write, which includes reserved keys. What ends with this life of the node need not
     /// be on disk, and does not wait for it.
     pub(super) fn put(&mut self, now: Time, write: Write) -> Result<Version, WriteError> {
         if self.farewell.is_some() {
             return Err(WriteError::Leaving);
         }
-        let is_present = self.is_ephemeral(&write) && !flaw!(PresentWaits);
+        let is_present = self.own_state().is_ephemeral(&write) && !flaw!(PresentWaits);
         let reserve = if is_present { Reserve::Ephemeral } else { Reserve::Nothing };
         self.make_room(now, &write, reserve)?;
         let bytes = write.iter().map(|(key, entry)| replica::weight(key, entry.value.as_ref())).sum();
         self.flow.admit(bytes, now.moment).map_err(|wait| WriteError::Busy { wait })?;
         Ok(self.take(now, if is_present { Step::Present(write) } else { Step::Write(write) }))
-    }
-
-    /// Whether all that `write` changes is ephemeral, before and after. So the disk has nothing of it.
-    pub(super) fn is_ephemeral(&self, write: &Write) -> bool {
-        let own = self.own_draft();
-        write.iter().all(|(key, entry)| {
-            let before = own.entry(key.as_str()).filter(|before| before.value.is_some());
-            match &entry.value {
-                Some(_) => entry.is_ephemeral && before.is_none_or(|before| before.is_ephemeral),
-                None => before.is_some_and(|before| before.is_ephemeral),
-            }
-        })
     }
 
     /// Says something of this node's present. That shows at once, and is saved as soon as the disk takes it.
@@ -54,52 +58,15 @@ impl Gossiper {
 
     /// Checks `write`, and collects tombstones first if that makes room for it.
     pub(super) fn make_room(&mut self, now: Time, write: &Write, reserve: Reserve) -> Result<(), WriteError> {
-        let checked = self.check(now, (write, reserve), false);
-        let is_full = checked.as_ref().err().is_some_and(|refused| self.may_make_room(now, refused));
-        if !is_full || self.farewell.is_some() || self.check(now, (write, reserve), true).is_err() {
+        let checked = self.own_state().check(now, (write, reserve), false);
+        let is_full =
+            checked.as_ref().err().is_some_and(|refused| self.own_state().may_make_room(now, refused));
+        if !is_full || self.farewell.is_some() || self.own_state().check(now, (write, reserve), true).is_err()
+        {
             return checked;
         }
         self.collect(now);
-        self.check(now, (write, reserve), false)
-    }
-
-    /// Checks `write` against all bounds but flow control. If `collects`, it comes after a collection of tombstones.
-    pub(super) fn check(
-        &self,
-        now: Time,
-        write: (&Write, Reserve),
-        collects: bool,
-    ) -> Result<(), WriteError> {
-        let own = (self.cluster.own().replica(), self.budget_of_programs(now));
-        self.owner.check(&self.config, own, write, collects, now.wall)
-    }
-
-    /// Refuses if `key` of this node does not show the `expected` write. With [`NOTHING`], the key must show nothing.
-    /// With `None`, it may show anything. A write of an earlier life counts if this one began with it: whoever holds a
-    /// lease keeps it while its owner restarts.
-    pub(super) fn expect(&self, key: &Key, expected: Option<Revision>) -> Result<(), WriteError> {
-        let own = self.own_draft();
-        let shown = own.entry(key.as_str()).filter(|entry| entry.value.is_some());
-        let current = shown.map(|entry| (own.generation(), entry.version));
-        let is_shown = |expected: Revision| {
-            let still = current.is_some_and(|(_, version)| version == expected.1);
-            expected == current.unwrap_or(NOTHING) || (still && self.owner.began_with(expected))
-        };
-        if expected.is_none_or(is_shown) {
-            return Ok(());
-        }
-        Err(WriteError::Conflict { key: key.clone(), current })
-    }
-
-    /// The revision of this node's next write.
-    pub(super) fn next_revision(&self) -> Revision {
-        let own = self.cluster.own().replica();
-        (own.generation(), self.owner.saving.next_version(own))
-    }
-
-    /// This node's own state, as it will be once all that waits for the disk shows.
-    pub(super) fn own_draft(&self) -> &Replica {
-        self.owner.saving.drafted(self.cluster.own().replica())
+        self.own_state().check(now, (write, reserve), false)
     }
 
     /// Makes `step` show once it is saved, or at once if it need not wait for that. Returns its version.
@@ -124,7 +91,7 @@ impl Gossiper {
             }
         };
         self.cluster.change_own(|own| step.change(own, version));
-        self.heat(now, &before, before.id);
+        self.rumor_handler().heat(now, &before, before.id);
         self.hear_changes(now, self.cluster.me(), changes);
         let has_tombstones = self.cluster.own().replica().tombstones() > 0;
         self.collector.wrote(has_tombstones, now.moment);
@@ -139,8 +106,8 @@ impl Gossiper {
         self.cluster.change_own(|own| own.begin_life(generation));
         self.owner.begin_life(generation, last);
         self.look_for_tombstones(now);
-        self.begin_life_of_programs(generation);
-        self.heat(now, &before, me);
+        self.programs.begin_life(generation);
+        self.rumor_handler().heat(now, &before, me);
         let own = self.cluster.own_mut();
         (own.heartbeat, own.authored) = (Heartbeat(0), now.moment);
         self.say(now, me, EventKind::Restarted);
@@ -173,7 +140,7 @@ impl Gossiper {
     /// clock decides.
     pub(super) fn expire(&mut self, now: Time) {
         self.cluster.expire_certificates(now.moment);
-        if self.next_expiry() > now.moment {
+        if self.own_state().next_expiry() > now.moment {
             return; // As mostly.
         }
         let gone = self.cluster.expire(now.moment);
@@ -183,11 +150,6 @@ impl Gossiper {
         // This comes first, since later writes follow it.
         gone.iter().for_each(|(id, gone)| self.hear_changes(now, *id, gone.clone()));
         self.look_for_tombstones(now);
-    }
-
-    /// When the next value expires.
-    pub(super) fn next_expiry(&self) -> Moment {
-        self.cluster.next_expiry().min(self.owner.saving.next_expiry())
     }
 
     /// Drops the ephemeral values of `id`, whose life is over.
@@ -214,15 +176,82 @@ impl Gossiper {
         self.take(now, Step::Collect);
     }
 
+    /// Checks whether there are tombstones. New ones age from now on.
+    pub(super) fn look_for_tombstones(&mut self, now: Time) {
+        let has_some = self.cluster.own().replica().tombstones() > 0;
+        self.collector.look(has_some, now.moment);
+    }
+}
+
+/// Answers questions about this node's own state, including writes that still wait for the disk.
+pub(super) struct OwnState<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    owner: &'a Owner,
+    collector: &'a Collector,
+    topics: &'a Topics,
+}
+
+impl<'a> OwnState<'a> {
+    /// Whether all that `write` changes is ephemeral, before and after. So the disk has nothing of it.
+    pub(super) fn is_ephemeral(&self, write: &Write) -> bool {
+        let own = self.own_draft();
+        write.iter().all(|(key, entry)| {
+            let before = own.entry(key.as_str()).filter(|before| before.value.is_some());
+            match &entry.value {
+                Some(_) => entry.is_ephemeral && before.is_none_or(|before| before.is_ephemeral),
+                None => before.is_some_and(|before| before.is_ephemeral),
+            }
+        })
+    }
+
+    /// Checks `write` against all bounds but flow control. If `collects`, it comes after a collection of tombstones.
+    pub(super) fn check(
+        &self,
+        now: Time,
+        write: (&Write, Reserve),
+        collects: bool,
+    ) -> Result<(), WriteError> {
+        let own = (self.cluster.own().replica(), self.topics.size(self.config, now.moment));
+        self.owner.check(self.config, own, write, collects, now.wall)
+    }
+
+    /// Refuses if `key` of this node does not show the `expected` write. With [`NOTHING`], the key must show nothing.
+    /// With `None`, it may show anything. A write of an earlier life counts if this one began with it: whoever holds a
+    /// lease keeps it while its owner restarts.
+    pub(super) fn expect(&self, key: &Key, expected: Option<Revision>) -> Result<(), WriteError> {
+        let own = self.own_draft();
+        let shown = own.entry(key.as_str()).filter(|entry| entry.value.is_some());
+        let current = shown.map(|entry| (own.generation(), entry.version));
+        let is_shown = |expected: Revision| {
+            let still = current.is_some_and(|(_, version)| version == expected.1);
+            expected == current.unwrap_or(NOTHING) || (still && self.owner.began_with(expected))
+        };
+        if expected.is_none_or(is_shown) {
+            return Ok(());
+        }
+        Err(WriteError::Conflict { key: key.clone(), current })
+    }
+
+    /// The revision of this node's next write.
+    pub(super) fn next_revision(&self) -> Revision {
+        let own = self.cluster.own().replica();
+        (own.generation(), self.owner.saving.next_version(own))
+    }
+
+    /// This node's own state, as it will be once all that waits for the disk shows.
+    pub(super) fn own_draft(&self) -> &'a Replica {
+        self.owner.saving.drafted(self.cluster.own().replica())
+    }
+
     /// Whether `refused` is for lack of room, and tombstones may be collected now to make some.
     pub(super) fn may_make_room(&self, now: Time, refused: &WriteError) -> bool {
         let is_full = matches!(refused, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
         is_full && self.collector.may_be_early(now.moment, 10 * self.config.interval)
     }
 
-    /// Checks whether there are tombstones. New ones age from now on.
-    pub(super) fn look_for_tombstones(&mut self, now: Time) {
-        let has_some = self.cluster.own().replica().tombstones() > 0;
-        self.collector.look(has_some, now.moment);
+    /// When the next value expires.
+    pub(super) fn next_expiry(&self) -> Moment {
+        self.cluster.next_expiry().min(self.owner.saving.next_expiry())
     }
 }

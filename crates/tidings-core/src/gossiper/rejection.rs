@@ -2,14 +2,16 @@
 
 use super::Gossiper;
 use crate::bounds;
+use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::delta::Delta;
 use crate::digest_entry::DigestEntry;
-use crate::message::Ack;
 use crate::name::NodeName;
+use crate::peers::joining::Joining;
 use crate::snapshot::MemberState;
 use crate::time::Time;
+use crate::transfer::rejections::Rejections;
 use crate::transfer::rejections::{RejectedOwner, RejectionCause};
-use crate::wire::size;
 
 /// How many rejected or outdated owners a message reports.
 pub(super) const REPORTED: usize = 4;
@@ -17,6 +19,16 @@ pub(super) const REPORTED: usize = 4;
 const REPORT_GRACE: u32 = 10;
 
 impl Gossiper {
+    /// Borrows what the tracking of rejections may change.
+    pub(super) fn rejection_tracker(&mut self) -> RejectionTracker<'_> {
+        RejectionTracker {
+            config: &self.config,
+            cluster: &self.cluster,
+            rejections: &mut self.rejections,
+            joining: &mut self.joining,
+        }
+    }
+
     /// The owners whose updates this node rejects, sorted by name. What it shows of them is out of date.
     #[must_use]
     pub fn rejected_owners(&self) -> Vec<RejectedOwner> {
@@ -26,6 +38,40 @@ impl Gossiper {
         owners
     }
 
+    /// Asks the owners for the updates that a peer rejects. This node then either has them, or rejects them itself.
+    pub(super) fn on_reported_rejections(&mut self, now: Time, reported: &[DigestEntry]) {
+        for entry in reported.iter().take(REPORTED) {
+            let is_live = self.cluster.standing(entry.id) == Some(MemberState::Live);
+            if !is_live || self.rejections.is_own(entry.id) || !lacks(&self.cluster, now, entry) {
+                continue;
+            }
+            let Some(name) = self.cluster.endpoint(entry.id).map(|owner| owner.name().clone()) else {
+                continue;
+            };
+            self.rejections.add_report(name, *entry, now.moment + REPORT_GRACE * self.config.interval);
+            self.ask_later(entry);
+            self.outbox.concerned.insert(entry.id);
+        }
+    }
+}
+
+/// Returns whether `entry` is a plausible state of another node, which `cluster` has not reached.
+pub(super) fn lacks(cluster: &Cluster, now: Time, entry: &DigestEntry) -> bool {
+    entry.id != cluster.me()
+        && entry.certificate().is_none()
+        && bounds::is_believable_line(now.wall, entry)
+        && cluster.compare(entry).is_lt()
+}
+
+/// Records the updates that exceed this node's limits.
+pub(super) struct RejectionTracker<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    rejections: &'a mut Rejections,
+    joining: &'a mut Joining,
+}
+
+impl RejectionTracker<'_> {
     /// Records that `delta` was refused for `reason`. Returns whether that was because of this node's limits.
     pub(super) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
         self.joining.advance(|entry| entry.id == delta.owner);
@@ -57,73 +103,8 @@ impl Gossiper {
     ) {
         let known = self.cluster.endpoint(missing.id).map(|endpoint| endpoint.name().clone());
         let name = known.or(introduced).filter(|name| name.id() == missing.id);
-        if let Some(name) = name.filter(|_| self.lacks(now, &missing)) {
-            self.rejections.add(&self.cluster, RejectedOwner { name, cause }, missing, now.moment);
+        if let Some(name) = name.filter(|_| lacks(self.cluster, now, &missing)) {
+            self.rejections.add(self.cluster, RejectedOwner { name, cause }, missing, now.moment);
         }
-    }
-
-    /// Whether `entry` is a believable state of another node, which this node has not reached.
-    pub(super) fn lacks(&self, now: Time, entry: &DigestEntry) -> bool {
-        entry.id != self.cluster.me()
-            && entry.certificate().is_none()
-            && bounds::is_believable_line(now.wall, entry)
-            && self.cluster.compare(entry).is_lt()
-    }
-
-    /// The rejections to report in a SYN of at most `room` bytes, in turn, and the room that they leave.
-    ///
-    /// Nodes do not relay what they reject. Without these reports, a node would notice the fault only when it happens
-    /// to gossip with the owner, which takes minutes in a large cluster.
-    pub(super) fn rejections_to_report(&self, room: usize) -> (Vec<DigestEntry>, usize) {
-        let current = self.rejections.current(&self.cluster, self.clock.now).map(|(_, missing)| missing);
-        self.select_reports(current.filter(|entry| self.cluster.endpoint(entry.id).is_some()).collect(), room)
-    }
-
-    /// Returns those of `entries` whose turn it is, unless they would crowd a message of `room` bytes, and the room left.
-    pub(super) fn select_reports(
-        &self,
-        mut entries: Vec<DigestEntry>,
-        room: usize,
-    ) -> (Vec<DigestEntry>, usize) {
-        let Some(turn) = self.cluster.round().checked_rem(entries.len() as u64) else {
-            return (entries, room);
-        };
-        entries.rotate_left(usize::try_from(turn).unwrap_or_default());
-        entries.truncate(REPORTED);
-        let len = size::LIST + entries.iter().map(size::line).sum::<usize>();
-        if len <= room / 3 { (entries, room - len) } else { (Vec::new(), room) }
-    }
-
-    /// Asks the owners for the updates that a peer rejects. This node then either has them, or rejects them itself.
-    pub(super) fn on_reported_rejections(&mut self, now: Time, reported: &[DigestEntry]) {
-        for entry in reported.iter().take(REPORTED) {
-            let is_live = self.cluster.standing(entry.id) == Some(MemberState::Live);
-            if !is_live || self.rejections.is_own(entry.id) || !self.lacks(now, entry) {
-                continue;
-            }
-            let Some(name) = self.cluster.endpoint(entry.id).map(|owner| owner.name().clone()) else {
-                continue;
-            };
-            self.rejections.add_report(name, *entry, now.moment + REPORT_GRACE * self.config.interval);
-            self.ask_later(entry);
-            self.outbox.concerned.insert(entry.id);
-        }
-    }
-
-    /// The owners to fetch by stream after `ack`. A rejected owner may fit again only as a whole, and not datagram by
-    /// datagram: see [`Backlog`](crate::transfer::backlog::Backlog).
-    pub(super) fn large_or_rejected(&self, ack: &Ack) -> Vec<DigestEntry> {
-        let is_rejected = |delta: &&Delta| {
-            delta.through < delta.max
-                && self.rejections.is_own(delta.owner)
-                && self.cluster.endpoint(delta.owner).is_some()
-                && ack.large.iter().all(|large| large.id != delta.owner)
-        };
-        let rejected = ack.deltas.iter().filter(is_rejected);
-        ack.large
-            .iter()
-            .copied()
-            .chain(rejected.map(|delta| DigestEntry { max: delta.max, ..delta.line() }))
-            .collect()
     }
 }

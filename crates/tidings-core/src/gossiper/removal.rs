@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use super::Gossiper;
 use crate::bounds;
+use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::death_certificate::DeathCertificate;
 use crate::delta::{Delta, Span};
 use crate::digest_entry::DigestEntry;
@@ -16,6 +18,7 @@ use crate::name::{NodeId, NodeName};
 use crate::outbox;
 use crate::snapshot::{Forgotten, MemberState};
 use crate::time::{Moment, Time};
+use crate::topic::topics::Topics;
 use crate::version::{Heartbeat, HeartbeatState};
 
 /// What [`Gossiper::remove`] did.
@@ -55,6 +58,11 @@ pub enum RemoveError {
 }
 
 impl Gossiper {
+    /// Returns the rules for forgetting nodes.
+    pub(super) fn retention(&self) -> Retention<'_> {
+        Retention { config: &self.config, cluster: &self.cluster }
+    }
+
     /// Forgets a node that no longer runs: here, and everywhere as the death certificate spreads. If the node still
     /// runs, it joins again.
     ///
@@ -83,11 +91,11 @@ impl Gossiper {
         }
         let quiet =
             self.cluster.endpoint(id).map_or(Duration::ZERO, |known| now.moment.since(known.authored));
-        let Some(certificate) = self.certificate_of(id, now.moment) else {
+        let Some(certificate) = self.retention().certificate_of(id, now.moment) else {
             return Err(RemoveError::Unknown { node });
         };
         self.forget(now, id, certificate);
-        let remembered_for = self.remembered_for();
+        let remembered_for = self.retention().remembered_for();
         Ok(Removed { was: Some(member.standing), quiet, keys: member.keys, remembered_for })
     }
 
@@ -97,40 +105,11 @@ impl Gossiper {
         if self.detector.is_on_hold(now.moment) {
             return;
         }
-        for id in self.long_gone(now.moment) {
-            if let Some(certificate) = self.certificate_of(id, now.moment) {
+        for id in self.retention().long_gone(now.moment) {
+            if let Some(certificate) = self.retention().certificate_of(id, now.moment) {
                 self.forget(now, id, certificate);
             }
         }
-    }
-
-    fn long_gone(&self, now: Moment) -> Vec<NodeId> {
-        let gone =
-            [MemberState::Unreachable, MemberState::Departed].map(|standing| self.cluster.roll(standing));
-        let is_over = |id: &NodeId| self.forgotten_in(*id, now).is_some_and(|left| left.is_zero());
-        gone.concat().into_iter().filter(is_over).collect()
-    }
-
-    /// How long it takes until `id` is forgotten, if nothing is heard of it. `None` if it is live or not known.
-    pub(super) fn forgotten_in(&self, id: NodeId, now: Moment) -> Option<Duration> {
-        let endpoint = self.cluster.endpoint(id)?;
-        let is_gone =
-            matches!(endpoint.seat.standing(), Some(MemberState::Unreachable | MemberState::Departed));
-        is_gone.then(|| self.config.forgets_after().saturating_sub(now.since(endpoint.authored)))
-    }
-
-    /// How long a death certificate lasts. Stale peers forget the node by themselves before it ends.
-    fn remembered_for(&self) -> Duration {
-        2 * self.config.forgets_after()
-    }
-
-    fn certificate_of(&self, id: NodeId, now: Moment) -> Option<DeathCertificate> {
-        let endpoint = self.cluster.endpoint(id)?;
-        let (name, head) = (endpoint.name().clone(), endpoint.end());
-        let head =
-            if flaw!(Shortsighted) { HeartbeatState { heartbeat: Heartbeat(0), ..head } } else { head };
-        let entered = if flaw!(Shortsighted) { now - self.remembered_for() } else { now };
-        Some(DeathCertificate { name, head, entered, until: now + self.remembered_for() })
     }
 
     /// Forgets the known node `id`, and all that is believed of it.
@@ -138,30 +117,18 @@ impl Gossiper {
         let before = self.cluster.line(id);
         let kind = EventKind::Forgotten { remembered_for: certificate.until.since(now.moment) };
         let said = outbox::event(&self.cluster, now.wall, id, kind);
-        let open = self.open_topics(id);
+        let open = Topics::open_at(&self.cluster, id);
         if !self.cluster.forget(id, certificate, now.moment) {
             return self.drop_for("full");
         }
         self.outbox.events.extend(said);
         self.detector.forget(id);
-        self.forget_in_programs(id, open);
+        self.programs.forget(id, open);
         self.round_trips.forget(id);
         self.contacts.forget(id);
         self.paths.forget(id);
-        self.heat(now, &before, self.cluster.me());
-    }
-
-    /// `delta`, which is changed only if it is a death certificate. That then ends no later than this node's own ones
-    /// would.
-    pub(super) fn bounded<'a>(&self, delta: &'a Delta) -> Cow<'a, Delta> {
-        let longest = Moment::default() + self.remembered_for();
-        match &delta.span {
-            Span::Forgotten(certificate) if certificate.until > longest => {
-                let certificate = DeathCertificate { until: longest, ..certificate.clone() };
-                Cow::Owned(Delta::forgotten(delta.owner, certificate))
-            }
-            Span::Forgotten(_) | Span::After(_) | Span::Reset => Cow::Borrowed(delta),
-        }
+        let me = self.cluster.me();
+        self.rumor_handler().heat(now, &before, me);
     }
 
     /// Another node has forgotten a node that is believed to run here. If that node departed, this was its own
@@ -194,7 +161,9 @@ impl Gossiper {
     /// Tells the live node `id` that a later life of it was forgotten. Its clock went back, so it began in an earlier
     /// life, and has to begin another one above the forgotten life. It may gossip with no node but this one.
     fn tell_of_its_end(&mut self, id: NodeId, certificate: &DeathCertificate) {
-        let Some(address) = self.address_to_try(id).filter(|_| self.budget.repairs > 0) else { return };
+        let Some(address) = self.routes().address_to_try(id).filter(|_| self.budget.repairs > 0) else {
+            return;
+        };
         self.budget.repairs -= 1;
         let lines = vec![DigestEntry::certified(id, certificate.head)];
         let push = Push { summary: self.cluster.summary(), lines, ..Push::default() };
@@ -215,7 +184,7 @@ impl Gossiper {
         let me = self.cluster.me();
         let state = self.cluster.own_mut();
         (state.heartbeat, state.authored) = (Heartbeat(end.heartbeat.0 + 1), now.moment);
-        self.heat(now, &DigestEntry::unknown(me), me);
+        self.rumor_handler().heat(now, &DigestEntry::unknown(me), me);
     }
 
     /// How long the death certificate of `id` is still kept, if there is one.
@@ -241,6 +210,56 @@ impl DeathCertificate {
             heartbeat: Some(self.head.heartbeat).filter(|heartbeat| *heartbeat != DigestEntry::HIGHEST),
             forgotten_for: now.since(self.entered),
             remembered_for: self.until.since(now),
+        }
+    }
+}
+
+/// Answers when a node is forgotten, and how long its death certificate lasts.
+pub(super) struct Retention<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+}
+
+impl Retention<'_> {
+    fn long_gone(&self, now: Moment) -> Vec<NodeId> {
+        let gone =
+            [MemberState::Unreachable, MemberState::Departed].map(|standing| self.cluster.roll(standing));
+        let is_over = |id: &NodeId| self.forgotten_in(*id, now).is_some_and(|left| left.is_zero());
+        gone.concat().into_iter().filter(is_over).collect()
+    }
+
+    /// How long it takes until `id` is forgotten, if nothing is heard of it. `None` if it is live or not known.
+    pub(super) fn forgotten_in(&self, id: NodeId, now: Moment) -> Option<Duration> {
+        let endpoint = self.cluster.endpoint(id)?;
+        let is_gone =
+            matches!(endpoint.seat.standing(), Some(MemberState::Unreachable | MemberState::Departed));
+        is_gone.then(|| self.config.forgets_after().saturating_sub(now.since(endpoint.authored)))
+    }
+
+    /// How long a death certificate lasts. Stale peers forget the node by themselves before it ends.
+    fn remembered_for(&self) -> Duration {
+        2 * self.config.forgets_after()
+    }
+
+    fn certificate_of(&self, id: NodeId, now: Moment) -> Option<DeathCertificate> {
+        let endpoint = self.cluster.endpoint(id)?;
+        let (name, head) = (endpoint.name().clone(), endpoint.end());
+        let head =
+            if flaw!(Shortsighted) { HeartbeatState { heartbeat: Heartbeat(0), ..head } } else { head };
+        let entered = if flaw!(Shortsighted) { now - self.remembered_for() } else { now };
+        Some(DeathCertificate { name, head, entered, until: now + self.remembered_for() })
+    }
+
+    /// `delta`, which is changed only if it is a death certificate. That then ends no later than this node's own ones
+    /// would.
+    pub(super) fn bounded<'a>(&self, delta: &'a Delta) -> Cow<'a, Delta> {
+        let longest = Moment::default() + self.remembered_for();
+        match &delta.span {
+            Span::Forgotten(certificate) if certificate.until > longest => {
+                let certificate = DeathCertificate { until: longest, ..certificate.clone() };
+                Cow::Owned(Delta::forgotten(delta.owner, certificate))
+            }
+            Span::Forgotten(_) | Span::After(_) | Span::Reset => Cow::Borrowed(delta),
         }
     }
 }

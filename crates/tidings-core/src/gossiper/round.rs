@@ -1,28 +1,74 @@
 //! The steps of a round: raise the heartbeat, choose partners, begin exchanges.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::RoundTargets;
+use super::addresses::Routes;
 use super::exchange::line_of;
 use super::{Budget, Gossiper};
 use crate::bounds;
+use crate::cluster::Cluster;
 use crate::cluster::endpoint::EndpointState;
 use crate::cluster::sketch::Sketch;
+use crate::config::Config;
 use crate::config::Mode;
 use crate::digest::{self, Depth, LivenessNews, SynKind};
 use crate::digest_entry::HeartbeatEntry;
+use crate::failure::detector::Detector;
+use crate::failure::rules::Rules;
 use crate::message::{Age, Body, Cookie, Sender, ShortHeartbeat, ShortHeartbeats, Window};
 use crate::name::NodeId;
 use crate::peers::choice::{self, Standings};
+use crate::peers::contacts::Contacts;
 use crate::peers::pending::Exchange;
+use crate::rng::Rng;
 use crate::snapshot::MemberState;
 use crate::time::{Moment, Time};
 use crate::version::Heartbeat;
 use crate::wire::size;
 
 impl Gossiper {
+    /// Borrows what the choice of partners may change.
+    pub(super) fn partner_chooser(&mut self) -> PartnerChooser<'_> {
+        PartnerChooser {
+            config: &self.config,
+            cluster: &self.cluster,
+            contacts: &self.contacts,
+            routes: Routes {
+                now: self.clock.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                contacts: &self.contacts,
+                displaced: &self.displaced,
+                paths: &self.paths,
+            },
+            rules: Rules {
+                now: self.clock.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                contacts: &self.contacts,
+                detector: &self.detector,
+            },
+            round_targets: &mut self.round_targets,
+            rng: &mut self.rng,
+        }
+    }
+
+    /// Borrows what the choice of relayed heartbeats may change.
+    pub(super) fn heartbeat_relay(&mut self) -> HeartbeatRelay<'_> {
+        HeartbeatRelay {
+            config: &self.config,
+            cluster: &self.cluster,
+            contacts: &self.contacts,
+            detector: &self.detector,
+            head_from: &mut self.head_from,
+            beat_from: &mut self.beat_from,
+            rng: &mut self.rng,
+        }
+    }
+
     /// Begins the next exchange. `fanout` exchanges are evenly spread over an interval, and the first of them begins
     /// the round.
     pub(super) fn begin_slot(&mut self, now: Time) {
@@ -39,18 +85,13 @@ impl Gossiper {
             self.detector.strain.begin_round(behind, trip, self.config.interval);
             self.rumors.halve(self.detector.strain.halved());
             self.begin_round(now);
-        } else if slot < self.partners().len() {
+        } else if slot < self.routes().partners().len() {
             let live = self.rng.pick(&self.contacts.among(&self.cluster, MemberState::Live)).copied();
             if let Some(id) = live {
-                let partner = self.avoid_suspected(id);
+                let partner = self.partner_chooser().avoid_suspected(id);
                 self.gossip_with(now, partner);
             }
         }
-    }
-
-    /// The live nodes that this node may gossip with.
-    pub(super) fn partners(&self) -> Cow<'_, [NodeId]> {
-        self.contacts.among(&self.cluster, MemberState::Live)
     }
 
     fn pace(&self) -> Duration {
@@ -62,7 +103,7 @@ impl Gossiper {
         self.beat(now);
         self.contacts.forgive(now.moment);
         self.cluster.begin_round();
-        self.begin_round_of_programs();
+        self.programs.topics.begin_round(self.cluster.round());
         self.forget_the_long_gone(now);
         self.detector.reckon_supply(&self.config);
         self.clock.met = (0, self.clock.met.0);
@@ -72,67 +113,17 @@ impl Gossiper {
         self.forget_evidence(now);
         self.collect_if_due(now);
         self.exchanges.forget(now.moment, self.config.exchange_lifetime());
-        self.go_on_with_programs(now);
+        self.kernel(now).go_on_answering();
         self.detection(now).mark_all_unreachable();
         self.look_who_is_there(now);
         self.detection(now).try_another();
-        let (ids, addresses) = self.choose();
+        let (ids, addresses) = self.partner_chooser().choose();
         ids.into_iter().flatten().for_each(|id| self.gossip_with(now, id));
         addresses.into_iter().flatten().for_each(|address| self.gossip_at(now, address, None));
         self.search_for_informed_node(now);
         self.retry_advertised_address(now);
         self.rejections.expire(&self.cluster, now.moment);
         self.probe_lagging_owners(now);
-    }
-
-    /// The partners that the three rules choose: known nodes, and addresses.
-    fn choose(&mut self) -> ([Option<NodeId>; 2], [Option<SocketAddr>; 2]) {
-        let contacts = &self.contacts;
-        let live = contacts.among(&self.cluster, MemberState::Live);
-        let lost = contacts.among(&self.cluster, MemberState::Unreachable);
-        // Addresses of an earlier life count until a live node is known.
-        let alone = live.is_empty() && !contacts.has_neighbours();
-        let remembered = if alone { contacts.remembered() } else { &[] };
-        let seeds = if flaw!(SeedsForgotten) && !live.is_empty() { &[] } else { contacts.seeds() };
-        let among = Standings {
-            live: live.len(),
-            unreachable: lost.len() + remembered.len(),
-            seeds: seeds.len(),
-            rule: self.config.seed_rule,
-        };
-        let is_seed = |place: usize| {
-            let endpoint = live.get(place).and_then(|&id| self.cluster.endpoint(id));
-            endpoint.is_some_and(|endpoint| seeds.contains(&endpoint.address()))
-        };
-        let partners = choice::partners(&mut self.rng, among, is_seed);
-        let one = partners.live.and_then(|place| live.get(place));
-        let past = partners.unreachable.and_then(|place| remembered.get(place.checked_sub(lost.len())?));
-        let seed = partners.seed.and_then(|place| seeds.get(place));
-        let addresses = [past.copied(), seed.copied()];
-        let last_heard = |id| self.cluster.endpoint(id).map(|endpoint| endpoint.authored);
-        let unreachable = partners
-            .unreachable
-            .filter(|place| *place < lost.len())
-            .map(|place| choice::favor_recent(&mut self.rng, &lost, place, last_heard));
-        let live = one.copied().map(|id| self.avoid_suspected(id));
-        self.round_targets.rounds += 1;
-        self.round_targets.live += u64::from(partners.live.is_some());
-        self.round_targets.unreachable += u64::from(partners.unreachable.is_some());
-        self.round_targets.seed += u64::from(partners.seed.is_some());
-        ([live, unreachable], addresses)
-    }
-
-    /// Replaces a drawn partner that has failed a probe by a random one that has not, if there is any.
-    ///
-    /// Suspected nodes are probed beside the rounds. If they took up rounds as well, the survivors of a mass crash would
-    /// hardly ever gossip with each other.
-    fn avoid_suspected(&mut self, drawn: NodeId) -> NodeId {
-        let rules = self.rules(self.clock.now);
-        if rules.is_unsuspected(drawn) {
-            return drawn;
-        }
-        let others: Vec<_> = self.partners().iter().copied().filter(|&id| rules.is_unsuspected(id)).collect();
-        self.rng.pick(&others).copied().unwrap_or(drawn)
     }
 
     fn beat(&mut self, now: Time) {
@@ -151,7 +142,7 @@ impl Gossiper {
 
     /// Gossips with a known node, in the configured mode.
     pub(super) fn gossip_with(&mut self, now: Time, id: NodeId) {
-        if let Some(address) = self.address_to_try(id) {
+        if let Some(address) = self.routes().address_to_try(id) {
             self.gossip_at(now, address, Some(id));
         }
     }
@@ -161,7 +152,7 @@ impl Gossiper {
         // Only an answer shows whether a node is informed, or has updates that others reject.
         let needs_answer = !self.is_accepted() || !self.has_joined() || !self.rejections.is_empty();
         match self.config.mode {
-            Mode::Push if !needs_answer => self.push(now, address, None, self.room_to(with)),
+            Mode::Push if !needs_answer => self.push(now, address, None, self.routes().room_to(with)),
             Mode::PushPull | Mode::Pull | Mode::Push => self.begin_exchange(now, address, with),
         }
     }
@@ -174,7 +165,7 @@ impl Gossiper {
 
     /// Begins an exchange with `id` in any mode, with a SYN of at most `room` bytes.
     pub(super) fn probe(&mut self, now: Time, id: NodeId, room: usize) {
-        if let Some(address) = self.address_to_try(id) {
+        if let Some(address) = self.routes().address_to_try(id) {
             self.ask(now, address, Some(id), None, room);
         }
     }
@@ -197,7 +188,7 @@ impl Gossiper {
     }
 
     pub(super) fn begin_exchange(&mut self, now: Time, to: SocketAddr, with: Option<NodeId>) {
-        self.ask(now, to, with, None, self.room_to(with));
+        self.ask(now, to, with, None, self.routes().room_to(with));
     }
 
     /// Begins an exchange with a SYN of at most `room` bytes.
@@ -212,13 +203,13 @@ impl Gossiper {
         let is_live = with.is_some_and(|id| self.cluster.standing(id) == Some(MemberState::Live));
         // A partner that holds the same answers with short heartbeats. So this SYN relays none, since no node waits for
         // one.
-        let is_idle = is_live && self.is_calm() && !self.cluster.equals().is_empty();
+        let is_idle = is_live && self.heartbeat_relay().is_calm() && !self.cluster.equals().is_empty();
         let mut signs = if is_idle { self.evidence_alone(now) } else { self.signs(now, None) };
         signs.share = self.flow.share();
         let depth = self.depth(is_live);
         // A leaving node has to hear what the other one lacks of its departure.
         let is_pull = self.config.mode != Mode::PushPull && self.farewell.is_none();
-        let (rejected, room) = self.rejections_to_report(room);
+        let (rejected, room) = self.gaps().rejections_to_report(room);
         let mut syn = digest::syn(&self.cluster, signs, SynKind { is_pull, cookie, depth }, room);
         syn.rejected = rejected;
         self.turn_window(syn.window.as_ref());
@@ -227,7 +218,7 @@ impl Gossiper {
         let expected = with.filter(|_| is_live);
         let (summary, listed) = (syn.summary, syn.lines.last().map(|line| line.id));
         let max = self.cluster.own().max_version();
-        let tells_departures = self.tells_departures(&syn);
+        let tells_departures = self.departure().tells_departures(&syn);
         let exchange = Exchange {
             to,
             with: expected,
@@ -281,7 +272,11 @@ impl Gossiper {
 
     /// The heartbeats and the evidence to send to `asker`, or to another node.
     pub(super) fn signs(&mut self, now: Time, asker: Option<Sender>) -> LivenessNews {
-        LivenessNews { heads: self.heads(now.moment, asker, self.config.heads), ..self.evidence_alone(now) }
+        let count = self.config.heads;
+        LivenessNews {
+            heads: self.heartbeat_relay().heads(now.moment, asker, count),
+            ..self.evidence_alone(now)
+        }
     }
 
     fn evidence_alone(&mut self, now: Time) -> LivenessNews {
@@ -295,13 +290,32 @@ impl Gossiper {
 
     /// The same for `asker` if it holds the same as this node.
     pub(super) fn signs_for_equal(&mut self, now: Time, asker: Sender) -> LivenessNews {
-        if !self.is_calm() {
+        if !self.heartbeat_relay().is_calm() {
             return self.signs(now, Some(asker));
         }
-        let heads = self.heads(now.moment, Some(asker), 0);
-        LivenessNews { heads, beats: self.beats(now.moment), ..self.evidence_alone(now) }
+        let heads = self.heartbeat_relay().heads(now.moment, Some(asker), 0);
+        LivenessNews { heads, beats: self.heartbeat_relay().beats(now.moment), ..self.evidence_alone(now) }
     }
+}
 
+/// How many SYNs in a row have marks alone while many owners change.
+const BUSY: u8 = 4;
+/// Cells that most of the time suffice for ten changed owners. Each such owner has two digest entries: one of each
+/// node.
+const FEW_CELLS: usize = 40;
+
+/// Chooses which heartbeats a message relays, so that all nodes have their turn.
+pub(super) struct HeartbeatRelay<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    contacts: &'a Contacts,
+    detector: &'a Detector,
+    head_from: &'a mut usize,
+    beat_from: &'a mut usize,
+    rng: &'a mut Rng,
+}
+
+impl HeartbeatRelay<'_> {
     /// Whether no node waits for heartbeats. That is so if all nodes are believed to run, there is no evidence against
     /// any, and all gossip with all.
     fn is_calm(&self) -> bool {
@@ -313,7 +327,7 @@ impl Gossiper {
     /// The short heartbeats to send. All nodes take turns, by id.
     fn beats(&mut self, now: Moment) -> Option<ShortHeartbeats> {
         let all = self.cluster.endpoints();
-        let first = self.beat_from % all.len();
+        let first = *self.beat_from % all.len();
         let run = all.after(first).take(self.config.heads);
         let beat = |(_, endpoint): (NodeId, &EndpointState)| {
             #[allow(clippy::cast_possible_truncation)] // Its lowest half.
@@ -321,7 +335,7 @@ impl Gossiper {
             ShortHeartbeat { round, age: Age::of(now.since(endpoint.authored)) }
         };
         let beats: Vec<_> = run.map(beat).collect();
-        self.beat_from = first + beats.len();
+        *self.beat_from = first + beats.len();
         Some(ShortHeartbeats { first: u32::try_from(first).ok()?, beats })
     }
 
@@ -347,13 +361,13 @@ impl Gossiper {
         let refuted = self.detector.refuted();
         let back = refuted.len().min(self.config.heads);
         let mut heads = Vec::with_capacity(count + back);
-        let skipped = self.head_from % refuted.len().max(1);
+        let skipped = *self.head_from % refuted.len().max(1);
         let refuted = refuted.keys().cycle().skip(skipped).take(back).copied();
         heads.extend(refuted.filter(|&id| asker.is_none_or(|asker| asker.id != id)).filter_map(line));
         let (before, from) = live.split_at(self.head_from.checked_rem(live.len()).unwrap_or(0));
         let ids = from.iter().chain(before).take(count).copied();
         heads.extend(ids.filter(|&id| asker.is_none_or(|asker| asker.id != id)).filter_map(line));
-        self.head_from = self.next_place(live.len(), count, count.max(back));
+        *self.head_from = self.next_place(live.len(), count, count.max(back));
         heads
     }
 
@@ -363,10 +377,74 @@ impl Gossiper {
     /// ever.
     fn next_place(&mut self, live: usize, count: usize, told: usize) -> usize {
         let next = self.head_from.wrapping_add(told);
-        if count == live || self.head_from % live + told < live {
+        if count == live || *self.head_from % live + told < live {
             return next;
         }
         next.wrapping_add(usize::from(self.rng.below(4) == 0))
+    }
+}
+
+/// Draws the nodes to gossip with.
+pub(super) struct PartnerChooser<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    contacts: &'a Contacts,
+    routes: Routes<'a>,
+    rules: Rules<'a>,
+    round_targets: &'a mut RoundTargets,
+    rng: &'a mut Rng,
+}
+
+impl PartnerChooser<'_> {
+    /// The partners that the three rules choose: known nodes, and addresses.
+    fn choose(&mut self) -> ([Option<NodeId>; 2], [Option<SocketAddr>; 2]) {
+        let contacts = &self.contacts;
+        let live = contacts.among(self.cluster, MemberState::Live);
+        let lost = contacts.among(self.cluster, MemberState::Unreachable);
+        // Addresses of an earlier life count until a live node is known.
+        let alone = live.is_empty() && !contacts.has_neighbours();
+        let remembered = if alone { contacts.remembered() } else { &[] };
+        let seeds = if flaw!(SeedsForgotten) && !live.is_empty() { &[] } else { contacts.seeds() };
+        let among = Standings {
+            live: live.len(),
+            unreachable: lost.len() + remembered.len(),
+            seeds: seeds.len(),
+            rule: self.config.seed_rule,
+        };
+        let is_seed = |place: usize| {
+            let endpoint = live.get(place).and_then(|&id| self.cluster.endpoint(id));
+            endpoint.is_some_and(|endpoint| seeds.contains(&endpoint.address()))
+        };
+        let partners = choice::partners(self.rng, among, is_seed);
+        let one = partners.live.and_then(|place| live.get(place));
+        let past = partners.unreachable.and_then(|place| remembered.get(place.checked_sub(lost.len())?));
+        let seed = partners.seed.and_then(|place| seeds.get(place));
+        let addresses = [past.copied(), seed.copied()];
+        let last_heard = |id| self.cluster.endpoint(id).map(|endpoint| endpoint.authored);
+        let unreachable = partners
+            .unreachable
+            .filter(|place| *place < lost.len())
+            .map(|place| choice::favor_recent(self.rng, &lost, place, last_heard));
+        let live = one.copied().map(|id| self.avoid_suspected(id));
+        self.round_targets.rounds += 1;
+        self.round_targets.live += u64::from(partners.live.is_some());
+        self.round_targets.unreachable += u64::from(partners.unreachable.is_some());
+        self.round_targets.seed += u64::from(partners.seed.is_some());
+        ([live, unreachable], addresses)
+    }
+
+    /// Replaces a drawn partner that has failed a probe by a random one that has not, if there is any.
+    ///
+    /// Suspected nodes are probed beside the rounds. If they took up rounds as well, the survivors of a mass crash would
+    /// hardly ever gossip with each other.
+    fn avoid_suspected(&mut self, drawn: NodeId) -> NodeId {
+        let rules = self.rules;
+        if rules.is_unsuspected(drawn) {
+            return drawn;
+        }
+        let others: Vec<_> =
+            self.routes.partners().iter().copied().filter(|&id| rules.is_unsuspected(id)).collect();
+        self.rng.pick(&others).copied().unwrap_or(drawn)
     }
 
     /// Addresses of some random live nodes.
@@ -376,9 +454,3 @@ impl Gossiper {
         picks.into_iter().filter_map(|id| Some(self.cluster.endpoint(id)?.address())).collect()
     }
 }
-
-/// How many SYNs in a row have marks alone while many owners change.
-const BUSY: u8 = 4;
-/// Cells that most of the time suffice for ten changed owners. Each such owner has two digest entries: one of each
-/// node.
-const FEW_CELLS: usize = 40;

@@ -3,16 +3,26 @@
 use std::time::Duration;
 
 use super::Gossiper;
+use super::addresses::Routes;
 use super::call::Received;
+use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::config::rumors::{RumorSpread, Stop};
 use crate::delta::Delta;
 use crate::digest_entry::DigestEntry;
+use crate::failure::detector::Detector;
+use crate::failure::rules::Rules;
 use crate::message::{Body, News, Rumor};
 use crate::name::NodeId;
+use crate::outbox::Outbox;
+use crate::peers::contacts::Contacts;
+use crate::peers::proof::Proofs;
+use crate::peers::round_trips::RoundTrips;
 use crate::query::Way;
 use crate::rng::Rng;
+use crate::rumor::Rumors;
 use crate::rumor::{LONGEST_RELAY, Offerer, RELAY, Subject, ring};
-use crate::time::{Moment, Time};
+use crate::time::Time;
 use crate::version::Version;
 use crate::wire::size;
 use crate::{bounds, digest};
@@ -35,6 +45,151 @@ const HEARERS: u32 = 4096;
 const HOT: u32 = 4;
 
 impl Gossiper {
+    /// Borrows what rumor mongering may change.
+    pub(super) fn rumor_handler(&mut self) -> RumorHandler<'_> {
+        RumorHandler {
+            config: &self.config,
+            cluster: &self.cluster,
+            contacts: &self.contacts,
+            detector: &self.detector,
+            round_trips: &self.round_trips,
+            routes: Routes {
+                now: self.clock.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                contacts: &self.contacts,
+                displaced: &self.displaced,
+                paths: &self.paths,
+            },
+            rules: Rules {
+                now: self.clock.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                contacts: &self.contacts,
+                detector: &self.detector,
+            },
+            is_settled: self.is_settled,
+            met: &mut self.clock.met,
+            rumors: &mut self.rumors,
+            proofs: &mut self.proofs,
+            rng: &mut self.rng,
+            outbox: &mut self.outbox,
+        }
+    }
+
+    /// `sender` tells a rumor. This node takes what it brings, and asks for what it offers and is missing here.
+    pub(super) fn receive_rumor(&mut self, received: &Received, rumor: &Rumor) {
+        let &Received { now, from, sender, exchange: number, .. } = received;
+        self.hear(now, sender);
+        self.hear_evidence(now, sender.id, &rumor.evidence);
+        self.hear_lines(now, &rumor.lines);
+        let line_of =
+            |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
+        let brought: Vec<DigestEntry> = rumor.deltas.iter().map(line_of).collect();
+        let known = |line: &&DigestEntry| self.cluster.compare(line).is_ge();
+        let mut knew: Vec<DigestEntry> = brought.iter().filter(known).copied().collect();
+        self.expect_strangers(now, &rumor.deltas, &[], !self.is_settled);
+        self.apply(now, sender.id, Way::Rumor, &rumor.deltas);
+        let own = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
+        let offered: Vec<DigestEntry> = rumor.lines.iter().chain(&brought).chain([&own]).copied().collect();
+        // A node that knew everything says so with digest entries alone.
+        let is_feedback = rumor.deltas.is_empty() && !rumor.wants_feedback;
+        self.rumor_handler().note_knower(sender.id, &offered, if is_feedback { &rumor.lines } else { &[] });
+        let known = self.cluster.endpoint(sender.id).is_some_and(|endpoint| endpoint.address() == from);
+        let is_there = known || self.proofs.is_proved(from, now.moment);
+        let subject = if rumor.is_of_topics { Subject::Topics } else { Subject::State };
+        self.rumor_handler().ask_for_offered(
+            now,
+            subject,
+            Offerer { address: from, number, is_there },
+            &offered,
+        );
+        knew.truncate(most_lines(self.config.datagram));
+        let of_lines: usize = knew.iter().map(size::line).sum();
+        let answers = rumor.wants_feedback && !knew.is_empty();
+        let answers = answers && {
+            let budget = self.rumors.about(subject).answers();
+            budget.pays(now.moment, size::GREETING + of_lines)
+        };
+        if answers {
+            let rumor = Rumor { lines: knew, ..Rumor::default() };
+            self.transmit(from, 0, Body::Rumor(rumor));
+        }
+    }
+
+    /// `sender` asks for what it lacks above `lines`. The `number` is that of an offer to its address, which shows that
+    /// it is there.
+    pub(super) fn receive_ask(&mut self, received: &Received, lines: &[DigestEntry]) {
+        let &Received { now, from, sender, exchange: number, .. } = received;
+        self.proofs.check_number(from, number, now.moment);
+        self.hear(now, sender);
+        self.hear_lines(now, lines);
+        let allowed = self.allowance(received);
+        let datagram = self.routes().room_to(Some(sender.id));
+        let room = room_for(datagram.min(allowed));
+        let (news, _) = digest::news(&self.cluster, lines, now.moment, (room, datagram));
+        if news == News::default() {
+            return;
+        }
+        let deltas: usize = news.deltas.iter().map(size::delta).sum();
+        let mut entries = news.deltas.iter().flat_map(|delta| &delta.entries).peekable();
+        let published = entries.peek().is_some() && entries.all(|(key, _)| key.is_of_topics());
+        let subject = if published { Subject::Topics } else { Subject::State };
+        if !self.rumors.about(subject).answers().pays(now.moment, size::GREETING + deltas) {
+            return self.drop_for("rumor_budget");
+        }
+        self.note_told(now, sender.id, &news.deltas);
+        for delta in &news.deltas {
+            self.rumors.knows(delta.owner, sender.id);
+        }
+        self.transmit(from, number, Body::Ack2(news));
+    }
+}
+
+impl Stop {
+    fn number(self) -> u32 {
+        match self {
+            Self::Counter(k) | Self::Coin(k) => k,
+        }
+    }
+
+    /// Whether a node loses interest, after `count` sends that count.
+    fn is_reached(self, count: u32, rng: &mut Rng) -> bool {
+        match self {
+            Self::Counter(k) => count >= k,
+            Self::Coin(k) => rng.chance(1, k as usize),
+        }
+    }
+}
+
+/// How many digest entries fit a datagram of `datagram` bytes, however long they are.
+fn most_lines(datagram: usize) -> usize {
+    room_for(datagram) / size::LONGEST_LINE
+}
+
+/// The room for digest entries and deltas in a message of `len` bytes.
+fn room_for(len: usize) -> usize {
+    len.saturating_sub(size::GREETING + 3 * size::LIST + 2 * size::SECTION)
+}
+
+/// Decides which updates become rumors, sends them, and requests the ones that others offer.
+pub(super) struct RumorHandler<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    contacts: &'a Contacts,
+    detector: &'a Detector,
+    round_trips: &'a RoundTrips,
+    routes: Routes<'a>,
+    rules: Rules<'a>,
+    is_settled: bool,
+    met: &'a mut (u32, u32),
+    rumors: &'a mut Rumors,
+    proofs: &'a mut Proofs,
+    rng: &'a mut Rng,
+    outbox: &'a mut Outbox,
+}
+
+impl RumorHandler<'_> {
     /// There is news of an owner that was at `before` here, and the node `from` has it, too. A node that has not caught
     /// up with the cluster yet passes on only news that it got as a rumor. All else that it learns is news to no other
     /// node.
@@ -43,7 +198,7 @@ impl Gossiper {
         let is_rumor = self.rumors.is_wanted(line.id);
         self.rumors.learned(&line, now.moment);
         let is_own = line.id == self.cluster.me();
-        self.clock.met.0 += u32::from(before.known().is_none());
+        self.met.0 += u32::from(before.known().is_none());
         // Under strain, what came by a round or a stream goes on by rounds.
         let passes_all = self.is_settled && self.detector.strain.halved() == 0;
         if self.config.mongering == RumorSpread::Off || !(passes_all || is_rumor || is_own) {
@@ -52,7 +207,7 @@ impl Gossiper {
         // Many that come at once are news in most exchanges. So rounds tell of all of them together.
         if !is_own
             && before.known().is_none()
-            && self.clock.met.0.max(self.clock.met.1) > self.detector.strain.of(self.wave())
+            && self.met.0.max(self.met.1) > self.detector.strain.of(self.wave())
         {
             return;
         }
@@ -173,13 +328,13 @@ impl Gossiper {
     /// The nodes to which this one offers news, the nearest first.
     pub(super) fn offered_to(&mut self) -> Vec<NodeId> {
         if self.contacts.has_neighbours() {
-            let mut neighbours = self.partners().into_owned();
+            let mut neighbours = self.routes.partners().into_owned();
             self.rng.shuffle(&mut neighbours);
             neighbours.truncate(usize::BITS as usize / 2);
             return neighbours;
         }
         // A suspected node would most likely not pass the rumor on. If it runs, the probes bring it up to date.
-        let rules = self.rules(self.clock.now);
+        let rules = self.rules;
         ring::around(self.cluster.endpoints().ids(), self.cluster.me(), |id| rules.is_unsuspected(id))
     }
 
@@ -195,7 +350,7 @@ impl Gossiper {
         let of_lines: usize = lines.iter().map(|line| size::line(&self.cluster.line(line.id))).sum();
         let room = room_for(self.config.datagram).saturating_sub(of_lines);
         let (News { deltas, .. }, left) =
-            digest::news(&self.cluster, lines, now.moment, (room, self.config.datagram));
+            digest::news(self.cluster, lines, now.moment, (room, self.config.datagram));
         Rumor { deltas, ..self.offer(left) }
     }
 
@@ -206,7 +361,7 @@ impl Gossiper {
         (partners, feedback, stop): (usize, bool, Stop),
     ) {
         let lines = self.hot_lines(subject);
-        let live = self.partners().into_owned();
+        let live = self.routes.partners().into_owned();
         let most = 4 * (usize::BITS - live.len().leading_zeros()) + stop.number();
         for _ in 0..partners.min(live.len()) {
             let Some(&target) = self.rng.pick(&live) else { break };
@@ -218,7 +373,7 @@ impl Gossiper {
             for line in &lines {
                 let Some(hot) = self.rumors.hot_mut(line.id) else { continue };
                 hot.pushes += 1;
-                if (!feedback && stop.is_reached(hot.pushes, &mut self.rng)) || hot.pushes > most {
+                if (!feedback && stop.is_reached(hot.pushes, self.rng)) || hot.pushes > most {
                     self.rumors.cool(line.id);
                 }
             }
@@ -230,48 +385,13 @@ impl Gossiper {
 
     pub(super) fn tell_rumor(&mut self, now: Time, to: NodeId, subject: Subject, mut rumor: Rumor) {
         rumor.is_of_topics = subject == Subject::Topics;
-        let Some(address) = self.address_of(to) else { return };
+        let Some(address) = self.routes.address_of(to) else { return };
         let lines: usize = rumor.lines.iter().map(size::line).sum();
         let deltas: usize = rumor.deltas.iter().map(size::delta).sum();
         let evidence: usize = rumor.evidence.iter().map(size::evidence).sum();
         self.rumors.about(subject).offers().spend(now.moment, size::GREETING + evidence + lines + deltas);
         let number = self.proofs.number(address, now.moment);
-        self.transmit(address, number, Body::Rumor(rumor));
-    }
-
-    /// `sender` tells a rumor. This node takes what it brings, and asks for what it offers and is missing here.
-    pub(super) fn receive_rumor(&mut self, received: &Received, rumor: &Rumor) {
-        let &Received { now, from, sender, exchange: number, .. } = received;
-        self.hear(now, sender);
-        self.hear_evidence(now, sender.id, &rumor.evidence);
-        self.hear_lines(now, &rumor.lines);
-        let line_of =
-            |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
-        let brought: Vec<DigestEntry> = rumor.deltas.iter().map(line_of).collect();
-        let known = |line: &&DigestEntry| self.cluster.compare(line).is_ge();
-        let mut knew: Vec<DigestEntry> = brought.iter().filter(known).copied().collect();
-        self.expect_strangers(now, &rumor.deltas, &[], !self.is_settled);
-        self.apply(now, sender.id, Way::Rumor, &rumor.deltas);
-        let own = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
-        let offered: Vec<DigestEntry> = rumor.lines.iter().chain(&brought).chain([&own]).copied().collect();
-        // A node that knew everything says so with digest entries alone.
-        let is_feedback = rumor.deltas.is_empty() && !rumor.wants_feedback;
-        self.note_knower(sender.id, &offered, if is_feedback { &rumor.lines } else { &[] });
-        let known = self.cluster.endpoint(sender.id).is_some_and(|endpoint| endpoint.address() == from);
-        let is_there = known || self.proofs.is_proved(from, now.moment);
-        let subject = if rumor.is_of_topics { Subject::Topics } else { Subject::State };
-        self.ask_for_offered(now, subject, Offerer { address: from, number, is_there }, &offered);
-        knew.truncate(most_lines(self.config.datagram));
-        let of_lines: usize = knew.iter().map(size::line).sum();
-        let answers = rumor.wants_feedback && !knew.is_empty();
-        let answers = answers && {
-            let budget = self.rumors.about(subject).answers();
-            budget.pays(now.moment, size::GREETING + of_lines)
-        };
-        if answers {
-            let rumor = Rumor { lines: knew, ..Rumor::default() };
-            self.transmit(from, 0, Body::Rumor(rumor));
-        }
+        self.outbox.send(self.cluster, address, number, Body::Rumor(rumor));
     }
 
     /// `who` is at `lines`. It need not be told hot news that it has already. It had the news of the owners in `knew`
@@ -290,7 +410,7 @@ impl Gossiper {
             hot.misses += 1;
             let misses = hot.misses;
             if let RumorSpread::Random { feedback: true, stop, .. } = self.config.mongering
-                && stop.is_reached(misses, &mut self.rng)
+                && stop.is_reached(misses, self.rng)
             {
                 self.rumors.cool(line.id);
             }
@@ -323,7 +443,7 @@ impl Gossiper {
             let lines: Vec<_> = ids.iter().map(|&id| self.cluster.line(id)).collect();
             let of_lines: usize = lines.iter().map(size::line).sum();
             self.rumors.about(subject).answers().spend(now.moment, size::GREETING + of_lines);
-            self.transmit(to.address, to.number, Body::Ask(lines));
+            self.outbox.send(self.cluster, to.address, to.number, Body::Ask(lines));
         }
     }
 
@@ -342,63 +462,4 @@ impl Gossiper {
             self.send_ask(now, subject, to, &ids);
         }
     }
-
-    /// `sender` asks for what it lacks above `lines`. The `number` is that of an offer to its address, which shows that
-    /// it is there.
-    pub(super) fn receive_ask(&mut self, received: &Received, lines: &[DigestEntry]) {
-        let &Received { now, from, sender, exchange: number, .. } = received;
-        self.proofs.check_number(from, number, now.moment);
-        self.hear(now, sender);
-        self.hear_lines(now, lines);
-        let allowed = self.allowance(received);
-        let datagram = self.room_to(Some(sender.id));
-        let room = room_for(datagram.min(allowed));
-        let (news, _) = digest::news(&self.cluster, lines, now.moment, (room, datagram));
-        if news == News::default() {
-            return;
-        }
-        let deltas: usize = news.deltas.iter().map(size::delta).sum();
-        let mut entries = news.deltas.iter().flat_map(|delta| &delta.entries).peekable();
-        let published = entries.peek().is_some() && entries.all(|(key, _)| key.is_of_topics());
-        let subject = if published { Subject::Topics } else { Subject::State };
-        if !self.rumors.about(subject).answers().pays(now.moment, size::GREETING + deltas) {
-            return self.drop_for("rumor_budget");
-        }
-        self.note_told(now, sender.id, &news.deltas);
-        for delta in &news.deltas {
-            self.rumors.knows(delta.owner, sender.id);
-        }
-        self.transmit(from, number, Body::Ack2(news));
-    }
-
-    /// When the next step is due.
-    pub(super) fn rumors_due(&self) -> Moment {
-        self.rumors.next_due()
-    }
-}
-
-impl Stop {
-    fn number(self) -> u32 {
-        match self {
-            Self::Counter(k) | Self::Coin(k) => k,
-        }
-    }
-
-    /// Whether a node loses interest, after `count` sends that count.
-    fn is_reached(self, count: u32, rng: &mut Rng) -> bool {
-        match self {
-            Self::Counter(k) => count >= k,
-            Self::Coin(k) => rng.chance(1, k as usize),
-        }
-    }
-}
-
-/// How many digest entries fit a datagram of `datagram` bytes, however long they are.
-fn most_lines(datagram: usize) -> usize {
-    room_for(datagram) / size::LONGEST_LINE
-}
-
-/// The room for digest entries and deltas in a message of `len` bytes.
-fn room_for(len: usize) -> usize {
-    len.saturating_sub(size::GREETING + 3 * size::LIST + 2 * size::SECTION)
 }

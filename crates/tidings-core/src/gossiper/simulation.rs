@@ -130,10 +130,10 @@ impl Gossiper {
             serving: self.streams.serving.len(),
             queued: self.outbox.transmits.len()
                 + self.outbox.events.len()
-                + self.requests.unpolled()
-                + self.queries.unpolled(),
-            requests: self.requests.len(),
-            queries: self.queries.len(),
+                + self.programs.requests.unpolled()
+                + self.programs.queries.unpolled(),
+            requests: self.programs.requests.len(),
+            queries: self.programs.queries.len(),
             hot: self.rumors.len().0,
             wanted: self.rumors.len().1,
         }

@@ -2,11 +2,22 @@
 
 use super::Gossiper;
 use super::rejection::REPORTED;
+use super::rejection::lacks;
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::delta::Delta;
 use crate::digest_entry::DigestEntry;
+use crate::failure::rules::Rules;
 use crate::failure::silence::ONE_WAY;
+use crate::message::Ack;
 use crate::name::{NodeId, NodeName};
+use crate::outbox::Outbox;
+use crate::peers::contacts::Contacts;
 use crate::time::{Moment, Time};
+use crate::transfer::rejections::Rejections;
 use crate::transfer::staleness::Lag;
+use crate::transfer::staleness::Staleness;
+use crate::wire::size;
 
 /// How many intervals gossip gets to bring an owner's updates, or to show that there are some.
 const GRACE: u32 = 3;
@@ -14,13 +25,92 @@ const GRACE: u32 = 3;
 const PROBES: usize = 4;
 
 impl Gossiper {
+    /// Borrows what the tracking of outdated owners may change.
+    pub(super) fn staleness_tracker(&mut self) -> StalenessTracker<'_> {
+        StalenessTracker {
+            config: &self.config,
+            cluster: &self.cluster,
+            contacts: &self.contacts,
+            staleness: &mut self.staleness,
+            outbox: &mut self.outbox,
+        }
+    }
+
+    /// Returns the known gaps in this node's state.
+    pub(super) fn gaps(&self) -> Gaps<'_> {
+        Gaps {
+            config: &self.config,
+            cluster: &self.cluster,
+            contacts: &self.contacts,
+            rejections: &self.rejections,
+            staleness: &self.staleness,
+            rules: Rules {
+                now: self.clock.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                contacts: &self.contacts,
+                detector: &self.detector,
+            },
+        }
+    }
+
+    /// Asks owners directly for updates that gossip has not brought. Either the updates arrive, or the failed probes show
+    /// that they can't.
+    pub(super) fn probe_lagging_owners(&mut self, now: Time) {
+        self.staleness.expire(&self.cluster, self.has_joined(), now.moment);
+        let is_due = |&(id, lag): &(NodeId, Lag)| {
+            let is_overdue = match lag {
+                Lag::Unrequested { since, .. } => now.moment.since(since) >= self.config.interval,
+                Lag::Reported { .. } => true,
+                Lag::Unconfirmed { .. } | Lag::CatchingUp { .. } => false,
+            };
+            is_overdue && self.contacts.allows(id) && !self.gaps().is_one_way(id)
+        };
+        let due = self.staleness.current(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
+        let due: Vec<_> = due.take(PROBES).collect();
+        for id in due {
+            self.detection(now).request_probe(id);
+        }
+    }
+
+    /// Takes an answer of `id`, before that resets its count of missed probes.
+    pub(super) fn on_lagging_owner_answer(&mut self, now: Time, id: NodeId) {
+        if self.staleness.is_tracked(id) {
+            let is_outdated = self.gaps().outdated(now.moment).any(|(outdated, _)| outdated == id);
+            self.staleness.on_answer(id, is_outdated);
+        }
+    }
+
+    /// Compares this node's copy of a message's sender with the sender's own digest entry, after the message was handled.
+    pub(super) fn compare_with_owner(&mut self, now: Time, entry: DigestEntry) {
+        self.staleness_tracker().compare_with_peer(now, entry.id, [&entry]);
+        if self.staleness.is_tracked(entry.id)
+            && self.cluster.compare(&entry).is_eq()
+            && !self.backlog.is_pending(now.moment, &self.config)
+        {
+            self.staleness.confirm(entry.id);
+        }
+    }
+}
+
+/// Answers which updates this node lacks because it rejects them or cannot request them.
+pub(super) struct Gaps<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    contacts: &'a Contacts,
+    rejections: &'a Rejections,
+    staleness: &'a Staleness,
+    rules: Rules<'a>,
+}
+
+impl Gaps<'_> {
     /// Returns the live owners whose copies can't be relied on at `now`, sorted by name.
     pub(super) fn outdated_owners(&self, now: Moment) -> Vec<NodeName> {
-        self.rules(now).sorted_names(self.outdated(now).map(|(id, _)| id))
+        self.rules.sorted_names(self.outdated(now).map(|(id, _)| id))
     }
 
     fn outdated(&self, now: Moment) -> impl Iterator<Item = (NodeId, Lag)> {
-        self.staleness.current(&self.cluster, now).filter(move |&(id, lag)| match lag {
+        self.staleness.current(self.cluster, now).filter(move |&(id, lag)| match lag {
             Lag::Unconfirmed { .. } | Lag::CatchingUp { .. } | Lag::Reported { .. } => true,
             Lag::Unrequested { since, .. } => {
                 self.is_one_way(id) && now.since(since) >= GRACE * self.config.interval
@@ -41,62 +131,76 @@ impl Gossiper {
         self.select_reports(missing.collect(), room)
     }
 
+    fn is_one_way(&self, id: NodeId) -> bool {
+        self.contacts.astray(id).missed >= ONE_WAY
+    }
+
+    /// Returns those of `entries` whose turn it is, unless they would crowd a message of `room` bytes, and the room left.
+    pub(super) fn select_reports(
+        &self,
+        mut entries: Vec<DigestEntry>,
+        room: usize,
+    ) -> (Vec<DigestEntry>, usize) {
+        let Some(turn) = self.cluster.round().checked_rem(entries.len() as u64) else {
+            return (entries, room);
+        };
+        entries.rotate_left(usize::try_from(turn).unwrap_or_default());
+        entries.truncate(REPORTED);
+        let len = size::LIST + entries.iter().map(size::line).sum::<usize>();
+        if len <= room / 3 { (entries, room - len) } else { (Vec::new(), room) }
+    }
+
+    /// The rejections to report in a SYN of at most `room` bytes, in turn, and the room that they leave.
+    ///
+    /// Nodes do not relay what they reject. Without these reports, a node would notice the fault only when it happens
+    /// to gossip with the owner, which takes minutes in a large cluster.
+    pub(super) fn rejections_to_report(&self, room: usize) -> (Vec<DigestEntry>, usize) {
+        let current = self.rejections.current(self.cluster, self.rules.now).map(|(_, missing)| missing);
+        self.select_reports(current.filter(|entry| self.cluster.endpoint(entry.id).is_some()).collect(), room)
+    }
+
+    /// The owners to fetch by stream after `ack`. A rejected owner may fit again only as a whole, and not datagram by
+    /// datagram: see [`Backlog`](crate::transfer::backlog::Backlog).
+    pub(super) fn large_or_rejected(&self, ack: &Ack) -> Vec<DigestEntry> {
+        let is_rejected = |delta: &&Delta| {
+            delta.through < delta.max
+                && self.rejections.is_own(delta.owner)
+                && self.cluster.endpoint(delta.owner).is_some()
+                && ack.large.iter().all(|large| large.id != delta.owner)
+        };
+        let rejected = ack.deltas.iter().filter(is_rejected);
+        ack.large
+            .iter()
+            .copied()
+            .chain(rejected.map(|delta| DigestEntry { max: delta.max, ..delta.line() }))
+            .collect()
+    }
+}
+
+/// Records which updates this node has missed.
+pub(super) struct StalenessTracker<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    contacts: &'a Contacts,
+    staleness: &'a mut Staleness,
+    outbox: &'a mut Outbox,
+}
+
+impl StalenessTracker<'_> {
     /// Takes the versions that a peer can't get.
     pub(super) fn on_reported_outdated(&mut self, now: Time, reported: &[DigestEntry]) {
         self.track_returns(now);
         for entry in reported.iter().take(REPORTED) {
-            if self.lacks(now, entry) {
-                self.staleness.on_report(&self.cluster, *entry);
+            if lacks(self.cluster, now, entry) {
+                self.staleness.on_report(self.cluster, *entry);
             }
         }
-    }
-
-    /// Asks owners directly for updates that gossip has not brought. Either the updates arrive, or the failed probes show
-    /// that they can't.
-    pub(super) fn probe_lagging_owners(&mut self, now: Time) {
-        self.staleness.expire(&self.cluster, self.has_joined(), now.moment);
-        let is_due = |&(id, lag): &(NodeId, Lag)| {
-            let is_overdue = match lag {
-                Lag::Unrequested { since, .. } => now.moment.since(since) >= self.config.interval,
-                Lag::Reported { .. } => true,
-                Lag::Unconfirmed { .. } | Lag::CatchingUp { .. } => false,
-            };
-            is_overdue && self.contacts.allows(id) && !self.is_one_way(id)
-        };
-        let due = self.staleness.current(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
-        let due: Vec<_> = due.take(PROBES).collect();
-        for id in due {
-            self.detection(now).request_probe(id);
-        }
-    }
-
-    /// Takes an answer of `id`, before that resets its count of missed probes.
-    pub(super) fn on_lagging_owner_answer(&mut self, now: Time, id: NodeId) {
-        if self.staleness.is_tracked(id) {
-            let is_outdated = self.outdated(now.moment).any(|(outdated, _)| outdated == id);
-            self.staleness.on_answer(id, is_outdated);
-        }
-    }
-
-    fn is_one_way(&self, id: NodeId) -> bool {
-        self.contacts.astray(id).missed >= ONE_WAY
     }
 
     /// Puts the copies of the nodes in doubt with which contact has just resumed.
     pub(super) fn track_returns(&mut self, now: Time) {
         for id in std::mem::take(&mut self.outbox.returned) {
             self.staleness.on_return(id, now.moment + GRACE * self.config.interval);
-        }
-    }
-
-    /// Compares this node's copy of a message's sender with the sender's own digest entry, after the message was handled.
-    pub(super) fn compare_with_owner(&mut self, now: Time, entry: DigestEntry) {
-        self.compare_with_peer(now, entry.id, [&entry]);
-        if self.staleness.is_tracked(entry.id)
-            && self.cluster.compare(&entry).is_eq()
-            && !self.is_reading_backlog(now.moment)
-        {
-            self.staleness.confirm(entry.id);
         }
     }
 
@@ -115,7 +219,7 @@ impl Gossiper {
         for entry in entries {
             if (is_unanswered || self.staleness.is_tracked(entry.id))
                 && self.cluster.endpoint(entry.id).is_some()
-                && self.lacks(now, entry)
+                && lacks(self.cluster, now, entry)
             {
                 self.staleness.on_missing(*entry, now.moment);
             }

@@ -74,7 +74,7 @@ impl Gossiper {
     #[must_use]
     pub fn silent(&self, now: Moment) -> Silence {
         let rejected = self.rejected_owners().into_iter().map(|owner| owner.name).collect();
-        Silence { rejected, outdated: self.outdated_owners(now), ..self.rules(now).silent() }
+        Silence { rejected, outdated: self.gaps().outdated_owners(now), ..self.rules(now).silent() }
     }
 
     /// Nodes that only smaller datagrams reach than configured, with the largest size in bytes that does.
@@ -125,7 +125,7 @@ impl Gossiper {
     #[must_use]
     pub fn is_converged(&self) -> bool {
         let live = |id: &&NodeId| self.cluster.standing(**id) == Some(MemberState::Live);
-        let needed = self.partners().len().min(8);
+        let needed = self.routes().partners().len().min(8);
         self.cluster.equals().iter().filter(live).take(needed).count() == needed
     }
 
@@ -134,7 +134,7 @@ impl Gossiper {
     /// no node to ask.
     #[must_use]
     pub fn lag(&self, now: Moment) -> Duration {
-        if self.partners().is_empty() { Duration::ZERO } else { now.since(self.clock.caught_up) }
+        if self.routes().partners().is_empty() { Duration::ZERO } else { now.since(self.clock.caught_up) }
     }
 
     /// Whether this node has fetched the state of an informed node, or has founded a cluster that others take part in.
@@ -331,7 +331,7 @@ impl Gossiper {
             keys: endpoint.replica().user_keys(),
             max_version: endpoint.max_version(),
             is_self,
-            forgotten_in: self.forgotten_in(id, now),
+            forgotten_in: self.retention().forgotten_in(id, now),
         })
     }
 }

@@ -5,19 +5,29 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
+use super::addresses::Routes;
 use super::call::Received;
+use crate::cluster::Cluster;
 use crate::cluster::endpoint::EndpointState;
+use crate::config::Config;
 use crate::delta::Delta;
 use crate::digest_entry::DigestEntry;
 use crate::event::EventKind;
 use crate::message::{Body, Fetch, FetchPieces, Message, News, Piece, Sender, Window};
 use crate::name::NodeId;
+use crate::outbox::Outbox;
+use crate::owner::flow::Flow;
+use crate::peers::joining::Joining;
+use crate::peers::round_trips::RoundTrips;
 use crate::query::Way;
 use crate::replica::Limits;
+use crate::rng::Rng;
 use crate::time::{Moment, Time};
 use crate::transfer::backlog::{Appended, Backlog};
 use crate::transfer::pieces::{Put, Request};
 use crate::transfer::rejections::RejectionCause;
+use crate::transfer::rejections::Rejections;
+use crate::transfer::streams::Streams;
 use crate::transfer::streams::{Fetching, Scope};
 use crate::transport::{Rejected, StreamEnd, StreamId, Transmit};
 use crate::version::{Heartbeat, HeartbeatState};
@@ -34,6 +44,29 @@ const REQUEST: usize = 256 << 10;
 const MANY: usize = 32;
 
 impl Gossiper {
+    /// Borrows what transfers may change.
+    pub(super) fn transfers(&mut self) -> Transfers<'_> {
+        Transfers {
+            config: &self.config,
+            cluster: &self.cluster,
+            round_trips: &self.round_trips,
+            routes: Routes {
+                now: self.clock.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                contacts: &self.contacts,
+                displaced: &self.displaced,
+                paths: &self.paths,
+            },
+            streams: &mut self.streams,
+            rejections: &mut self.rejections,
+            joining: &mut self.joining,
+            flow: &mut self.flow,
+            rng: &mut self.rng,
+            outbox: &mut self.outbox,
+        }
+    }
+
     /// Says that another node opened a stream. Returns its number. `None` if the driver has to close it, because there
     /// are enough.
     pub fn handle_stream(&mut self, now: Time) -> Option<StreamId> {
@@ -50,7 +83,7 @@ impl Gossiper {
     pub fn handle_stream_written(&mut self, now: Time, stream: StreamId) {
         self.enter(now);
         self.streams.advance(stream, now.moment);
-        self.serve(now, stream);
+        self.transfers().serve(now, stream);
         self.settle(now);
     }
 
@@ -67,7 +100,7 @@ impl Gossiper {
         self.enter(now);
         self.streams.serving.remove(&stream);
         if let Some(fetching) = self.streams.fetching.remove(&stream) {
-            self.stream_failed(now, fetching, end);
+            self.transfers().stream_failed(now, fetching, end);
         }
         self.settle(now);
     }
@@ -77,84 +110,6 @@ impl Gossiper {
     #[must_use]
     pub fn blocked_streams(&self, now: Moment) -> Vec<(SocketAddr, StreamEnd)> {
         self.streams.blocked(now).collect()
-    }
-
-    /// Fetches the `large` owners, and everything if `has_much` says that `id` has much. Returns whether everything is
-    /// being fetched.
-    pub(super) fn fetch(
-        &mut self,
-        now: Time,
-        from: SocketAddr,
-        id: NodeId,
-        large: &[DigestEntry],
-        has_much: bool,
-    ) -> bool {
-        // A stream for everything brings the large owners too. A second copy would halve the speed of a slow link.
-        let is_covered =
-            |fetching: &Fetching| fetching.has_much && (fetching.with == id || !self.has_joined());
-        if self.streams.fetching.values().any(is_covered) {
-            return true;
-        }
-        let mut lines = Vec::new();
-        for offered in large {
-            if self.wants(now, offered) {
-                self.rejections.on_fetch(offered, now.moment);
-                lines.push(self.cluster.line(offered.id));
-            }
-        }
-        let is_futile = self.streams.is_futile((id, Scope::Everything), now.moment);
-        let has_much = has_much && !is_futile && !self.streams.is_fetching_much();
-        if lines.is_empty() && !has_much {
-            return self.streams.is_fetching_much();
-        }
-        let to = self.stream_address(id).unwrap_or(from);
-        if self.streams.is_blocked(to, now.moment) {
-            lines.into_iter().for_each(|line| self.fetch_in_pieces(now, from, line));
-            return false;
-        }
-        let owners: BTreeSet<_> = lines.iter().map(|line| line.id).collect();
-        let opened = self.streams.open(to, id, owners, has_much, now.moment);
-        if let Some(stream) = opened {
-            let window = has_much.then(|| self.window_to_fetch()).flatten();
-            if window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX)) {
-                self.joining.on_full_fetch(stream, id);
-            }
-            self.outbox.transmits.push_back(Transmit::Open { stream, to });
-            self.send(stream, Body::Fetch(Fetch { lines, window }));
-        }
-        self.streams.is_fetching_much()
-    }
-
-    /// All that this node holds, for a request for everything. It skips the updates that this node has rejected, which
-    /// could fill the stream.
-    fn window_to_fetch(&self) -> Option<Window> {
-        let mut window = digest::window(&self.cluster, NodeId(0), REQUEST)?;
-        for entry in &mut window.lines {
-            *entry = self.rejections.missing(entry.id).unwrap_or(*entry);
-        }
-        Some(window)
-    }
-
-    /// Whether this node would fetch the state that `line` names.
-    pub(super) fn wants(&self, now: Time, line: &DigestEntry) -> bool {
-        let head = HeartbeatState { generation: line.generation, heartbeat: Heartbeat(0) };
-        line.id != self.cluster.me()
-            && bounds::is_believable(now.wall, head, line.max)
-            && self.cluster.compare(line).is_lt()
-            && !self.streams.is_fetching(line.id)
-            && (!self.streams.is_futile((line.id, Scope::Owner), now.moment)
-                || self.rejections.is_worth_refetching(line, now.moment))
-    }
-
-    fn send(&mut self, stream: StreamId, body: Body) {
-        let message = outbox::message(&self.cluster, 0, body);
-        self.outbox.transmits.push_back(Transmit::Frame { stream, message });
-    }
-
-    fn close(&mut self, stream: StreamId) {
-        self.streams.fetching.remove(&stream);
-        self.streams.serving.remove(&stream);
-        self.outbox.transmits.push_back(Transmit::Close { stream });
     }
 
     /// Takes `message`, which came on `stream`. A message that is not expected there ends the stream.
@@ -176,25 +131,237 @@ impl Gossiper {
             None
         };
         if let Some(rejected) = refused {
-            self.close(stream);
+            self.transfers().close(stream);
             return Err(rejected);
         }
         let may_ask = self.streams.serving.get(&stream).is_some_and(|serving| serving.lacks.is_none());
         let may_tell = self.streams.fetching.contains_key(&stream);
         if let (true, Body::Fetch(fetch)) = (may_ask, &body) {
-            self.receive_fetch(now, stream, sender, fetch);
+            self.transfers().receive_fetch(now, stream, sender, fetch);
         } else if let (true, Body::Ack2(news)) = (may_tell, &body) {
             self.receive_fetched(now, stream, len, sender, news);
         } else {
-            self.close(stream);
+            self.transfers().close(stream);
             return Err(Rejected::Unsolicited);
         }
         Ok(())
     }
 
+    fn receive_fetched(&mut self, now: Time, stream: StreamId, len: usize, sender: Sender, news: &News) {
+        let delay =
+            self.streams.fetching.get_mut(&stream).and_then(|fetching| fetching.on_message(now.moment));
+        // After a long delay, an old heartbeat is not just a sign of a cluster that is larger than known so far.
+        self.expect_strangers(now, &news.deltas, &[], delay.is_none());
+        let before: Vec<DigestEntry> =
+            news.deltas.iter().map(|delta| self.cluster.line(delta.owner)).collect();
+        let mut is_hopeless = false;
+        for delta in &news.deltas {
+            // The sender has run until just now. Any other owner may have crashed while its heartbeat was on its way.
+            let aged = delay.filter(|_| delta.owner != sender.id).map(|delay| aged(delta, delay));
+            is_hopeless |= !self.apply_fetched(now, stream, sender.id, aged.as_ref().unwrap_or(delta));
+        }
+        let brought = before.iter().filter(|line| self.cluster.compare(line).is_gt()).map(|line| line.id);
+        let brought: Vec<_> = brought.collect();
+        let Some(fetching) = self.streams.fetching.get_mut(&stream) else { return };
+        fetching.brought.extend(brought);
+        fetching.bytes += len;
+        if news.deltas.is_empty() {
+            self.joining.on_stream_complete(stream, (sender.id, sender.head.generation));
+        }
+        if news.deltas.is_empty() || is_hopeless && !fetching.has_much && fetching.owners.len() == 1 {
+            let Fetching { to, with, owners, brought, has_much, .. } = fetching;
+            let (to, with, is_futile) = (*to, *with, *has_much && brought.is_empty());
+            let futile: Vec<_> = owners.difference(brought).map(|&owner| (owner, Scope::Owner)).collect();
+            let everything = is_futile.then_some((with, Scope::Everything));
+            futile.into_iter().chain(everything).for_each(|what| self.streams.give_up(what, now.moment));
+            self.streams.succeed(to);
+            self.transfers().close(stream);
+        } else if fetching.is_spent(now.moment) {
+            self.transfers().close(stream);
+        }
+    }
+
+    /// Applies a delta from `stream`, or adds it to the stream's backlog. Returns `false` if the owner turns out to be
+    /// too large whatever follows.
+    fn apply_fetched(&mut self, now: Time, stream: StreamId, from: NodeId, delta: &Delta) -> bool {
+        let limits = Limits { keys: 2 * self.config.max_keys, bytes: 2 * self.config.max_bytes };
+        let backlog = self.streams.fetching.get_mut(&stream).and_then(|fetching| fetching.backlog.take());
+        let backlog = backlog.filter(|backlog| backlog.is_continued_by(delta));
+        let backlog = match backlog.map(|backlog| backlog.append(delta, limits)) {
+            Some(Appended::TooLarge) => return false,
+            Some(Appended::Partial(backlog)) => Some(backlog),
+            Some(Appended::Complete(whole)) => {
+                self.apply(now, from, Way::Stream, &[whole]);
+                None
+            }
+            None => {
+                let brought = self.apply(now, from, Way::Stream, std::slice::from_ref(delta));
+                (brought.rejected && delta.through < delta.max).then(|| Backlog::new(delta.clone()))
+            }
+        };
+        if let Some(fetching) = self.streams.fetching.get_mut(&stream) {
+            fetching.backlog = backlog;
+        }
+        true
+    }
+
+    /// Another node asks for pieces of a delta. That gets many bytes for few, so only a proved address gets them.
+    pub(super) fn receive_fetch_pieces(
+        &mut self,
+        received: &Received,
+        fetch: FetchPieces,
+    ) -> Result<(), Rejected> {
+        let &Received { now, from, sender, exchange, .. } = received;
+        if !self.proofs.is_proved(from, now.moment) {
+            return Err(Rejected::Unproved);
+        }
+        let datagram = self.routes().room_to(Some(sender.id)).min(1_200);
+        self.paths.on_piece_request(sender.id, &fetch, datagram, now.moment);
+        let room = datagram.min(self.paths.room(sender.id, now.moment)) - size::GREETING - size::PIECE;
+        let cluster = &self.cluster;
+        let cut = || {
+            let mut delta = cluster.delta(&fetch.line, now.moment, cluster.next_room(&fetch.line))?;
+            if let Some(who) = &mut delta.introduction {
+                // However long the pieces are on their way, they make no node look alive.
+                who.age = who.age.max(LONG_AGO.min(self.config.forgets_after() / 2));
+            }
+            Some(delta)
+        };
+        for piece in self.streams.cuts.pieces(&fetch, room, now.moment, cut) {
+            self.transmit(from, exchange, Body::Piece(piece));
+        }
+        Ok(())
+    }
+
+    pub(super) fn receive_piece(&mut self, received: &Received, piece: &Piece) -> Result<(), Rejected> {
+        let &Received { now, from, sender, exchange, .. } = received;
+        let timeout = self.transfers().piece_timeout();
+        match self.streams.assemblies.put(from, exchange, piece, now.moment, timeout) {
+            Put::Unasked => return Err(Rejected::Unsolicited),
+            Put::Wait => {}
+            Put::Ask(request) => self.transfers().ask_for_pieces(request),
+            Put::Whole(delta) => {
+                self.hear(now, sender);
+                if self.apply(now, sender.id, Way::Stream, &[*delta]).rejected {
+                    self.streams.give_up((piece.line.id, Scope::Owner), now.moment);
+                }
+            }
+            Put::TooLong(missing, name) => {
+                self.rejection_tracker().reject(now, missing, name, RejectionCause::Bytes);
+                self.streams.give_up((missing.id, Scope::Owner), now.moment);
+                self.drop_for("too_large");
+            }
+            Put::Bad(reason) => self.drop_for(reason),
+        }
+        Ok(())
+    }
+}
+
+/// `delta` with a heartbeat that is older by `delay`.
+fn aged(delta: &Delta, delay: Duration) -> Delta {
+    let mut delta = delta.clone();
+    if let Some(introduction) = &mut delta.introduction {
+        introduction.age = introduction.age.saturating_add(delay);
+    }
+    delta
+}
+
+/// Opens and serves streams, and requests pieces where no stream works.
+pub(super) struct Transfers<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    round_trips: &'a RoundTrips,
+    routes: Routes<'a>,
+    streams: &'a mut Streams,
+    rejections: &'a mut Rejections,
+    joining: &'a mut Joining,
+    flow: &'a mut Flow,
+    rng: &'a mut Rng,
+    outbox: &'a mut Outbox,
+}
+
+impl Transfers<'_> {
+    /// Fetches the `large` owners, and everything if `has_much` says that `id` has much. Returns whether everything is
+    /// being fetched.
+    pub(super) fn fetch(
+        &mut self,
+        now: Time,
+        from: SocketAddr,
+        id: NodeId,
+        large: &[DigestEntry],
+        has_much: bool,
+    ) -> bool {
+        // A stream for everything brings the large owners too. A second copy would halve the speed of a slow link.
+        let is_covered =
+            |fetching: &Fetching| fetching.has_much && (fetching.with == id || !self.joining.has_joined());
+        if self.streams.fetching.values().any(is_covered) {
+            return true;
+        }
+        let mut lines = Vec::new();
+        for offered in large {
+            if self.wants(now, offered) {
+                self.rejections.on_fetch(offered, now.moment);
+                lines.push(self.cluster.line(offered.id));
+            }
+        }
+        let is_futile = self.streams.is_futile((id, Scope::Everything), now.moment);
+        let has_much = has_much && !is_futile && !self.streams.is_fetching_much();
+        if lines.is_empty() && !has_much {
+            return self.streams.is_fetching_much();
+        }
+        let to = self.routes.stream_address(id).unwrap_or(from);
+        if self.streams.is_blocked(to, now.moment) {
+            lines.into_iter().for_each(|line| self.fetch_in_pieces(now, from, line));
+            return false;
+        }
+        let owners: BTreeSet<_> = lines.iter().map(|line| line.id).collect();
+        let opened = self.streams.open(to, id, owners, has_much, now.moment);
+        if let Some(stream) = opened {
+            let window = has_much.then(|| self.window_to_fetch()).flatten();
+            if window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX)) {
+                self.joining.on_full_fetch(stream, id);
+            }
+            self.outbox.transmits.push_back(Transmit::Open { stream, to });
+            self.send(stream, Body::Fetch(Fetch { lines, window }));
+        }
+        self.streams.is_fetching_much()
+    }
+
+    /// All that this node holds, for a request for everything. It skips the updates that this node has rejected, which
+    /// could fill the stream.
+    fn window_to_fetch(&self) -> Option<Window> {
+        let mut window = digest::window(self.cluster, NodeId(0), REQUEST)?;
+        for entry in &mut window.lines {
+            *entry = self.rejections.missing(entry.id).unwrap_or(*entry);
+        }
+        Some(window)
+    }
+
+    /// Whether this node would fetch the state that `line` names.
+    pub(super) fn wants(&self, now: Time, line: &DigestEntry) -> bool {
+        let head = HeartbeatState { generation: line.generation, heartbeat: Heartbeat(0) };
+        line.id != self.cluster.me()
+            && bounds::is_believable(now.wall, head, line.max)
+            && self.cluster.compare(line).is_lt()
+            && !self.streams.is_fetching(line.id)
+            && (!self.streams.is_futile((line.id, Scope::Owner), now.moment)
+                || self.rejections.is_worth_refetching(line, now.moment))
+    }
+
+    fn send(&mut self, stream: StreamId, body: Body) {
+        let message = outbox::message(self.cluster, 0, body);
+        self.outbox.transmits.push_back(Transmit::Frame { stream, message });
+    }
+
+    fn close(&mut self, stream: StreamId) {
+        self.streams.fetching.remove(&stream);
+        self.streams.serving.remove(&stream);
+        self.outbox.transmits.push_back(Transmit::Close { stream });
+    }
+
     /// What a stream brings may have been on its way for long. So it does not show that its sender runs.
     fn receive_fetch(&mut self, now: Time, stream: StreamId, sender: Sender, fetch: &Fetch) {
-        let lacks = digest::lacks(&self.cluster, &fetch.lines, fetch.window.as_ref(), &mut self.rng);
+        let lacks = digest::lacks(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
         if let Some(serving) = self.streams.serving.get_mut(&stream) {
             serving.lacks = Some(lacks.into());
         }
@@ -205,7 +372,7 @@ impl Gossiper {
     /// Whoever asks for everything says what it has itself. A node that lacks much of that asks in turn, if a stream of its
     /// own failed lately. All others have asked somebody, and while many join, each has something that another one lacks.
     fn fetch_back(&mut self, now: Time, from: NodeId, fetch: &Fetch) {
-        if self.blocked_streams(now.moment).is_empty() {
+        if self.streams.blocked(now.moment).next().is_none() {
             return;
         }
         let Some(address) = self.cluster.endpoint(from).map(EndpointState::address) else { return };
@@ -251,64 +418,6 @@ impl Gossiper {
         }
     }
 
-    fn receive_fetched(&mut self, now: Time, stream: StreamId, len: usize, sender: Sender, news: &News) {
-        let delay =
-            self.streams.fetching.get_mut(&stream).and_then(|fetching| fetching.on_message(now.moment));
-        // After a long delay, an old heartbeat is not just a sign of a cluster that is larger than known so far.
-        self.expect_strangers(now, &news.deltas, &[], delay.is_none());
-        let before: Vec<DigestEntry> =
-            news.deltas.iter().map(|delta| self.cluster.line(delta.owner)).collect();
-        let mut is_hopeless = false;
-        for delta in &news.deltas {
-            // The sender has run until just now. Any other owner may have crashed while its heartbeat was on its way.
-            let aged = delay.filter(|_| delta.owner != sender.id).map(|delay| aged(delta, delay));
-            is_hopeless |= !self.apply_fetched(now, stream, sender.id, aged.as_ref().unwrap_or(delta));
-        }
-        let brought = before.iter().filter(|line| self.cluster.compare(line).is_gt()).map(|line| line.id);
-        let brought: Vec<_> = brought.collect();
-        let Some(fetching) = self.streams.fetching.get_mut(&stream) else { return };
-        fetching.brought.extend(brought);
-        fetching.bytes += len;
-        if news.deltas.is_empty() {
-            self.joining.on_stream_complete(stream, (sender.id, sender.head.generation));
-        }
-        if news.deltas.is_empty() || is_hopeless && !fetching.has_much && fetching.owners.len() == 1 {
-            let Fetching { to, with, owners, brought, has_much, .. } = fetching;
-            let (to, with, is_futile) = (*to, *with, *has_much && brought.is_empty());
-            let futile: Vec<_> = owners.difference(brought).map(|&owner| (owner, Scope::Owner)).collect();
-            let everything = is_futile.then_some((with, Scope::Everything));
-            futile.into_iter().chain(everything).for_each(|what| self.streams.give_up(what, now.moment));
-            self.streams.succeed(to);
-            self.close(stream);
-        } else if fetching.is_spent(now.moment) {
-            self.close(stream);
-        }
-    }
-
-    /// Applies a delta from `stream`, or adds it to the stream's backlog. Returns `false` if the owner turns out to be
-    /// too large whatever follows.
-    fn apply_fetched(&mut self, now: Time, stream: StreamId, from: NodeId, delta: &Delta) -> bool {
-        let limits = Limits { keys: 2 * self.config.max_keys, bytes: 2 * self.config.max_bytes };
-        let backlog = self.streams.fetching.get_mut(&stream).and_then(|fetching| fetching.backlog.take());
-        let backlog = backlog.filter(|backlog| backlog.is_continued_by(delta));
-        let backlog = match backlog.map(|backlog| backlog.append(delta, limits)) {
-            Some(Appended::TooLarge) => return false,
-            Some(Appended::Partial(backlog)) => Some(backlog),
-            Some(Appended::Complete(whole)) => {
-                self.apply(now, from, Way::Stream, &[whole]);
-                None
-            }
-            None => {
-                let brought = self.apply(now, from, Way::Stream, std::slice::from_ref(delta));
-                (brought.rejected && delta.through < delta.max).then(|| Backlog::new(delta.clone()))
-            }
-        };
-        if let Some(fetching) = self.streams.fetching.get_mut(&stream) {
-            fetching.backlog = backlog;
-        }
-        true
-    }
-
     /// Ends the streams whose time has run out, and asks again for pieces that did not come.
     pub(super) fn expire_streams(&mut self, now: Time) {
         if self.streams.next_deadline().is_none_or(|next| next > now.moment) {
@@ -329,9 +438,9 @@ impl Gossiper {
     /// A stream failed. If none works there, the owners that it was opened for come in pieces.
     fn stream_failed(&mut self, now: Time, fetching: Fetching, end: StreamEnd) {
         let Fetching { to, with, owners, .. } = fetching;
-        self.drop_for("stream_failed");
+        self.outbox.drop_for("stream_failed");
         if self.streams.fail(to, end, now.moment) {
-            self.say(now, with, EventKind::StreamFailed { address: to, end });
+            self.outbox.say(self.cluster, now.wall, with, EventKind::StreamFailed { address: to, end });
             let to = self.cluster.endpoint(with).map_or(to, EndpointState::address);
             for owner in owners {
                 let line = self.cluster.line(owner);
@@ -356,65 +465,6 @@ impl Gossiper {
     }
 
     fn ask_for_pieces(&mut self, request: Request) {
-        self.transmit(request.to, request.number, Body::FetchPieces(request.fetch));
+        self.outbox.send(self.cluster, request.to, request.number, Body::FetchPieces(request.fetch));
     }
-
-    /// Another node asks for pieces of a delta. That gets many bytes for few, so only a proved address gets them.
-    pub(super) fn receive_fetch_pieces(
-        &mut self,
-        received: &Received,
-        fetch: FetchPieces,
-    ) -> Result<(), Rejected> {
-        let &Received { now, from, sender, exchange, .. } = received;
-        if !self.proofs.is_proved(from, now.moment) {
-            return Err(Rejected::Unproved);
-        }
-        let datagram = self.room_to(Some(sender.id)).min(1_200);
-        self.paths.on_piece_request(sender.id, &fetch, datagram, now.moment);
-        let room = datagram.min(self.paths.room(sender.id, now.moment)) - size::GREETING - size::PIECE;
-        let cluster = &self.cluster;
-        let cut = || {
-            let mut delta = cluster.delta(&fetch.line, now.moment, cluster.next_room(&fetch.line))?;
-            if let Some(who) = &mut delta.introduction {
-                // However long the pieces are on their way, they make no node look alive.
-                who.age = who.age.max(LONG_AGO.min(self.config.forgets_after() / 2));
-            }
-            Some(delta)
-        };
-        for piece in self.streams.cuts.pieces(&fetch, room, now.moment, cut) {
-            self.transmit(from, exchange, Body::Piece(piece));
-        }
-        Ok(())
-    }
-
-    pub(super) fn receive_piece(&mut self, received: &Received, piece: &Piece) -> Result<(), Rejected> {
-        let &Received { now, from, sender, exchange, .. } = received;
-        match self.streams.assemblies.put(from, exchange, piece, now.moment, self.piece_timeout()) {
-            Put::Unasked => return Err(Rejected::Unsolicited),
-            Put::Wait => {}
-            Put::Ask(request) => self.ask_for_pieces(request),
-            Put::Whole(delta) => {
-                self.hear(now, sender);
-                if self.apply(now, sender.id, Way::Stream, &[*delta]).rejected {
-                    self.streams.give_up((piece.line.id, Scope::Owner), now.moment);
-                }
-            }
-            Put::TooLong(missing, name) => {
-                self.reject(now, missing, name, RejectionCause::Bytes);
-                self.streams.give_up((missing.id, Scope::Owner), now.moment);
-                self.drop_for("too_large");
-            }
-            Put::Bad(reason) => self.drop_for(reason),
-        }
-        Ok(())
-    }
-}
-
-/// `delta` with a heartbeat that is older by `delay`.
-fn aged(delta: &Delta, delay: Duration) -> Delta {
-    let mut delta = delta.clone();
-    if let Some(introduction) = &mut delta.introduction {
-        introduction.age = introduction.age.saturating_add(delay);
-    }
-    delta
 }

@@ -52,7 +52,7 @@ impl Gossiper {
     ) -> Result<Version, WriteError> {
         self.enter(now);
         let pairs: Vec<_> = pairs.into_iter().collect();
-        let own = self.own_draft();
+        let own = self.own_state().own_draft();
         let is_change = |(key, value): &&(Key, Option<Value>)| value.is_some() || own.shows(key);
         let write: Vec<_> = pairs.iter().filter(is_change).cloned().collect();
         let announced = match (pairs.first(), pairs.iter().find(|(key, _)| key.is_reserved())) {
@@ -91,6 +91,7 @@ impl Gossiper {
         lifetime.check()?;
         self.enter(now);
         let written = self
+            .own_state()
             .expect(&key, expected)
             .and_then(|()| self.put_for_user(now, vec![(key, Entry::write(value, lifetime, now.moment))]));
         self.settle(now);

@@ -12,6 +12,7 @@ use crate::gossiper::{Gossiper, Kernel, Parts, Received};
 use crate::message::{Body, Receipt, ReplyPart};
 use crate::name::{NodeId, NodeName};
 use crate::owner::Write;
+use crate::query::Queries;
 use crate::request::Request;
 use crate::rng::Rng;
 use crate::time::{Moment, Time};
@@ -45,7 +46,7 @@ impl Gossiper {
             return Err(PublishError::TooLong { len, most });
         }
         let content = Content::Topic(topic.clone(), value);
-        self.call(now, |kernel| kernel.ask_all((&content, Purpose::Topic), wait))
+        self.call::<Queries, _>(now, |kernel| kernel.ask_all((&content, Purpose::Topic), wait))
     }
 
     /// Asks all nodes how they see the others, this one included, and waits for their answers for `wait`.
@@ -54,7 +55,7 @@ impl Gossiper {
     /// # Errors
     /// The node may not write now, or too many queries are under way. Nothing was asked.
     pub fn ask_views(&mut self, now: Time, wait: Duration) -> Result<QueryId, PublishError> {
-        self.call(now, |kernel| {
+        self.call::<Queries, _>(now, |kernel| {
             let known = Baseline::of(kernel.parts().cluster);
             kernel.ask_all((&Content::Views(known.clone()), Purpose::Views(known)), wait)
         })
@@ -74,7 +75,7 @@ impl Gossiper {
     ) -> Result<(QueryId, Version), PublishError> {
         let Request { key, value, lifetime, expected } = request;
         lifetime.check()?;
-        self.call(now, |kernel| {
+        self.call::<Queries, _>(now, |kernel| {
             kernel.expect(&key, expected)?;
             if key.is_reserved() {
                 return Err(WriteError::Reserved { key }.into());
@@ -82,7 +83,7 @@ impl Gossiper {
             let (id, question) = kernel.open_query((&Content::Trace, Purpose::Trace(Moment::NEVER)), wait)?;
             let written = kernel.put(vec![(key, Entry::write(value, lifetime, now.moment)), question]);
             if written.is_err() {
-                kernel.parts().queries.own.withdraw(id);
+                kernel.parts().data.own.withdraw(id);
             }
             Ok((id, written?))
         })
@@ -91,22 +92,22 @@ impl Gossiper {
     /// What came next of the queries of this node.
     #[must_use]
     pub fn poll_reply(&mut self) -> Option<(QueryId, Reply)> {
-        self.parts().queries.own.next()
+        self.parts::<Queries>().data.own.next()
     }
 
     /// Ends a query of this node, since its user no longer waits. [`Reply::Over`] is the last that comes of it.
     pub fn cancel_query(&mut self, now: Time, id: QueryId) {
-        self.call(now, |kernel| kernel.end_query(id));
+        self.call::<Queries, _>(now, |kernel| kernel.end_query(id));
     }
 }
 
-impl Kernel<'_> {
+impl Kernel<'_, Queries> {
     fn ask_all(&mut self, what: (&Content, Purpose), wait: Duration) -> Result<QueryId, PublishError> {
         let (id, question) = self.open_query(what, wait)?;
         let len = question.1.value.as_ref().map_or(0, |value| value.as_bytes().len());
         let write = vec![question];
         if let Err(refused) = self.make_room(&write).and_then(|()| self.admit(len)) {
-            self.parts().queries.own.withdraw(id);
+            self.parts().data.own.withdraw(id);
             return Err(refused.into());
         }
         self.show(write);
@@ -121,13 +122,13 @@ impl Kernel<'_> {
     ) -> Result<(QueryId, (Key, Entry)), PublishError> {
         self.may_write()?;
         let now = self.now.moment;
-        let Parts { cluster, rng, queries, .. } = self.parts();
+        let Parts { cluster, rng, data: queries, .. } = self.parts();
         queries.own.open(cluster.me(), what, wait, rng, now)
     }
 
     /// A node answers a query of this one.
     pub(crate) fn receive_reply(&mut self, received: &Received, part: &ReplyPart) -> Result<(), Rejected> {
-        if !self.parts().queries.own.awaits(part.query) {
+        if !self.parts().data.own.awaits(part.query) {
             return Err(Rejected::Unsolicited);
         }
         self.hear(received);
@@ -142,7 +143,7 @@ impl Kernel<'_> {
     /// Takes a part of what the node `id` answers, and returns how much of all is confirmed by that.
     pub(super) fn take_reply(&mut self, id: NodeId, part: &ReplyPart) -> Option<u32> {
         let now = self.now.moment;
-        let Parts { cluster, queries, .. } = self.parts();
+        let Parts { cluster, data: queries, .. } = self.parts();
         let (through, dropped) = queries.own.take(cluster, id, part, now)?;
         let is_answered = queries.own.answered(cluster).contains(&part.query);
         dropped.into_iter().for_each(|reason| self.drop_for(reason));
@@ -154,24 +155,24 @@ impl Kernel<'_> {
 
     /// Ends the queries to which all nodes have answered. A node that did not answer may have been declared unreachable.
     pub(super) fn end_answered_queries(&mut self) {
-        let Parts { cluster, queries, .. } = self.parts();
+        let Parts { cluster, data: queries, .. } = self.parts();
         queries.own.answered(cluster).into_iter().for_each(|id| self.end_query(id));
     }
 
     /// Ends the queries whose time is over.
     pub(super) fn end_late_queries(&mut self) {
         let now = self.now.moment;
-        self.parts().queries.own.expired(now).into_iter().for_each(|id| self.end_query(id));
+        self.parts().data.own.expired(now).into_iter().for_each(|id| self.end_query(id));
     }
 
     /// Ends all queries of this node, since it leaves.
     pub(crate) fn end_queries(&mut self) {
-        self.parts().queries.own.all().into_iter().for_each(|id| self.end_query(id));
+        self.parts().data.own.all().into_iter().for_each(|id| self.end_query(id));
     }
 
     /// Ends a query of this node, and takes the question out of its state.
     fn end_query(&mut self, id: QueryId) {
-        if let Some(write) = self.parts().queries.own.end(id) {
+        if let Some(write) = self.parts().data.own.end(id) {
             self.clear(write);
         }
     }

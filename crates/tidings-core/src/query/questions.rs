@@ -12,6 +12,7 @@ use crate::entry::Value;
 use crate::gossiper::{Gossiper, Kernel, Parts, Received};
 use crate::message::{Body, Receipt};
 use crate::name::NodeId;
+use crate::query::Queries;
 use crate::rng::Rng;
 use crate::time::{Moment, Time};
 use crate::topic::PublishError;
@@ -60,15 +61,15 @@ impl Gossiper {
     /// answer, also if there are none, and then [what](Self::answer) they answer.
     #[must_use]
     pub fn poll_query(&mut self) -> Option<Query> {
-        let Parts { now, cluster, queries, .. } = self.parts();
+        let Parts { now, cluster, data: queries, .. } = self.parts::<Queries>();
         queries.heard.next(cluster, now)
     }
 
     /// Says that `count` subscribers of this node may answer a query. Only the first call counts. Nothing happens if the
     /// query is over, or not known.
     pub fn handle_subscribers(&mut self, now: Time, id: QueryId, count: u32) {
-        self.call(now, |kernel| {
-            if kernel.parts().queries.heard.count(id, count, now.moment) {
+        self.call::<Queries, _>(now, |kernel| {
+            if kernel.parts().data.heard.count(id, count, now.moment) {
                 kernel.send_reply(id);
             }
         });
@@ -85,8 +86,8 @@ impl Gossiper {
         if len > most {
             return Err(PublishError::TooLong { len, most });
         }
-        self.call(now, |kernel| {
-            let taken = kernel.parts().queries.heard.answer(id, nth, &value, now.moment);
+        self.call::<Queries, _>(now, |kernel| {
+            let taken = kernel.parts().data.heard.answer(id, nth, &value, now.moment);
             match taken {
                 Acceptance::New => kernel.send_reply(id),
                 Acceptance::Full => kernel.drop_for("query_full"),
@@ -97,11 +98,11 @@ impl Gossiper {
     }
 }
 
-impl Kernel<'_> {
+impl Kernel<'_, Queries> {
     /// What `asker` asks in `slot` has changed.
     pub(crate) fn hear_question(&mut self, asker: NodeId, slot: u8) {
         let now = self.now.moment;
-        let Parts { cluster, rng, queries, .. } = self.parts();
+        let Parts { cluster, rng, data: queries, .. } = self.parts();
         let (fresh, dropped) = queries.heard.hear(cluster, (asker, slot), rng, now);
         if let Some(NewQuestion { id, is_own: true, is_trace: true }) = fresh {
             queries.own.note_traced(id, now);
@@ -116,13 +117,13 @@ impl Kernel<'_> {
     /// Answers what this node asks itself. That comes at the end of a call, so that no query is over before the user has
     /// its number.
     pub(crate) fn answer_itself(&mut self) {
-        std::mem::take(&mut self.parts().queries.heard.own).into_iter().for_each(|id| self.send_reply(id));
+        std::mem::take(&mut self.parts().data.heard.own).into_iter().for_each(|id| self.send_reply(id));
     }
 
     /// Sends what this node has to answer to a question, as far as it is time.
     fn send_reply(&mut self, id: QueryId) {
         let now = self.now.moment;
-        let Parts { cluster, queries, .. } = self.parts();
+        let Parts { cluster, data: queries, .. } = self.parts();
         let Some(asked) = queries.heard.asked.get_mut(&id) else { return };
         let asker = asked.asker;
         if asker == cluster.me() {
@@ -131,7 +132,7 @@ impl Kernel<'_> {
             return;
         }
         let (wait, route) = (self.wait_for_receipt(), self.route(asker));
-        let Some(asked) = self.parts().queries.heard.asked.get_mut(&id) else { return };
+        let Some(asked) = self.parts().data.heard.asked.get_mut(&id) else { return };
         let Some(route) = route else { return asked.reply.put_off(now, wait) };
         let link = Link { room: route.room - size::REPLY, wait, is_proved: route.is_proved };
         let parts = asked.reply.parts(id, link, now);
@@ -145,7 +146,7 @@ impl Kernel<'_> {
     /// An asker confirms what this node answered.
     pub(crate) fn receive_receipt(&mut self, received: &Received, receipt: Receipt) -> Result<(), Rejected> {
         let wait = self.wait_for_receipt();
-        let asked = self.parts().queries.heard.asked.get_mut(&receipt.query);
+        let asked = self.parts().data.heard.asked.get_mut(&receipt.query);
         let is_meant = |asked: &&mut OpenQuestion| {
             asked.asker == received.sender.id && asked.reply.start == receipt.start
         };
@@ -161,24 +162,24 @@ impl Kernel<'_> {
     /// Sends the parts of replies that are due, and ends the queries of this node to which all nodes have answered.
     pub(crate) fn go_on_with_queries(&mut self) {
         let now = self.now.moment;
-        if self.parts().queries.len() == 0 {
+        if self.parts().data.len() == 0 {
             return; // As mostly.
         }
         self.report_traces();
-        self.parts().queries.heard.due(now).into_iter().for_each(|id| self.send_reply(id));
+        self.parts().data.heard.due(now).into_iter().for_each(|id| self.send_reply(id));
         self.end_answered_queries();
     }
 
     /// Tells the writers whose time to count copies is over, if they are known to have heard from this node.
     fn report_traces(&mut self) {
         let now = self.now.moment;
-        self.parts().queries.heard.report(now).into_iter().for_each(|id| self.send_reply(id));
+        self.parts().data.heard.report(now).into_iter().for_each(|id| self.send_reply(id));
     }
 
     /// Ends the queries whose time is over.
     pub(crate) fn expire_queries(&mut self) {
         let now = self.now.moment;
-        self.parts().queries.heard.expire(now);
+        self.parts().data.heard.expire(now);
         self.end_late_queries();
     }
 }

@@ -13,6 +13,7 @@ use crate::gossiper::{Gossiper, Kernel, Parts};
 use crate::name::{NodeId, NodeName, take_all};
 use crate::owner::Write;
 use crate::replica::Replica;
+use crate::request::Requests;
 use crate::time::{Moment, Time};
 use crate::version::Generation;
 
@@ -53,11 +54,11 @@ impl Gossiper {
         request: Request,
         wait: Duration,
     ) -> Result<RequestId, RequestError> {
-        self.call(now, |kernel| {
-            let Parts { cluster, requests, .. } = kernel.parts();
+        self.call::<Requests, _>(now, |kernel| {
+            let Parts { cluster, data: requests, .. } = kernel.parts();
             let (slot, waiting, entry) = requests.own.post(cluster, owner, request, wait, now)?;
             kernel.put(vec![entry])?;
-            kernel.parts().requests.own.wait(slot, waiting);
+            kernel.parts().data.own.wait(slot, waiting);
             Ok(waiting.id)
         })
     }
@@ -65,16 +66,16 @@ impl Gossiper {
     /// The outcome of a request of this node, or why there is none.
     #[must_use]
     pub fn poll_answer(&mut self) -> Option<(RequestId, Result<Outcome, Unanswered>)> {
-        self.parts().requests.own.answers.pop_front()
+        self.parts::<Requests>().data.own.answers.pop_front()
     }
 
     /// Withdraws a request that is still under way, since the user no longer waits for its answer.
     pub fn withdraw(&mut self, now: Time, id: RequestId) {
-        self.call(now, |kernel| kernel.end_requests(|own, _| own.end_of(id)));
+        self.call::<Requests, _>(now, |kernel| kernel.end_requests(|own, _| own.end_of(id)));
     }
 }
 
-impl Kernel<'_> {
+impl Kernel<'_, Requests> {
     /// `owner` answered requests. This node may be waiting for some of them.
     pub(super) fn hear_owner(&mut self, owner: NodeId) {
         self.end_requests(|own, cluster| own.answers_of(cluster, owner));
@@ -93,7 +94,7 @@ impl Kernel<'_> {
 
     /// Ends the requests that `which` returns, and takes them out of this node's state.
     fn end_requests(&mut self, which: impl FnOnce(&OwnRequests, &Cluster) -> Vec<End>) {
-        let Parts { cluster, own, requests, .. } = self.parts();
+        let Parts { cluster, own, data: requests, .. } = self.parts();
         let ends = which(&requests.own, cluster);
         if ends.is_empty() {
             return; // As mostly.

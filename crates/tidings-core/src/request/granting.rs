@@ -12,6 +12,7 @@ use crate::gossiper::{Gossiper, Kernel, Parts};
 use crate::name::{NodeId, NodeName, take_all};
 use crate::owner::Write;
 use crate::replica::{self, Replica};
+use crate::request::Requests;
 use crate::time::{Time, WallClock};
 use crate::version::Version;
 
@@ -38,18 +39,18 @@ impl Gossiper {
     /// The next question for the user, with [`Policy::Decided`](crate::Policy::Decided).
     #[must_use]
     pub fn poll_question(&mut self) -> Option<Question> {
-        self.parts().requests.grants.questions.pop_front()
+        self.parts::<Requests>().data.grants.questions.pop_front()
     }
 
     /// Takes the user's answer to a [`Question`]: whether the request is granted, or why not.
     pub fn handle_decision(&mut self, now: Time, question: &Question, decision: Result<(), String>) {
-        self.call(now, |kernel| kernel.parts().requests.grants.decided(question, decision));
+        self.call::<Requests, _>(now, |kernel| kernel.parts().data.grants.decided(question, decision));
     }
 }
 
-impl Kernel<'_> {
+impl Kernel<'_, Requests> {
     fn grants(&mut self) -> &mut Grants {
-        &mut self.parts().requests.grants
+        &mut self.parts().data.grants
     }
 
     /// In each round: answers requests that had to wait, and drops outcomes that requesters have seen.
@@ -67,7 +68,7 @@ impl Kernel<'_> {
     /// Answers the requests of `id`, one after the other, as far as that can be done now.
     pub(super) fn answer_requests(&mut self, id: NodeId) {
         let wall = self.now.wall;
-        let Parts { cluster, own, requests, .. } = self.parts();
+        let Parts { cluster, own, data: requests, .. } = self.parts();
         let Some((requester, asked)) = asked_by(cluster, id, wall) else { return };
         let mut known = Acknowledgement::find(own, &requester).unwrap_or_default();
         let watermark = if flaw!(WatermarkForgotten) { RequestId::default() } else { known.through };
@@ -95,7 +96,7 @@ impl Kernel<'_> {
     /// Drops the outcomes that `id` has seen, which are those of requests that it no longer shows.
     fn drop_outcomes(&mut self, id: NodeId) {
         let wall = self.now.wall;
-        let Parts { cluster, own, requests, .. } = self.parts();
+        let Parts { cluster, own, data: requests, .. } = self.parts();
         let Some((requester, asked)) = asked_by(cluster, id, wall) else { return };
         let Some(mut known) = Acknowledgement::find(own, &requester) else { return };
         // A request that is missing here may still arrive.
@@ -118,7 +119,7 @@ impl Kernel<'_> {
         let change = match RequestEntry::decode(value) {
             Err(error) => Err(Outcome::Refused(format!("it is none that this node can read: {error}"))),
             Ok(RequestEntry { request, .. }) => {
-                let Parts { config, requests, .. } = self.parts();
+                let Parts { config, data: requests, .. } = self.parts();
                 let decision = requests.grants.decide(&config.requests, requester, id, &request);
                 let Some(decision) = decision else { return false };
                 let Request { key, value, lifetime, expected } = request;

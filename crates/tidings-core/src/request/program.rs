@@ -63,10 +63,10 @@ impl Requests {
     }
 }
 
-impl Kernel<'_> {
+impl Kernel<'_, Requests> {
     /// A request of `id` is new, or gone. Its owner hears of a new one at once.
     pub(crate) fn hear_request(&mut self, id: NodeId, value: Option<&Value>) {
-        let Parts { cluster, requests, .. } = self.parts();
+        let Parts { cluster, data: requests, .. } = self.parts();
         if id != cluster.me() {
             requests.grants.hear(id);
         } else if let Some(posted) = value.and_then(|value| RequestEntry::decode(value).ok()) {
@@ -76,7 +76,7 @@ impl Kernel<'_> {
 
     /// The answers of `id` to the requester named `to` changed. The requester hears of new ones at once.
     pub(crate) fn hear_answers(&mut self, id: NodeId, to: &str, value: Option<&Value>) {
-        let Parts { cluster, requests, .. } = self.parts();
+        let Parts { cluster, data: requests, .. } = self.parts();
         if id != cluster.me() {
             if to == cluster.own().name().as_str() {
                 requests.own.hear(id);
@@ -93,10 +93,10 @@ impl Kernel<'_> {
 
     /// Ends a call: does what the requests and the answers that came in it ask for.
     pub(crate) fn settle_requests(&mut self) {
-        for owner in self.parts().requests.own.take_answered() {
+        for owner in self.parts().data.own.take_answered() {
             self.hear_owner(owner);
         }
-        for id in self.parts().requests.grants.take_changed() {
+        for id in self.parts().data.grants.take_changed() {
             self.answer_requests(id);
         }
     }

@@ -43,12 +43,12 @@ impl Gossiper {
     /// It is too long, the node may not write now, or there is room only in the place of something younger than the
     /// retention. Nothing was published.
     pub fn publish(&mut self, now: Time, topic: &Topic, value: Value) -> Result<u64, PublishError> {
-        self.call(now, |kernel| {
+        self.call::<Topics, _>(now, |kernel| {
             kernel.may_write()?;
-            let Parts { config, own, topics, .. } = kernel.parts();
+            let Parts { config, own, data: topics, .. } = kernel.parts();
             topics.make_room(config, own, (topic, &value), now)?;
             kernel.admit(value.as_bytes().len())?;
-            let Parts { config, own, topics, .. } = kernel.parts();
+            let Parts { config, own, data: topics, .. } = kernel.parts();
             let (write, seq) = topics.publish(config, own, (topic, value), now);
             kernel.show(write);
             Ok(seq)
@@ -68,7 +68,7 @@ impl Gossiper {
     /// The next node with something new to read, and the topic. `None` stands for all topics: the node is in a new
     /// incarnation, and may have lost what it published before. A node that was forgotten is among them, too.
     pub fn poll_published(&mut self) -> Option<(NodeId, Option<Topic>)> {
-        self.parts().topics.next()
+        self.parts::<Topics>().data.next()
     }
 
     /// A reader of `topic` that gets what is published from now on, and what was published in the last `since`.

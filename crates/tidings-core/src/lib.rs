@@ -50,73 +50,55 @@
 
 #[macro_use]
 mod flaw;
-mod bounds;
-mod cluster;
-mod config;
-mod death_certificate;
-mod delta;
-mod description;
-mod digest;
-mod digest_entry;
-mod entry;
-mod event;
-mod failure;
 mod gossiper;
-mod message;
-mod name;
-mod outbox;
-mod owner;
-mod peers;
 mod programs;
-mod query;
-mod replica;
-mod request;
-mod rng;
-mod rumor;
+mod protocol;
 #[cfg(feature = "serde")]
 mod serialized;
-mod snapshot;
-mod summary;
-mod time;
-mod topic;
-mod transfer;
-mod transport;
-mod version;
+mod state;
+mod types;
 pub mod wire;
 
-pub use cluster::warm_start::{Acquaintances, Interner};
-pub use config::rumors::{RumorSpread, RumorSpreadError, Stop};
-pub use config::{Config, ConfigError, Mode, Reach, SeedRule, UnknownMode};
-pub use death_certificate::DeathCertificate;
-pub use delta::{Delta, Introduction, Span};
-pub use digest_entry::{Cell, DigestEntry, HeartbeatEntry};
-pub use entry::{Entry, Key, KeyError, Lifetime, Value, WriteError};
-pub use event::{Cause, Event, EventKind};
-pub use failure::silence::Silence;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub use flaw::{Flaw, plant};
-pub use gossiper::{Gossiper, Identity, Load, RemoveError, Removed, RoundTargets};
-pub use message::{
+pub use gossiper::removal::{RemoveError, Removed};
+pub use gossiper::simulation::Load;
+pub use gossiper::{Gossiper, Identity};
+pub use programs::query::{Arrival, Query, Reply, View, Way};
+pub use programs::request::{Outcome, Question, Request, RequestError, RequestId, Unanswered};
+pub use programs::topic::{
+    Delivery, Gap, Publication, PublishError, Published, Topic, TopicError, TopicReader,
+};
+pub use protocol::failure::silence::Silence;
+pub use protocol::peers::choice::RoundTargets;
+pub use protocol::peers::name_check::Conflict;
+pub use protocol::transfer::rejections::{RejectedOwner, RejectionCause};
+pub use state::cluster::warm_start::{Acquaintances, Interner};
+pub use state::event::{Cause, Event, EventKind};
+pub use state::owner::{Persist, PersistMark, Save, SaveWhat, Saved, SavedChanges};
+pub use state::replica::{Applied, Replica};
+pub use types::config::rumors::{RumorSpread, RumorSpreadError, Stop};
+pub use types::config::{Config, ConfigError, Mode, Reach, SeedRule, UnknownMode};
+pub use types::death_certificate::DeathCertificate;
+pub use types::delta::{Delta, Introduction, Span};
+pub use types::digest_entry::{Cell, DigestEntry, HeartbeatEntry};
+pub use types::entry::{Entry, Key, KeyError, Lifetime, Value, WriteError};
+pub use types::limits::Limits;
+pub use types::name::{NameError, NodeId, NodeName};
+pub use types::policy::Policy;
+pub use types::rng::Rng;
+pub use types::snapshot::{Forgotten, Member, MemberState, NodeState, Shown, Snapshot, Suspected};
+pub use types::summary::Summary;
+pub use types::time::{Moment, Time, WallClock};
+pub use types::version::{Generation, Heartbeat, HeartbeatState, NOTHING, Revision, Version};
+pub use wire::Seal;
+pub use wire::message::{
     Ack, Age, Body, Cookie, Evidence, Fetch, FetchPieces, Marks, Message, Namesake, Newcomer, News, Padding,
     Piece, ProcessId, Push, QueryId, Receipt, Refusal, ReplyPart, Rumor, Seen, Sender, Share, ShortHeartbeat,
     ShortHeartbeats, Syn, Window,
 };
-pub use name::{NameError, NodeId, NodeName};
-pub use owner::{Persist, PersistMark, Save, SaveWhat, Saved, SavedChanges};
-pub use peers::name_check::Conflict;
-pub use query::{Arrival, Query, Reply, View, Way};
-pub use replica::{Applied, Limits, Replica};
-pub use request::{Outcome, Policy, Question, Request, RequestError, RequestId, Unanswered};
-pub use rng::Rng;
-pub use snapshot::{Forgotten, Member, MemberState, NodeState, Shown, Snapshot, Suspected};
-pub use summary::Summary;
-pub use time::{Moment, Time, WallClock};
-pub use topic::{Delivery, Gap, Publication, PublishError, Published, Topic, TopicError, TopicReader};
-pub use transfer::rejections::{RejectedOwner, RejectionCause};
-pub use transport::{Peer, Rejected, StreamEnd, StreamId, Transmit};
-pub use version::{Generation, Heartbeat, HeartbeatState, NOTHING, Revision, Version};
-pub use wire::Seal;
+pub use wire::transport::{Peer, Rejected, StreamEnd, StreamId, Transmit};
 
 // Aliases of these types, which programs use.
 pub use {

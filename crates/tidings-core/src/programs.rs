@@ -3,13 +3,18 @@
 //! A program keeps what other nodes need to know in reserved keys of its node's state. It acts through a
 //! [`Kernel`](crate::gossiper::kernel::Kernel), which gives it its own data and no other program's.
 
-use crate::description::Descriptions;
-use crate::name::NodeId;
-use crate::query::Queries;
-use crate::request::Requests;
-use crate::topic::Topic;
-use crate::topic::topics::Topics;
-use crate::version::Generation;
+pub(crate) mod description;
+pub(crate) mod query;
+pub(crate) mod request;
+pub(crate) mod topic;
+
+use crate::programs::description::Descriptions;
+use crate::programs::query::Queries;
+use crate::programs::request::Requests;
+use crate::programs::topic::Topic;
+use crate::programs::topic::topics::Topics;
+use crate::types::name::NodeId;
+use crate::types::version::Generation;
 
 /// The data of all programs.
 #[derive(Debug)]

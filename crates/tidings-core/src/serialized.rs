@@ -8,12 +8,12 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::entry::{Key, Value};
-use crate::failure::silence::Silence;
-use crate::gossiper::Removed;
-use crate::name::NodeName;
-use crate::query::{Arrival, View, Way};
-use crate::topic::{Gap, Publication, Topic};
+use crate::gossiper::removal::Removed;
+use crate::programs::query::{Arrival, View, Way};
+use crate::programs::topic::{Gap, Publication, Topic};
+use crate::protocol::failure::silence::Silence;
+use crate::types::entry::{Key, Value};
+use crate::types::name::NodeName;
 
 macro_rules! as_text {
     ($($type:ident),*) => {$(
@@ -54,8 +54,8 @@ by_name! {
     }
     Silence: |it| { "nodes": it.nodes, "within_patience": it.within_patience, "one_way": it.one_way, "alone": it.is_alone }
     Removed: |it| {
-        "was": it.was, "quiet_ms": crate::time::millis(it.quiet), "keys": it.keys,
-        "remembered_for_ms": crate::time::millis(it.remembered_for)
+        "was": it.was, "quiet_ms": crate::types::time::millis(it.quiet), "keys": it.keys,
+        "remembered_for_ms": crate::types::time::millis(it.remembered_for)
     }
 }
 

@@ -1,22 +1,19 @@
 //! The addresses of nodes: where they answer, whatever others say.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::Gossiper;
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::config::Reach;
-use crate::message::Sender;
-use crate::name::{NodeId, NodeName};
-use crate::peers::contacts::AddressDoubt;
-use crate::peers::contacts::Contacts;
-use crate::peers::displaced::Displaced;
-use crate::peers::paths::Paths;
-use crate::snapshot::MemberState;
-use crate::time::Moment;
-use crate::time::Time;
-use std::borrow::Cow;
-use std::collections::BTreeSet;
+use crate::protocol::peers::contacts::{AddressDoubt, Contacts};
+use crate::protocol::peers::displaced::Displaced;
+use crate::protocol::peers::paths::Paths;
+use crate::state::cluster::Cluster;
+use crate::types::config::{Config, Reach};
+use crate::types::name::{NodeId, NodeName};
+use crate::types::snapshot::MemberState;
+use crate::types::time::{Moment, Time};
+use crate::wire::message::Sender;
 
 /// How often a node is missed at its address before another address is tried.
 const MISSES: u8 = 2;
@@ -236,11 +233,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::config::Config;
-    use crate::delta::{Delta, Introduction, Span};
     use crate::gossiper::Identity;
-    use crate::time::{Moment, WallClock};
-    use crate::version::{Generation, Heartbeat, HeartbeatState, Version};
+    use crate::types::config::Config;
+    use crate::types::delta::{Delta, Introduction, Span};
+    use crate::types::time::{Moment, WallClock};
+    use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 
     const NOW: Time = Time { moment: Moment::from_micros(0), wall: WallClock(1_800_000_000_000) };
 

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use crate::config::Config;
-use crate::peers::pending::Exchange;
-use crate::time::Moment;
-use crate::transport::Rejected;
+use crate::protocol::peers::pending::Exchange;
+use crate::types::config::Config;
+use crate::types::time::Moment;
+use crate::wire::transport::Rejected;
 
 /// A pause of up to this many intervals leaves heartbeats fresh enough to be taken as usual.
 const HARMLESS_PAUSE: u32 = 2;

@@ -1,29 +1,13 @@
 //! How each call that tells this node the time begins and ends.
 //!
 //! A step inside a call may find that another node has to be told or asked something. It notes that as a
-//! follow-up in the [`Outbox`](crate::outbox::Outbox), and [`settle`](Gossiper::settle) sends it at the end. So reading a message sends nothing but
+//! follow-up in the [`Outbox`](crate::state::outbox::Outbox), and [`settle`](Gossiper::settle) sends it at the end. So reading a message sends nothing but
 //! its answer, and requests of other nodes do not hold up a write of the user.
 
-use std::net::SocketAddr;
-
 use super::Gossiper;
-use crate::message::Sender;
-use crate::name::take_all;
-use crate::outbox::Report;
-use crate::time::Time;
-
-/// A message that came as a datagram, without its body.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Received {
-    pub now: Time,
-    /// The address that it came from. The answer goes there.
-    pub from: SocketAddr,
-    /// Its length in bytes, which limits the length of the answer.
-    pub len: usize,
-    pub sender: Sender,
-    /// The number of the exchange that it belongs to.
-    pub exchange: u32,
-}
+use crate::state::outbox::Report;
+use crate::types::name::take_all;
+use crate::types::time::Time;
 
 impl Gossiper {
     /// Begins a call at `now`: notes whether this node slept, and drops what has expired.

@@ -1,11 +1,10 @@
 //! Answers those who ask how their datagrams arrive: `tidings doctor`, from a socket that is no node's.
 
 use super::Gossiper;
-use super::call::Received;
-use crate::message::{Body, Padding, Seen};
-use crate::outbox;
-use crate::transport::Rejected;
+use crate::state::outbox;
+use crate::wire::message::{Body, Padding, Seen};
 use crate::wire::padding_to;
+use crate::wire::transport::{Received, Rejected};
 
 impl Gossiper {
     /// Says how `received` arrived. The answer goes to where it came from, and is never longer than it. Nothing that the

@@ -9,45 +9,24 @@ use std::time::Duration;
 
 use super::Gossiper;
 use super::addresses::Routes;
-use crate::cluster::Cluster;
-use crate::cluster::recent::{self, Item};
-use crate::config::Config;
-use crate::digest_entry::DigestEntry;
-use crate::entry::{Entry, Key, Value};
-use crate::event::EventKind;
-use crate::failure::phi::LEAST_APART;
-use crate::message::{Ack, Syn};
-use crate::name::NodeId;
-use crate::owner::Step;
-use crate::peers::contacts::Contacts;
-use crate::peers::pending::Exchange;
-use crate::rng::Rng;
-use crate::snapshot::MemberState;
-use crate::time::{Moment, Time};
-use crate::version::Version;
+use crate::gossiper::farewell::Farewell;
+use crate::protocol::peers::contacts::Contacts;
+use crate::protocol::peers::pending::Exchange;
+use crate::state::cluster::Cluster;
+use crate::state::cluster::recent::{self, Item};
+use crate::state::event::EventKind;
+use crate::state::owner::Step;
+use crate::state::phi::LEAST_APART;
+use crate::types::config::Config;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::entry::{Entry, Key, Value};
+use crate::types::name::NodeId;
+use crate::types::rng::Rng;
+use crate::types::snapshot::MemberState;
+use crate::types::time::{Moment, Time};
+use crate::types::version::Version;
+use crate::wire::message::{Ack, Syn};
 use crate::wire::size;
-
-/// This node's departure, while it is announced.
-#[derive(Debug)]
-pub(super) struct Farewell {
-    /// When the node has left, even without a confirmation.
-    until: Moment,
-    /// When the next nodes are told, and how long after that the ones after them are. This begins when the departure
-    /// shows.
-    next: Moment,
-    wait: Duration,
-    /// Whether no other node has to be told any more.
-    is_confirmed: bool,
-    /// The node that answered with most of this node's state, and up to which version that was. It is told each time, so
-    /// that one node comes to hold all.
-    nearest: Option<(Version, NodeId)>,
-}
-
-impl Farewell {
-    pub(super) fn is_nearest(&self, id: NodeId) -> bool {
-        self.nearest.is_some_and(|(_, nearest)| nearest == id)
-    }
-}
 
 /// How many nodes are told at a time.
 const TOLD: usize = 4;

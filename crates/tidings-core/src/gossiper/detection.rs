@@ -1,16 +1,16 @@
 //! What failure detection is told, and the probes that it wants.
 
 use super::Gossiper;
-use super::call::Received;
-use crate::failure::detection::Detection;
-use crate::failure::rules::{HELPERS, Rules};
-use crate::message::{Evidence, Rumor};
-use crate::name::NodeId;
-use crate::peers::pending::Exchange;
-use crate::rumor::Subject;
-use crate::snapshot::MemberState;
-use crate::time::{Moment, Time};
-use crate::version::HeartbeatState;
+use crate::protocol::failure::detection::Detection;
+use crate::protocol::failure::rules::{HELPERS, Rules};
+use crate::protocol::peers::pending::Exchange;
+use crate::protocol::rumor::Subject;
+use crate::types::name::NodeId;
+use crate::types::snapshot::MemberState;
+use crate::types::time::{Moment, Time};
+use crate::types::version::HeartbeatState;
+use crate::wire::message::{Evidence, Rumor};
+use crate::wire::transport::Received;
 
 impl Gossiper {
     /// What the rules of failure detection read.

@@ -3,24 +3,23 @@
 use std::cmp::Ordering;
 use std::net::SocketAddr;
 
-use super::call::Received;
 use super::learn::Brought;
 use super::{Budget, Gossiper};
-use crate::bounds;
-use crate::config::Mode;
-use crate::delta::Delta;
-use crate::digest::{self, Answer, Room};
-use crate::digest_entry::DigestEntry;
-use crate::failure::phi::LEAST_APART;
-use crate::message::{Ack, Body, Message, News, Push, Refusal, Sender, Syn};
-use crate::name::NodeId;
-use crate::peers::pending::Exchange;
-use crate::query::Way;
-use crate::summary::Summary;
-use crate::time::Time;
-use crate::transfer::streams::Scope;
-use crate::transport::{Peer, Rejected};
+use crate::programs::query::Way;
+use crate::protocol::digest::{self, Answer, Room};
+use crate::protocol::peers::pending::Exchange;
+use crate::protocol::transfer::streams::Scope;
+use crate::state::phi::LEAST_APART;
+use crate::types::bounds;
+use crate::types::config::Mode;
+use crate::types::delta::Delta;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::name::NodeId;
+use crate::types::summary::Summary;
+use crate::types::time::Time;
+use crate::wire::message::{Ack, Body, Message, News, Push, Refusal, Sender, Syn};
 use crate::wire::size;
+use crate::wire::transport::{Peer, Received, Rejected};
 
 impl Gossiper {
     /// Takes `message`, which came from `peer`. Answers to it go there, and nowhere else.

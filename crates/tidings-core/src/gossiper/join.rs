@@ -2,19 +2,18 @@
 
 use super::Gossiper;
 use super::exchange::line_of;
-use crate::bounds;
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::digest_entry::DigestEntry;
-use crate::message::{Ack, Newcomer, Sender};
-use crate::name::NodeId;
-use crate::peers::contacts::Contacts;
-use crate::peers::joining::Joining;
-use crate::peers::joining::SEEDS_PER_ROUND;
-use crate::peers::pending::Exchange;
-use crate::time::Time;
-use crate::transfer::rejections::Rejections;
-use crate::transfer::streams::Streams;
+use crate::protocol::peers::contacts::Contacts;
+use crate::protocol::peers::joining::{Joining, SEEDS_PER_ROUND};
+use crate::protocol::peers::pending::Exchange;
+use crate::protocol::transfer::rejections::Rejections;
+use crate::protocol::transfer::streams::Streams;
+use crate::state::cluster::Cluster;
+use crate::types::bounds;
+use crate::types::config::Config;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::name::NodeId;
+use crate::types::time::Time;
+use crate::wire::message::{Ack, Newcomer, Sender};
 
 impl Gossiper {
     /// Borrows what joining may change.

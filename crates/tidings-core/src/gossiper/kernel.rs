@@ -8,20 +8,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
-use super::call::Received;
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::entry::{Key, WriteError};
-use crate::message::Body;
-use crate::name::NodeId;
-use crate::owner::{Reserve, Step, Write};
 use crate::programs::ProgramData;
-use crate::replica::Replica;
-use crate::rng::Rng;
-use crate::time::{Moment, Time};
-use crate::topic::topics::Topics;
-use crate::version::{Revision, Version};
+use crate::programs::topic::topics::Topics;
+use crate::state::cluster::Cluster;
+use crate::state::owner::{Reserve, Step, Write};
+use crate::state::replica::Replica;
+use crate::types::config::Config;
+use crate::types::entry::{Key, WriteError};
+use crate::types::name::NodeId;
+use crate::types::rng::Rng;
+use crate::types::time::{Moment, Time};
+use crate::types::version::{Revision, Version};
+use crate::wire::message::Body;
 use crate::wire::size;
+use crate::wire::transport::Received;
 
 /// The protocol, as the program with the data `P` sees it while it acts.
 #[derive(Debug)]

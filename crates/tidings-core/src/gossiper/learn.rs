@@ -1,18 +1,18 @@
 //! What a node learns of other nodes and their states, whichever message brings it.
 
 use super::Gossiper;
-use crate::bounds;
-use crate::cluster::Learned;
-use crate::delta::{Delta, Introduction};
-use crate::digest_entry::{DigestEntry, HeartbeatEntry};
-use crate::event::EventKind;
-use crate::message::{Sender, ShortHeartbeats};
-use crate::name::NodeId;
-use crate::query::Way;
-use crate::replica::Limits;
-use crate::snapshot::MemberState;
-use crate::time::Time;
-use crate::version::{Generation, Heartbeat, HeartbeatState, Version};
+use crate::programs::query::Way;
+use crate::state::cluster::Learned;
+use crate::state::event::EventKind;
+use crate::types::bounds;
+use crate::types::delta::{Delta, Introduction};
+use crate::types::digest_entry::{DigestEntry, HeartbeatEntry};
+use crate::types::limits::Limits;
+use crate::types::name::NodeId;
+use crate::types::snapshot::MemberState;
+use crate::types::time::Time;
+use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
+use crate::wire::message::{Sender, ShortHeartbeats};
 
 /// What deltas brought.
 #[derive(Debug, Clone, Copy, Default)]

@@ -3,24 +3,21 @@
 use std::net::SocketAddr;
 
 use super::Gossiper;
-use super::call::Received;
-use crate::bounds;
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::message::{Body, Namesake, ProcessId};
-use crate::name::NodeId;
-use crate::outbox::Outbox;
-use crate::owner::Owner;
-use crate::peers::contacts::Contacts;
-use crate::peers::name_check::NameCheck;
-use crate::peers::name_check::{Answerer, Conflict, Question};
-use crate::peers::proof::Proofs;
-use crate::rng::Rng;
-use crate::snapshot::MemberState;
-use crate::time::Moment;
-use crate::time::Time;
-use crate::transport::Rejected;
-use crate::version::{Generation, Heartbeat};
+use crate::protocol::peers::contacts::Contacts;
+use crate::protocol::peers::name_check::{Answerer, Conflict, NameCheck, Question};
+use crate::protocol::peers::proof::Proofs;
+use crate::state::cluster::Cluster;
+use crate::state::outbox::Outbox;
+use crate::state::owner::Owner;
+use crate::types::bounds;
+use crate::types::config::Config;
+use crate::types::name::NodeId;
+use crate::types::rng::Rng;
+use crate::types::snapshot::MemberState;
+use crate::types::time::{Moment, Time};
+use crate::types::version::{Generation, Heartbeat};
+use crate::wire::message::{Body, Namesake, ProcessId};
+use crate::wire::transport::{Received, Rejected};
 
 impl Gossiper {
     /// Borrows what the name check may change.

@@ -1,20 +1,18 @@
 //! This node's own state: how it is written, what expires of it, and its lives.
 
 use super::Gossiper;
-use crate::bounds;
-use crate::cluster::Cluster;
-use crate::cluster::recent;
-use crate::config::Config;
-use crate::entry::{Key, WriteError};
-use crate::event::EventKind;
-use crate::name::NodeId;
-use crate::owner::Owner;
-use crate::owner::tombstones::Collector;
-use crate::owner::{Reserve, Step, Write};
-use crate::replica::{self, Replica};
-use crate::time::{Moment, Time};
-use crate::topic::topics::Topics;
-use crate::version::{Generation, Heartbeat, NOTHING, Revision, Version};
+use crate::programs::topic::topics::Topics;
+use crate::state::cluster::{Cluster, recent};
+use crate::state::event::EventKind;
+use crate::state::owner::tombstones::Collector;
+use crate::state::owner::{Owner, Reserve, Step, Write};
+use crate::state::replica::{self, Replica};
+use crate::types::config::Config;
+use crate::types::entry::{Key, WriteError};
+use crate::types::name::NodeId;
+use crate::types::time::{Moment, Time};
+use crate::types::version::{Generation, Heartbeat, NOTHING, Revision, Version};
+use crate::types::{bounds, limits};
 
 impl Gossiper {
     /// Returns this node's own state.
@@ -37,7 +35,7 @@ impl Gossiper {
         let is_present = self.own_state().is_ephemeral(&write) && !flaw!(PresentWaits);
         let reserve = if is_present { Reserve::Ephemeral } else { Reserve::Nothing };
         self.make_room(now, &write, reserve)?;
-        let bytes = write.iter().map(|(key, entry)| replica::weight(key, entry.value.as_ref())).sum();
+        let bytes = write.iter().map(|(key, entry)| limits::weight(key, entry.value.as_ref())).sum();
         self.flow.admit(bytes, now.moment).map_err(|wait| WriteError::Busy { wait })?;
         Ok(self.take(now, if is_present { Step::Present(write) } else { Step::Write(write) }))
     }
@@ -48,7 +46,7 @@ impl Gossiper {
             return Err(WriteError::Leaving);
         }
         self.make_room(now, &write, Reserve::Present)?;
-        let bytes = write.iter().map(|(key, entry)| replica::weight(key, entry.value.as_ref())).sum();
+        let bytes = write.iter().map(|(key, entry)| limits::weight(key, entry.value.as_ref())).sum();
         self.flow.note(bytes, now.moment);
         let step = if flaw!(PresentWaits) { Step::Write(write) } else { Step::Present(write) };
         let version = self.take(now, step);

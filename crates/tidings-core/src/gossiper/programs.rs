@@ -5,19 +5,18 @@
 use std::collections::BTreeMap;
 
 use super::Gossiper;
-use super::call::Received;
-use crate::entry::Key;
-use crate::event::EventKind;
-use crate::message::Body;
-use crate::name::NodeId;
-use crate::owner::{Step, Write};
-use crate::query::Question;
-use crate::replica::Change;
-use crate::request::{self, Requests};
-use crate::time::Time;
-use crate::topic::Topic;
-use crate::transport::Rejected;
-use crate::version::{Generation, Version};
+use crate::programs::query::Question;
+use crate::programs::request::{self, Requests};
+use crate::programs::topic::Topic;
+use crate::state::event::EventKind;
+use crate::state::owner::{Step, Write};
+use crate::state::replica::Change;
+use crate::types::entry::Key;
+use crate::types::name::NodeId;
+use crate::types::time::Time;
+use crate::types::version::{Generation, Version};
+use crate::wire::message::Body;
+use crate::wire::transport::{Received, Rejected};
 
 /// The program that a reserved key belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,17 +1,16 @@
 //! Notices owners whose updates exceed this node's limits, and tells peers of them (PROTOCOL.md, "Rejected owners").
 
 use super::Gossiper;
-use crate::bounds;
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::delta::Delta;
-use crate::digest_entry::DigestEntry;
-use crate::name::NodeName;
-use crate::peers::joining::Joining;
-use crate::snapshot::MemberState;
-use crate::time::Time;
-use crate::transfer::rejections::Rejections;
-use crate::transfer::rejections::{RejectedOwner, RejectionCause};
+use crate::protocol::peers::joining::Joining;
+use crate::protocol::transfer::rejections::{RejectedOwner, RejectionCause, Rejections};
+use crate::state::cluster::Cluster;
+use crate::types::bounds;
+use crate::types::config::Config;
+use crate::types::delta::Delta;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::name::NodeName;
+use crate::types::snapshot::MemberState;
+use crate::types::time::Time;
 
 /// How many rejected or outdated owners a message reports.
 pub(super) const REPORTED: usize = 4;

@@ -5,21 +5,21 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use super::Gossiper;
-use crate::bounds;
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::death_certificate::DeathCertificate;
-use crate::delta::{Delta, Span};
-use crate::digest_entry::DigestEntry;
-use crate::event::EventKind;
-use crate::failure::indirect::FULL_REPORT;
-use crate::message::{Body, Evidence, Push};
-use crate::name::{NodeId, NodeName};
-use crate::outbox;
-use crate::snapshot::{Forgotten, MemberState};
-use crate::time::{Moment, Time};
-use crate::topic::topics::Topics;
-use crate::version::{Heartbeat, HeartbeatState};
+use crate::programs::topic::topics::Topics;
+use crate::protocol::failure::indirect::FULL_REPORT;
+use crate::state::cluster::Cluster;
+use crate::state::event::EventKind;
+use crate::state::outbox;
+use crate::types::bounds;
+use crate::types::config::Config;
+use crate::types::death_certificate::DeathCertificate;
+use crate::types::delta::{Delta, Span};
+use crate::types::digest_entry::DigestEntry;
+use crate::types::name::{NodeId, NodeName};
+use crate::types::snapshot::{Forgotten, MemberState};
+use crate::types::time::{Moment, Time};
+use crate::types::version::{Heartbeat, HeartbeatState};
+use crate::wire::message::{Body, Evidence, Push};
 
 /// What [`Gossiper::remove`] did.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,17 +1,17 @@
 //! Answers for simulators, and for checkers that look at every step whether the promises are kept.
 
-use super::Gossiper;
-use crate::cluster::warm_start::{Acquaintances, Interner};
-use crate::failure::phi::HeartbeatHistory;
-use crate::time::Time;
 use std::time::Duration;
 
-use crate::message::{Body, Message};
-use crate::name::NodeId;
-use crate::replica::Replica;
-use crate::snapshot::MemberState;
-use crate::time::Moment;
-use crate::version::HeartbeatState;
+use super::Gossiper;
+use crate::protocol::peers::choice::RoundTargets;
+use crate::state::cluster::warm_start::{Acquaintances, Interner};
+use crate::state::phi::HeartbeatHistory;
+use crate::state::replica::Replica;
+use crate::types::name::NodeId;
+use crate::types::snapshot::MemberState;
+use crate::types::time::{Moment, Time};
+use crate::types::version::HeartbeatState;
+use crate::wire::message::{Body, Message};
 
 /// What a node keeps beside the states of nodes. All of it is bounded, and is dropped once it has served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,20 +42,6 @@ pub struct Load {
     pub hot: usize,
     /// Owners with updates that were offered to this node and have not arrived yet.
     pub wanted: usize,
-}
-
-/// How many gossip rounds a node has run, and how often it chose each target. One round can have all three.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct RoundTargets {
-    /// All rounds.
-    pub rounds: u64,
-    /// Rounds that contacted a random live node, which may happen to be a seed.
-    pub live: u64,
-    /// Rounds that contacted an unreachable node, or an address remembered from before a restart.
-    pub unreachable: u64,
-    /// Rounds that added an exchange with a seed.
-    pub seed: u64,
 }
 
 impl Gossiper {

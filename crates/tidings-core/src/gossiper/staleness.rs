@@ -1,22 +1,20 @@
 //! Notices owners whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
 
 use super::Gossiper;
-use super::rejection::REPORTED;
-use super::rejection::lacks;
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::delta::Delta;
-use crate::digest_entry::DigestEntry;
-use crate::failure::rules::Rules;
-use crate::failure::silence::ONE_WAY;
-use crate::message::Ack;
-use crate::name::{NodeId, NodeName};
-use crate::outbox::Outbox;
-use crate::peers::contacts::Contacts;
-use crate::time::{Moment, Time};
-use crate::transfer::rejections::Rejections;
-use crate::transfer::staleness::Lag;
-use crate::transfer::staleness::Staleness;
+use super::rejection::{REPORTED, lacks};
+use crate::protocol::failure::rules::Rules;
+use crate::protocol::failure::silence::ONE_WAY;
+use crate::protocol::peers::contacts::Contacts;
+use crate::protocol::transfer::rejections::Rejections;
+use crate::protocol::transfer::staleness::{Lag, Staleness};
+use crate::state::cluster::Cluster;
+use crate::state::outbox::Outbox;
+use crate::types::config::Config;
+use crate::types::delta::Delta;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::name::{NodeId, NodeName};
+use crate::types::time::{Moment, Time};
+use crate::wire::message::Ack;
 use crate::wire::size;
 
 /// How many intervals gossip gets to bring an owner's updates, or to show that there are some.
@@ -160,7 +158,7 @@ impl Gaps<'_> {
     }
 
     /// The owners to fetch by stream after `ack`. A rejected owner may fit again only as a whole, and not datagram by
-    /// datagram: see [`Backlog`](crate::transfer::backlog::Backlog).
+    /// datagram: see [`Backlog`](crate::protocol::transfer::backlog::Backlog).
     pub(super) fn large_or_rejected(&self, ack: &Ack) -> Vec<DigestEntry> {
         let is_rejected = |delta: &&Delta| {
             delta.through < delta.max

@@ -7,14 +7,14 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 
 use super::Gossiper;
-use crate::cluster::endpoint::EndpointState;
-use crate::config::Config;
-use crate::entry::Key;
-use crate::failure::silence::Silence;
-use crate::name::{NodeId, NodeName};
-use crate::snapshot::{Member, MemberState, NodeState, Shown, Snapshot};
-use crate::time::Moment;
-use crate::version::{Generation, Heartbeat, Version};
+use crate::protocol::failure::silence::Silence;
+use crate::state::cluster::endpoint::EndpointState;
+use crate::types::config::Config;
+use crate::types::entry::Key;
+use crate::types::name::{NodeId, NodeName};
+use crate::types::snapshot::{Member, MemberState, NodeState, Shown, Snapshot};
+use crate::types::time::Moment;
+use crate::types::version::{Generation, Heartbeat, Version};
 
 impl Gossiper {
     /// How many of the last rounds, in a row, began late by an eighth of an interval or more. The driver did not call in

@@ -1,11 +1,11 @@
 //! What users have this node write.
 
 use super::Gossiper;
-use crate::entry::{Entry, Key, Lifetime, Value, WriteError};
-use crate::owner::{PersistMark, Write};
-use crate::request::Request;
-use crate::time::Time;
-use crate::version::Version;
+use crate::programs::request::Request;
+use crate::state::owner::{PersistMark, Write};
+use crate::types::entry::{Entry, Key, Lifetime, Value, WriteError};
+use crate::types::time::Time;
+use crate::types::version::Version;
 
 impl Gossiper {
     /// Sets keys of this node to values, all in one version: a reader sees all of them or none. Returns that version.

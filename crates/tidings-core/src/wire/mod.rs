@@ -18,9 +18,11 @@
 
 mod bytes;
 mod frames;
+pub(crate) mod message;
 mod padding;
 mod parts;
 pub(crate) mod size;
+pub(crate) mod transport;
 mod verdicts;
 
 pub use bytes::{Reader, Writer};
@@ -31,11 +33,11 @@ pub(crate) use parts::{read_delta_owner, read_lines, read_one_delta, write_lines
 
 use sha2::{Digest as _, Sha256};
 
-use crate::message::{
+use crate::types::summary::Summary;
+use crate::types::time::WallClock;
+use crate::wire::message::{
     Ack, Body, Cookie, Fetch, Message, Namesake, News, ProcessId, Push, Refusal, Rumor, Seen, Syn,
 };
-use crate::summary::Summary;
-use crate::time::WallClock;
 
 /// The version of the protocol that this release speaks.
 pub const PROTOCOL_VERSION: u8 = 1;

@@ -1,7 +1,7 @@
 //! Bytes without meaning, which make a message as long as it should be.
 
 use super::{BARE, PADDING, Reader, WireError, Writer, encode_bare, size};
-use crate::message::{Message, Padding};
+use crate::wire::message::{Message, Padding};
 
 pub(super) fn write(out: &mut Writer, Padding(len): Padding) {
     if len > 0 {

@@ -1,24 +1,20 @@
 //! The parts of messages as bytes. Reading is strict: bytes that no honest sender can have written are an error.
 
-use super::{Reader, WireError, Writer};
-use crate::death_certificate::DeathCertificate;
-use crate::digest_entry::DigestEntry;
-use crate::time::{Moment, millis};
-use crate::version::{Heartbeat, HeartbeatState};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use super::size;
-use crate::delta::{Delta, Introduction, Span};
-use crate::digest::unreachable;
-use crate::digest_entry::{Cell, HeartbeatEntry};
-use crate::entry::{Entry, Key, Lifetime, Value};
-use crate::message::{
-    Age, Cookie, Evidence, FetchPieces, Marks, Namesake, Newcomer, Piece, ProcessId, QueryId, Receipt,
-    ReplyPart, Sender, Share, ShortHeartbeat, ShortHeartbeats, Window,
+use super::{Reader, WireError, Writer, size};
+use crate::types::death_certificate::DeathCertificate;
+use crate::types::delta::{Delta, Introduction, Span};
+use crate::types::digest_entry::{Cell, DigestEntry, HeartbeatEntry};
+use crate::types::entry::{Entry, Key, Lifetime, Value};
+use crate::types::name::{NodeId, NodeName};
+use crate::types::time::{Moment, millis};
+use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
+use crate::wire::message::{
+    Age, Cookie, Evidence, FetchPieces, MAX_UNREACHABLE_SUMS, Marks, Namesake, Newcomer, Piece, ProcessId,
+    QueryId, Receipt, ReplyPart, Sender, Share, ShortHeartbeat, ShortHeartbeats, Window,
 };
-use crate::name::{NodeId, NodeName};
-use crate::version::{Generation, Version};
 
 const RESET: u8 = 0b01;
 const INTRODUCED: u8 = 0b10;
@@ -251,7 +247,7 @@ pub(super) fn write_sums(out: &mut Writer, sums: &[u32]) {
 
 pub(super) fn read_sums(bytes: &mut Reader<'_>) -> Result<Vec<u32>, WireError> {
     let count = bytes.len().div_ceil(size::SUM);
-    if count.is_power_of_two() && count <= unreachable::MOST {
+    if count.is_power_of_two() && count <= MAX_UNREACHABLE_SUMS {
         list(count, || bytes.half())
     } else {
         Err(WireError::Malformed("sums in a wrong number"))

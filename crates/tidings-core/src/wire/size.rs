@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 
-use crate::delta::{Delta, Span};
-use crate::digest_entry::{Cell, DigestEntry, HeartbeatEntry};
-use crate::entry::{Entry, Key};
-use crate::message::{Ack, Evidence, Marks, Share, ShortHeartbeats};
-use crate::time::{Moment, millis};
-use crate::version::Version;
+use crate::types::config::Config;
+use crate::types::delta::{Delta, Span};
+use crate::types::digest_entry::{Cell, DigestEntry, HeartbeatEntry};
+use crate::types::entry::{Entry, Key};
+use crate::types::time::{Moment, millis};
+use crate::types::version::Version;
+use crate::wire::message::{Ack, Evidence, Marks, Share, ShortHeartbeats};
 
 /// The frame around a message.
 pub(crate) const FRAME: usize = 12;
@@ -159,4 +160,14 @@ pub(crate) fn has_all_lines(ack: &Ack, datagram: usize) -> bool {
 /// The bytes that the entries of one version may take, so that they fit a datagram whatever else is in it.
 pub(crate) const fn room_for_a_version(datagram: usize) -> usize {
     datagram - (GREETING + 4 * LIST + VARINT + SECTION + COOKIE + SHARE + LARGEST_DELTA)
+}
+
+impl Config {
+    /// The longest message that a node of this configuration reads from a stream. It has room for the largest owner
+    /// that is allowed.
+    #[must_use]
+    pub fn longest_message(&self) -> usize {
+        const ENTRY: usize = 1 + 3 * VARINT + LIFE;
+        (1 << 20) + 2 * (self.max_bytes + self.max_keys * ENTRY)
+    }
 }

@@ -4,8 +4,8 @@
 //! refuse unknown flags, whereas they skip unknown sections.
 
 use super::{Reader, Sections, VERDICTS, WireError, Writer};
-use crate::delta::Delta;
-use crate::message::Body;
+use crate::types::delta::Delta;
+use crate::wire::message::Body;
 
 /// Writes the section, unless no introduced node is unreachable.
 pub(super) fn write(out: &mut Writer, deltas: &[Delta]) {

@@ -1,0 +1,80 @@
+//! What a call wants sent and told. The driver polls it afterwards.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+
+use crate::state::cluster::Cluster;
+use crate::state::event::{Event, EventKind};
+use crate::types::name::NodeId;
+use crate::types::time::{Moment, WallClock};
+use crate::wire::message::{Body, Message, Sender};
+use crate::wire::transport::Transmit;
+
+/// What waits to be polled, and what is left to do at the end of the present call.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    /// What to send, in order.
+    pub transmits: VecDeque<Transmit>,
+    /// What users are to be told, in order.
+    pub events: VecDeque<Event>,
+    /// How many messages, or parts of them, were refused, by the reason.
+    pub dropped: BTreeMap<&'static str, u64>,
+    /// Reports to other nodes.
+    pub reports: Vec<Report>,
+    /// Nodes to ask whether they run.
+    pub probes: Vec<NodeId>,
+    /// Nodes with which contact has resumed, so that their updates may have been missed.
+    pub returned: Vec<NodeId>,
+    /// Nodes that wait for what this one wrote.
+    pub concerned: BTreeSet<NodeId>,
+}
+
+/// Tells the node `to` that the node `of` ran at `at`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Report {
+    pub to: NodeId,
+    pub of: NodeId,
+    pub at: Moment,
+}
+
+impl Outbox {
+    /// Sends `body` to the address `to`, as part of an exchange.
+    pub(crate) fn send(&mut self, cluster: &Cluster, to: SocketAddr, exchange: u32, body: Body) {
+        let message = message(cluster, exchange, body);
+        self.transmits.push_back(Transmit::Datagram { to, message });
+    }
+
+    /// Tells users what happened to `id`, if that is known.
+    pub(crate) fn say(&mut self, cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) {
+        if let Some(event) = event(cluster, at, id, kind) {
+            self.events.push_back(event);
+        }
+    }
+
+    /// The next event for the user.
+    pub(crate) fn next_event(&mut self) -> Option<Event> {
+        if self.events.is_empty() {
+            self.events.shrink_to(Event::FEW);
+        }
+        self.events.pop_front()
+    }
+
+    /// Counts something that was dropped, by the `reason`.
+    pub(crate) fn drop_for(&mut self, reason: &'static str) {
+        *self.dropped.entry(reason).or_default() += 1;
+    }
+}
+
+/// `body` in a message from this node.
+pub(crate) fn message(cluster: &Cluster, exchange: u32, body: Body) -> Message {
+    let own = cluster.own();
+    let sender = Sender { id: cluster.me(), head: own.head(), max: own.max_version() };
+    Message { sender, exchange, body }
+}
+
+/// What users are told of `id`. `None` if it is not known.
+pub(crate) fn event(cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) -> Option<Event> {
+    let endpoint = cluster.endpoint(id)?;
+    let (node, generation) = (endpoint.name().clone(), endpoint.generation());
+    Some(Event { at, node, generation, kind })
+}

@@ -19,8 +19,8 @@ use crate::clock::Clock;
 use crate::decider::Decider;
 use crate::disk::{Disk, Found};
 use crate::doctor::{self, Diagnosis};
-use crate::driver::Driver;
 use crate::driver::home::Home;
+use crate::driver::{Driver, DriverSetup};
 use crate::encryption;
 use crate::error::Error;
 use crate::events;
@@ -485,18 +485,19 @@ impl Builder {
         let heard = sender.downgrade();
         let (starter, begun) = oneshot::channel();
         let ended = Arc::new(OnceLock::new());
-        let driver = Driver::new(
+        let driver = Driver::new(DriverSetup {
             core,
             seal,
             sockets,
             clock,
-            (commands.downgrade(), inbox),
-            sender,
+            commands: inbox,
+            handle: commands.downgrade(),
+            events: sender,
             disk,
             contacts,
             starter,
-            Arc::clone(&ended),
-        );
+            ended: Arc::clone(&ended),
+        });
         let driver = driver.warn_of(damage).remember(members, self.expects_others);
         let driver = driver.trouble(trouble).live_at(home);
         let driver = driver.encrypt(encryption, self.encryption == Encryption::Accept, about);

@@ -47,6 +47,7 @@ use crate::trouble::Troubled;
 use crate::view::{Books, View};
 
 use self::home::{Home, has_address};
+use self::keys::sealing_time;
 use self::other_port::OtherPort;
 use self::saving::Awaited;
 use self::silence::Waiters;
@@ -224,20 +225,40 @@ const SAVE_PEERS: Duration = Duration::from_secs(5);
 /// How much sooner that is done if the node wakes for something else. Waking is most of what an idle node costs.
 const SOONER: Duration = Duration::from_secs(1);
 
+/// Everything that a [`Driver`] is made of.
+pub(crate) struct DriverSetup {
+    pub(crate) core: Gossiper,
+    pub(crate) seal: Seal,
+    pub(crate) sockets: Sockets,
+    pub(crate) clock: Clock,
+    pub(crate) commands: mpsc::Receiver<Command>,
+    /// The other end of `commands`.
+    pub(crate) handle: mpsc::WeakSender<Command>,
+    pub(crate) events: broadcast::Sender<Arc<Event>>,
+    pub(crate) disk: Option<Disk>,
+    pub(crate) contacts: Contacts,
+    /// Is told once the node has begun, or why it cannot.
+    pub(crate) starter: oneshot::Sender<io::Result<()>>,
+    /// Is set if the node stops because another process has its name.
+    pub(crate) ended: Arc<OnceLock<Conflict>>,
+}
+
 impl Driver {
-    #[allow(clippy::too_many_arguments)] // All that a node consists of, put together in one place.
-    pub(crate) fn new(
-        core: Gossiper,
-        seal: Seal,
-        (socket, listener, connector): Sockets,
-        clock: Clock,
-        (handle, commands): (mpsc::WeakSender<Command>, mpsc::Receiver<Command>),
-        events: broadcast::Sender<Arc<Event>>,
-        disk: Option<Disk>,
-        contacts: Contacts,
-        starter: oneshot::Sender<io::Result<()>>,
-        ended: Arc<OnceLock<Conflict>>,
-    ) -> Self {
+    pub(crate) fn new(setup: DriverSetup) -> Self {
+        let DriverSetup {
+            core,
+            seal,
+            sockets,
+            clock,
+            commands,
+            handle,
+            events,
+            disk,
+            contacts,
+            starter,
+            ended,
+        } = setup;
+        let (socket, listener, connector) = sockets;
         let has_transport = matches!(socket, Socket::Own(..));
         let books = Books { seeds: contacts.found.clone(), has_transport, ..Books::default() };
         let home = Home::new(core.address());
@@ -304,8 +325,8 @@ impl Driver {
     /// Lets `encryption` seal what is sent, and open what comes in. `about` is what this node says of itself.
     pub(crate) fn encrypt(mut self, encryption: Option<Sealer>, accepts_plain: bool, about: About) -> Self {
         (self.encryption, self.about) = (encryption, about);
-        self.accept_plain(accepts_plain);
-        self.take_keys();
+        self.key_manager().accept_plain(accepts_plain);
+        self.key_manager().take_keys();
         self
     }
 
@@ -381,10 +402,10 @@ impl Driver {
                     }
                     Some(command) => self.obey(command),
                 },
-                saved = finished(&mut self.saving) => self.saved(saved),
-                () = self.disk_answers.is_late(), if self.saving.is_some() => self.wait_for_disk(),
-                saved = finished(&mut self.saving_peers) => self.peers_saved(saved),
-                saved = finished(&mut self.saving_keys) => self.keys_saved(saved),
+                saved = finished(&mut self.saving) => self.persistence().saved(saved),
+                () = self.disk_answers.is_late(), if self.saving.is_some() => self.persistence().wait_for_disk(),
+                saved = finished(&mut self.saving_peers) => self.persistence().peers_saved(saved),
+                saved = finished(&mut self.saving_keys) => self.key_manager().keys_saved(saved),
                 (question, decision) = finished(&mut self.deciding) => {
                     self.core.handle_decision(self.clock.now(), &question, decision);
                 }
@@ -403,7 +424,7 @@ impl Driver {
             return;
         }
         self.look_around_by = now + SAVE_PEERS;
-        self.save_peers();
+        self.persistence().save_peers();
         let [(_, live), ..] = self.core.counts();
         self.contacts.alone.set(live <= 1);
         let view = View { core: &self.core, now: self.clock.now(), books: &self.books, events: &self.events };
@@ -416,11 +437,11 @@ impl Driver {
         let now = self.clock.now();
         if let Some(encryption) = &mut self.encryption {
             encryption.handle_timeout(now.moment);
-            self.send_sealed().await;
+            self.transmitter().send_sealed().await;
         }
-        self.send_late().await;
+        self.transmitter().send_late().await;
         self.core.handle_timeout(now);
-        self.look_home().await;
+        self.relocator().look_home().await;
         self.look_around();
         self.silence.tell(&self.core, now.moment);
     }
@@ -445,19 +466,19 @@ impl Driver {
     async fn drain(&mut self) {
         self.update_founder();
         self.decide();
-        self.hear_descriptions();
+        self.key_manager().hear_descriptions();
         self.tell_events();
         let now = self.clock.now();
         self.tell_addresses();
         self.subscriptions.tell(&mut self.core);
         self.subscriptions.ask(&mut self.core, now, &self.handle);
         self.queries.tell(&mut self.core, now);
-        self.save();
+        self.persistence().save();
         self.ask_from_another_port().await;
         while let Some(transmit) = self.core.poll_transmit() {
             match transmit {
-                Transmit::Datagram { to, message } => self.send(to, &message).await,
-                Transmit::Open { stream, to } => self.open_stream(stream, to),
+                Transmit::Datagram { to, message } => self.transmitter().send(to, &message).await,
+                Transmit::Open { stream, to } => self.transmitter().open_stream(stream, to),
                 Transmit::Frame { stream, message } => {
                     self.books.sent.stream_bytes += self.streams.send(stream, &message) as u64;
                 }
@@ -541,7 +562,7 @@ impl Driver {
                 // else goes on meanwhile.
                 self.accepts_at = Some(Instant::now() + Duration::from_secs(1));
                 self.books.unaccepted.note(self.core.address(), 0, &error);
-                self.drop_for("socket");
+                self.books.count_drop("socket");
             }
         }
     }
@@ -556,7 +577,7 @@ impl Driver {
                     tracing::debug!(stream = stream.0, %rejected, "a message was refused");
                 }
             }
-            StreamNews::Refused(reason) => self.drop_for(reason),
+            StreamNews::Refused(reason) => self.books.count_drop(reason),
             StreamNews::Progress => self.core.handle_stream_progress(now, stream),
             StreamNews::Written => self.core.handle_stream_written(now, stream),
             StreamNews::Closed(end) => self.forget_stream(stream, end),
@@ -587,7 +608,7 @@ impl Driver {
                 Ok((len, from)) => {
                     let from = canonical(from);
                     self.take(buffer.get(..len).unwrap_or_default(), from);
-                    self.send_sealed().await;
+                    self.transmitter().send_sealed().await;
                     self.drain().await;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -596,14 +617,14 @@ impl Driver {
         }
         if let Err(error) = result {
             tracing::warn!(%error, "the socket reported an error");
-            self.drop_for("socket");
+            self.books.count_drop("socket");
             self.rests_until = Some(Instant::now() + REST);
         }
     }
 
     fn take(&mut self, bytes: &[u8], from: SocketAddr) {
         self.books.received.datagram(bytes.len());
-        let now = self.moment();
+        let now = sealing_time(&mut self.clock, &mut self.encryption);
         let taken = if let Some(encryption) = &mut self.encryption {
             let taken = encryption.take(now, from, bytes);
             let key = encryption.key_in_use(now);
@@ -636,7 +657,7 @@ impl Driver {
             Err(reason) => {
                 tracing::debug!(%from, reason, "a datagram was refused");
                 self.books.refuse(reason, from);
-                self.drop_for(reason);
+                self.books.count_drop(reason);
             }
         }
     }
@@ -652,7 +673,7 @@ impl Driver {
                 let written = self.core.announce(now, pairs);
                 self.await_write(written, reply);
             }
-            Command::Saved(reply) => self.await_disk(reply),
+            Command::Saved(reply) => self.persistence().await_disk(reply),
             Command::Change(request, reply) => {
                 let written = self.core.change(now, request);
                 self.await_write(written, reply);
@@ -672,7 +693,7 @@ impl Driver {
             }
             Command::UntilSilent(every, reply) => self.silence.add(now.moment, every, reply),
             // The caller may have gone.
-            Command::Advertise(address, reply) => drop(reply.send(self.advertise(address))),
+            Command::Advertise(address, reply) => drop(reply.send(self.relocator().advertise(address))),
             Command::Warn(subject, warnings) => {
                 self.books.given.insert(subject, warnings);
             }
@@ -698,12 +719,14 @@ impl Driver {
             }
             Command::Tune(change) => change(&mut self.core),
             // The caller may have gone.
-            Command::BeginReload(reply) => drop(reply.send(self.begin_reload())),
-            Command::FinishReload(keys, reply) => drop(reply.send(self.finish_reload(keys))),
+            Command::BeginReload(reply) => drop(reply.send(self.key_manager().begin_reload())),
+            Command::FinishReload(keys, reply) => drop(reply.send(self.key_manager().finish_reload(keys))),
             Command::ChangeKeys(change, is_forced, reply) => {
-                drop(reply.send(self.change_keys(&change, is_forced)));
+                drop(reply.send(self.key_manager().change_keys(&change, is_forced)));
             }
-            Command::Demand(demands, reply) => drop(reply.send(self.demand_encryption(demands))),
+            Command::Demand(demands, reply) => {
+                drop(reply.send(self.key_manager().demand_encryption(demands)))
+            }
             // The caller may have gone.
             Command::Meet(seeds, is_more, reply) => {
                 self.meet(seeds, is_more);
@@ -749,10 +772,6 @@ impl Driver {
         self.contacts.found = found;
         let now = self.clock.now();
         self.contacts.tell(&mut self.core, now, addresses);
-    }
-
-    fn drop_for(&mut self, reason: &'static str) {
-        *self.books.dropped.entry(reason).or_default() += 1;
     }
 }
 

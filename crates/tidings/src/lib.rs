@@ -47,10 +47,6 @@ mod disk;
 mod doctor;
 mod drain;
 mod driver;
-#[cfg(feature = "encryption")]
-mod encryption;
-#[cfg(not(feature = "encryption"))]
-#[path = "no_encryption.rs"]
 mod encryption;
 mod error;
 mod events;

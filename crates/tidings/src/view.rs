@@ -96,6 +96,11 @@ pub(crate) struct Books {
 }
 
 impl Books {
+    /// Counts something that was dropped, by its `reason`.
+    pub(crate) fn count_drop(&mut self, reason: &'static str) {
+        *self.dropped.entry(reason).or_default() += 1;
+    }
+
     /// Takes an encrypted datagram at a node that has no keys. It may say which key the other nodes use.
     pub(crate) fn hear_key(&mut self, bytes: &[u8]) {
         if let &[_, 3, a, b, c, d] = bytes {

@@ -6,13 +6,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::keys::describe;
 use super::{Driver, OtherPort};
 use crate::builder::{reachable_at, sockets};
+use crate::clock::Clock;
 use crate::error::Error;
 use crate::net;
 use crate::refused::Refused;
+use crate::seeds::Contacts;
 use crate::seeds::{reach_of, way_to};
+use crate::socket::Listener;
 use crate::socket::Socket;
+use crate::view::Books;
+use tidings_core::Gossiper;
+use tidings_services::About;
 
 /// How long a node waits at least, and at most, until it looks again whether its machine still has its address. In between,
 /// it does so when it wakes for something else.
@@ -81,6 +88,44 @@ impl Home {
 }
 
 impl Driver {
+    /// Borrows what a change of address may change.
+    pub(super) fn relocator(&mut self) -> Relocator<'_> {
+        Relocator {
+            contacts: &self.contacts,
+            core: &mut self.core,
+            clock: &mut self.clock,
+            home: &mut self.home,
+            socket: &mut self.socket,
+            listener: &mut self.listener,
+            other_port: &mut self.other_port,
+            about: &mut self.about,
+            books: &mut self.books,
+        }
+    }
+}
+
+/// Whether this machine has the address `ip`. `None` if that can't be found out, as when no more files can be opened.
+pub(crate) fn has_address(ip: IpAddr) -> Option<bool> {
+    if ip.is_loopback() || ip.is_unspecified() {
+        return Some(true);
+    }
+    net::has_address((ip, 0).into())
+}
+
+/// Follows the machine to another address, and tells the cluster.
+pub(super) struct Relocator<'a> {
+    contacts: &'a Contacts,
+    core: &'a mut Gossiper,
+    clock: &'a mut Clock,
+    home: &'a mut Home,
+    socket: &'a mut Socket,
+    listener: &'a mut Listener,
+    other_port: &'a mut OtherPort,
+    about: &'a mut About,
+    books: &'a mut Books,
+}
+
+impl Relocator<'_> {
     /// Looks whether this machine still has the address of this node, unless it did so just now. If the node may listen
     /// on another one, it does.
     pub(super) async fn look_home(&mut self) {
@@ -97,7 +142,9 @@ impl Driver {
             match sockets(new).await {
                 Ok((socket, listener, _)) => {
                     tracing::info!(from = %here, to = %new, "this machine has another address: the node listens there now");
-                    (self.socket, self.listener, self.other_port) = (socket, listener, OtherPort::default());
+                    *self.socket = socket;
+                    *self.listener = listener;
+                    *self.other_port = OtherPort::default();
                     (here, is_lost) = (new, false);
                     self.core.handle_reach(self.clock.now(), reach_of(new));
                     self.tell_seeds();
@@ -211,7 +258,7 @@ impl Driver {
         self.books.unsent = Refused::default();
         self.about.moved_to = Some(address);
         self.about.api.iter_mut().filter(|_| self.home.has_api).for_each(|api| api.set_ip(address.ip()));
-        self.describe();
+        describe(self.core, self.clock.now(), self.about);
         self.tell_seeds();
         Ok(())
     }
@@ -222,15 +269,7 @@ impl Driver {
         if let Some(seeds) = &self.books.seeds {
             let addresses = seeds.borrow().addresses();
             let now = self.clock.now();
-            self.contacts.tell(&mut self.core, now, addresses);
+            self.contacts.tell(self.core, now, addresses);
         }
     }
-}
-
-/// Whether this machine has the address `ip`. `None` if that can't be found out, as when no more files can be opened.
-pub(crate) fn has_address(ip: IpAddr) -> Option<bool> {
-    if ip.is_loopback() || ip.is_unspecified() {
-        return Some(true);
-    }
-    net::has_address((ip, 0).into())
 }

@@ -7,23 +7,69 @@ use tidings_core::{Member, MemberState, Moment, NodeName};
 use tidings_services::About;
 
 use super::Driver;
+use crate::clock::Clock;
 use crate::encryption::{Reload, ReloadedKeys, Sealer};
 use crate::error::{Error, names};
 use crate::key_file::KeyChange;
+use crate::streams::Streams;
+use crate::view::Books;
 use crate::view::View;
+use std::sync::Arc;
+use tidings_core::Event;
+use tidings_core::Gossiper;
+use tidings_core::Time;
+use tokio::sync::broadcast;
+use tokio::task::JoinHandle;
 
 impl Driver {
-    /// The present moment, for what is sealed or opened now. If this machine may have been copied since the last one, the
-    /// node first parts from its copies.
-    pub(super) fn moment(&mut self) -> Moment {
-        let now = self.clock.now().moment;
-        if let (true, Some(encryption)) = (self.clock.was_set(), &mut self.encryption) {
-            tracing::debug!("this machine slept, or its clock was set: what others sealed before is refused");
-            encryption.renew();
+    /// Borrows what key management may change.
+    pub(super) fn key_manager(&mut self) -> KeyManager<'_> {
+        KeyManager {
+            events: &self.events,
+            core: &mut self.core,
+            clock: &mut self.clock,
+            encryption: &mut self.encryption,
+            about: &mut self.about,
+            saving_keys: &mut self.saving_keys,
+            saved_fingerprints: &mut self.saved_fingerprints,
+            streams: &mut self.streams,
+            books: &mut self.books,
         }
-        now
     }
+}
 
+/// Returns the present moment, for what is sealed or opened now. If this machine may have been copied since the last one,
+/// the node first parts from its copies.
+pub(super) fn sealing_time(clock: &mut Clock, encryption: &mut Option<Sealer>) -> Moment {
+    let now = clock.now().moment;
+    if let (true, Some(encryption)) = (clock.was_set(), encryption) {
+        tracing::debug!("this machine slept, or its clock was set: what others sealed before is refused");
+        encryption.renew();
+    }
+    now
+}
+
+/// Publishes what this node says about itself.
+pub(super) fn describe(core: &mut Gossiper, now: Time, about: &About) {
+    if let Err(error) = core.describe(now, about.value()) {
+        tracing::warn!(%error, "the other nodes can't be informed of this node's encryption keys or address");
+    }
+}
+
+/// Reads, changes and saves the encryption keys, and applies what other nodes say about themselves.
+pub(super) struct KeyManager<'a> {
+    events: &'a broadcast::Sender<Arc<Event>>,
+    core: &'a mut Gossiper,
+    clock: &'a mut Clock,
+    encryption: &'a mut Option<Sealer>,
+    about: &'a mut About,
+    saving_keys: &'a mut Option<JoinHandle<io::Result<()>>>,
+    saved_fingerprints: &'a mut BTreeMap<NodeName, Vec<String>>,
+    streams: &'a mut Streams,
+    books: &'a mut Books,
+}
+
+impl KeyManager<'_> {
     pub(super) fn accept_plain(&mut self, accepts: bool) {
         if let Some(encryption) = &mut self.encryption {
             encryption.accept_plain(accepts);
@@ -65,14 +111,7 @@ impl Driver {
             self.about.keys.clone_from(&self.books.keys);
             let (keyring, since) = encryption.keyring();
             (self.about.keyring, self.about.keys_since) = (keyring, since);
-            self.describe();
-        }
-    }
-
-    /// Tells the other nodes what this one says of itself.
-    pub(super) fn describe(&mut self) {
-        if let Err(error) = self.core.describe(self.clock.now(), self.about.value()) {
-            tracing::warn!(%error, "the other nodes can't be informed of this node's encryption keys or address");
+            describe(self.core, self.clock.now(), self.about);
         }
     }
 
@@ -148,7 +187,7 @@ impl Driver {
         (self.about.keys_unsaved, self.about.keys_save_failed) = (true, false);
         if let (Some(encryption), None) = (&self.encryption, &self.saving_keys) {
             self.books.keys_changed = false;
-            self.saving_keys = Some(tokio::task::spawn_blocking(encryption.saving()));
+            *self.saving_keys = Some(tokio::task::spawn_blocking(encryption.saving()));
         }
     }
 
@@ -163,7 +202,7 @@ impl Driver {
         let is_unsaved = self.books.keys_unsaved.is_some();
         if self.about.keys_unsaved != is_unsaved || self.about.keys_save_failed != is_unsaved {
             (self.about.keys_unsaved, self.about.keys_save_failed) = (is_unsaved, is_unsaved);
-            self.describe();
+            describe(self.core, self.clock.now(), self.about);
         }
     }
 }
@@ -179,7 +218,7 @@ mod tests {
     use tokio::sync::{broadcast, mpsc, oneshot};
 
     use super::*;
-    use crate::clock::Clock;
+    use crate::driver::DriverSetup;
     use crate::encryption;
     use crate::seeds::{Alone, Contacts};
     use crate::socket::{Connector, Listener, Socket, Udp};
@@ -197,25 +236,26 @@ mod tests {
         let (handle, commands) = mpsc::channel(1);
         let mut clock = Clock::start();
         let core = Gossiper::new(config, me, 1, clock.now()).expect("it works");
-        Driver::new(
+        Driver::new(DriverSetup {
             core,
-            Seal::new("test"),
-            (Socket::Udp(socket), Listener::Tcp(listener), Connector::Tcp),
+            seal: Seal::new("test"),
+            sockets: (Socket::Udp(socket), Listener::Tcp(listener), Connector::Tcp),
             clock,
-            (handle.downgrade(), commands),
-            broadcast::channel(1).0,
-            None,
-            Contacts { are_neighbours: false, found: None, alone: Alone::default() },
-            oneshot::channel().0,
-            Arc::default(),
-        )
+            commands,
+            handle: handle.downgrade(),
+            events: broadcast::channel(1).0,
+            disk: None,
+            contacts: Contacts { are_neighbours: false, found: None, alone: Alone::default() },
+            starter: oneshot::channel().0,
+            ended: Arc::default(),
+        })
         .encrypt(sealer, false, About::default())
     }
 
     /// Sends `content` from `other` to `driver`, and carries greetings. Returns why datagrams were refused.
     fn send(other: &mut Datagrams, driver: &mut Driver, content: &[u8]) -> Vec<&'static str> {
         let (here, there) = (driver.core.address(), SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
-        let now = driver.moment();
+        let now = sealing_time(&mut driver.clock, &mut driver.encryption);
         other.send(now, here, content.to_vec());
         while let Some((_, bytes)) = other.poll_datagram() {
             driver.take(&bytes, there);

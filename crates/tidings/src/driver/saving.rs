@@ -9,8 +9,15 @@ use tidings_core::{MemberState, PersistMark, Save, SaveWhat};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::Reply;
 use super::{Driver, Others, finished};
+use crate::clock::Clock;
+use crate::disk::Disk;
 use crate::error::Error;
+use crate::view::Books;
+use tidings_core::Gossiper;
+use tidings_core::Version;
+use tokio::task::JoinHandle;
 
 /// After how long the disk is late. What the node says of its present does not wait for longer.
 const LATE: Duration = Duration::from_millis(250);
@@ -61,6 +68,68 @@ impl Awaited {
 }
 
 impl Driver {
+    /// Borrows what saving may change.
+    pub(super) fn persistence(&mut self) -> Persistence<'_> {
+        Persistence {
+            disk: &self.disk,
+            core: &mut self.core,
+            clock: &mut self.clock,
+            saving: &mut self.saving,
+            disk_answers: &mut self.disk_answers,
+            saving_peers: &mut self.saving_peers,
+            saved_peers: &mut self.saved_peers,
+            writers: &mut self.writers,
+            starter: &mut self.starter,
+            has_failed_to_start: &mut self.has_failed_to_start,
+            books: &mut self.books,
+        }
+    }
+
+    /// Waits for the disk, so that nothing is written after the node has stopped. A disk that does not answer keeps nobody.
+    pub(super) async fn finish(mut self) {
+        if timeout(LAST, self.end_saving()).await.is_err() {
+            tracing::warn!("the disk does not answer: the last state may not be saved");
+        }
+    }
+
+    async fn end_saving(&mut self) {
+        if self.saving.is_some() {
+            let saved = finished(&mut self.saving).await;
+            self.persistence().saved(saved);
+            self.answer_writers();
+        }
+        if self.saving_keys.is_some() {
+            let saved = finished(&mut self.saving_keys).await;
+            self.key_manager().keys_saved(saved);
+        }
+        // Whoever has dropped the node may be about to remove its directory. The others are saved every few seconds anyway.
+        if !self.commands.is_closed() {
+            self.persistence().save_peers();
+            self.persistence().settle_disk().await;
+        }
+        if self.saving_peers.is_some() {
+            let saved = finished(&mut self.saving_peers).await;
+            self.persistence().peers_saved(saved);
+        }
+    }
+}
+
+/// Saves the node's state and its peers, and handles the disk's answers.
+pub(super) struct Persistence<'a> {
+    disk: &'a Option<Arc<Disk>>,
+    core: &'a mut Gossiper,
+    clock: &'a mut Clock,
+    saving: &'a mut Option<JoinHandle<(PersistMark, io::Result<()>)>>,
+    disk_answers: &'a mut Awaited,
+    saving_peers: &'a mut Option<JoinHandle<io::Result<Others>>>,
+    saved_peers: &'a mut Others,
+    writers: &'a mut Vec<(Version, Reply)>,
+    starter: &'a mut Option<oneshot::Sender<io::Result<()>>>,
+    has_failed_to_start: &'a mut bool,
+    books: &'a mut Books,
+}
+
+impl Persistence<'_> {
     /// Saves what the core wants saved, one state after the other.
     pub(super) fn save(&mut self) {
         let (Some(disk), None) = (&self.disk, &self.saving) else { return };
@@ -74,7 +143,7 @@ impl Driver {
                 };
                 (mark, saved)
             };
-            self.saving = Some(tokio::task::spawn_blocking(save));
+            *self.saving = Some(tokio::task::spawn_blocking(save));
         }
     }
 
@@ -83,7 +152,7 @@ impl Driver {
         let (now, asked) = (self.clock.now(), self.disk_answers.since);
         self.disk_answers.late_at = Instant::now() + LATE;
         let moved = self.core.handle_persist_late(now, self.disk_answers.mark);
-        for (version, _) in &mut self.writers {
+        for (version, _) in self.writers.iter_mut() {
             *version = moved.get(version).copied().unwrap_or(*version);
         }
         if asked.elapsed() >= PATIENCE {
@@ -138,7 +207,7 @@ impl Driver {
                 }
                 // No other node may hear of a generation that is not on disk.
                 if let Some(starter) = self.starter.take() {
-                    self.has_failed_to_start = true;
+                    *self.has_failed_to_start = true;
                     let _ = starter.send(Err(error));
                 }
             }
@@ -162,19 +231,19 @@ impl Driver {
         members.extend(self.books.before.iter().cloned());
         members.sort_unstable();
         let others = (self.core.peer_addresses(PEERS), members);
-        if !others.0.is_empty() && others != self.saved_peers {
+        if !others.0.is_empty() && others != *self.saved_peers {
             let disk = Arc::clone(disk);
             let save = move || {
                 disk.save_members(&others.1)?;
                 disk.save_peers(&others.0).map(|()| others)
             };
-            self.saving_peers = Some(tokio::task::spawn_blocking(save));
+            *self.saving_peers = Some(tokio::task::spawn_blocking(save));
         }
     }
 
     pub(super) fn peers_saved(&mut self, result: io::Result<Others>) {
         match result {
-            Ok(peers) => (self.saved_peers, self.books.peers_unsaved) = (peers, None),
+            Ok(peers) => (*self.saved_peers, self.books.peers_unsaved) = (peers, None),
             Err(error) => {
                 if self.books.peers_unsaved.replace(error.to_string()).is_none() {
                     tracing::error!(%error, "the addresses of the other nodes could not be saved");
@@ -183,39 +252,11 @@ impl Driver {
         }
     }
 
-    /// Waits for the disk, so that nothing is written after the node has stopped. A disk that does not answer keeps nobody.
-    pub(super) async fn finish(mut self) {
-        if timeout(LAST, self.end_saving()).await.is_err() {
-            tracing::warn!("the disk does not answer: the last state may not be saved");
-        }
-    }
-
     /// Leaves the state as earlier releases read it, too.
     async fn settle_disk(&self) {
         let Some(disk) = self.disk.clone() else { return };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.settle()).await {
             tracing::warn!(%error, "the journal could not be merged into the state, so releases without a journal would miss the last changes");
-        }
-    }
-
-    async fn end_saving(&mut self) {
-        if self.saving.is_some() {
-            let saved = finished(&mut self.saving).await;
-            self.saved(saved);
-            self.answer_writers();
-        }
-        if self.saving_keys.is_some() {
-            let saved = finished(&mut self.saving_keys).await;
-            self.keys_saved(saved);
-        }
-        // Whoever has dropped the node may be about to remove its directory. The others are saved every few seconds anyway.
-        if !self.commands.is_closed() {
-            self.save_peers();
-            self.settle_disk().await;
-        }
-        if self.saving_peers.is_some() {
-            let saved = finished(&mut self.saving_peers).await;
-            self.peers_saved(saved);
         }
     }
 }

@@ -5,13 +5,37 @@ use std::net::SocketAddr;
 use tidings_core::{Message, StreamEnd, StreamId};
 use tokio::time::Instant;
 
+use super::keys::sealing_time;
+use super::other_port::OtherPort;
 use super::{Driver, as_sent};
+use crate::clock::Clock;
 use crate::encryption::Sealer;
 use crate::exchanges::{Exchange, Exchanges};
+use crate::socket::Socket;
+use crate::streams::Streams;
 use crate::trouble::{Fate, Troubled};
+use crate::view::Books;
 use crate::view::View;
+use tidings_core::Gossiper;
+use tidings_core::Seal;
 
 impl Driver {
+    /// Borrows what sending may change.
+    pub(super) fn transmitter(&mut self) -> Transmitter<'_> {
+        Transmitter {
+            seal: &self.seal,
+            socket: &self.socket,
+            other_port: &self.other_port,
+            core: &mut self.core,
+            clock: &mut self.clock,
+            encryption: &mut self.encryption,
+            streams: &mut self.streams,
+            trouble: &mut self.trouble,
+            exchanges: &mut self.exchanges,
+            books: &mut self.books,
+        }
+    }
+
     /// Tells the core whether its answers may say that this node is informed, although it has met no other node yet.
     pub(super) fn update_founder(&mut self) {
         if !self.core.has_joined() {
@@ -22,6 +46,32 @@ impl Driver {
         }
     }
 
+    /// When to wake, if nothing but the core and late datagrams matter.
+    pub(super) fn wake_at(&self, core: Instant) -> Instant {
+        self.trouble.as_ref().map_or(core, |trouble| trouble.wake(core))
+    }
+
+    /// The last exchanges. From now on they are noted for a while.
+    pub(super) fn ask_for_exchanges(&mut self) -> Vec<Exchange> {
+        self.exchanges.get_or_insert_with(|| Box::new(Exchanges::new())).ask()
+    }
+}
+
+/// Sends datagrams and opens streams, with encryption and injected faults.
+pub(super) struct Transmitter<'a> {
+    seal: &'a Seal,
+    socket: &'a Socket,
+    other_port: &'a OtherPort,
+    core: &'a mut Gossiper,
+    clock: &'a mut Clock,
+    encryption: &'a mut Option<Sealer>,
+    streams: &'a mut Streams,
+    trouble: &'a mut Option<Box<Troubled>>,
+    exchanges: &'a mut Option<Box<Exchanges>>,
+    books: &'a mut Books,
+}
+
+impl Transmitter<'_> {
     pub(super) async fn send(&mut self, to: SocketAddr, message: &Message) {
         // Most of the time, nobody looks.
         if let Some(exchanges) = &mut self.exchanges {
@@ -31,7 +81,7 @@ impl Driver {
         if let Some(seeds) = &self.books.seeds {
             self.books.attempts.send(&seeds.borrow(), to, message);
         }
-        let now = self.moment();
+        let now = sealing_time(self.clock, self.encryption);
         if let Some(encryption) = &mut self.encryption {
             encryption.send(now, to, message);
             return self.send_sealed().await;
@@ -57,7 +107,7 @@ impl Driver {
                 Fate::Sent(whole) => bytes = whole,
                 Fate::Lost => {
                     self.books.sent.datagram(len);
-                    return self.drop_for("lost");
+                    return self.books.count_drop("lost");
                 }
                 Fate::Late => return,
             }
@@ -73,7 +123,7 @@ impl Driver {
                 let now = self.clock.now();
                 self.core.handle_unsent(now, to);
                 self.books.unsent.note(to, bytes.len(), &error);
-                self.drop_for("unsendable");
+                self.books.count_drop("unsendable");
             }
         }
     }
@@ -94,15 +144,5 @@ impl Driver {
         while let Some((to, bytes)) = self.trouble.as_deref_mut().and_then(Troubled::poll_late) {
             self.send_at_once(to, &bytes).await;
         }
-    }
-
-    /// When to wake, if nothing but the core and late datagrams matter.
-    pub(super) fn wake_at(&self, core: Instant) -> Instant {
-        self.trouble.as_ref().map_or(core, |trouble| trouble.wake(core))
-    }
-
-    /// The last exchanges. From now on they are noted for a while.
-    pub(super) fn ask_for_exchanges(&mut self) -> Vec<Exchange> {
-        self.exchanges.get_or_insert_with(|| Box::new(Exchanges::new())).ask()
     }
 }

@@ -1,4 +1,4 @@
-//! Stands in the place of the encryption in a build without the feature `encryption`. Nothing in it ever exists.
+//! The types of a build without encryption. They are uninhabited, so an `Option` of one is always `None`.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! `tidings agent`: the daemon. A node, and the HTTP interface beside it.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::body::ReadyBody;
 use crate::config::{AgentConfig, Flags, Settings};
+#[cfg(feature = "consul")]
 use crate::consul;
 use crate::dns::{Dns, Sockets};
 use crate::failure::{Exit, Failure};
@@ -20,9 +21,9 @@ use crate::http::events::News;
 use crate::http::trace::Pace;
 use crate::http::{self, Connections, Desk, Entrance, Service};
 use crate::log::Log;
-use crate::loopback::GossipSettings;
+use crate::loopback::{self, GossipSettings};
 use crate::services::{AtStart, Catalog, Registry};
-use crate::{limits, output};
+use crate::limits;
 use reload::Reload;
 use signals::{Asked, Signals};
 
@@ -101,7 +102,7 @@ async fn start(builder: Builder, config: &AgentConfig, until: Instant) -> Result
         };
         // Heartbeats expire while the agent waits, and an agent of an earlier release may have changed the files.
         let mut at_start = AtStart::new(&config.services, config.data_dir.as_deref());
-        if !consul::is_served(config) {
+        if !config.serves_consul() {
             at_start.without_consul_api();
         }
         if is_full {
@@ -173,6 +174,7 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     let Some((listeners, api, access)) = listening.transpose()? else { return Ok(()) };
     let dns = config.dns.map(Sockets::open).transpose()?;
     let (entrance, connections) = (Entrance::new(), Connections::new());
+#[cfg(feature = "consul")]
     let consul = consul::Door::open(config, &connections).await?;
     let starting = start(api::tell(builder, &api), config, name_until);
     let started = tokio::select! {
@@ -181,6 +183,7 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     };
     let Some((node, at_start)) = started.transpose()? else { return Ok(()) };
     let registry = Registry::start(node.clone(), at_start).await.map_err(|error| not_started(&error))?;
+#[cfg(feature = "cassandra")]
     crate::cassandra::begin(&node, config).await;
     let catalog = Catalog::new(node.clone());
     let news = News::gather(&node, config.data_dir.as_deref()).await.map_err(|error| not_started(&error))?;
@@ -210,12 +213,17 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     }));
     let served = [("api", desk.api().address), ("dns", config.dns)];
     tokio::spawn(addresses::watch(node.clone(), served));
-    say_ready(&node, &desk, dns.as_ref().map(|dns| dns.address), consul.address());
+#[cfg(feature = "consul")]
+    let consul_address = consul.address();
+#[cfg(not(feature = "consul"))]
+let consul_address = None;
+    say_ready(&node, &desk, dns.as_ref().map(|dns| dns.address), consul_address);
     if let Some(sockets) = dns {
         tokio::spawn(Dns { node: node.clone(), catalog }.serve(sockets));
     }
     // Without a supervisor, nobody waits for this.
     let _ = supervised.send(Arc::clone(&desk));
+#[cfg(feature = "consul")]
     consul.serve(&desk).await;
 
     let running = settings.config;
@@ -313,11 +321,11 @@ fn say_ready(node: &Node, desk: &Desk, dns: Option<SocketAddr>, consul: Option<S
         tracing::info!("the web page is at {page}");
     }
     if let Some(notice) = desk.loopback_notice() {
-        notice.log();
+        loopback::log(&notice);
     }
     let line = serde_json::to_string(&ready).expect("text and numbers are JSON");
     // An agent goes on when nobody reads its stdout, also if that is a full pipe.
-    let _ = std::thread::Builder::new().spawn(move || output::line(&line));
+    let _ = std::thread::Builder::new().spawn(move || writeln!(io::stdout(), "{line}"));
 }
 
 fn system(fact: &str, error: &io::Error) -> Failure {

@@ -5,6 +5,7 @@ use clap::{Parser, Subcommand, value_parser};
 use clap_complete::Shell;
 use tidings::By;
 
+#[cfg(feature = "cassandra")]
 use crate::cassandra::CassandraCommand;
 use crate::client::To;
 use crate::commands::{Lasts, Terms};
@@ -13,12 +14,15 @@ use crate::demo::DemoArgs;
 use crate::find::{ServiceCommand, ServicesArgs, label};
 use crate::keyring::KeyringCommand;
 use crate::output::Print;
+#[cfg(feature = "sim")]
 use crate::sim::SimCommand;
 use crate::timeline::TimelineArgs;
 use crate::topics::{PublishArgs, QueryArgs, SubscribeArgs};
 use crate::trace::TraceArgs;
 use crate::wait::WaitArgs;
 
+#[cfg(not(all(feature = "cassandra", feature = "sim")))]
+pub(crate) mod disabled;
 pub(crate) mod serf;
 
 /// Gossip for clusters: membership, failure detection, shared keys and services.
@@ -224,10 +228,10 @@ pub(crate) enum Command {
     Wait(WaitArgs),
     /// Observe a Cassandra cluster without joining it
     #[command(subcommand)]
-    Cassandra(CassandraCommand),
+    Cassandra(#[cfg(feature = "cassandra")] CassandraCommand, #[cfg(not(feature = "cassandra"))] disabled::Disabled),
     /// Simulate clusters in virtual time
     #[command(subcommand)]
-    Sim(SimCommand),
+    Sim(#[cfg(feature = "sim")] SimCommand, #[cfg(not(feature = "sim"))] disabled::Disabled),
     /// Show the configuration of an agent, without starting it
     #[command(subcommand)]
     Config(ConfigCommand),

@@ -16,7 +16,7 @@ use ureq::{Agent, Body, BodyReader, SendBody, Timeout};
 use crate::body::{ProblemBody, StatusBody};
 use crate::client::api::{Api, GOSSIP};
 use crate::client::socket::Socket;
-use crate::config::{AgentConfig, clean_text, path};
+use crate::config::{clean_text, path};
 use crate::failure::{Exit, Failure};
 use crate::http::events::KEEP_ALIVE;
 use crate::output::{Format, Print};
@@ -116,15 +116,6 @@ impl Client {
             config = config.middleware(Bearer::read(file)?);
         }
         Ok(Self { api, agent: config.build().new_agent(), patience })
-    }
-
-    /// A client of the agent with this configuration, from its own machine.
-    pub(crate) fn of_agent(config: &AgentConfig, patience: Duration) -> Result<Self, Failure> {
-        let place = config.api.socket_url().unwrap_or_else(|| config.api.to_string());
-        let api = place.parse().map_err(|fact: String| Failure::new(Exit::Usage, fact, "correct `api`"))?;
-        let print = Print { output: Format::Json };
-        let (api_token_file, api_ca) = (config.api_token_file.clone(), config.api_cert.clone());
-        Self::new(&To { api, api_token_file, api_ca, print }, patience)
     }
 
     /// The same client, with another time to wait for answers.

@@ -180,6 +180,14 @@ impl Default for AgentConfig {
 }
 
 impl AgentConfig {
+    /// Returns whether the agent serves Consul's API.
+    pub(crate) fn serves_consul(&self) -> bool {
+        #[cfg(feature = "consul")]
+        return self.consul.is_some();
+        #[cfg(not(feature = "consul"))]
+        false
+    }
+
     /// The keys of the settings that differ from those of `other`.
     pub(crate) fn differs_in(&self, other: &Self) -> Vec<&'static str> {
         let differ = |setting: &&settings::Setting| (setting.show)(self) != (setting.show)(other);

@@ -15,18 +15,12 @@ use crate::services::{Catalog, Registry};
 use keeper::Book;
 use view::View;
 
-pub(crate) use tidings_consul::Instance;
 
 mod change;
 mod keeper;
 mod probe;
 mod routes;
 mod view;
-
-/// Returns whether `config` enables Consul's API.
-pub(crate) fn is_served(config: &AgentConfig) -> bool {
-    config.consul.is_some()
-}
 
 /// Where Consul's clients come in. Nothing is served there yet.
 pub(crate) struct Door(Option<Open>);

@@ -30,16 +30,6 @@ pub(crate) struct LoopbackNotice {
     pub(crate) message: String,
 }
 
-impl LoopbackNotice {
-    /// Logs the notice. It is a warning unless the user chose loopback.
-    pub(crate) fn log(&self) {
-        if self.chosen {
-            tracing::info!("{}", self.message);
-        } else {
-            tracing::warn!("{}", self.message);
-        }
-    }
-}
 
 /// The settings that decide whether an agent gossips on loopback.
 #[derive(Debug, Clone)]
@@ -200,6 +190,16 @@ pub(crate) fn describe_gossip(gossip: SocketAddr, notice: Option<&LoopbackNotice
             format!("{gossip} (loopback only; to let other machines join, use {flags})")
         }
         None => gossip.to_string(),
+    }
+}
+
+
+/// Logs the notice. It is a warning unless the user chose loopback.
+pub(crate) fn log(notice: &LoopbackNotice) {
+    if notice.chosen {
+        tracing::info!("{}", notice.message);
+    } else {
+        tracing::warn!("{}", notice.message);
     }
 }
 

@@ -35,15 +35,15 @@ mod loopback;
 mod services;
 mod timeline;
 
-#[cfg_attr(not(feature = "cassandra"), path = "no_cassandra.rs")]
+#[cfg(feature = "cassandra")]
 mod cassandra;
-#[cfg_attr(not(feature = "consul"), path = "no_consul.rs")]
+#[cfg(feature = "consul")]
 mod consul;
 mod demo;
 mod explain;
 #[cfg(all(test, feature = "sim"))]
 mod reference;
-#[cfg_attr(not(feature = "sim"), path = "no_sim.rs")]
+#[cfg(feature = "sim")]
 mod sim;
 
 mod body;
@@ -51,7 +51,6 @@ mod certificates;
 mod client;
 mod event;
 mod failure;
-mod machine;
 mod output;
 mod stamp;
 mod suspected;
@@ -95,8 +94,14 @@ fn main() -> ExitCode {
         Command::Remove { node, to } => members::remove(&node, &to),
         Command::Leave { to } => commands::leave(&to),
         Command::Wait(args) => wait::run(&args),
+        #[cfg(feature = "cassandra")]
         Command::Cassandra(command) => cassandra::run(&command),
+        #[cfg(not(feature = "cassandra"))]
+        Command::Cassandra(command) => Err(command.failure("cassandra", "the observer")),
+        #[cfg(feature = "sim")]
         Command::Sim(command) => sim::run(&command),
+        #[cfg(not(feature = "sim"))]
+        Command::Sim(command) => Err(command.failure("sim", "the simulator")),
         Command::Config(command) => config::run(&command),
         Command::Completions { shell, words } => explain::completions(shell, &words),
         Command::Man { command } => explain::man(&command),

@@ -190,7 +190,7 @@ impl Timeline {
 
     async fn apply(&self, node: &Node, event: &Event) {
         let Some(change) = self.lock().take(event) else { return };
-        let evidence = EvidenceBody::gather(node, &event.node, &event.kind, change.was).await;
+        let evidence = evidence::gather(node, &event.node, &event.kind, change.was).await;
         self.lock().change_node(Change { evidence, ..change });
         self.changed.send_replace(());
     }

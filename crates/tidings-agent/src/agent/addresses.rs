@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings::Node;
 use tokio::time::sleep;
 
-use crate::machine::has_address;
+use tidings::net::has_address;
 
 /// How often to look.
 const OFTEN: Duration = Duration::from_secs(5);

@@ -7,7 +7,9 @@ use tidings::Diagnosis;
 use tokio::net::TcpListener;
 
 use crate::body::StatusBody;
-use crate::client::Client;
+use crate::client::{Client, To};
+use crate::failure::Exit;
+use crate::output::{Format, Print};
 use crate::commands::reasons_of;
 use crate::config::AgentConfig;
 use crate::dns::Sockets;
@@ -38,7 +40,7 @@ const FEW: usize = 1_024;
 
 impl Machine {
     pub(super) async fn examine(config: &AgentConfig) -> Self {
-        let client = Client::of_agent(config, PATIENCE);
+        let client = client_of(config, PATIENCE);
         let asked = tokio::task::spawn_blocking(move || {
             let client = client?;
             let status = output::understand(&client.get("/v1/status")?)?;
@@ -155,3 +157,13 @@ fn in_a_sentence(failure: Failure) -> String {
         Failure::ReaderGone => String::new(),
     }
 }
+
+/// A client of the agent with this configuration, from its own machine.
+fn client_of(config: &AgentConfig, patience: Duration) -> Result<Client, Failure> {
+    let place = config.api.socket_url().unwrap_or_else(|| config.api.to_string());
+    let api = place.parse().map_err(|fact: String| Failure::new(Exit::Usage, fact, "correct `api`"))?;
+    let print = Print { output: Format::Json };
+    let (api_token_file, api_ca) = (config.api_token_file.clone(), config.api_cert.clone());
+    Client::new(&To { api, api_token_file, api_ca, print }, patience)
+}
+

@@ -173,7 +173,7 @@ impl Access {
 /// Whether a path never needs a token to be read: the probes, the page, which holds no data and asks for the token, and the
 /// description of the routes, which is the same at all agents.
 pub(super) fn is_free(path: &str) -> bool {
-    PROBES.contains(&path) || ui::is_of_page(path) || path == openapi::PATH
+    PROBES.contains(&path) || ui::is_of_page(path) || path == openapi::DOCUMENT_PATH
 }
 
 /// Whether only this machine can be at `ip`.

@@ -18,7 +18,7 @@ use crate::http::route::{Content, EVENTS, Route, SchemaOf};
 use crate::http::{access, guard, routes};
 
 /// Where the document is.
-pub(super) const PATH: &str = "/openapi.json";
+pub(super) const DOCUMENT_PATH: &str = "/openapi.json";
 
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| document(&routes::all()).to_string());
 

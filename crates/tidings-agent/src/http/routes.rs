@@ -61,7 +61,7 @@ pub(super) fn all() -> Vec<Route> {
 fn about_agent() -> Vec<Route> {
     vec![
         told("/", "Serves the web page, unless the setting `ui` is off").text("text/html").or(&[NoSuchRoute]),
-        get(openapi::PATH, openapi::answer, "Describes all routes")
+        get(openapi::DOCUMENT_PATH, openapi::answer, "Describes all routes")
             .json::<serde_json::Map<String, serde_json::Value>>(),
         get("/v1/status", status, "Returns the health of the node")
             .throttled(NODE_LISTINGS)

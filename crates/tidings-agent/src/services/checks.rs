@@ -94,30 +94,6 @@ impl CheckBody {
         Self { state: state.to_owned(), ..Self::default() }
     }
 
-    /// The same with an output of at most this many bytes.
-    fn with_output_of(mut self, most: usize) -> Self {
-        self.output = self.output.map(|output| shortened(&output, most).to_owned());
-        self
-    }
-
-    /// The same for all who ask: without the passwords in URLs.
-    fn without_passwords(mut self) -> Self {
-        for text in [&mut self.what, &mut self.output] {
-            *text = text.take().map(|text| without_passwords(&text));
-        }
-        self
-    }
-
-    /// What another node says, within the bounds of what this one would say.
-    fn bounded(self) -> Self {
-        let mut check = self.without_passwords();
-        for text in [&mut check.at, &mut check.what] {
-            *text = text.take().map(|text| shortened(&text, TEXT).to_owned());
-        }
-        let state = if check.state == NONE { NONE } else { ANSWERED };
-        state.clone_into(&mut check.state);
-        check.with_output_of(OUTPUT)
-    }
 }
 
 /// Answers the questions of other nodes, until the node stops.
@@ -137,7 +113,7 @@ pub(crate) async fn answer(node: Node, registry: Weak<Registry>) {
 /// The last checks of this node's instances of a service, as all may know them.
 async fn own(registry: &Registry, service: &str) -> BTreeMap<String, CheckBody> {
     let checks = registry.checks(service).await.into_iter();
-    checks.map(|(id, check)| (id, check.without_passwords())).collect()
+    checks.map(|(id, check)| (id, redacted(check))).collect()
 }
 
 /// The checks as JSON. If they don't fit into a value, their outputs are shortened, and then left out. What still has no room
@@ -145,7 +121,7 @@ async fn own(registry: &Registry, service: &str) -> BTreeMap<String, CheckBody> 
 fn written(mut checks: BTreeMap<String, CheckBody>) -> Vec<u8> {
     let write = |checks: &BTreeMap<_, _>| serde_json::to_vec(checks).expect("text and numbers are JSON");
     for most in [OUTPUT, OUTPUT / 8, 0] {
-        checks = checks.into_iter().map(|(id, check)| (id, check.with_output_of(most))).collect();
+        checks = checks.into_iter().map(|(id, check)| (id, with_output_of(check, most))).collect();
         let text = write(&checks);
         if text.len() <= Value::MAX_LEN {
             return text;
@@ -234,7 +210,7 @@ async fn ask(node: &Node, service: &Label) -> Result<Asked, Error> {
         let name = answer.node.to_string();
         match serde_json::from_slice::<BTreeMap<String, CheckBody>>(answer.value.as_bytes()) {
             Ok(checks) => {
-                let checks = checks.into_iter().map(|(id, check)| (id, check.bounded())).collect();
+                let checks = checks.into_iter().map(|(id, check)| (id, bounded(check))).collect();
                 asked.checks.entry(name).or_insert(checks);
             }
             // Another program may answer on the topic.
@@ -242,6 +218,32 @@ async fn ask(node: &Node, service: &Label) -> Result<Asked, Error> {
         }
     }
     Ok(asked)
+}
+
+
+/// The same with an output of at most this many bytes.
+fn with_output_of(mut check: CheckBody, most: usize) -> CheckBody {
+    check.output = check.output.map(|output| shortened(&output, most).to_owned());
+    check
+}
+
+/// The same for all who ask: without the passwords in URLs.
+fn redacted(mut check: CheckBody) -> CheckBody {
+    for text in [&mut check: CheckBody.what, &mut check: CheckBody.output] {
+        *text = text.take().map(|text| without_passwords(&text));
+    }
+    check
+}
+
+/// What another node says, within the bounds of what this one would say.
+fn bounded(check: CheckBody) -> CheckBody {
+    let mut check = redacted(check);
+    for text in [&mut check.at, &mut check.what] {
+        *text = text.take().map(|text| shortened(&text, TEXT).to_owned());
+    }
+    let state = if check.state == NONE { NONE } else { ANSWERED };
+    state.clone_into(&mut check.state);
+    with_output_of(check, OUTPUT)
 }
 
 #[cfg(test)]
@@ -269,12 +271,12 @@ mod tests {
     fn what_another_node_says_is_bounded() {
         let long = || Some("é".repeat(10_000));
         let check = CheckBody { at: long(), output: long(), what: long(), ..CheckBody::of_state("odd") };
-        let bounded = check.bounded();
+        let short = bounded(check);
         let len = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-        assert_eq!((len(&bounded.at), len(&bounded.output), len(&bounded.what)), (TEXT, OUTPUT, TEXT));
-        assert_eq!(bounded.state, ANSWERED);
+        assert_eq!((len(&short.at), len(&short.output), len(&short.what)), (TEXT, OUTPUT, TEXT));
+        assert_eq!(short.state, ANSWERED);
         let secret = || Some("curl http://ann:word@db/".to_owned());
-        let check = CheckBody { output: secret(), what: secret(), ..CheckBody::default() }.bounded();
+        let check = bounded(CheckBody { output: secret(), what: secret(), ..CheckBody::default() });
         assert_eq!([check.output, check.what], [(); 2].map(|()| Some("curl http://***@db/".to_owned())));
     }
 }

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::machine::has_address;
+use tidings::net::has_address;
 
 /// What was there when an instance was drained.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::body::millis;
 use crate::event::wall;
-use crate::machine::has_address;
+use tidings::net::has_address;
 use crate::services::check::{Check, Checked, Fault, watch_for};
 use crate::services::checks::{ANSWERED, CheckBody};
 use crate::services::counter::Results;
@@ -30,7 +30,6 @@ use crate::services::store::Changes;
 use crate::services::troubles;
 use crate::services::wanted::{Own, Source};
 
-#[cfg(feature = "consul")]
 mod of_consul;
 mod restore;
 

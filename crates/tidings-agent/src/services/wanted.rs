@@ -112,7 +112,7 @@ pub(crate) struct Own {
     pub(crate) drained: Option<Drained>,
     pub(crate) source: Source,
     /// What one of Consul's clients registered, with its checks. Tidings does not check it then.
-    pub(crate) consul: Option<Box<crate::consul::Instance>>,
+    pub(crate) consul: Option<Box<tidings_consul::Instance>>,
 }
 
 /// Who registered an instance.

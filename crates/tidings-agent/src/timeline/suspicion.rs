@@ -35,7 +35,7 @@ impl Timeline {
             let changes = self.lock().suspect(&suspected);
             for mut change in changes {
                 if change.state == State::Suspected {
-                    let against = EvidenceBody::against(&node, &change.subject.node).await;
+                    let against = evidence::against(&node, &change.subject.node).await;
                     change.evidence = Some(Box::new(against));
                 }
                 let mut inner = self.lock();

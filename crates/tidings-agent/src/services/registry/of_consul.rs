@@ -6,7 +6,7 @@ use tidings::{Error, Label, Registration, WallClock};
 use tidings_consul::Status;
 
 use crate::body::millis;
-use crate::consul::Instance;
+use tidings_consul::Instance;
 use crate::event::{time_of, wall};
 use crate::services::check::shortened;
 use crate::services::checks::{ANSWERED, CheckBody, NONE};
@@ -17,6 +17,7 @@ use crate::services::wanted::Own;
 const SUSPENDED: &str = "the agent was restarted without Consul's API, so this check does not run";
 
 /// What has to follow from a change to an instance.
+#[cfg(feature = "consul")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// Only this agent needs to know it, and only until it ends.
@@ -89,6 +90,7 @@ impl Own {
     }
 }
 
+#[cfg(feature = "consul")]
 impl Registry {
     /// The instances that came by Consul's API.
     pub(crate) async fn all_of_consul(&self) -> Vec<Own> {

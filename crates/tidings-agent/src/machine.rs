@@ -1,3 +1,0 @@
-//! Whether this machine has an address.
-
-pub(crate) use tidings::net::has_address;

@@ -4,22 +4,24 @@ use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueP
 use clap::{Parser, Subcommand, value_parser};
 use clap_complete::Shell;
 use tidings::By;
+use tidings_cli::client::To;
+use tidings_cli::commands::{Lasts, Terms};
+use tidings_cli::find::{ServiceCommand, ServicesArgs, label};
+use tidings_cli::keyring::KeyringCommand;
+use tidings_cli::output::Print;
+use tidings_cli::timeline::TimelineArgs;
+use tidings_cli::topics::{PublishArgs, QueryArgs, SubscribeArgs};
+use tidings_cli::trace::TraceArgs;
+use tidings_cli::wait::WaitArgs;
+use tidings_daemon::config::Flags;
+
+use crate::config::ConfigCommand;
+use crate::demo::DemoArgs;
 
 #[cfg(feature = "cassandra")]
 use crate::cassandra::CassandraCommand;
-use crate::client::To;
-use crate::commands::{Lasts, Terms};
-use crate::config::{ConfigCommand, Flags};
-use crate::demo::DemoArgs;
-use crate::find::{ServiceCommand, ServicesArgs, label};
-use crate::keyring::KeyringCommand;
-use crate::output::Print;
 #[cfg(feature = "sim")]
 use crate::sim::SimCommand;
-use crate::timeline::TimelineArgs;
-use crate::topics::{PublishArgs, QueryArgs, SubscribeArgs};
-use crate::trace::TraceArgs;
-use crate::wait::WaitArgs;
 
 #[cfg(not(all(feature = "cassandra", feature = "sim")))]
 pub(crate) mod disabled;
@@ -228,7 +230,10 @@ pub(crate) enum Command {
     Wait(WaitArgs),
     /// Observe a Cassandra cluster without joining it
     #[command(subcommand)]
-    Cassandra(#[cfg(feature = "cassandra")] CassandraCommand, #[cfg(not(feature = "cassandra"))] disabled::Disabled),
+    Cassandra(
+        #[cfg(feature = "cassandra")] CassandraCommand,
+        #[cfg(not(feature = "cassandra"))] disabled::Disabled,
+    ),
     /// Simulate clusters in virtual time
     #[command(subcommand)]
     Sim(#[cfg(feature = "sim")] SimCommand, #[cfg(not(feature = "sim"))] disabled::Disabled),

@@ -8,9 +8,9 @@ use std::time::Duration;
 use clap::{Arg, Args as _, Command, FromArgMatches as _};
 use clap_complete::Shell;
 use serde::Deserialize;
+use tidings_api::body::StateBody;
+use tidings_cli::client::{CallError, Client, To, escape};
 
-use crate::body::StateBody;
-use crate::client::{CallError, Client, To, escape};
 use crate::explain;
 
 /// How long a user waits for the agent at most. Without an answer by then, no names are offered.

@@ -8,18 +8,19 @@ use std::time::Duration;
 use clap::Args;
 use cpu_time::ProcessTime;
 use tidings::{Event, EventKind, MemberState, NodeState};
+use tidings_api::failure::{Exit, Failure};
+use tidings_api::text::{count, share};
+use tidings_cli::output::{self, Format, Print};
+use tidings_daemon::agent::not_started;
+use tidings_daemon::limits;
+use tidings_daemon::runtime::runtime;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, interval, sleep_until};
 
-use crate::agent::{not_started, runtime};
 use crate::demo::board::{Asked, Board};
 use crate::demo::page::Page;
 use crate::demo::stage::{Heard, Stage};
 use crate::demo::teller::{Step, Teller};
-use crate::failure::{Exit, Failure};
-use crate::limits;
-use crate::output::{self, Format, Print};
-use crate::text::{count, share};
 
 mod acts;
 mod board;
@@ -471,7 +472,7 @@ const NOT_CONVERGED: &str = "the nodes did not converge";
 
 #[cfg(test)]
 mod tests {
-    use crate::output::{Format, Print};
+    use tidings_cli::output::{Format, Print};
 
     use super::*;
 

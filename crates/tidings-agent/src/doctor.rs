@@ -4,15 +4,16 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use tidings::{AddressDiagnosis, Diagnosis, SeedDiagnosis, StreamDiagnosis};
+use tidings_api::body::{LoopbackNotice, StatusBody};
+use tidings_api::failure::{Exit, Failure};
+use tidings_api::text::{count, visible};
+use tidings_api::time::millis;
+use tidings_cli::loopback;
+use tidings_cli::output::{self, Print};
+use tidings_daemon::config::{Flags, Settings};
+use tidings_daemon::loopback::GossipSettings;
+use tidings_daemon::{agent, limits, runtime};
 
-use crate::agent;
-use crate::body::{StatusBody, millis};
-use crate::config::{Flags, Settings};
-use crate::failure::{Exit, Failure};
-use crate::limits;
-use crate::loopback::{self, GossipSettings, LoopbackNotice};
-use crate::output::{self, Print};
-use crate::text::{count, visible};
 use machine::Machine;
 
 mod advice;
@@ -81,7 +82,7 @@ pub(crate) fn run(flags: &Flags, print: &Print) -> Result<(), Failure> {
     limits::raise_open_files();
     let config = &settings.config;
     let builder = agent::builder(config)?;
-    let runtime = agent::runtime(1)?;
+    let runtime = runtime::runtime(1)?;
     let (diagnosis, machine) =
         runtime.block_on(async { tokio::join!(builder.diagnose(), Machine::examine(config)) });
     // A name server that does not answer keeps nobody.

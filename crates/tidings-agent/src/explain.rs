@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use clap::{Command, CommandFactory as _};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use tidings_api::failure::{Exit, Failure};
+use tidings_cli::output;
 
 use crate::cli::Cli;
 use crate::complete;
-use crate::failure::{Exit, Failure};
-use crate::output;
 
 /// The commands as `tidings --help` lists them.
 const GROUPS: [(&str, &[&str]); 7] = [

@@ -3,59 +3,26 @@
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
+use tidings_api::failure::Failure;
+use tidings_cli::{commands, find, insight, keyring, members, timeline, topics, trace, wait, watch};
+use tidings_daemon::process;
 
 use crate::cli::{Cli, Command};
-use crate::failure::Failure;
 
 mod cli;
-mod commands;
 mod complete;
-mod drain;
-mod find;
-mod insight;
-mod keyring;
-mod members;
-mod topics;
-mod trace;
-mod wait;
-mod watch;
 
-mod agent;
-mod chronicle;
-mod config;
-mod daemon;
-mod disk;
-mod dns;
 mod doctor;
-mod history;
-mod http;
-mod limits;
-mod log;
-mod loopback;
-mod services;
-mod timeline;
 
 #[cfg(feature = "cassandra")]
 mod cassandra;
-#[cfg(feature = "consul")]
-mod consul;
+mod config;
 mod demo;
 mod explain;
 #[cfg(all(test, feature = "sim"))]
 mod reference;
 #[cfg(feature = "sim")]
 mod sim;
-
-mod body;
-mod certificates;
-mod client;
-mod event;
-mod failure;
-mod output;
-mod stamp;
-mod suspected;
-mod text;
-mod tokens;
 
 fn main() -> ExitCode {
     let given = match explain::command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches))
@@ -68,7 +35,7 @@ fn main() -> ExitCode {
         }
     };
     let done = match given.command {
-        Command::Agent(flags) => return daemon::run(&flags),
+        Command::Agent(flags) => return process::run(&flags),
         Command::Demo(args) => demo::run(&args),
         Command::Doctor { flags, print } => doctor::run(&flags, &print),
         Command::Members { all, to } => members::list(all, &to),

@@ -2,10 +2,9 @@
 
 use clap::Subcommand;
 use serde_json::{Value, json};
+use tidings_api::failure::Failure;
+use tidings_api::text::visible;
 use tidings_sim::checker::Broken;
-
-use crate::failure::Failure;
-use crate::text::visible;
 
 mod compare;
 mod fuzz;

@@ -7,14 +7,16 @@ use std::time::Duration;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use tidings::WallClock;
+use tidings_api::failure::Failure;
+use tidings_api::text::{count, some};
+use tidings_api::time::time_of;
 use tidings_cassandra::{Member, Observer, Status, value};
+use tidings_cli::output::{self, Column, Format, Print};
+use tidings_daemon::cassandra::name_of;
+use tidings_daemon::config::cassandra::Cluster;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cassandra::{Cluster, connect, name_of, told};
-use crate::event::time_of;
-use crate::failure::Failure;
-use crate::output::{self, Column, Format, Print};
-use crate::text::{count, some};
+use crate::cassandra::{connect, told};
 
 /// Which cluster to ask, and how to print it.
 #[derive(Debug, Args)]
@@ -284,7 +286,7 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
-    use crate::cassandra::mock::{self, MockNode};
+    use tidings_daemon::cassandra::mock::{self, MockNode};
 
     #[tokio::test]
     async fn a_node_that_answers_is_up() {

@@ -4,16 +4,18 @@ use std::net::SocketAddr;
 
 use clap::Args;
 use serde::Serialize;
+use tidings_api::failure::Failure;
+use tidings_api::text::visible;
+use tidings_api::time;
 use tidings_cassandra::{Change, Event, Member, SILENCE, Status};
+use tidings_cli::output::{self, Print};
+use tidings_daemon::cassandra::driver::Driver;
+use tidings_daemon::cassandra::name_of;
+use tidings_daemon::config::cassandra::Cluster;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cassandra::driver::Driver;
+use crate::cassandra::connect;
 use crate::cassandra::status::NodeBody;
-use crate::cassandra::{Cluster, connect, name_of};
-use crate::event;
-use crate::failure::Failure;
-use crate::output::{self, Print};
-use crate::text::visible;
 
 /// Which cluster to watch, and how to print it.
 #[derive(Debug, Args)]
@@ -39,7 +41,7 @@ struct EventBody {
 impl EventBody {
     /// An event about the observer itself.
     fn without_node(kind: &'static str) -> Self {
-        Self { at: event::now(), kind, node: None, state: None }
+        Self { at: time::now(), kind, node: None, state: None }
     }
 }
 
@@ -93,7 +95,7 @@ fn print_changes(driver: &mut Driver, is_for_people: bool) -> Result<(), Failure
         let state = member.map(|member| NodeBody::new(event.node, member, driver.now(), SILENCE));
         let status = member.map(Member::status_text).unwrap_or_default();
         let detail = status.strip_prefix("BOOT_REPLACE,").map(|node| format!("replaces {}", visible(node)));
-        let body = EventBody { at: event::now(), kind: kind(&event), node: Some(event.node), state };
+        let body = EventBody { at: time::now(), kind: kind(&event), node: Some(event.node), state };
         print(&body, detail, is_for_people)?;
     }
     Ok(())

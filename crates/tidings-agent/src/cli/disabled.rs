@@ -1,8 +1,7 @@
 //! Accepts the subcommands of a feature that this build lacks, so that the error can name the feature.
 
 use clap::Subcommand;
-
-use crate::failure::{Exit, Failure};
+use tidings_api::failure::{Exit, Failure};
 
 /// Any subcommand.
 #[derive(Debug, Subcommand)]
@@ -16,7 +15,14 @@ impl Disabled {
     /// Returns the error for a subcommand of `tidings FEATURE`, which provides `what`.
     pub(crate) fn failure(&self, feature: &str, what: &str) -> Failure {
         let Self::Any(typed) = self;
-        let fact = format!("there is no `tidings {feature} {}`: this program was built without {what}", typed.join(" "));
-        Failure::new(Exit::Usage, fact, format!("build it with the feature `{feature}`, which is on by default"))
+        let fact = format!(
+            "there is no `tidings {feature} {}`: this program was built without {what}",
+            typed.join(" ")
+        );
+        Failure::new(
+            Exit::Usage,
+            fact,
+            format!("build it with the feature `{feature}`, which is on by default"),
+        )
     }
 }

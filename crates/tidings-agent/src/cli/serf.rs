@@ -1,8 +1,7 @@
 //! Errors for the commands and flags with which Serf and Consul users form a cluster.
 
 use clap::error::{ContextKind, ErrorKind};
-
-use crate::failure::{Exit, Failure};
+use tidings_api::failure::{Exit, Failure};
 
 /// Flags of `serf agent` and `consul agent`, and their counterparts here.
 const FLAGS: [(&str, &str); 4] =

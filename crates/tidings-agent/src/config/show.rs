@@ -2,12 +2,11 @@
 
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::config::layers::Settings;
-use crate::config::settings::SETTINGS;
-use crate::failure::Failure;
-use crate::output::{self, Column, Format};
-use crate::text::visible;
+use tidings_api::failure::Failure;
+use tidings_api::text::visible;
+use tidings_cli::output::{self, Column, Format};
+use tidings_daemon::config::layers::Settings;
+use tidings_daemon::config::settings::SETTINGS;
 
 /// A setting with its value.
 #[derive(Debug, Serialize)]

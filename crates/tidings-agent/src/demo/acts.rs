@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use tidings::{Node, Paused, Trouble};
+use tidings_api::text::count;
+use tidings_daemon::http::problem::{Kind, Problem};
 
 use crate::demo::board::TroubleBody;
 use crate::demo::stage::Stage;
-use crate::http::problem::{Kind, Problem};
-use crate::text::count;
 
 /// Something to do. Without a node, it happens to the last one that it can happen to.
 #[derive(Debug, Deserialize)]

@@ -11,16 +11,16 @@ use axum::{Json, Router};
 use futures_util::future::join_all;
 use serde::Serialize;
 use tidings::Node;
+use tidings_api::time::millis;
+use tidings_daemon::http::exchanges::ExchangeBody;
+use tidings_daemon::http::problem::{Kind, Problem};
+use tidings_daemon::http::state::Desk;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::body::millis;
 use crate::demo::acts::Act;
 use crate::demo::stage::Stage;
 use crate::demo::teller::Step;
-use crate::http::Desk;
-use crate::http::exchanges::ExchangeBody;
-use crate::http::problem::{Kind, Problem};
 
 /// What the story and the page share.
 pub(super) struct Board {

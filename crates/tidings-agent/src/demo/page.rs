@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::Node;
+use tidings_api::address::Served;
+use tidings_api::failure::{Exit, Failure};
+use tidings_daemon::agent::not_started;
+use tidings_daemon::config::AgentConfig;
+use tidings_daemon::http::access::Access;
+use tidings_daemon::http::event_log::News;
+use tidings_daemon::http::pace::Pace;
+use tidings_daemon::http::state::{Desk, Service};
+use tidings_daemon::http::{self, Connections, Listeners, Refused};
+use tidings_daemon::limits;
+use tidings_daemon::services::{AtStart, Catalog, Registry};
 use tokio::sync::oneshot;
 
-use crate::agent::not_started;
-use crate::config::{AgentConfig, Served};
 use crate::demo::board::Board;
-use crate::failure::{Exit, Failure};
-use crate::http::access::Access;
-use crate::http::events::News;
-use crate::http::trace::Pace;
-use crate::http::{self, Connections, Desk, Listeners, Refused, Service};
-use crate::limits;
-use crate::services::{AtStart, Catalog, Registry};
 
 /// A page that is served until this is dropped.
 pub(super) struct Page {

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::Serialize;
+use tidings_api::failure::Failure;
+use tidings_cli::output::{self, Column, Format, paint};
 
 use crate::demo::board::Board;
 use crate::demo::stage::{Figures, Stage};
-use crate::failure::Failure;
-use crate::output::{self, Column, Format, paint};
 
 /// A step of the demo.
 #[derive(Debug, Clone, Serialize)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tidings::net::address_argument;
 use tidings::{AddressDiagnosis, ClockDifference, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis};
+use tidings_api::body::StatusBody;
+use tidings_daemon::config::AgentConfig;
 
-use crate::body::StatusBody;
-use crate::config::AgentConfig;
 use crate::doctor::Findings;
 
 /// From which difference on clocks are worth a word.

@@ -4,20 +4,18 @@
 use std::time::Duration;
 
 use tidings::Diagnosis;
+use tidings_api::body::StatusBody;
+use tidings_api::failure::{Exit, Failure};
+use tidings_cli::client::{Client, To};
+use tidings_cli::commands::reasons_of;
+use tidings_cli::output::{self, Format, Print};
+use tidings_daemon::config::AgentConfig;
+use tidings_daemon::dns::Sockets;
+use tidings_daemon::http::access::Access;
+use tidings_daemon::limits;
 use tokio::net::TcpListener;
 
-use crate::body::StatusBody;
-use crate::client::{Client, To};
-use crate::failure::Exit;
-use crate::output::{Format, Print};
-use crate::commands::reasons_of;
-use crate::config::AgentConfig;
-use crate::dns::Sockets;
 use crate::doctor::{Findings, key_file};
-use crate::failure::Failure;
-use crate::http::access::Access;
-use crate::limits;
-use crate::output;
 
 /// What was found on this machine.
 pub(super) struct Machine {
@@ -166,4 +164,3 @@ fn client_of(config: &AgentConfig, patience: Duration) -> Result<Client, Failure
     let (api_token_file, api_ca) = (config.api_token_file.clone(), config.api_cert.clone());
     Client::new(&To { api, api_token_file, api_ca, print }, patience)
 }
-

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tidings_api::failure::{Exit, Failure};
+use tidings_cli::output::{self, Column, Format, Print};
 
 use super::run::{again, judge, read};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Column, Format, Print};
 
 /// The flags of `sim compare`.
 #[derive(Debug, Args)]

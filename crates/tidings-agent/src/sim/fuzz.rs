@@ -7,12 +7,12 @@ use std::path::Path;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
+use tidings_api::failure::{Exit, Failure};
+use tidings_api::text::count;
+use tidings_cli::output::{self, Column, Format, Print};
 use tidings_sim::swarm::{Campaign, Found, Report, Shard};
 
 use super::{broken_body, hash};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Column, Format, Print};
-use crate::text::count;
 
 /// The flags of `sim fuzz`.
 #[derive(Debug, Args)]

@@ -2,20 +2,20 @@
 
 mod summary;
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Serialize, Serializer};
 use tidings::Mode;
+use tidings_api::failure::{Exit, Failure};
+use tidings_api::text::{count, share};
+use tidings_cli::output::{self, Column, Format, Print};
 use tidings_sim::lab::{Experiment, Findings, Lab, Param, Progress, Row, Spread, book, pictures, report};
 
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Column, Format, Print};
-use crate::text::{count, share};
+use super::FOLDER;
 
 /// The flags of `sim lab`.
 #[derive(Debug, Args)]
@@ -78,8 +78,6 @@ struct RowBody<'a> {
 
 /// The name that stands for all experiments.
 const ALL: &str = "all";
-
-use super::FOLDER;
 
 fn names() -> impl clap::builder::TypedValueParser<Value = Name> {
     let names = Experiment::ALL.map(Experiment::name).into_iter().chain([ALL]);

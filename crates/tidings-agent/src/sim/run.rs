@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
+use tidings_api::failure::{Exit, Failure};
+use tidings_api::text::visible;
+use tidings_cli::output::{self, Column, Format, Print};
 use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioFile};
 use tidings_sim::swarm;
 
 use super::{broken_body, hash, tell};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Column, Format, Print};
-use crate::text::visible;
 
 /// The flags of `sim run`.
 #[derive(Debug, Args)]

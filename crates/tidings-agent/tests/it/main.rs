@@ -1,7 +1,6 @@
 //! The binary as its users meet it: real agents on loopback, the command line, HTTP.
 
 mod access;
-mod architecture;
 mod churn;
 mod cluster;
 mod commands;

@@ -6,7 +6,7 @@ use crate::state::cluster::{Cluster, recent};
 use crate::state::event::EventKind;
 use crate::state::owner::tombstones::Collector;
 use crate::state::owner::{Owner, Reserve, Step, Write};
-use crate::state::replica::{self, Replica};
+use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::entry::{Key, WriteError};
 use crate::types::name::NodeId;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_api::text::{count, visible};
 use tidings_core::{Outcome as Answer, Unanswered};
 use tidings_sim::Place;
 use tidings_sim::checker::Promise;
@@ -11,7 +12,6 @@ use tidings_sim::scenario::{
 };
 
 use crate::sim::list;
-use crate::text::{count, visible};
 
 /// Up to this many writes, requests, crashes or islands are described one by one. More are summarised.
 const MAX_LISTED: usize = 3;

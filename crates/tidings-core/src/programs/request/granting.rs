@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::acknowledged::Acknowledgement;
 use super::{Outcome, Question, REQUESTERS, Request, RequestEntry, RequestId};
 use crate::state::cluster::Cluster;
-use crate::state::replica::{self, Replica};
+use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::entry::{Entry, Key, Value, WriteError};
 use crate::types::name::{NodeId, NodeName, take_all};

@@ -1,0 +1,190 @@
+//! Checks the layers that ARCHITECTURE.md describes, by reading the imports in the source.
+//!
+//! The compiler keeps crates apart, but allows any import within a crate. Unit tests may import anything.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use syn::visit::{self, Visit};
+
+/// The most files that may import each other in a cycle.
+const MAX_CYCLE: usize = 10;
+
+/// The top-level modules of the core, from the lowest layer up.
+const CORE: &[&str] = &["flaw", "types", "wire", "state", "protocol", "programs gossiper", "serialized"];
+
+/// The top-level modules of the daemon, from the lowest layer up.
+const DAEMON: &[&str] = &[
+    "disk limits log runtime",
+    "services",
+    "config",
+    "cassandra loopback timeline",
+    "http",
+    "consul dns",
+    "agent",
+    "process",
+];
+
+/// The path of a module within its crate.
+type Module = Vec<String>;
+
+/// The modules that each module of a crate imports.
+struct ImportGraph(BTreeMap<Module, BTreeSet<Module>>);
+
+impl ImportGraph {
+    fn of_crate(name: &str) -> Self {
+        let mut files = BTreeMap::new();
+        find_modules(&crates().join(name).join("src"), &[], &mut files);
+        let mut graph = BTreeMap::new();
+        for (module, file) in &files {
+            let source = fs::read_to_string(file).expect("the source can be read");
+            let mut collector = PathCollector::default();
+            collector.visit_file(&syn::parse_file(&source).expect("the source is Rust"));
+            let imported = collector.paths.iter().filter_map(|path| resolve(module, path, &files));
+            graph.insert(module.clone(), imported.filter(|other| other != module).collect());
+        }
+        Self(graph)
+    }
+
+    /// Describes each import that points to a higher layer.
+    fn upward_imports(&self, layers: &[&str]) -> Vec<String> {
+        let layer_of = |module: &Module| {
+            let layer = layers.iter().position(|layer| layer.split(' ').any(|name| name == module[0]));
+            layer.unwrap_or_else(|| panic!("add `{}` to a layer, here and in ARCHITECTURE.md", module[0]))
+        };
+        let mut upward = Vec::new();
+        for (module, imports) in &self.0 {
+            for import in imports.iter().filter(|import| layer_of(import) > layer_of(module)) {
+                upward.push(format!("{} imports {}", module.join("::"), import.join("::")));
+            }
+        }
+        upward
+    }
+
+    fn reachable_from<'a>(&'a self, start: &'a Module) -> BTreeSet<&'a Module> {
+        let mut reached = BTreeSet::new();
+        let mut pending = vec![start];
+        while let Some(module) = pending.pop() {
+            pending.extend(self.0[module].iter().filter(|import| reached.insert(*import)));
+        }
+        reached
+    }
+
+    /// Returns the import cycles that are too large, or that cross top-level modules.
+    fn forbidden_cycles(&self) -> BTreeSet<Vec<String>> {
+        let reachable: BTreeMap<_, _> =
+            self.0.keys().map(|module| (module, self.reachable_from(module))).collect();
+        let mut forbidden = BTreeSet::new();
+        for (module, reached) in &reachable {
+            let cycle: Vec<_> = reached.iter().filter(|other| reachable[**other].contains(module)).collect();
+            if cycle.len() > MAX_CYCLE || cycle.iter().any(|other| other[0] != module[0]) {
+                forbidden.insert(cycle.iter().map(|other| other.join("::")).collect());
+            }
+        }
+        forbidden
+    }
+}
+
+fn crates() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn find_modules(folder: &Path, parent: &[String], files: &mut BTreeMap<Module, PathBuf>) {
+    for entry in fs::read_dir(folder).expect("the folder can be read") {
+        let path = entry.expect("the folder can be read").path();
+        let name = path.file_stem().and_then(|name| name.to_str()).expect("a name in UTF-8");
+        let module = if name == "mod" { parent.to_vec() } else { [parent, &[name.to_owned()]].concat() };
+        if path.is_dir() {
+            find_modules(&path, &module, files);
+        } else if !["lib", "tests"].contains(&name) {
+            files.insert(module, path);
+        }
+    }
+}
+
+/// Returns the module that `path` leads into when it is used in `module`, or `None` if it leaves the crate.
+fn resolve(module: &Module, path: &[String], files: &BTreeMap<Module, PathBuf>) -> Option<Module> {
+    let supers = path.iter().take_while(|segment| *segment == "super").count();
+    let (base, rest) = match path[0].as_str() {
+        "crate" => (&module[..0], &path[1..]),
+        "self" => (&module[..], &path[1..]),
+        _ => (&module[..module.len() - supers], &path[supers..]),
+    };
+    let absolute = [base, rest].concat();
+    (1..=absolute.len()).rev().map(|len| absolute[..len].to_vec()).find(|prefix| files.contains_key(prefix))
+}
+
+/// Collects the paths in `use` declarations and in code.
+#[derive(Default)]
+struct PathCollector {
+    paths: Vec<Vec<String>>,
+    /// The segments before the part of a `use` tree that is being visited.
+    prefix: Vec<String>,
+}
+
+impl Visit<'_> for PathCollector {
+    fn visit_item_mod(&mut self, module: &syn::ItemMod) {
+        if module.ident != "tests" {
+            visit::visit_item_mod(self, module);
+        }
+    }
+
+    fn visit_use_tree(&mut self, tree: &syn::UseTree) {
+        match tree {
+            syn::UseTree::Path(path) => {
+                self.prefix.push(path.ident.to_string());
+                self.visit_use_tree(&path.tree);
+                self.prefix.pop();
+            }
+            syn::UseTree::Name(syn::UseName { ident })
+            | syn::UseTree::Rename(syn::UseRename { ident, .. }) => {
+                self.paths.push([&self.prefix[..], &[ident.to_string()]].concat());
+            }
+            syn::UseTree::Glob(_) => self.paths.push(self.prefix.clone()),
+            syn::UseTree::Group(group) => visit::visit_use_group(self, group),
+        }
+    }
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        if path.segments.len() > 1 {
+            self.paths.push(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
+        }
+        visit::visit_path(self, path);
+    }
+
+    /// `pub(in crate::module)` imports nothing.
+    fn visit_visibility(&mut self, _: &syn::Visibility) {}
+}
+
+#[test]
+fn the_core_imports_only_downwards() {
+    let graph = ImportGraph::of_crate("tidings-core");
+    assert_eq!(graph.upward_imports(CORE), Vec::<String>::new());
+    // The state machine holds the programs' data, and the programs act through it, but no file takes part in both.
+    assert_eq!(graph.forbidden_cycles(), BTreeSet::new());
+}
+
+#[test]
+fn the_daemon_imports_only_downwards() {
+    let graph = ImportGraph::of_crate("tidings-daemon");
+    assert_eq!(graph.upward_imports(DAEMON), Vec::<String>::new());
+    assert_eq!(graph.forbidden_cycles(), BTreeSet::new());
+}
+
+#[test]
+fn the_daemon_and_the_client_do_not_depend_on_each_other() {
+    for (name, other) in [("tidings-daemon", "tidings-cli"), ("tidings-cli", "tidings-daemon")] {
+        let manifest = fs::read_to_string(crates().join(name).join("Cargo.toml")).expect("a manifest");
+        assert!(!manifest.contains(other), "{name} depends on {other}");
+    }
+}
+
+#[test]
+fn upward_imports_and_cycles_across_modules_are_found() {
+    let module = |path: &str| path.split("::").map(str::to_owned).collect::<Module>();
+    let imports = [("low::a", "high::b"), ("high::b", "low::a")];
+    let graph = ImportGraph(imports.map(|(from, to)| (module(from), BTreeSet::from([module(to)]))).into());
+    assert_eq!(graph.upward_imports(&["low", "high"]), ["low::a imports high::b"]);
+    assert_eq!(graph.forbidden_cycles(), BTreeSet::from([vec!["high::b".to_owned(), "low::a".to_owned()]]));
+}

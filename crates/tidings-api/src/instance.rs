@@ -1,0 +1,152 @@
+//! Parses the address of a service instance, and describes what is wrong with an instance's definition.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs as _};
+
+use tidings::{InvalidRegistration, LabelError};
+
+use crate::address::with_brackets;
+
+/// What is wrong with an instance that a user gives: the fact, and what to do about it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wrong {
+    pub fact: String,
+    pub fix: String,
+}
+
+impl Wrong {
+    pub fn new(fact: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { fact: fact.into(), fix: fix.into() }
+    }
+}
+
+impl fmt::Display for Wrong {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.fact, self.fix)
+    }
+}
+
+impl From<LabelError> for Wrong {
+    fn from(error: LabelError) -> Self {
+        let what = "the name of a service, or the ID of an instance, can't";
+        let fact = match error {
+            LabelError::Empty => format!("{what} be empty"),
+            LabelError::TooLong(len) => format!("{what} have {len} characters"),
+            LabelError::Character(wrong) => format!("{what} have {wrong:?}"),
+        };
+        Self::new(fact, "use 1 to 63 of a-z, 0-9 and -")
+    }
+}
+
+impl From<InvalidRegistration> for Wrong {
+    fn from(error: InvalidRegistration) -> Self {
+        match error {
+            InvalidRegistration::NoPort => Self::new("0 is no port", "give 1 to 65535"),
+            InvalidRegistration::Nowhere(ip) => Self::new(
+                format!("no client can reach {ip}"),
+                "give the instance's own address, or :PORT for that of its node",
+            ),
+            InvalidRegistration::NoWeight => {
+                Self::new("the weight is 0", "give 1 to 65535; maintenance takes an instance out of service")
+            }
+            InvalidRegistration::TooManyTags(tags) => {
+                Self::new(format!("there are {tags} tags"), "give 32 at most")
+            }
+            InvalidRegistration::Text(text) => Self::new(
+                format!("{text:?} can't be a tag or a zone"),
+                "give text without control characters, 128 bytes at most, or 63 for a zone",
+            ),
+        }
+    }
+}
+
+/// Where an instance serves.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Host {
+    At(IpAddr),
+    Named(String),
+}
+
+/// Reads `HOST:PORT`, `HOST`, `:PORT`, `PORT` or nothing.
+pub fn place(text: &str) -> Result<(Option<Host>, Option<u16>), Wrong> {
+    let text = text.trim();
+    if let Some((_, rest)) = text.split_once("://") {
+        let rest = rest.split('/').next().unwrap_or_default();
+        let fix = if place(rest).is_ok_and(|(_, port)| port.is_some()) { rest } else { ADDRESS };
+        return Err(Wrong::new(
+            format!("{text:?} is a URL, and an address has no scheme"),
+            format!("give {fix}"),
+        ));
+    }
+    if let Ok(ip) = text.parse::<Ipv6Addr>() {
+        return Ok((Some(Host::At(ip.into())), None));
+    }
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, port),
+        _ if !text.is_empty() && text.chars().all(|c| c.is_ascii_digit()) => ("", text),
+        _ => (text, ""),
+    };
+    if host.parse::<Ipv6Addr>().is_ok() {
+        return Err(Wrong::new(
+            format!("{text:?} has an IPv6 address without brackets"),
+            fix_of_address(text),
+        ));
+    }
+    let port = if port.is_empty() { None } else { Some(port_of(port)?) };
+    if host.is_empty() {
+        return Ok((None, port));
+    }
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    match bare.parse() {
+        Ok(ip) => Ok((Some(Host::At(ip)), port)),
+        // Numbers and dots alone are an IP address with a mistake.
+        Err(_) if host.chars().all(plain) && host.contains(|c: char| !c.is_ascii_digit() && c != '.') => {
+            Ok((Some(Host::Named(host.to_owned())), port))
+        }
+        Err(_) => Err(Wrong::new(format!("{host:?} is no host"), format!("give {ADDRESS}"))),
+    }
+}
+
+/// The port in an address, which needs one. No host is looked up.
+pub fn port_in(address: &str) -> Result<u16, Wrong> {
+    place(address)?.1.ok_or_else(|| no_port(address))
+}
+
+pub fn no_port(address: &str) -> Wrong {
+    let address = address.trim();
+    if address.is_empty() {
+        return Wrong::new("the port is missing", format!("give {ADDRESS}"));
+    }
+    Wrong::new(format!("the address {address} has no port"), fix_of_address(address))
+}
+
+/// How to write an address that lacks its port, or the brackets before it.
+fn fix_of_address(text: &str) -> String {
+    with_brackets(text)
+        .map_or_else(|| format!("give {ADDRESS}"), |address| format!("give {address}, with brackets"))
+}
+
+/// How addresses are written.
+const ADDRESS: &str = "10.0.0.7:8080, [::1]:8080, or :8080 for the node's own address";
+
+pub fn port_of(text: &str) -> Result<u16, Wrong> {
+    let port = text.parse().ok().filter(|port| *port != 0);
+    port.ok_or_else(|| Wrong::new(format!("{text:?} is no port"), "give 1 to 65535"))
+}
+
+impl Host {
+    /// Its IP address. An IPv4 address is preferred, since more clients can use it.
+    pub fn look_up(self) -> Result<IpAddr, Wrong> {
+        let name = match self {
+            Self::At(ip) => return Ok(ip),
+            Self::Named(name) => name,
+        };
+        let fix = "give a name that this machine finds, or an IP address";
+        let found = (name.as_str(), 0).to_socket_addrs();
+        let found =
+            found.map_err(|error| Wrong::new(format!("the host {name} is not found ({error})"), fix))?;
+        let found = found.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
+        found.ok_or_else(|| Wrong::new(format!("the host {name} has no address"), fix))
+    }
+}

@@ -1,0 +1,75 @@
+//! Looks whether this machine still has the addresses that the settings give.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tidings::Node;
+use tidings::net::has_address;
+use tokio::time::sleep;
+
+/// How often to look.
+const OFTEN: Duration = Duration::from_secs(5);
+
+/// Has the status of `node` name the settings whose address this machine has lost.
+pub(super) async fn watch(node: Node, served: [(&'static str, Option<SocketAddr>); 2]) {
+    let watched = may_be_lost(served);
+    if watched.is_empty() {
+        // No timer has to wake the agent then.
+        return;
+    }
+    let mut said = Vec::new();
+    loop {
+        let lost: Vec<_> = watched.iter().filter_map(|&(setting, address)| lost(setting, address)).collect();
+        // While an address can't be checked, the warnings stay as they are.
+        if lost != said && watched.iter().all(|(_, address)| has_address(*address).is_some()) {
+            lost.iter().for_each(|lost| tracing::warn!("{lost}"));
+            if node.warn("addresses", lost.clone()).await.is_err() {
+                return;
+            }
+            said = lost;
+        }
+        tokio::select! {
+            () = sleep(OFTEN) => {}
+            () = node.stopped() => return,
+        }
+    }
+}
+
+/// The settings whose address a machine can lose. It keeps its loopback addresses, and the one that stands for all.
+fn may_be_lost(served: [(&str, Option<SocketAddr>); 2]) -> Vec<(&str, SocketAddr)> {
+    let given = served.into_iter().filter_map(|(setting, address)| Some((setting, address?)));
+    given.filter(|(_, address)| !address.ip().is_loopback() && !address.ip().is_unspecified()).collect()
+}
+
+/// What to say if this machine does not have the `address` of a `setting`.
+fn lost(setting: &str, address: SocketAddr) -> Option<String> {
+    let (ip, is_lost) = (address.ip(), has_address(address) == Some(false));
+    let all = if ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
+    is_lost.then(|| {
+        format!(
+            "this machine no longer has the address {ip}, which `{setting}` names: set the present one, or {all} for all, and restart the agent"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_can_be_lost_is_watched() {
+        for kept in ["127.0.0.1:8435", "[::1]:8435", "0.0.0.0:8435", "[::]:8435"] {
+            assert_eq!(may_be_lost([("api", kept.parse().ok()), ("dns", None)]), [], "{kept}");
+        }
+        let (api, dns) = (([127, 0, 0, 1], 8435).into(), ([192, 0, 2, 1], 53).into());
+        assert_eq!(may_be_lost([("api", Some(api)), ("dns", Some(dns))]), [("dns", dns)]);
+    }
+
+    #[test]
+    fn an_address_that_the_machine_lacks_is_named_with_its_setting() {
+        assert_eq!(lost("api", ([127, 0, 0, 1], 8435).into()), None);
+        assert_eq!(lost("api", ([0, 0, 0, 0], 8435).into()), None);
+        let said = lost("dns", ([192, 0, 2, 1], 53).into()).expect("no machine has this address");
+        assert!(said.contains("192.0.2.1, which `dns` names"), "{said}");
+    }
+}

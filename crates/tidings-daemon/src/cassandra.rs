@@ -1,0 +1,35 @@
+//! The Cassandra observer: `tidings cassandra`, and the nodes of a cluster as service instances and metrics.
+//!
+//! The protocol is in the crate `tidings-cassandra`. The [`driver`] runs it over the [`transport`], and [`status`], [`watch`]
+//! and the agent's [`bridge`] present what it finds.
+
+use std::net::SocketAddr;
+
+use tidings::Node;
+
+use crate::config::AgentConfig;
+use crate::config::cassandra::PORT;
+
+mod bridge;
+mod diagnosis;
+pub mod driver;
+pub(crate) mod metrics;
+#[cfg(any(test, feature = "test-util"))]
+pub mod mock;
+mod transport;
+
+/// Begins to observe the cluster in the agent's configuration, if there is one. The task ends when `node` stops.
+///
+/// Call this before the agent answers lookups, so that none of them denies that the service exists.
+pub(crate) async fn begin(node: &Node, config: &AgentConfig) {
+    if !config.cassandra.seeds.is_empty() {
+        // If this fails, the bridge tries again and reports the error.
+        let _ = bridge::set_pending(node, true).await;
+        tokio::spawn(bridge::run(node.clone(), config.cassandra.clone()));
+    }
+}
+
+/// A node as Cassandra names it: without the port, if that is the usual one.
+pub fn name_of(node: &SocketAddr) -> String {
+    if node.port() == PORT { node.ip().to_string() } else { node.to_string() }
+}

@@ -1,0 +1,120 @@
+//! A mock Cassandra node and sample states, for tests.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tidings_cassandra::{Body, Identity, Message, Observer, State, Text, value};
+
+use crate::cassandra::transport::{Transport, TransportEvent};
+use crate::config::cassandra::Cluster;
+use crate::config::cassandra::seeds::Seed;
+
+const GENERATION: i32 = 1_795_410_657;
+
+/// The configuration of a node that is the only member of its cluster.
+pub struct MockNode {
+    pub(super) cluster: &'static str,
+    pub(super) partitioner: &'static str,
+}
+
+/// A mock node that is listening. It stops with the test's runtime.
+pub struct RunningNode {
+    pub address: SocketAddr,
+    received: Arc<Mutex<Vec<Body>>>,
+}
+
+impl Default for MockNode {
+    fn default() -> Self {
+        Self { cluster: "shop", partitioner: "Murmur3Partitioner" }
+    }
+}
+
+impl MockNode {
+    pub fn start(self) -> RunningNode {
+        let ip = Ipv4Addr::LOCALHOST.into();
+        let mut transport = Transport::bind(SocketAddr::new(ip, 0), ip, None).expect("a free port");
+        let address = transport.reply_address();
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&received);
+        tokio::spawn(async move {
+            loop {
+                let TransportEvent::Message(from, message) = transport.recv().await else { continue };
+                log.lock().expect("no panic").push(message.body.clone());
+                if let Some(reply) = self.reply(address, message.body) {
+                    transport.send(from, Message::new(message.id, reply));
+                }
+            }
+        });
+        RunningNode { address, received }
+    }
+
+    fn reply(&self, address: SocketAddr, request: Body) -> Option<Body> {
+        if request == Body::EchoRequest {
+            return Some(Body::EchoResponse);
+        }
+        let Body::Syn { cluster, partitioner, digests } = request else { return None };
+        if cluster.to_string() != self.cluster || !partitioner.to_string().ends_with(self.partitioner) {
+            return None;
+        }
+        let is_listed = digests.is_empty() || digests.iter().any(|digest| digest.node == address);
+        let states = if is_listed { vec![(address, normal_state("a"))] } else { Vec::new() };
+        let requests = digests.into_iter().filter(|digest| digest.node != address).collect();
+        Some(Body::Ack { requests, states })
+    }
+}
+
+impl RunningNode {
+    /// The settings for the cluster `shop`, with this node as the seed.
+    pub fn cluster(&self) -> Cluster {
+        cluster(self.address)
+    }
+
+    /// The messages that the node has received so far.
+    pub(super) fn received(&self) -> Vec<Body> {
+        self.received.lock().expect("no panic").clone()
+    }
+}
+
+pub(super) fn seed(address: SocketAddr) -> Seed {
+    Seed::read(&address.to_string()).expect("an address")
+}
+
+/// The settings for the cluster `shop`, with one seed.
+pub(super) fn cluster(address: SocketAddr) -> Cluster {
+    Cluster { seeds: vec![seed(address)], name: "shop".to_owned(), ..Cluster::default() }
+}
+
+/// An observer that has received `states` from the first of their nodes, at time zero.
+pub fn observer(states: Vec<(SocketAddr, State)>) -> Observer {
+    let responder = states[0].0;
+    let identity = Identity::new(([10, 0, 0, 9], 7400).into(), "shop".to_owned(), String::new(), GENERATION);
+    let mut observer = Observer::new(identity, vec![responder], Duration::ZERO);
+    observer.handle_message(
+        Duration::ZERO,
+        responder,
+        Message::new(1, Body::Ack { requests: Vec::new(), states }),
+    );
+    observer
+}
+
+/// The state of a running node with a one-byte `token`.
+pub fn normal_state(token: &str) -> State {
+    let mut state = State { generation: GENERATION, heartbeat: 100, ..placeholder_state(token) };
+    for (number, text) in [
+        (value::STATUS_WITH_PORT, "NORMAL,-17"),
+        (value::DC, "south"),
+        (value::RACK, "r1"),
+        (value::NATIVE_ADDRESS, "10.0.0.7:9142"),
+        (value::RPC_READY, "true"),
+    ] {
+        state.values.push((number, Text::from(text), 1));
+    }
+    state
+}
+
+/// The state that nodes report for one that has been down since they started.
+pub fn placeholder_state(token: &str) -> State {
+    let tokens = Text::from(format!("\0\0\0\u{1}{token}\0\0\0\0").as_str());
+    State { generation: 0, heartbeat: -1, values: vec![(value::TOKENS, tokens, 1)] }
+}

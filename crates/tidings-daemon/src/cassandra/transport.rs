@@ -1,0 +1,352 @@
+//! The observer's sockets: one listener for replies, and an outbound connection to each node that it polls.
+//!
+//! Cassandra's connections are unidirectional. A node replies on a connection that it opens to the address in our handshake.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use tidings_api::time::wall;
+use tidings_cassandra::{Accept, Frames, HIGHEST, Initiate, Invalid, Message, frame};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// How long connecting and the handshake may take.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an unused connection stays open. At one poll a second, this limits the open connections in a large cluster.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a transfer may stall in the middle of a message.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How many inbound connections may be open. Each node opens up to two.
+const MAX_INBOUND: usize = 4_096;
+/// How many messages that span several frames are read at the same time.
+const MAX_LARGE_READS: usize = 4;
+/// How many messages may wait for one node, or for the observer.
+const QUEUE_LEN: usize = 8;
+
+/// Why no connection to a node could be established.
+#[derive(Debug)]
+pub(super) enum ConnectError {
+    /// The TCP connection failed or timed out.
+    Io(io::Error),
+    /// The node closed the connection without answering the handshake.
+    Closed,
+    /// The node's answer to the handshake was not valid.
+    Handshake(Invalid),
+}
+
+/// What the connection tasks report.
+#[derive(Debug)]
+pub(super) enum TransportEvent {
+    /// A message arrived from the node with this address.
+    Message(SocketAddr, Message),
+    /// An attempt to connect to this node has finished.
+    Connected(SocketAddr, Result<(), ConnectError>),
+}
+
+/// The observer's sockets. Dropping it closes all of them.
+#[derive(Debug)]
+pub(super) struct Transport {
+    connector: Connector,
+    queues: BTreeMap<SocketAddr, mpsc::Sender<Message>>,
+    writers: JoinSet<()>,
+    /// Owns the task that accepts connections.
+    _listener: JoinSet<()>,
+    events: mpsc::Receiver<TransportEvent>,
+    event_sender: mpsc::Sender<TransportEvent>,
+}
+
+impl Transport {
+    /// Listens on `listen`. Outbound connections come from `source_ip`, and their handshakes ask for replies at `advertise`,
+    /// or else at `source_ip`. The port for replies defaults to the listen port.
+    pub(super) fn bind(
+        listen: SocketAddr,
+        source_ip: IpAddr,
+        advertise: Option<SocketAddr>,
+    ) -> io::Result<Self> {
+        let listener = TcpListener::from_std(tidings::net::bind_tcp(listen)?)?;
+        let mut reply_to = advertise.unwrap_or((source_ip, 0).into());
+        if reply_to.port() == 0 {
+            reply_to.set_port(listener.local_addr()?.port());
+        }
+        let (event_sender, events) = mpsc::channel(QUEUE_LEN);
+        let mut listener_task = JoinSet::new();
+        listener_task.spawn(accept_connections(listener, event_sender.clone()));
+        Ok(Self {
+            connector: Connector { source_ip, reply_to, peer_version: Arc::new(AtomicU8::new(HIGHEST)) },
+            queues: BTreeMap::new(),
+            writers: JoinSet::new(),
+            _listener: listener_task,
+            events,
+            event_sender,
+        })
+    }
+
+    /// The address that the nodes send their replies to.
+    pub(super) fn reply_address(&self) -> SocketAddr {
+        self.connector.reply_to
+    }
+
+    /// The address that outbound connections come from.
+    pub(super) fn source_ip(&self) -> IpAddr {
+        self.connector.source_ip
+    }
+
+    /// Makes new connections come from `ip`. The reply address follows, unless it is an advertised one.
+    pub(super) fn set_source_ip(&mut self, ip: IpAddr) {
+        if self.connector.reply_to.ip() == self.connector.source_ip {
+            self.connector.reply_to.set_ip(ip);
+        }
+        self.connector.source_ip = ip;
+    }
+
+    /// The highest messaging version of the node that completed a handshake last.
+    pub(super) fn peer_version(&self) -> u8 {
+        self.connector.peer_version.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the next event. This method is cancel safe.
+    pub(super) async fn recv(&mut self) -> TransportEvent {
+        self.events.recv().await.expect("the transport holds a sender")
+    }
+
+    /// Queues a message, and connects to the node if necessary. The message is dropped if the queue is full.
+    pub(super) fn send(&mut self, to: SocketAddr, message: Message) {
+        while self.writers.try_join_next().is_some() {}
+        self.queues.retain(|_, queue| !queue.is_closed());
+        let queue = self.queues.entry(to).or_insert_with(|| {
+            let (queue, messages) = mpsc::channel(QUEUE_LEN);
+            self.writers.spawn(write_messages(
+                self.connector.clone(),
+                to,
+                messages,
+                self.event_sender.clone(),
+            ));
+            queue
+        });
+        let _ = queue.try_send(message);
+    }
+
+    /// Closes all outbound connections. After an outage, a new connection does not have to wait out TCP's backoff.
+    pub(super) fn close_outbound(&mut self) {
+        self.queues.clear();
+        self.writers.abort_all();
+    }
+}
+
+/// The local address from which this machine reaches `destination`. Nothing is sent.
+pub(super) fn route_to(destination: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr = if destination.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(destination)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Opens outbound connections.
+#[derive(Debug, Clone)]
+struct Connector {
+    source_ip: IpAddr,
+    reply_to: SocketAddr,
+    /// See [`Transport::peer_version`].
+    peer_version: Arc<AtomicU8>,
+}
+
+impl Connector {
+    /// Connects to a node. Returns the connection and its messaging version.
+    ///
+    /// A node records the highest version that each peer announces, and enables features by the lowest of those. For example,
+    /// a lone node in `CASSANDRA_4` mode would accept TTLs beyond 2038 if we announced version 13. To have no influence, we
+    /// announce the node's own version, and repeat the handshake if we guessed wrong.
+    async fn connect(&self, to: SocketAddr) -> Result<(TcpStream, u8), ConnectError> {
+        let guess = self.peer_version.load(Ordering::Relaxed).min(HIGHEST);
+        let (stream, accept) = self.handshake(to, guess).await?;
+        self.peer_version.store(accept.highest, Ordering::Relaxed);
+        let actual = accept.highest.clamp(accept.version, HIGHEST);
+        if actual == guess {
+            return Ok((stream, accept.version));
+        }
+        // The node records the version after it has answered. Once it closes the connection, it has done so.
+        close(stream).await;
+        let (stream, accept) = self.handshake(to, actual).await?;
+        Ok((stream, accept.version))
+    }
+
+    async fn handshake(&self, to: SocketAddr, highest: u8) -> Result<(TcpStream, Accept), ConnectError> {
+        let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        let socket = socket.map_err(ConnectError::Io)?;
+        // Firewalls know the observer by its listen address.
+        if self.source_ip.is_ipv4() == to.is_ipv4() {
+            socket.bind((self.source_ip, 0).into()).map_err(ConnectError::Io)?;
+        }
+        let mut stream = socket.connect(to).await.map_err(ConnectError::Io)?;
+        let initiate = Initiate { highest, ..Initiate::new(self.reply_to) };
+        stream.write_all(&initiate.encode()).await.map_err(ConnectError::Io)?;
+        let mut answer = [0; Accept::LEN];
+        stream.read_exact(&mut answer).await.map_err(|_| ConnectError::Closed)?;
+        let accept = Accept::decode(&answer).map_err(ConnectError::Handshake)?;
+        Ok((stream, accept))
+    }
+}
+
+/// Closes a connection, and waits until the other side has closed it too.
+async fn close(mut stream: TcpStream) {
+    if stream.shutdown().await.is_ok() {
+        let _ = stream.read(&mut [0; 1]).await;
+    }
+}
+
+/// Connects to a node and sends it `messages`, until the connection fails or is idle.
+async fn write_messages(
+    connector: Connector,
+    to: SocketAddr,
+    mut messages: mpsc::Receiver<Message>,
+    events: mpsc::Sender<TransportEvent>,
+) {
+    let connected = timeout(HANDSHAKE_TIMEOUT, connector.connect(to)).await;
+    let (mut stream, version) = match connected.unwrap_or_else(|late| Err(ConnectError::Io(late.into()))) {
+        Ok(connection) => connection,
+        Err(error) => {
+            let _ = events.send(TransportEvent::Connected(to, Err(error))).await;
+            return;
+        }
+    };
+    let _ = events.send(TransportEvent::Connected(to, Ok(()))).await;
+    let mut unexpected = [0; 1];
+    loop {
+        let next = tokio::select! {
+            next = messages.recv() => next,
+            () = sleep(IDLE_TIMEOUT) => None,
+            // A node sends nothing on this connection, so it has closed it.
+            _ = stream.read(&mut unexpected) => None,
+        };
+        let Some(mut message) = next else { return };
+        message.created = u32::try_from(wall() & u64::from(u32::MAX)).unwrap_or_default();
+        let bytes = frame(&message.encode(version));
+        if !matches!(timeout(STALL_TIMEOUT, stream.write_all(&bytes)).await, Ok(Ok(()))) {
+            return;
+        }
+    }
+}
+
+async fn accept_connections(listener: TcpListener, events: mpsc::Sender<TransportEvent>) {
+    let connections = Arc::new(Semaphore::new(MAX_INBOUND));
+    let large_reads = Arc::new(Semaphore::new(MAX_LARGE_READS));
+    let mut readers = JoinSet::new();
+    loop {
+        let permit = Arc::clone(&connections).acquire_owned().await;
+        let Ok((stream, _)) = listener.accept().await else {
+            // The process is probably out of file descriptors.
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let events = events.clone();
+        let large_reads = Arc::clone(&large_reads);
+        readers.spawn(async move {
+            // Whatever ends the connection, the node opens another one for its next reply.
+            if let Err(error) = read_messages(stream, &events, &large_reads).await {
+                tracing::debug!(%error, "closed a connection from a Cassandra node");
+            }
+            drop(permit);
+        });
+        while readers.try_join_next().is_some() {}
+    }
+}
+
+async fn accept_handshake(stream: &mut TcpStream) -> io::Result<Initiate> {
+    let mut head = [0; Initiate::HEAD];
+    stream.read_exact(&mut head).await?;
+    let mut rest = vec![0; Initiate::rest(&head).map_err(io::Error::other)?];
+    stream.read_exact(&mut rest).await?;
+    let initiate = Initiate::decode(&[&head[..], &rest].concat()).map_err(io::Error::other)?;
+    stream.write_all(&Accept::to(&initiate).map_err(io::Error::other)?.encode()).await?;
+    Ok(initiate)
+}
+
+/// Reads what a node sends, until the connection fails or is idle.
+async fn read_messages(
+    mut stream: TcpStream,
+    events: &mpsc::Sender<TransportEvent>,
+    large_reads: &Semaphore,
+) -> io::Result<()> {
+    let initiate = timeout(HANDSHAKE_TIMEOUT, accept_handshake(&mut stream)).await??;
+    let mut frames = Frames::new(initiate.framing);
+    let mut buffer = vec![0; 16 << 10];
+    let mut large_read_permit = None;
+    loop {
+        let limit = if large_read_permit.is_some() { STALL_TIMEOUT } else { IDLE_TIMEOUT };
+        let len = timeout(limit, stream.read(&mut buffer)).await??;
+        if len == 0 {
+            return Ok(());
+        }
+        frames.push(&buffer[..len]);
+        while let Some(message) = frames.next_message().map_err(io::Error::other)? {
+            if events.send(TransportEvent::Message(initiate.from, message)).await.is_err() {
+                return Ok(());
+            }
+        }
+        if !frames.is_mid_message() {
+            large_read_permit = None;
+        } else if large_read_permit.is_none() {
+            large_read_permit = large_reads.acquire().await.ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tidings_cassandra::{Body, LOWEST};
+
+    use super::*;
+
+    const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    /// Sends a message to a node that supports versions up to `highest`. Returns the handshakes that the node received.
+    async fn handshakes_with(transport: &mut Transport, highest: u8) -> Vec<Initiate> {
+        let listener = TcpListener::bind((LOOPBACK, 0)).await.expect("a free port");
+        transport.send(listener.local_addr().expect("an address"), Message::new(1, Body::EchoRequest));
+        let mut handshakes = Vec::new();
+        loop {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            let mut bytes = Initiate::new((LOOPBACK, 0).into()).encode();
+            stream.read_exact(&mut bytes).await.expect("a handshake");
+            let initiate = Initiate::decode(&bytes).expect("a valid handshake");
+            let accept = Accept { highest, version: highest.min(initiate.highest) };
+            stream.write_all(&accept.encode()).await.expect("an open connection");
+            handshakes.push(initiate);
+            if stream.read(&mut bytes).await.expect("a message or the end") > 0 {
+                return handshakes;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_handshake_announces_the_version_of_the_node() {
+        let mut transport = Transport::bind((LOOPBACK, 0).into(), LOOPBACK, None).expect("a free port");
+        for (node_version, expected) in [
+            (LOWEST, &[HIGHEST, LOWEST][..]),
+            (LOWEST, &[LOWEST]),
+            (HIGHEST, &[LOWEST, HIGHEST]),
+            (HIGHEST + 1, &[HIGHEST]),
+        ] {
+            let handshakes = handshakes_with(&mut transport, node_version).await;
+            let announced: Vec<_> = handshakes.iter().map(|initiate| initiate.highest).collect();
+            assert_eq!(announced, expected, "to a node with version {node_version}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_handshake_asks_for_replies_at_the_advertised_address() {
+        let public = SocketAddr::from(([192, 0, 2, 9], 7400));
+        let mut transport =
+            Transport::bind((LOOPBACK, 0).into(), LOOPBACK, Some(public)).expect("a free port");
+        assert_eq!(handshakes_with(&mut transport, HIGHEST).await[0].from, public);
+    }
+}

@@ -1,0 +1,123 @@
+//! The seeds of a Cassandra cluster: parsing them, and resolving their names.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures_util::future::join_all;
+use tidings_api::address::with_brackets;
+use tidings_api::input::clean_text;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use crate::config::cassandra::{PORT, address};
+
+/// How long one name lookup may take. It leaves the system's resolver time to fall back to a second server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A node of the cluster to contact first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Seed {
+    host: String,
+    port: u16,
+}
+
+impl Seed {
+    /// Reads `HOST`, `HOST:PORT` and IP addresses.
+    pub(crate) fn read(text: &str) -> Result<Self, String> {
+        let text = clean_text(text);
+        if let Some(address) = address(text, PORT).filter(|address| address.port() != 0) {
+            return Ok(Self { host: address.ip().to_string(), port: address.port() });
+        }
+        if let Some(address) = with_brackets(text) {
+            return Err(format!("an IPv6 address needs brackets before its port: {address}"));
+        }
+        let (host, port) = text.rsplit_once(':').unwrap_or((text, "7000"));
+        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+        let port = port.parse().ok().filter(|port| *port != 0);
+        let port = port.filter(|_| !host.is_empty() && host.chars().all(plain));
+        let port =
+            port.ok_or("give a host or an IP address, as 10.0.0.7, db-1.example:7000 or [fd00::7]:7000")?;
+        Ok(Self { host: host.to_owned(), port })
+    }
+
+    async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+        let addresses = timeout(LOOKUP_TIMEOUT, lookup_host((self.host.as_str(), self.port))).await??;
+        Ok(addresses.collect())
+    }
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.parse::<IpAddr>() {
+            Ok(ip) => SocketAddr::new(ip, self.port).fmt(f),
+            Err(_) => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+/// The result of resolving all seeds.
+#[derive(Debug, Default)]
+pub(crate) struct ResolvedSeeds {
+    /// The distinct addresses, IPv4 first, because a host with both kinds usually runs its node on IPv4.
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// A message for each seed that did not resolve.
+    pub(crate) errors: Vec<String>,
+}
+
+/// Resolves all seeds concurrently. A seed that does not resolve does not affect the others.
+pub(crate) async fn resolve(seeds: &[Seed]) -> ResolvedSeeds {
+    let results = join_all(seeds.iter().map(Seed::resolve)).await;
+    let mut resolved = ResolvedSeeds::default();
+    for (seed, result) in seeds.iter().zip(results) {
+        match result {
+            Ok(addresses) => {
+                for address in addresses {
+                    if !resolved.addresses.contains(&address) {
+                        resolved.addresses.push(address);
+                    }
+                }
+            }
+            Err(error) => resolved.errors.push(format!("the host {} is not found: {error}", seed.host)),
+        }
+    }
+    resolved.addresses.sort_by_key(SocketAddr::is_ipv6);
+    resolved
+}
+
+#[cfg(test)]
+impl Seed {
+    /// A seed whose lookup fails without contacting a DNS server.
+    pub(crate) fn unresolvable() -> Self {
+        Self { host: "db\0".to_owned(), port: PORT }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_are_read_as_people_write_them() {
+        for (text, shown) in [
+            ("10.0.0.7", "10.0.0.7:7000"),
+            (" 10.0.0.7:7001 ", "10.0.0.7:7001"),
+            ("fd00::7", "[fd00::7]:7000"),
+            ("[fd00::7]:7001", "[fd00::7]:7001"),
+            ("db-1.example", "db-1.example:7000"),
+            ("db-1.example:7001", "db-1.example:7001"),
+        ] {
+            assert_eq!(Seed::read(text).map(|seed| seed.to_string()).as_deref(), Ok(shown));
+        }
+        for (wrong, why) in [
+            ("", "give a host"),
+            ("a b", "give a host"),
+            ("db-1:0", "give a host"),
+            ("10.0.0.7:0", "give a host"),
+            ("http://db-1:7000", "give a host"),
+            ("fd00::7:17000", "brackets before its port: [fd00::7]:17000"),
+        ] {
+            assert!(Seed::read(wrong).is_err_and(|error| error.contains(why)), "{wrong:?}");
+        }
+    }
+}

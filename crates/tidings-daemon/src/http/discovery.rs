@@ -1,0 +1,149 @@
+//! `GET /v1/sd/prometheus`: the targets for Prometheus, in its format for discovery over HTTP.
+//!
+//! All that is registered is a target, also while it fails. Otherwise `up` could never be 0, and no alert
+//! could tell of it. After an error Prometheus keeps the list that it has, which is right as long as nothing
+//! better is known.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::Uri;
+use schemars::JsonSchema;
+use serde::Serialize;
+use tidings::{Asker, Health, Instance, Label, Member, MemberState, Unnamed};
+
+use crate::http::problem::{Kind, Problem};
+use crate::http::state::Desk;
+use crate::http::target::spelled_out;
+use crate::services::Unknown;
+
+/// A target and its labels.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Group {
+    targets: [String; 1],
+    labels: BTreeMap<String, String>,
+}
+
+/// What Prometheus asks for.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Asked {
+    /// The agents themselves, if there is none.
+    service: Option<Label>,
+    tags: Vec<(String, String)>,
+    /// Whether to leave out what can't be used now.
+    live: bool,
+}
+
+impl Asked {
+    fn read(uri: &Uri) -> Result<Self, Problem> {
+        let bad = |detail: String| {
+            Problem::new(
+                Kind::BadRequest,
+                detail,
+                "ask with ?service=NAME, and with &tag=KEY=VALUE or &live=true",
+            )
+        };
+        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&spelled_out(uri))
+            .map_err(|error| bad(error.body_text()))?;
+        let mut asked = Self::default();
+        for (name, value) in pairs {
+            let value = value.trim();
+            let wrong = || bad(format!("{name} can't be {value:?}"));
+            match name.as_str() {
+                _ if value.is_empty() => {}
+                "service" => asked.service = Some(Label::new(value).map_err(|_| wrong())?),
+                "tag" => {
+                    let (key, value) = value.split_once('=').unwrap_or((value, ""));
+                    asked.tags.push((key.trim().to_owned(), value.trim().to_owned()));
+                }
+                "live" => asked.live = value.parse().map_err(|_| wrong())?,
+                // Scrape configurations and proxies add parameters of their own.
+                _ => {}
+            }
+        }
+        Ok(asked)
+    }
+}
+
+/// The instances of a service, or the agents that other machines can reach. Those that left are no targets.
+pub(super) async fn prometheus(State(desk): State<Arc<Desk>>, uri: Uri) -> Result<Json<Vec<Group>>, Problem> {
+    let asked = Asked::read(&uri)?;
+    desk.settle().await;
+    // A node that has met nobody knows a part of the targets at most.
+    desk.catalog.joined().await?;
+    let Some(service) = &asked.service else { return Ok(Json(agents(&desk, asked.live).await?)) };
+    let known = desk.catalog.directory().await?;
+    let to = if asked.live { Asker::Balancer } else { Asker::Monitor };
+    match known.named(to, Some(service), |one| one.has_tags(&asked.tags)) {
+        Ok(named) => Ok(Json(named.into_iter().map(of_instance).collect())),
+        Err(Unnamed::Unknown) => Err(Unknown::of(&known, Some(service)).into()),
+        Err(_) => Ok(Json(Vec::new())),
+    }
+}
+
+fn of_instance(instance: &Instance) -> Group {
+    let tag = |(key, value): (&String, &String)| {
+        (format!("tag_{}", key.replace(|c: char| !c.is_ascii_alphanumeric(), "_")), value.clone())
+    };
+    let mut labels: BTreeMap<_, _> = instance.tags.iter().map(tag).collect();
+    let health = match instance.health {
+        Health::Passing => "passing",
+        Health::Failing => "failing",
+        Health::Maintenance => "maintenance",
+    };
+    labels.extend([
+        ("service".to_owned(), instance.service.to_string()),
+        ("id".to_owned(), instance.id.to_string()),
+        ("node".to_owned(), instance.node.to_string()),
+        ("health".to_owned(), health.to_owned()),
+        ("live".to_owned(), instance.is_live.to_string()),
+    ]);
+    labels.extend(instance.zone.clone().map(|zone| ("zone".to_owned(), zone)));
+    Group { targets: [instance.address.to_string()], labels: with_prefix(labels) }
+}
+
+/// The agents of all nodes that have not left, or only of those that are live.
+async fn agents(desk: &Desk, live: bool) -> Result<Vec<Group>, tidings::Error> {
+    let (members, about) = (desk.node.members().await?, desk.node.about().await?);
+    let members = members.iter().filter(|member| member.standing != MemberState::Departed);
+    let group = |member: &Member| {
+        let (about, is_live) = (about.get(&member.name)?, member.standing == MemberState::Live);
+        let mut labels = BTreeMap::from([
+            ("node".to_owned(), member.name.to_string()),
+            ("live".to_owned(), is_live.to_string()),
+        ]);
+        labels.extend(about.zone.clone().map(|zone| ("zone".to_owned(), zone)));
+        let group = Group { targets: [about.api?.to_string()], labels: with_prefix(labels) };
+        (is_live || !live).then_some(group)
+    };
+    Ok(members.filter_map(group).collect())
+}
+
+/// Gives labels the prefix of those that are for relabelling. Prometheus drops them after it.
+fn with_prefix(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    labels.into_iter().map(|(name, value)| (format!("__meta_tidings_{name}"), value)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(query: &str) -> Result<Asked, Kind> {
+        let uri = format!("/v1/sd/prometheus{query}").parse().expect("it is one");
+        Asked::read(&uri).map_err(|problem| problem.kind())
+    }
+
+    #[test]
+    fn a_wrong_query_is_no_empty_list() {
+        let web = || Some(Label::new("web").expect("a label"));
+        assert_eq!(read("?service="), Ok(Asked::default()));
+        assert_eq!(read("?service=Web&live"), Ok(Asked { service: web(), live: true, ..Asked::default() }));
+        let tags = vec![("a".to_owned(), "b=c".to_owned()), ("canary".to_owned(), String::new())];
+        assert_eq!(read("?tag=a=b=c&tag=canary"), Ok(Asked { tags, ..Asked::default() }));
+        for wrong in ["?service=a_b", "?service=web&live=perhaps"] {
+            assert_eq!(read(wrong), Err(Kind::BadRequest), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! The notice that an agent gossips on loopback only, so that other machines cannot join it.
+//!
+//! Loopback is the default for an agent without a seed on another machine. That is safe, but it surprises whoever starts
+//! the first node of a real cluster, so the log, the status, the web page and `tidings doctor` all carry this notice.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use tidings::net::{address_argument, source_address};
+use tidings_api::body::LoopbackNotice;
+use tidings_api::text::some;
+
+use crate::config::{Origin, Place, Settings};
+
+/// How many further addresses of this machine a notice lists.
+const MAX_ALTERNATIVES: usize = 3;
+
+/// The settings that decide whether an agent gossips on loopback.
+#[derive(Debug, Clone)]
+pub struct GossipSettings {
+    listen: Option<SocketAddr>,
+    advertise: Option<Place>,
+    has_seeds: bool,
+    listen_origin: Option<Origin>,
+    advertise_origin: Option<Origin>,
+    /// The path of the configuration file.
+    file: Option<String>,
+}
+
+impl GossipSettings {
+    pub fn new(settings: &Settings) -> Self {
+        let config = &settings.config;
+        Self {
+            listen: config.listen,
+            advertise: config.advertise.clone(),
+            has_seeds: !config.seeds.is_empty() || !config.neighbours.is_empty(),
+            listen_origin: settings.origin_of("listen").cloned(),
+            advertise_origin: settings.origin_of("advertise").cloned(),
+            file: settings.file.as_ref().map(|path| path.display().to_string()),
+        }
+    }
+
+    /// Returns the notice for a running agent that advertises `gossip`, or `None` if it is not confined to loopback.
+    pub fn notice(&self, gossip: SocketAddr) -> Option<LoopbackNotice> {
+        self.build_notice(gossip, "restart", external_addresses)
+    }
+
+    /// Like [`notice`](Self::notice), for an agent that has not been started yet.
+    pub fn notice_before_start(&self, gossip: SocketAddr) -> Option<LoopbackNotice> {
+        self.build_notice(gossip, "start the agent", external_addresses)
+    }
+
+    /// Returns the settings that keep other machines out.
+    fn settings_to_change(&self, gossip: SocketAddr) -> Vec<&'static str> {
+        let advertises_loopback = is_loopback(gossip);
+        let listens_on_loopback = match self.listen {
+            // With another advertised address, a proxy or a tunnel forwards the port.
+            Some(listen) => is_loopback(listen) && advertises_loopback,
+            // `advertise` alone does not move the socket off loopback.
+            None => !self.has_seeds || (self.advertise.is_none() && advertises_loopback),
+        };
+        let listen = listens_on_loopback.then_some("listen");
+        let advertise = (self.advertise.is_some() && advertises_loopback).then_some("advertise");
+        listen.into_iter().chain(advertise).collect()
+    }
+
+    fn build_notice(
+        &self,
+        gossip: SocketAddr,
+        verb: &str,
+        find_addresses: impl FnOnce() -> Option<Vec<IpAddr>>,
+    ) -> Option<LoopbackNotice> {
+        let keys = self.settings_to_change(gossip);
+        let first_key = *keys.first()?;
+        // A host name in `advertise` may resolve to loopback by accident, as a Debian machine's own name does.
+        let chosen = self.listen.is_some_and(is_loopback)
+            || matches!(self.advertise, Some(Place::At(address)) if is_loopback(address));
+        let found = find_addresses();
+        let port = self.listen.map_or(0, |listen| listen.port());
+        let suggestion = found.iter().flatten().next().map(|ip| SocketAddr::new(*ip, port));
+        let flags = suggestion.map(|address| {
+            let flags: Vec<_> =
+                keys.iter().map(|key| format!("--{key} {}", address_argument(address))).collect();
+            flags.join(" ")
+        });
+        let fix = match (flags.as_ref().zip(suggestion), &found) {
+            (Some((flags, address)), Some(all)) => {
+                let condition = if chosen { "if they should, " } else { "" };
+                format!(
+                    "{condition}{verb} with {flags}{}{}",
+                    self.without_flags(&keys, address),
+                    alternatives(all)
+                )
+            }
+            (_, Some(_)) => format!(
+                "this machine has no network address yet; once it has one, {verb} with --{first_key} ADDRESS"
+            ),
+            (_, None) => format!("{verb} with --{first_key} and an address of this machine"),
+        };
+        let cause = if first_key == "listen" {
+            "listening on loopback only"
+        } else {
+            "advertising a loopback address"
+        };
+        let origin = self.origin(first_key).map_or_else(String::new, |origin| format!(" ({origin})"));
+        let message = format!("{cause}{origin}, so other machines cannot join: {fix}");
+        Some(LoopbackNotice { chosen, addresses: found.unwrap_or_default(), flags, message })
+    }
+
+    fn origin(&self, key: &str) -> Option<&Origin> {
+        if key == "listen" { self.listen_origin.as_ref() } else { self.advertise_origin.as_ref() }
+    }
+
+    /// Words the same fix for an agent that is configured by variables or a file. Empty if only flags will do.
+    fn without_flags(&self, keys: &[&str], address: SocketAddr) -> String {
+        let argument = address_argument(address);
+        let describe_edit = |key: &&str| match (self.origin(key), &self.file) {
+            (Some(Origin::Environment(variable)), _) => Some(format!("{variable}={argument}")),
+            (Some(Origin::File { .. }) | None, Some(file)) => {
+                Some(format!("{key} = \"{}\" in {file}", argument.trim_matches('\'')))
+            }
+            (Some(Origin::Flag(_)), _) | (_, None) => None,
+        };
+        let edits: Option<Vec<_>> = keys.iter().map(describe_edit).collect();
+        edits.map_or_else(String::new, |edits| format!(", or with {}", edits.join(" and ")))
+    }
+}
+
+/// Lists the addresses after the suggested one, since only the user knows which network the other machines are on.
+fn alternatives(addresses: &[IpAddr]) -> String {
+    let others: Vec<_> =
+        addresses.iter().skip(1).map(|ip| address_argument(SocketAddr::new(*ip, 0))).collect();
+    if others.is_empty() {
+        return String::new();
+    }
+    format!(" (this machine also has {})", some(&others, MAX_ALTERNATIVES))
+}
+
+fn is_loopback(address: SocketAddr) -> bool {
+    tidings_api::address::is_loopback(address.ip())
+}
+
+/// Returns the addresses of this machine that other machines may reach, or `None` if the system does not list them.
+fn external_addresses() -> Option<Vec<IpAddr>> {
+    let mut interfaces = if_addrs::get_if_addrs().ok()?;
+    interfaces.retain(|interface| !interface.is_loopback() && !interface.is_link_local());
+    // Documentation addresses rarely have a route of their own, so this finds the default routes. Nothing is sent.
+    let anywhere: [IpAddr; 2] =
+        [Ipv4Addr::new(198, 51, 100, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
+    let default_sources = anywhere.map(|ip| source_address(SocketAddr::new(ip, 9)));
+    interfaces.sort_by_key(|interface| {
+        let ip = interface.ip();
+        (!default_sources.contains(&Some(ip)), !interface.is_oper_up(), ip.is_ipv6())
+    });
+    Some(interfaces.iter().map(if_addrs::Interface::ip).collect())
+}
+
+/// Logs the notice. It is a warning unless the user chose loopback.
+pub(crate) fn log(notice: &LoopbackNotice) {
+    if notice.chosen {
+        tracing::info!("{}", notice.message);
+    } else {
+        tracing::warn!("{}", notice.message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DEFAULTS: GossipSettings = GossipSettings {
+        listen: None,
+        advertise: None,
+        has_seeds: false,
+        listen_origin: None,
+        advertise_origin: None,
+        file: None,
+    };
+    const LOOPBACK: &str = "127.0.0.1:8434";
+
+    fn notice(settings: &GossipSettings, gossip: &str, addresses: &[&str]) -> Option<LoopbackNotice> {
+        let addresses = addresses.iter().map(|ip| ip.parse().unwrap()).collect();
+        settings.build_notice(gossip.parse().unwrap(), "restart", || Some(addresses))
+    }
+
+    fn fix(settings: &GossipSettings, addresses: &[&str]) -> String {
+        let message = notice(settings, LOOPBACK, addresses).unwrap().message;
+        message.split_once("cannot join: ").unwrap().1.to_owned()
+    }
+
+    #[test]
+    fn the_fix_fits_the_addresses_of_the_machine() {
+        assert_eq!(fix(&DEFAULTS, &["10.0.0.11"]), "restart with --listen 10.0.0.11");
+        assert_eq!(fix(&DEFAULTS, &["fd00::11"]), "restart with --listen '[fd00::11]'");
+        assert_eq!(
+            fix(&DEFAULTS, &["10.0.0.11", "172.17.0.1"]),
+            "restart with --listen 10.0.0.11 (this machine also has 172.17.0.1)"
+        );
+        assert!(fix(&DEFAULTS, &[]).starts_with("this machine has no network address yet; "));
+        let unknown = DEFAULTS.build_notice(LOOPBACK.parse().unwrap(), "restart", || None).unwrap();
+        assert!(unknown.message.ends_with("restart with --listen and an address of this machine"));
+    }
+
+    #[test]
+    fn the_fix_names_the_file_or_variable_and_keeps_the_port() {
+        let with_file = GossipSettings { file: Some("t.toml".to_owned()), ..DEFAULTS };
+        assert_eq!(
+            fix(&with_file, &["fd00::11"]),
+            "restart with --listen '[fd00::11]', or with listen = \"[fd00::11]\" in t.toml"
+        );
+        let with_variable = GossipSettings {
+            listen: "127.0.0.1:9000".parse().ok(),
+            listen_origin: Some(Origin::Environment("TIDINGS_LISTEN".to_owned())),
+            ..with_file
+        };
+        assert_eq!(
+            fix(&with_variable, &["10.0.0.11"]),
+            "if they should, restart with --listen 10.0.0.11:9000, or with TIDINGS_LISTEN=10.0.0.11:9000"
+        );
+    }
+
+    #[test]
+    fn the_notice_names_each_setting_that_keeps_other_machines_out() {
+        for (listen, advertise, has_seeds, gossip, expected) in [
+            ("", "", false, LOOPBACK, Some((false, "--listen 10.0.0.11"))),
+            ("", "", true, LOOPBACK, Some((false, "--listen 10.0.0.11"))),
+            ("", "", true, "10.0.0.11:8434", None),
+            ("10.0.0.11:8434", "", false, "10.0.0.11:8434", None),
+            (LOOPBACK, "", false, LOOPBACK, Some((true, "--listen 10.0.0.11"))),
+            ("", "10.0.0.11:0", false, "10.0.0.11:8434", Some((false, "--listen 10.0.0.11"))),
+            (LOOPBACK, "10.0.0.11:0", false, "10.0.0.11:8434", None),
+            ("0.0.0.0:8434", "127.0.0.1:0", false, LOOPBACK, Some((true, "--advertise 10.0.0.11"))),
+            (
+                "",
+                "myhost",
+                false,
+                "127.0.1.1:8434",
+                Some((false, "--listen 10.0.0.11 --advertise 10.0.0.11")),
+            ),
+        ] {
+            let named = || Place::Named { name: advertise.to_owned(), port: 0 };
+            let place =
+                (!advertise.is_empty()).then(|| advertise.parse().map_or_else(|_| named(), Place::At));
+            let settings =
+                GossipSettings { listen: listen.parse().ok(), advertise: place, has_seeds, ..DEFAULTS };
+            let found = notice(&settings, gossip, &["10.0.0.11"]);
+            let found = found.as_ref().map(|notice| (notice.chosen, notice.flags.as_deref().unwrap()));
+            assert_eq!(found, expected, "{settings:?}");
+        }
+    }
+}

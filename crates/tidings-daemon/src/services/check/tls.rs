@@ -1,0 +1,92 @@
+//! The TLS settings of HTTPS health checks.
+
+use std::sync::{Arc, OnceLock};
+use std::{fs, io};
+
+use rustls::client::Resumption;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tidings_api::certificates::{OF_SYSTEMS, provider};
+
+use super::Fault;
+
+/// The settings for one connection. With `skip_verify`, any certificate is accepted.
+pub(super) fn client_config(skip_verify: bool) -> Result<ClientConfig, Fault> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider has the usual versions");
+    let builder = if skip_verify {
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider())))
+    } else {
+        builder.with_root_certificates(system_roots()?)
+    };
+    let mut config = builder.with_no_client_auth();
+    // A resumed session would skip the certificate, which may have expired since.
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}
+
+/// The certificate authorities that this system trusts. They are cached after the first successful read; a failure is not,
+/// because it may be a passing lack of file descriptors.
+fn system_roots() -> Result<Arc<RootCertStore>, Fault> {
+    const UNVERIFIABLE: &str = "its certificate can't be verified";
+    static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
+    if let Some(roots) = ROOTS.get() {
+        return Ok(Arc::clone(roots));
+    }
+    for path in OF_SYSTEMS {
+        let pem = match fs::read(path) {
+            Ok(pem) => pem,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => return Err(Fault::of_io(UNVERIFIABLE, format_args!("{path}: "), &error)),
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+        if !roots.is_empty() {
+            return Ok(Arc::clone(ROOTS.get_or_init(|| Arc::new(roots))));
+        }
+    }
+    Err(Fault::new(UNVERIFIABLE, "this system has no trusted certificate authorities"))
+}
+
+/// Accepts any certificate, as long as the server has its key.
+#[derive(Debug)]
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for AcceptAnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -110,8 +110,16 @@ const isLarge = (app) => app.state.scene.nodes.size > 140;
 export function questions(app) {
   return {
     status: { path: () => "v1/status", every: () => 2_000, take: (status) => takeStatus(app, status) },
-    members: { path: () => "v1/members", every: () => (isLarge(app) ? 10_000 : 5_000), take: (all, asked) => takeMembers(app, all, asked) },
-    services: { path: () => "v1/services", every: () => (isLarge(app) ? 10_000 : 3_000), take: (body) => void (app.services = body) },
+    members: {
+      path: () => "v1/members",
+      every: () => (isLarge(app) ? 10_000 : 5_000),
+      take: (all, asked) => takeMembers(app, all, asked),
+    },
+    services: {
+      path: () => "v1/services",
+      every: () => (isLarge(app) ? 10_000 : 3_000),
+      take: (body) => void (app.services = body),
+    },
     timeline: {
       path: () => `v1/timeline?since=${app.route.params.span === "day" ? "24h" : "1h"}`,
       every: () => 10_000,

@@ -25,12 +25,42 @@ export function noSeed({ known, all }) {
     text: "No seed answers.",
     level: "alarm",
     also: `${self} is alone.`,
-    say: [last ? `${last.address} last answered at ${clock(Date.parse(last.answered_at ?? ""), known.now)}. ${self} goes on trying.` : ["It has tried ", h("strong", null, list(seeds.map((seed) => seed.address), 4)), `${since}, and goes on trying.`]],
+    say: [
+      last
+        ? `${last.address} last answered at ${clock(Date.parse(last.answered_at ?? ""), known.now)}. ${self} goes on trying.`
+        : [
+            "It has tried ",
+            h(
+              "strong",
+              null,
+              list(
+                seeds.map((seed) => seed.address),
+                4,
+              ),
+            ),
+            `${since}, and goes on trying.`,
+          ],
+    ],
     rows: [
-      [seeds.length === 1 ? "Is the address right?" : "Are they right?", source ? ["It comes from ", marked(source), "."] : ["This says where it comes from: ", h("code", null, "tidings config show")]],
-      ["Does an agent run there?", ["This looks at its port, cluster and encryption key:", h("br", null), h("code", null, command)]],
+      [
+        seeds.length === 1 ? "Is the address right?" : "Are they right?",
+        source
+          ? ["It comes from ", marked(source), "."]
+          : ["This says where it comes from: ", h("code", null, "tidings config show")],
+      ],
+      [
+        "Does an agent run there?",
+        ["This looks at its port, cluster and encryption key:", h("br", null), h("code", null, command)],
+      ],
       ...loopbackCause(seeds),
-      [`Is ${self} the first node?`, ["Then restart it with its own address as the seed:", h("br", null), h("code", null, `--seed ${quoted(known.status?.gossip ?? "ADDRESS")}`)]],
+      [
+        `Is ${self} the first node?`,
+        [
+          "Then restart it with its own address as the seed:",
+          h("br", null),
+          h("code", null, `--seed ${quoted(known.status?.gossip ?? "ADDRESS")}`),
+        ],
+      ],
     ],
     actions: [{ label: "Copy the doctor command", copy: command }],
     short: "alone",
@@ -52,7 +82,16 @@ function loopbackCause(seeds) {
   const remote = seeds.flatMap((seed) => seed.found ?? [seed.address]).filter((address) => !isLoopback(address));
   if (!remote.length) return [];
   const address = remote.length === 1 ? quoted(remote[0].replace(/:8434$/, "")) : "ITS_ADDRESS";
-  return [["Can other machines join it?", ["An agent started without a seed listens on loopback only. Restart it on its machine with:", h("br", null), h("code", null, `--listen ${address}`)]]];
+  return [
+    [
+      "Can other machines join it?",
+      [
+        "An agent started without a seed listens on loopback only. Restart it on its machine with:",
+        h("br", null),
+        h("code", null, `--listen ${address}`),
+      ],
+    ],
+  ];
 }
 
 /**
@@ -66,7 +105,9 @@ export function loopbackNotice(loopback, isAlone) {
   const { chosen, flags, message } = loopback;
   const [, cause = message, fix = ""] = /^(.*? cannot join): (.*)$/.exec(message) ?? [];
   const advice = sentence(fix);
-  const parts = flags ? advice.split(flags).flatMap((text, i) => (i ? [h("code", { class: "flags" }, flags), text] : [text])) : [advice];
+  const parts = flags
+    ? advice.split(flags).flatMap((text, i) => (i ? [h("code", { class: "flags" }, flags), text] : [text]))
+    : [advice];
   return h("p", { key: "loopback" }, chosen ? sentence(cause) : h("strong", null, sentence(cause)), fix ? [" ", parts] : null);
 }
 

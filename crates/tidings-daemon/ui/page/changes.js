@@ -5,14 +5,23 @@ import { brief } from "./words.js";
 /** @typedef {import("./agent.js").Change} Change */
 
 /** What a node did. @type {Record<string, string>} */
-const NODE = { joined: "joined", live: "is live again", suspected: "is suspected", unreachable: "is unreachable", departed: "left", restarted: "restarted", forgotten: "was removed" };
+const NODE = {
+  joined: "joined",
+  live: "is live again",
+  suspected: "is suspected",
+  unreachable: "is unreachable",
+  departed: "left",
+  restarted: "restarted",
+  forgotten: "was removed",
+};
 
 /** What passing means after each health. @type {Record<string, string>} */
 const PASSES = { failing: "passes again", maintenance: "is out of maintenance" };
 
 /** @param {Change} change */
 function text({ node, state = "", service, health = "", was = "", reason }) {
-  if (service === undefined) return `${brief(node)} ${state === "live" && was === "suspected" ? "answers again" : (NODE[state] ?? state)}`;
+  if (service === undefined)
+    return `${brief(node)} ${state === "live" && was === "suspected" ? "answers again" : (NODE[state] ?? state)}`;
   const who = `${service} on ${brief(node)}`;
   if (health === "passing") return `${who} ${PASSES[was] ?? "was registered"}`;
   if (health === "maintenance") return `${who} is in maintenance`;
@@ -32,7 +41,9 @@ export function changesOf({ timeline, state }) {
     const was = last.get(node) ?? BEFORE[type];
     last.set(node, type);
     // What joined or restarted is live.
-    return type === "live" && was !== "unreachable" && was !== "departed" ? [] : [{ at: new Date(at).toISOString(), node, state: type, was }];
+    return type === "live" && was !== "unreachable" && was !== "departed"
+      ? []
+      : [{ at: new Date(at).toISOString(), node, state: type, was }];
   });
 }
 

@@ -29,7 +29,11 @@ const [STEP, STEPS] = [120, 720];
 /** The space between two rings, and between the rim and the first one, in pixels. */
 const [GAP, RIM] = [5.2, 9];
 /** How thick a write is up to which size, and a larger one. */
-const THICK = [[256, 2.5], [2_048, 4], [16_384, 6]];
+const THICK = [
+  [256, 2.5],
+  [2_048, 4],
+  [16_384, 6],
+];
 const THICKEST = 11;
 
 /** When each ring was drawn first. @type {Map<number, number>} */
@@ -54,7 +58,10 @@ export function closed(seats, has, radius) {
     const more = (/** @type {number} */ gap) => Math.max(0, least - gap / seats) / 2;
     return [(from + length) / seats + more(length), to / seats - more(next.length)];
   });
-  return arcs.filter(([from, to]) => to > from).map(([from, to]) => arc(from, to, UNIT)).join("");
+  return arcs
+    .filter(([from, to]) => to > from)
+    .map(([from, to]) => arc(from, to, UNIT))
+    .join("");
 }
 
 /**
@@ -116,7 +123,15 @@ function rings(app, order, radius) {
     const at = outer - thick / 2;
     const style = { transform: `scale(${(at / UNIT).toFixed(4)})` };
     memoOf(app).rings.push({ id: write.id, at, thick });
-    parts.push(h("path", { key: write.id, class: memoOf(app).pointed === write.id ? "ring pointed" : "ring", d: closed(order.length, (seat) => has[seat], at), "stroke-width": thick, style }));
+    parts.push(
+      h("path", {
+        key: write.id,
+        class: memoOf(app).pointed === write.id ? "ring pointed" : "ring",
+        d: closed(order.length, (seat) => has[seat], at),
+        "stroke-width": thick,
+        style,
+      }),
+    );
     outer -= thick + GAP * scale;
   }
   return parts;
@@ -139,7 +154,11 @@ function rim(order, radius) {
       const back = arc(begin, to, inner);
       const [[x, y], large] = [point(begin, inner), to - begin > 0.5 ? 1 : 0];
       const [, end2] = back.split(/A[\d.]+ [\d.]+ 0 [01] 1 /);
-      return h("path", { key: `${level} ${order[from].name}`, class: level, d: `${arc(begin, to, outer)}L${end2}A${inner} ${inner} 0 ${large} 0 ${x.toFixed(2)} ${y.toFixed(2)}Z` });
+      return h("path", {
+        key: `${level} ${order[from].name}`,
+        class: level,
+        d: `${arc(begin, to, outer)}L${end2}A${inner} ${inner} 0 ${large} 0 ${x.toFixed(2)} ${y.toFixed(2)}Z`,
+      });
     }),
   );
 }
@@ -155,7 +174,11 @@ function label(text, turn, radius, isWrong) {
   const [x, y] = point(turn, radius + 16);
   const side = Math.abs(x) < radius * 0.12 ? "middle" : x < 0 ? "end" : "start";
   const down = 5 + (y / (radius + 16)) * (side === "middle" ? 6 : 2);
-  return h("text", { key: `name ${text}`, class: isWrong ? "wrong" : null, x: x.toFixed(1), y: (y + down).toFixed(1), "text-anchor": side }, brief(text, 13));
+  return h(
+    "text",
+    { key: `name ${text}`, class: isWrong ? "wrong" : null, x: x.toFixed(1), y: (y + down).toFixed(1), "text-anchor": side },
+    brief(text, 13),
+  );
 }
 
 /**
@@ -173,7 +196,10 @@ function names(order, parts, radius) {
     const [begin, middle] = [from / all, (from + zone.nodes.length / 2) / all];
     from += zone.nodes.length;
     const [a, b] = [point(begin, radius + 6), point(begin, radius + 16)].map(([x, y]) => `${x.toFixed(1)} ${y.toFixed(1)}`);
-    return [h("path", { key: `from ${zone.name}`, class: "tick", d: `M${a}L${b}` }), zone.name ? label(zone.name, middle, radius, zone.level === "alarm" && !zone.live) : null];
+    return [
+      h("path", { key: `from ${zone.name}`, class: "tick", d: `M${a}L${b}` }),
+      zone.name ? label(zone.name, middle, radius, zone.level === "alarm" && !zone.live) : null,
+    ];
   });
 }
 
@@ -186,16 +212,34 @@ function names(order, parts, radius) {
 export function circle(app, { radius, label: said, isNamed = true, isSaid = true, inside = rings }) {
   const parts = zones(nodes(app));
   const order = parts.flatMap((zone) => zone.nodes);
-  const [width, height] = [isNamed ? Math.max(200, Math.min(app.width - 40, radius * 2 + 136)) : radius * 2 + 12, isNamed ? radius * 2 + 62 : radius * 2 + 12];
+  const [width, height] = [
+    isNamed ? Math.max(200, Math.min(app.width - 40, radius * 2 + 136)) : radius * 2 + 12,
+    isNamed ? radius * 2 + 62 : radius * 2 + 12,
+  ];
   const lines = isSaid ? middle(app, order).filter((line) => line !== null) : [];
   return h(
     "svg",
-    { key: "circle", class: "circle", width, height, viewBox: `${-width / 2} ${-height / 2} ${width} ${height}`, role: "img", "aria-label": said, ...(isSaid ? pointing(app) : {}) },
+    {
+      key: "circle",
+      class: "circle",
+      width,
+      height,
+      viewBox: `${-width / 2} ${-height / 2} ${width} ${height}`,
+      role: "img",
+      "aria-label": said,
+      ...(isSaid ? pointing(app) : {}),
+    },
     h("circle", { key: "track", class: "tick", r: radius }),
     inside(app, order, radius),
     rim(order, radius),
     isNamed ? names(order, parts, radius) : null,
-    h("g", { key: "middle" }, lines.map((line, i) => h("text", { class: i ? null : "first", y: (i - (lines.length - 1) / 2) * 20 + 4, "text-anchor": "middle" }, line))),
+    h(
+      "g",
+      { key: "middle" },
+      lines.map((line, i) =>
+        h("text", { class: i ? null : "first", y: (i - (lines.length - 1) / 2) * 20 + 4, "text-anchor": "middle" }, line),
+      ),
+    ),
   );
 }
 
@@ -208,15 +252,31 @@ export function pair({ self, status }, { radius, label: said }) {
   const seed = /** @type {import("./agent.js").Seed | undefined} */ (status?.seeds?.[0]);
   const isSilent = (seed?.attempts ?? 0) >= ATTEMPTS;
   const size = radius * 2 + 62;
-  const end = (/** @type {string} */ state, /** @type {number} */ y) => h("g", { class: "end", transform: `translate(0 ${y}) scale(1.75)` }, h("circle", { class: "ground", r: 8 }), mark(state));
-  const text = (/** @type {string} */ line, /** @type {number} */ y, /** @type {string | null} */ kind) => h("text", { class: kind, x: 24, y }, line);
+  const end = (/** @type {string} */ state, /** @type {number} */ y) =>
+    h("g", { class: "end", transform: `translate(0 ${y}) scale(1.75)` }, h("circle", { class: "ground", r: 8 }), mark(state));
+  const text = (/** @type {string} */ line, /** @type {number} */ y, /** @type {string | null} */ kind) =>
+    h("text", { class: kind, x: 24, y }, line);
   return h(
     "svg",
-    { key: "circle", class: "circle", width: size, height: size, viewBox: `${-size / 2} ${-size / 2} ${size} ${size}`, role: "img", "aria-label": said },
+    {
+      key: "circle",
+      class: "circle",
+      width: size,
+      height: size,
+      viewBox: `${-size / 2} ${-size / 2} ${size} ${size}`,
+      role: "img",
+      "aria-label": said,
+    },
     h("circle", { class: "tick", r: radius }),
     seed ? h("path", { class: "try", d: `M0 ${16 - radius}V${radius - 14}` }) : null,
     end("live", -radius),
     text(brief(self, 20), 34 - radius, "first"),
-    seed ? [end(isSilent ? "alarm" : "live", radius), text(seed.address, radius - 78, "first"), text(isSilent ? (seed.answered_at ? "no longer answers" : "never answered") : "no answer yet", radius - 58, null)] : null,
+    seed
+      ? [
+          end(isSilent ? "alarm" : "live", radius),
+          text(seed.address, radius - 78, "first"),
+          text(isSilent ? (seed.answered_at ? "no longer answers" : "never answered") : "no answer yet", radius - 58, null),
+        ]
+      : null,
   );
 }

@@ -100,12 +100,23 @@ function described(known) {
   const zones = new Map((services ?? []).map((one) => [one.node, one.zone]));
   const all = [...state.scene.nodes.values()].map((node) => {
     const member = members.get(node.name);
-    const isSuspected = node.state === "live" && node.name !== self && member?.state !== "unreachable" && member?.answers === false;
+    const isSuspected =
+      node.state === "live" && node.name !== self && member?.state !== "unreachable" && member?.answers === false;
     const [begun, lacks] = [since(known, node), node.state === "live" ? (late.get(node.name) ?? 0) : 0];
     const isCatchingUp = lacks > 0 && begun !== null && known.now - begun < CATCHES_UP;
     const seen = /** @type {Seen} */ (isSuspected ? "suspected" : node.state);
-    const level = /** @type {Level} */ (seen === "unreachable" ? "alarm" : seen === "suspected" || (lacks && !isCatchingUp) ? "warn" : "");
-    return { name: node.name, state: seen, zone: member?.zone ?? zones.get(node.name) ?? "", since: begun, behind: isCatchingUp ? 0 : lacks, isCatchingUp, level };
+    const level = /** @type {Level} */ (
+      seen === "unreachable" ? "alarm" : seen === "suspected" || (lacks && !isCatchingUp) ? "warn" : ""
+    );
+    return {
+      name: node.name,
+      state: seen,
+      zone: member?.zone ?? zones.get(node.name) ?? "",
+      since: begun,
+      behind: isCatchingUp ? 0 : lacks,
+      isCatchingUp,
+      level,
+    };
   });
   return all.sort(byName);
 }
@@ -118,7 +129,12 @@ function described(known) {
 export function zones(all) {
   const present = all.filter((node) => node.state !== "departed");
   return groups(present, (node) => node.zone)
-    .map(([name, own]) => ({ name, nodes: own, live: own.filter((node) => node.state !== "unreachable").length, level: worst(own) }))
+    .map(([name, own]) => ({
+      name,
+      nodes: own,
+      live: own.filter((node) => node.state !== "unreachable").length,
+      level: worst(own),
+    }))
     .sort(byName);
 }
 

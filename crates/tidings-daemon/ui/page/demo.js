@@ -50,7 +50,12 @@ export function story({ said, steps }) {
           "ul",
           { key: "steps", class: "steps" },
           told.map((step, i) =>
-            h("li", { key: `${steps.length - told.length + i} ${step.said}` }, step.said, h("span", { class: "soft" }, ` ${took(step)}`)),
+            h(
+              "li",
+              { key: `${steps.length - told.length + i} ${step.said}` },
+              step.said,
+              h("span", { class: "soft" }, ` ${took(step)}`),
+            ),
           ),
         )
       : null,
@@ -64,7 +69,8 @@ function took({ rounds, expected_rounds: expected }) {
 
 /** What is wrong on purpose, in sentences. @param {Demo} demo */
 function wrong({ killed, paused, slow, cut, loss }) {
-  const is = (/** @type {string[]} */ names, /** @type {string} */ what) => (names.length ? `${list(names)} ${names.length === 1 ? "is" : "are"} ${what}.` : "");
+  const is = (/** @type {string[]} */ names, /** @type {string} */ what) =>
+    names.length ? `${list(names)} ${names.length === 1 ? "is" : "are"} ${what}.` : "";
   return [
     is(killed, "killed"),
     is(paused, "paused"),
@@ -81,13 +87,16 @@ function wrong({ killed, paused, slow, cut, loss }) {
  */
 export function controls(app, demo) {
   if (!demo.over) {
-    const then = demo.stays ? "After it, you can kill nodes, cut the network and more, here." : "Run tidings demo --stay to kill nodes and cut the network here after it.";
+    const then = demo.stays
+      ? "After it, you can kill nodes, cut the network and more, here."
+      : "Run tidings demo --stay to kill nodes and cut the network here after it.";
     return h("p", { key: "controls", class: "soft" }, `This is a demo, and tells its story. ${then}`);
   }
   const memo = (app.memo.demo ??= {});
   const off = { disabled: !app.link.isOpen || Boolean(memo.isBusy) };
   const also = wrong(demo);
-  const one = (/** @type {string} */ text, /** @type {Parameters<typeof act>[1]} */ what) => button(text, act(app, what), { ...off, isSmall: true });
+  const one = (/** @type {string} */ text, /** @type {Parameters<typeof act>[1]} */ what) =>
+    button(text, act(app, what), { ...off, isSmall: true });
   return h(
     "section",
     { key: "controls", "aria-label": "Controls of the demo" },
@@ -124,6 +133,16 @@ export function controlsOf(app, demo, name) {
     ? one("Start it again", "start")
     : demo.paused.includes(name)
       ? one("Resume", "resume")
-      : [name === app.self ? null : [one("Kill it", "kill"), one("Pause", "pause"), demo.slow.includes(name) ? null : one("Slow", "slow")], one("Write a key", "write")];
-  return h("section", { key: "controls", "aria-label": "Controls of the demo" }, h("p", { class: "actions" }, own), trouble(memo.error));
+      : [
+          name === app.self
+            ? null
+            : [one("Kill it", "kill"), one("Pause", "pause"), demo.slow.includes(name) ? null : one("Slow", "slow")],
+          one("Write a key", "write"),
+        ];
+  return h(
+    "section",
+    { key: "controls", "aria-label": "Controls of the demo" },
+    h("p", { class: "actions" }, own),
+    trouble(memo.error),
+  );
 }

@@ -48,11 +48,26 @@ export function destroys(app, id, { opens, before, title, goes, does, act, mild,
     app.redraw();
     app.later(READING + 20);
   };
-  const other = mild ? h("button", { key: "mild", type: "button", disabled: off, onclick: () => change(mild.act) }, mild.label) : null;
+  const other = mild
+    ? h("button", { key: "mild", type: "button", disabled: off, onclick: () => change(mild.act) }, mild.label)
+    : null;
   const error = done.id === id ? trouble(done.error) : null;
   if (memo.id !== id) {
-    const props = { key: "ask", type: "button", class: isLink ? "plain soft" : null, disabled: off, focus: memo.kept === id, onclick: open };
-    return h("div", { key: id, class: "asks", onkeydown: once }, before ? h("div", { class: "asked" }, h("p", null, before)) : null, h("p", { class: "choices" }, h("button", props, opens), other), error);
+    const props = {
+      key: "ask",
+      type: "button",
+      class: isLink ? "plain soft" : null,
+      disabled: off,
+      focus: memo.kept === id,
+      onclick: open,
+    };
+    return h(
+      "div",
+      { key: id, class: "asks", onkeydown: once },
+      before ? h("div", { class: "asked" }, h("p", null, before)) : null,
+      h("p", { class: "choices" }, h("button", props, opens), other),
+      error,
+    );
   }
   const wait = performance.now() - memo.at < READING;
   // The second click of a double click was meant for the button before.
@@ -65,9 +80,17 @@ export function destroys(app, id, { opens, before, title, goes, does, act, mild,
     h(
       "p",
       { class: "choices" },
-      h("button", { key: "keep", type: "button", class: "main", focus: true, style: { "min-width": `${memo.width}px` }, onclick: keep }, "Keep it"),
+      h(
+        "button",
+        { key: "keep", type: "button", class: "main", focus: true, style: { "min-width": `${memo.width}px` }, onclick: keep },
+        "Keep it",
+      ),
       other,
-      h("span", { class: "does" }, button(wait ? `${does}, in 1 s` : does, () => void change(act), { disabled: off || wait })),
+      h(
+        "span",
+        { class: "does" },
+        button(wait ? `${does}, in 1 s` : does, () => void change(act), { disabled: off || wait }),
+      ),
     ),
   );
 }

@@ -75,7 +75,14 @@ export function exchanges(app, order, radius, only = "") {
   return h(
     "g",
     { key: "exchanges", class: order.length > 12 ? "exchanges many" : "exchanges" },
-    [...paths].map(([key, all]) => h("path", { key, class: key.startsWith("lost") ? "lost" : null, d: all.join(""), style: { opacity: weight(key).toFixed(2) } })),
+    [...paths].map(([key, all]) =>
+      h("path", {
+        key,
+        class: key.startsWith("lost") ? "lost" : null,
+        d: all.join(""),
+        style: { opacity: weight(key).toFixed(2) },
+      }),
+    ),
   );
 }
 

@@ -62,5 +62,8 @@ export function probes({ evidence, members, now }, name) {
   const quiet = told?.quiet_ms ?? (contact === undefined ? undefined : now - contact);
   const failed = (told?.accusers ?? []).reduce((all, one) => all + one.failed, 0);
   const who = (told?.accusers ?? []).map((one) => brief(one.name));
-  return [quiet === undefined ? "" : `Last contact ${ago(quiet)}.`, failed ? `Since then, ${count(failed, "probe")} by ${list(who)} failed.` : ""].filter(Boolean);
+  return [
+    quiet === undefined ? "" : `Last contact ${ago(quiet)}.`,
+    failed ? `Since then, ${count(failed, "probe")} by ${list(who)} failed.` : "",
+  ].filter(Boolean);
 }

@@ -15,7 +15,15 @@ import { brief, figure } from "./words.js";
  */
 
 /** The screens, and whether a phone has them behind "More". @type {[string, string, boolean][]} */
-const MENU = [["", "Overview", false], ["nodes", "Nodes", false], ["services", "Services", false], ["keys", "Keys", false], ["lag", "Lag", true], ["trace", "Trace", true], ["messages", "Messages", true]];
+const MENU = [
+  ["", "Overview", false],
+  ["nodes", "Nodes", false],
+  ["services", "Services", false],
+  ["keys", "Keys", false],
+  ["lag", "Lag", true],
+  ["trace", "Trace", true],
+  ["messages", "Messages", true],
+];
 /** The screens of one thing stand under those of all. @type {Record<string, string>} */
 const UNDER = { node: "nodes", service: "services" };
 /** How many other agents the list behind "seen by" names. */
@@ -34,8 +42,13 @@ const isWell = (app) => app.link.isOpen && app.state.isSynced && verdict(app).is
  */
 function wrong(app) {
   const all = nodes(app);
-  const of = (/** @type {{level: Level}[]} */ some) => ({ count: figure(some.filter((one) => one.level).length), level: worst(some) });
-  const own = all.map((node) => ({ level: /** @type {Level} */ (node.state === "unreachable" ? "alarm" : node.state === "suspected" ? "warn" : "") }));
+  const of = (/** @type {{level: Level}[]} */ some) => ({
+    count: figure(some.filter((one) => one.level).length),
+    level: worst(some),
+  });
+  const own = all.map((node) => ({
+    level: /** @type {Level} */ (node.state === "unreachable" ? "alarm" : node.state === "suspected" ? "warn" : ""),
+  }));
   const late = all.map((node) => ({ level: /** @type {Level} */ (node.behind ? "warn" : "") }));
   const isApart = noSeed(factsOf(app)) !== null;
   return { nodes: isApart ? { count: "!", level: "alarm" } : of(own), services: of(services(app.services ?? [])), lag: of(late) };
@@ -49,7 +62,12 @@ export function frame(app) {
   const here = UNDER[route.screen] ?? route.screen;
   const item = (/** @type {string} */ screen, /** @type {string} */ name, /** @type {string | null} */ kind) => {
     const { count = "", level = /** @type {Level} */ ("") } = counts[screen] ?? {};
-    return h("a", { key: screen, class: kind, href: address(screen), "aria-current": screen === here ? "page" : null }, name, level ? plate(level, count) : null);
+    return h(
+      "a",
+      { key: screen, class: kind, href: address(screen), "aria-current": screen === here ? "page" : null },
+      name,
+      level ? plate(level, count) : null,
+    );
   };
   return [
     h(
@@ -60,17 +78,48 @@ export function frame(app) {
         "nav",
         { "aria-label": "Screens" },
         MENU.map(([screen, name, isRare]) => item(screen, name, isRare ? "rare" : null)),
-        h("button", { key: "more", type: "button", class: MENU.some(([screen, , isRare]) => isRare && screen === here) ? "more here" : "more", popovertarget: "more" }, "More"),
+        h(
+          "button",
+          {
+            key: "more",
+            type: "button",
+            class: MENU.some(([screen, , isRare]) => isRare && screen === here) ? "more here" : "more",
+            popovertarget: "more",
+          },
+          "More",
+        ),
       ),
-      h("p", { class: "seen" }, link.isOpen ? "seen by" : "no answer from", h("button", { type: "button", class: "plain", popovertarget: "agents" }, brief(self, app.width < 1000 ? 14 : 24) || "the agent")),
+      h(
+        "p",
+        { class: "seen" },
+        link.isOpen ? "seen by" : "no answer from",
+        h(
+          "button",
+          { type: "button", class: "plain", popovertarget: "agents" },
+          brief(self, app.width < 1000 ? 14 : 24) || "the agent",
+        ),
+      ),
     ),
-    h("div", { key: "more", id: "more", popover: "auto" }, h("ul", null, MENU.filter(([, , isRare]) => isRare).map(([screen, name]) => h("li", null, item(screen, name, null))))),
+    h(
+      "div",
+      { key: "more", id: "more", popover: "auto" },
+      h(
+        "ul",
+        null,
+        MENU.filter(([, , isRare]) => isRare).map(([screen, name]) => h("li", null, item(screen, name, null))),
+      ),
+    ),
     h("div", { key: "agents", id: "agents", popover: "auto" }, pages(app), themes(app)),
   ];
 }
 
 /** A ring, which is open while anything is wrong. @param {boolean} isClosed */
-const logo = (isClosed) => h("svg", { viewBox: "0 0 20 20", "aria-hidden": "true" }, h("path", { d: isClosed ? "M10 2A8 8 0 1 1 9.99 2Z" : "M16.6 5.5A8 8 0 1 1 10 2" }));
+const logo = (isClosed) =>
+  h(
+    "svg",
+    { viewBox: "0 0 20 20", "aria-hidden": "true" },
+    h("path", { d: isClosed ? "M10 2A8 8 0 1 1 9.99 2Z" : "M16.6 5.5A8 8 0 1 1 10 2" }),
+  );
 
 /**
  * The pages of other agents.
@@ -82,8 +131,14 @@ function pages({ members, self, route }) {
   const here = address(UNDER[route.screen] ?? route.screen, route.name, route.params);
   return [
     h("h2", null, "See it by another agent"),
-    h("ul", null, others.slice(0, PAGES).map((one) => h("li", { key: one.name }, h("a", { href: `${pageOf(one)}${here}` }, brief(one.name))))),
-    others.length > PAGES ? h("p", { class: "soft" }, `and ${figure(others.length - PAGES)} more: each node's page has a link`) : null,
+    h(
+      "ul",
+      null,
+      others.slice(0, PAGES).map((one) => h("li", { key: one.name }, h("a", { href: `${pageOf(one)}${here}` }, brief(one.name)))),
+    ),
+    others.length > PAGES
+      ? h("p", { class: "soft" }, `and ${figure(others.length - PAGES)} more: each node's page has a link`)
+      : null,
   ];
 }
 
@@ -91,7 +146,14 @@ function pages({ members, self, route }) {
 function themes(app) {
   const chosen = localStorage.getItem(THEME) ?? "system";
   const choose = (/** @type {string} */ theme) => () => (localStorage.setItem(THEME, theme), app.redraw());
-  return [h("h2", null, "Theme"), h("p", { class: "actions" }, THEMES.map((theme) => button(theme, choose(theme), { isChosen: theme === chosen })))];
+  return [
+    h("h2", null, "Theme"),
+    h(
+      "p",
+      { class: "actions" },
+      THEMES.map((theme) => button(theme, choose(theme), { isChosen: theme === chosen })),
+    ),
+  ];
 }
 
 /** A question that is answered sooner than this is not mentioned, in milliseconds. */
@@ -104,7 +166,12 @@ const QUICK = 300;
 export function waiting(app) {
   const { link, asksToken, now, opened, self } = app;
   if (asksToken) return [title([asked(asksToken)]), tokenForm(app)];
-  if (link.failed) return [title([{ text: "No answer from the agent.", level: "alarm" }], "large"), h("p", null, "This page can't reach its agent, and tries again. If the agent was stopped, start it again."), h("p", { class: "actions" }, button("Try now", app.reconnect, { isMain: true }))];
+  if (link.failed)
+    return [
+      title([{ text: "No answer from the agent.", level: "alarm" }], "large"),
+      h("p", null, "This page can't reach its agent, and tries again. If the agent was stopped, start it again."),
+      h("p", { class: "actions" }, button("Try now", app.reconnect, { isMain: true })),
+    ];
   if (now - opened < QUICK) app.later(QUICK);
   return title([now - opened < QUICK ? "" : `Asking ${brief(self) || "the agent"}.`]);
 }
@@ -118,7 +185,12 @@ const asked = ({ isWrong }) => (isWrong ? "That is none of the agent's tokens." 
  */
 export function wanted(app) {
   if (!app.asksToken) return null;
-  return h("aside", { key: "token", class: "token", role: "dialog", "aria-label": "A token is needed" }, h("p", null, asked(app.asksToken)), tokenForm(app));
+  return h(
+    "aside",
+    { key: "token", class: "token", role: "dialog", "aria-label": "A token is needed" },
+    h("p", null, asked(app.asksToken)),
+    tokenForm(app),
+  );
 }
 
 /** @param {App} app */
@@ -134,14 +206,24 @@ function tokenForm(app) {
   };
   return h(
     "form",
-    { key: "token", onsubmit: give, onkeydown: (/** @type {KeyboardEvent} */ event) => void (event.key === "Escape" && app.state.isSynced && asksToken.give(null)) },
+    {
+      key: "token",
+      onsubmit: give,
+      onkeydown: (/** @type {KeyboardEvent} */ event) =>
+        void (event.key === "Escape" && app.state.isSynced && asksToken.give(null)),
+    },
     field("Token", {
       type: "password",
       focus: true,
       value: memo.text,
       oninput: (/** @type {Event} */ event) => void (memo.text = /** @type {HTMLInputElement} */ (event.target).value),
     }),
-    h("p", { class: "actions" }, h("button", { class: "main" }, "Go on"), app.state.isSynced ? button("Cancel", () => asksToken.give(null)) : null),
+    h(
+      "p",
+      { class: "actions" },
+      h("button", { class: "main" }, "Go on"),
+      app.state.isSynced ? button("Cancel", () => asksToken.give(null)) : null,
+    ),
     h("p", { class: "soft" }, "It is kept for this tab alone."),
   );
 }
@@ -151,6 +233,9 @@ function tokenForm(app) {
  * @param {App} app
  */
 export function outdated(app) {
-  const { headline: [{ text, level }], say: [from] } = verdict(app);
+  const {
+    headline: [{ text, level }],
+    say: [from],
+  } = verdict(app);
   return h("p", { key: "outdated", class: "outdated", role: "status" }, plate(level, text), " ", from);
 }

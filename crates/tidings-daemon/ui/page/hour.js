@@ -51,14 +51,22 @@ export function track(hour, line, width) {
   const pixels = (/** @type {number} */ ms) => (ms / (hour.to - hour.from)) * width;
   const long = (/** @type {string} */ text) => text.length * LETTER + 14;
   /** What stands beside a block or a mark, where nothing else does. @type {[number, number][]} */
-  const taken = [...line.blocks.map((one) => /** @type {[number, number]} */ ([pixels(one.from - hour.from), pixels(one.to - hour.from)])), ...line.marks.map((one) => /** @type {[number, number]} */ ([pixels(one.at - hour.from) - 7, pixels(one.at - hour.from) + 7]))];
+  const taken = [
+    ...line.blocks.map((one) => /** @type {[number, number]} */ ([pixels(one.from - hour.from), pixels(one.to - hour.from)])),
+    ...line.marks.map(
+      (one) => /** @type {[number, number]} */ ([pixels(one.at - hour.from) - 7, pixels(one.at - hour.from) + 7]),
+    ),
+  ];
   const beside = (/** @type {string} */ text, /** @type {number} */ from, /** @type {number} */ to) => {
     const [after, before] = [pixels(to - hour.from) + 4, pixels(from - hour.from) - 4];
-    const isFree = (/** @type {number} */ left) => left >= 0 && left + long(text) <= width && taken.every(([a, b]) => b <= left || a >= left + long(text));
+    const isFree = (/** @type {number} */ left) =>
+      left >= 0 && left + long(text) <= width && taken.every(([a, b]) => b <= left || a >= left + long(text));
     const left = [after + 4, before - long(text) - 4].find(isFree);
     if (left === undefined || width < 300) return null;
     taken.push([left, left + long(text)]);
-    return left > before ? h("span", { class: "said", style: { left: `${left}px` } }, text) : h("span", { class: "said", style: { right: `${width - before + 4}px` } }, text);
+    return left > before
+      ? h("span", { class: "said", style: { left: `${left}px` } }, text)
+      : h("span", { class: "said", style: { right: `${width - before + 4}px` } }, text);
   };
   const blocks = line.blocks.map(({ from, to, level, texts, beside: aside = texts[0] }) => {
     const wide = pixels(to - from);
@@ -68,13 +76,27 @@ export function track(hour, line, width) {
     const where = to === hour.to ? { right: "0" } : { left: at(from) };
     return [h("span", { class: `block ${level}`, style: { ...where, width } }, inside), inside ? null : beside(aside, from, to)];
   });
-  const marks = line.marks.map((mark) => [h("span", { class: mark.isGone ? "mark gone" : "mark", style: { left: at(mark.at) } }), beside(mark.text, mark.at, mark.at)]);
-  return h("span", { class: "track", "aria-hidden": "true" }, h("span", { class: "whole-line", style: { left: at(line.from) } }), blocks, marks);
+  const marks = line.marks.map((mark) => [
+    h("span", { class: mark.isGone ? "mark gone" : "mark", style: { left: at(mark.at) } }),
+    beside(mark.text, mark.at, mark.at),
+  ]);
+  return h(
+    "span",
+    { class: "track", "aria-hidden": "true" },
+    h("span", { class: "whole-line", style: { left: at(line.from) } }),
+    blocks,
+    marks,
+  );
 }
 
 /** @param {Hour} hour @param {number} width @param {Row} row */
 function drawn(hour, width, { name, state, level, count, to, line }) {
-  const parts = [state ? sign(state) : h("span", null), h("span", { class: level ? "what wrong" : "what" }, name), h("span", { class: "count" }, plate(level, count)), track(hour, line, width)];
+  const parts = [
+    state ? sign(state) : h("span", null),
+    h("span", { class: level ? "what wrong" : "what" }, name),
+    h("span", { class: "count" }, plate(level, count)),
+    track(hour, line, width),
+  ];
   return h(to ? "a" : "div", { key: name, class: "row", href: to }, parts);
 }
 
@@ -99,7 +121,9 @@ function barsOf({ every_ms: every, values }, hour, width) {
   }
   const rates = [...bars.values()].map(({ sum, count, from }) => ({ x: from * wide, rate: sum / count }));
   const most = Math.max(0.1, ...rates.map(({ rate }) => rate));
-  return rates.map(({ x, rate }) => `M${x.toFixed(1)} 46v${(-44 * (rate / most)).toFixed(1)}h${(wide * 0.64).toFixed(1)}V46z`).join("");
+  return rates
+    .map(({ x, rate }) => `M${x.toFixed(1)} 46v${(-44 * (rate / most)).toFixed(1)}h${(wide * 0.64).toFixed(1)}V46z`)
+    .join("");
 }
 
 /**
@@ -125,7 +149,11 @@ function writes({ timeline, memo }, hour, width) {
       h("span", null),
       h("span", { class: "what" }, "a second"),
       h("span", { class: "count" }, `${now < 10 ? Number(now.toFixed(1)) : figure(Math.round(now))} now`),
-      h("svg", { class: "bars", viewBox: `0 0 ${width} 46`, preserveAspectRatio: "none", "aria-hidden": "true" }, h("path", { d: memo.bars.path })),
+      h(
+        "svg",
+        { class: "bars", viewBox: `0 0 ${width} 46`, preserveAspectRatio: "none", "aria-hidden": "true" },
+        h("path", { d: memo.bars.path }),
+      ),
     ),
   );
 }
@@ -147,9 +175,17 @@ function axis(hour, width, now, mark) {
   return h(
     "div",
     { key: "axis", class: "axis", "aria-hidden": "true" },
-    ticks.map(({ at, label }) => h("span", { key: at, class: "time", style: { left: place(hour, at) } }, isFree(at) ? label : "")),
+    ticks.map(({ at, label }) =>
+      h("span", { key: at, class: "time", style: { left: place(hour, at) } }, isFree(at) ? label : ""),
+    ),
     mark !== null && hour.to - mark < far(66) ? null : h("span", { key: "now", class: "now" }, "now"),
-    mark === null ? null : h("span", { key: "mark", class: hour.to - mark < far(36) ? "upright last" : "upright", style: { left: place(hour, mark) } }, h("span", null, clock(mark, now))),
+    mark === null
+      ? null
+      : h(
+          "span",
+          { key: "mark", class: hour.to - mark < far(36) ? "upright last" : "upright", style: { left: place(hour, mark) } },
+          h("span", null, clock(mark, now)),
+        ),
   );
 }
 
@@ -172,10 +208,23 @@ export function hourOf(app, hour, sections, { began = null, isWhole = false } = 
   const names = { [MINUTE]: "minute", [10 * MINUTE]: "10 minutes", [60 * MINUTE]: "hour", [1440 * MINUTE]: "day" };
   return h(
     "section",
-    { key: "hour", class: sections.flatMap(({ rows }) => rows).length > DENSE ? "hour dense" : "hour", "aria-labelledby": "hour", onpointermove: move, onpointerleave: () => point(null) },
+    {
+      key: "hour",
+      class: sections.flatMap(({ rows }) => rows).length > DENSE ? "hour dense" : "hour",
+      "aria-labelledby": "hour",
+      onpointermove: move,
+      onpointerleave: () => point(null),
+    },
     h("h2", { id: "hour" }, app.timeline === null ? "Since the page was opened" : `The last ${names[hour.to - hour.from]}`),
     axis(hour, width, app.now, memo.at ?? (began !== null && began > hour.from ? began : null)),
-    sections.map(({ name, rows }) => h("div", { key: name, class: "section" }, h("span", { class: "kind" }, name), rows.map((row) => drawn(hour, width, row)))),
+    sections.map(({ name, rows }) =>
+      h(
+        "div",
+        { key: name, class: "section" },
+        h("span", { class: "kind" }, name),
+        rows.map((row) => drawn(hour, width, row)),
+      ),
+    ),
     isWhole ? writes(app, hour, width) : null,
   );
 }

@@ -34,7 +34,7 @@ export function connect(link, { id, take, changed, refused }) {
     const begin = async (/** @type {AbortSignal} */ signal) => {
       const response = await ask("v1/events", { headers, signal });
       // An agent that goes on after `last` may have nothing to say for ten seconds.
-      if (last && !end.signal.aborted) heard(), changed();
+      if (last && !end.signal.aborted) (heard(), changed());
       return response;
     };
     await read(begin, end.signal, (messages) => {

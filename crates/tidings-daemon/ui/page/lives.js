@@ -41,12 +41,22 @@ function askAll(app, memo) {
     for (const entry of body.flatMap((node) => node.entries)) memo.all.set(idOf(entry), read(app, entry));
   };
   // What is missing is asked for one by one.
-  fetchJson("v1/kv").then(take).catch(() => {}).then(done);
+  fetchJson("v1/kv")
+    .then(take)
+    .catch(() => {})
+    .then(done);
 }
 
 /** @param {App} app @param {any} body @returns {Whole} */
 function read(app, { version, generation, at, ttl_ms: ttl, ephemeral, value, value_base64: bytes }) {
-  return { version, generation, at: Date.parse(at ?? "") || null, until: ttl === undefined ? null : app.now + ttl, isEphemeral: ephemeral === true, value: value ?? bytes };
+  return {
+    version,
+    generation,
+    at: Date.parse(at ?? "") || null,
+    until: ttl === undefined ? null : app.now + ttl,
+    isEphemeral: ephemeral === true,
+    value: value ?? bytes,
+  };
 }
 
 /**

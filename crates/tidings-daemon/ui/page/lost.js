@@ -24,19 +24,26 @@ export function unreachable(facts) {
   const { known, all, lost, live } = facts;
   if (!lost.length) return null;
   const parts = zones(all);
-  const gone = parts.filter((zone) => zone.name && zone.nodes.length > 1 && zone.nodes.every((node) => node.state === "unreachable"));
+  const gone = parts.filter(
+    (zone) => zone.name && zone.nodes.length > 1 && zone.nodes.every((node) => node.state === "unreachable"),
+  );
   const isZone = gone.length > 0 && parts.length > gone.length;
   // With as many nodes there as here, nobody knows which side is cut off.
   const isMost = lost.length >= live.length;
   const [[first], groups] = [lost, together(lost)];
   const text = isZone
     ? `All of ${list(gone.map((zone) => zone.name))} ${gone.length === 1 ? "is" : "are"} unreachable.`
-    : lost.length === 1 ? `${brief(first.name)} is unreachable.` : `${figure(lost.length)} of ${figure(all.length)} nodes are unreachable.`;
+    : lost.length === 1
+      ? `${brief(first.name)} is unreachable.`
+      : `${figure(lost.length)} of ${figure(all.length)} nodes are unreachable.`;
   const answering = live.filter((node) => node.state === "live").length;
   const stillLive = `${figure(answering)} of ${count(all.length, "node")} ${answering === 1 ? "is" : "are"} still live.`;
-  const rest = answering < live.length ? stillLive : live.length > 1 ? `The other ${figure(live.length)} ${agreement(facts)}.` : "";
+  const rest =
+    answering < live.length ? stillLive : live.length > 1 ? `The other ${figure(live.length)} ${agreement(facts)}.` : "";
   const also = isMost && all.length > 2 ? stillLive : lost.length === 1 && rest;
-  const most = isMost ? `That is ${lost.length > live.length ? "more than half" : "half of the nodes"}: perhaps it is this side that is cut off.` : "";
+  const most = isMost
+    ? `That is ${lost.length > live.length ? "more than half" : "half of the nodes"}: perhaps it is this side that is cut off.`
+    : "";
   const zone = isZone && gone.length === 1 ? gone[0].name : "";
   return {
     text,
@@ -44,12 +51,31 @@ export function unreachable(facts) {
     level: "alarm",
     isWhole: isMost,
     also: also || undefined,
-    say: [since(facts, groups, isZone), isZone ? besides(lost, gone.flatMap((zone) => zone.nodes)) : mostly(lost), lost.length === 1 ? probes(known, first.name) : "", also === rest ? "" : rest, most, serving(facts)].flat().filter(Boolean),
+    say: [
+      since(facts, groups, isZone),
+      isZone
+        ? besides(
+            lost,
+            gone.flatMap((zone) => zone.nodes),
+          )
+        : mostly(lost),
+      lost.length === 1 ? probes(known, first.name) : "",
+      also === rest ? "" : rest,
+      most,
+      serving(facts),
+    ]
+      .flat()
+      .filter(Boolean),
     rows: [...seenBy(facts), ...(isMost ? sides(facts, zone) : causes(facts, zone))],
     note: isMost || zone ? null : "From here, these look the same.",
     actions: [
-      lost.length === 1 ? { label: `Open ${brief(first.name, 16)}`, to: `#/nodes/${encodeURIComponent(first.name)}` } : { label: `Show the ${figure(lost.length)} nodes`, to: "#/nodes?state=unreachable" },
-      { label: lost.length === 1 ? "Copy its address" : "Copy addresses", copy: lost.map((node) => known.members.get(node.name)?.address ?? node.name).join("\n") },
+      lost.length === 1
+        ? { label: `Open ${brief(first.name, 16)}`, to: `#/nodes/${encodeURIComponent(first.name)}` }
+        : { label: `Show the ${figure(lost.length)} nodes`, to: "#/nodes?state=unreachable" },
+      {
+        label: lost.length === 1 ? "Copy its address" : "Copy addresses",
+        copy: lost.map((node) => known.members.get(node.name)?.address ?? node.name).join("\n"),
+      },
     ],
     began: groups[0].from,
   };
@@ -82,10 +108,16 @@ function since({ known, all, lost }, groups, isZone) {
   return groups.slice(0, 2).map(({ nodes, from, to }, i) => {
     const time = from === null ? "before this page was opened" : clock(from, known.now);
     if (lost.length === 1) return `Since ${time}.`;
-    const within = nodes.length > 1 && from !== null && to !== null ? `, within ${Math.max(1, Math.ceil((to - from) / 1000))} s of each other` : "";
+    const within =
+      nodes.length > 1 && from !== null && to !== null
+        ? `, within ${Math.max(1, Math.ceil((to - from) / 1000))} s of each other`
+        : "";
     const names = nodes.sort(byName).map((node) => brief(node.name));
     if (!isZone && names.length === lost.length && names.length > NAMED) return `Since ${time}${within}.`;
-    const who = isZone || names.length > NAMED ? `${figure(names.length)} of ${count(all.length, "node")}` : h("strong", null, list(names, NAMED));
+    const who =
+      isZone || names.length > NAMED
+        ? `${figure(names.length)} of ${count(all.length, "node")}`
+        : h("strong", null, list(names, NAMED));
     const more = i === 1 && groups.length > 2 ? " Others are unreachable for longer." : "";
     return [who, ` since ${time}${within}.${more}`];
   });
@@ -100,7 +132,9 @@ function besides(lost, zoned) {
 /** The zone of most of many nodes. @param {Node[]} lost */
 function mostly(lost) {
   const [most] = zones(lost).sort((a, b) => b.nodes.length - a.nodes.length);
-  return most.name && lost.length > NAMED && most.nodes.length * 2 > lost.length ? `${figure(most.nodes.length)} of them are in ${most.name}.` : "";
+  return most.name && lost.length > NAMED && most.nodes.length * 2 > lost.length
+    ? `${figure(most.nodes.length)} of them are in ${most.name}.`
+    : "";
 }
 
 /** Whether the services go on. @param {Facts} facts */
@@ -118,10 +152,20 @@ function serving({ lost, services }) {
 function seenBy({ known, lost }) {
   if (lost.length > 1) return [];
   const [{ name, since: at }] = lost;
-  const others = [...(known.views?.nodes.values() ?? [])].filter((view) => view.state === "answered" && !(name in (view.not_live ?? {})));
+  const others = [...(known.views?.nodes.values() ?? [])].filter(
+    (view) => view.state === "answered" && !(name in (view.not_live ?? {})),
+  );
   // It takes a moment until all see it.
   if (!others.length || at === null || known.now - at < 3 * TOGETHER) return [];
-  return [[`Live for ${list(others.map((view) => brief(view.name)), 2)}`, `If that lasts, ${brief(name)} runs, and UDP between it and ${brief(known.self)} does not get through.`]];
+  return [
+    [
+      `Live for ${list(
+        others.map((view) => brief(view.name)),
+        2,
+      )}`,
+      `If that lasts, ${brief(name)} runs, and UDP between it and ${brief(known.self)} does not get through.`,
+    ],
+  ];
 }
 
 /** The port of gossip, where all have the same. @param {Facts} facts */
@@ -172,8 +216,16 @@ function sides({ known, all, lost, live }, zone) {
   const here = zones(all).filter((one) => one.name && one.nodes.every((node) => node.state !== "unreachable"));
   const own = zone && here.length === 1 ? here[0].name : live.length === 1 ? brief(known.self) : "this side";
   return [
-    ["To find out", links.length ? ["open the page of a node over there: ", links] : ["ask an agent over there: ", h("code", null, "tidings members")]],
-    [`If it shows ${own} as lost`, "the network between the two sides is cut, or UDP is blocked. Both take writes, and merge later. Remove no node."],
+    [
+      "To find out",
+      links.length
+        ? ["open the page of a node over there: ", links]
+        : ["ask an agent over there: ", h("code", null, "tidings members")],
+    ],
+    [
+      `If it shows ${own} as lost`,
+      "the network between the two sides is cut, or UDP is blocked. Both take writes, and merge later. Remove no node.",
+    ],
     ["If none answers", `${zone || (lost.length === 1 ? "the host" : "the hosts")} may be down, or cut off from you, too.`],
   ];
 }

@@ -235,11 +235,15 @@ function paint() {
   const isKnown = app.state.isSynced;
   const name = isKnown ? app.route.screen || "overview" : "waiting";
   const isOld = !app.link.isOpen && app.link.failed > 0;
-  const main = h("main", { key: "main", class: isOld ? `${name} old` : name }, isKnown ? [isOld && app.route.screen ? outdated(app) : null, screen.show(app)] : waiting(app));
+  const main = h(
+    "main",
+    { key: "main", class: isOld ? `${name} old` : name },
+    isKnown ? [isOld && app.route.screen ? outdated(app) : null, screen.show(app)] : waiting(app),
+  );
   const spoken = h("p", { key: "spoken", class: "spoken", role: "status" }, app.memo.spoken ?? "");
   draw(document.body, [frame(app), main, isKnown ? wanted(app) : null, spoken]);
   const headline = say(document.querySelector("h1")?.textContent?.trim() ?? "", performance.now());
-  if (headline !== app.memo.spoken) Object.assign(app.memo, { spoken: headline }), redraw();
+  if (headline !== app.memo.spoken) (Object.assign(app.memo, { spoken: headline }), redraw());
   const wrong = isKnown ? verdict(app).short : "";
   document.title = [wrong || brief(app.self), "tidings"].filter(Boolean).join(", ");
   const icon = new URL(wrong ? "icon-open.svg" : "icon.svg", import.meta.url).href;
@@ -248,7 +252,9 @@ function paint() {
   // The menu depends on whether this agent can ask the others.
   const views = app.views === undefined ? ["views"] : [];
   const demo = app.status?.cluster === CLUSTER ? ["demo"] : [];
-  asking.want(isKnown && app.link.isOpen ? ["status", "members", "services", "timeline", ...views, ...demo, ...screen.needs(app)] : []);
+  asking.want(
+    isKnown && app.link.isOpen ? ["status", "members", "services", "timeline", ...views, ...demo, ...screen.needs(app)] : [],
+  );
 }
 
 function look() {

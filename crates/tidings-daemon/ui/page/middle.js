@@ -51,7 +51,9 @@ function owners(app, live, write, each) {
   // Of a node that was not asked since, nobody knows.
   const isKnown = rest.every((node) => app.views?.nodes.get(node.name)?.state === "answered");
   if (!isKnown) return `known of ${figure(live.length - rest.length)} of ${figure(live.length)}`;
-  return rest.length === 1 ? `${brief(rest[0].name, 14)} lacks ${them}` : `${figure(rest.length)} of ${figure(live.length)} lack ${them}`;
+  return rest.length === 1
+    ? `${brief(rest[0].name, 14)} lacks ${them}`
+    : `${figure(rest.length)} of ${figure(live.length)} lack ${them}`;
 }
 
 /**
@@ -74,6 +76,14 @@ export function middle(app, order) {
     return [count(writes, "write"), "in the last second", !views ? null : late ? `${late} of ${all} behind` : `${each} keep up`];
   }
   const many = write.count > 1 && write.writes.size > 1;
-  const who = many ? `of ${count(write.writes.size, "node")}` : write.at === null ? `of ${brief(write.owner, 16)}` : `${brief(write.owner, 12)} ${write.isGone ? "deleted" : "wrote"} it`;
-  return [write.count > 1 ? count(write.count, "write") : clip(write.key, 18), who, !views ? null : owners(app, live, write, each)];
+  const who = many
+    ? `of ${count(write.writes.size, "node")}`
+    : write.at === null
+      ? `of ${brief(write.owner, 16)}`
+      : `${brief(write.owner, 12)} ${write.isGone ? "deleted" : "wrote"} it`;
+  return [
+    write.count > 1 ? count(write.count, "write") : clip(write.key, 18),
+    who,
+    !views ? null : owners(app, live, write, each),
+  ];
 }

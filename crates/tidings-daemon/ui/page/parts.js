@@ -29,7 +29,8 @@ export function mark(state) {
  * maintenance, and a dotted ring is what nobody knows. A word always stands beside it.
  * @param {string} state a state, or a level
  */
-export const sign = (state) => h("svg", { class: "sign", width: 16, height: 16, viewBox: "-8 -8 16 16", "aria-hidden": "true" }, mark(state));
+export const sign = (state) =>
+  h("svg", { class: "sign", width: 16, height: 16, viewBox: "-8 -8 16 16", "aria-hidden": "true" }, mark(state));
 
 const SIGNS = {
   ring: h("circle", { r: 5.25 }),
@@ -53,7 +54,11 @@ export const plate = (level, ...parts) => h("span", { class: level ? `plate ${le
  */
 export function title(sentences, size = "") {
   const lines = sentences.map((one) => (typeof one === "string" ? { text: one, level: /** @type {const} */ ("") } : one));
-  return h("h1", { class: size || null }, lines.map(({ text, level }) => h("span", { class: "line" }, plate(level, whole(text)), " ")));
+  return h(
+    "h1",
+    { class: size || null },
+    lines.map(({ text, level }) => h("span", { class: "line" }, plate(level, whole(text)), " ")),
+  );
 }
 
 /** @param {string} name */
@@ -69,7 +74,17 @@ export const toService = (name) => address("services", name);
  */
 export function button(label, onclick, { isChosen, isMain = isChosen, isSmall = false, disabled = false } = {}) {
   const pressed = isChosen === undefined ? null : String(isChosen);
-  return h("button", { type: "button", class: [isMain && "main", isSmall && "small"].filter(Boolean).join(" ") || null, "aria-pressed": pressed, disabled, onclick }, label);
+  return h(
+    "button",
+    {
+      type: "button",
+      class: [isMain && "main", isSmall && "small"].filter(Boolean).join(" ") || null,
+      "aria-pressed": pressed,
+      disabled,
+      onclick,
+    },
+    label,
+  );
 }
 
 /**
@@ -82,13 +97,19 @@ export function button(label, onclick, { isChosen, isMain = isChosen, isSmall = 
 export function copying(app, label, text, isMain = false) {
   const memo = (app.memo.copied ??= { text: null, isDone: false });
   const copy = async () => {
-    const isDone = await (navigator.clipboard?.writeText(text) ?? Promise.reject()).then(() => true, () => false);
+    const isDone = await (navigator.clipboard?.writeText(text) ?? Promise.reject()).then(
+      () => true,
+      () => false,
+    );
     Object.assign(memo, { text, isDone });
     app.redraw();
     if (isDone) setTimeout(() => (Object.assign(memo, { text: null }), app.redraw()), 2_000);
   };
   const isLast = memo.text === text;
-  return [button(isLast && memo.isDone ? "Copied" : label, copy, { isMain }), isLast && !memo.isDone ? h("code", { class: "copied", tabindex: 0 }, text) : null];
+  return [
+    button(isLast && memo.isDone ? "Copied" : label, copy, { isMain }),
+    isLast && !memo.isDone ? h("code", { class: "copied", tabindex: 0 }, text) : null,
+  ];
 }
 
 /**
@@ -97,7 +118,12 @@ export function copying(app, label, text, isMain = false) {
  * @param {import("./dom.js").Props} props
  */
 export function field(label, props) {
-  return h("label", { class: "field" }, h("span", null, label), h("input", { autocomplete: "off", spellcheck: "false", ...props }));
+  return h(
+    "label",
+    { class: "field" },
+    h("span", null, label),
+    h("input", { autocomplete: "off", spellcheck: "false", ...props }),
+  );
 }
 
 /**
@@ -105,7 +131,11 @@ export function field(label, props) {
  * @param {[string, Part][]} rows
  */
 export function facts(rows) {
-  return h("dl", { class: "facts" }, rows.map(([name, what]) => h("div", null, h("dt", null, name), h("dd", null, what))));
+  return h(
+    "dl",
+    { class: "facts" },
+    rows.map(([name, what]) => h("div", null, h("dt", null, name), h("dd", null, what))),
+  );
 }
 
 /**
@@ -136,4 +166,5 @@ export async function perform(app, memo, act) {
  * A text whose names are not broken at their hyphens.
  * @param {string} text
  */
-const whole = (text) => text.split(/(?<!\S)((?=\S*-)\S{3,26})(?!\S)/).map((word, i) => (i % 2 ? h("span", { class: "whole" }, word) : word));
+const whole = (text) =>
+  text.split(/(?<!\S)((?=\S*-)\S{3,26})(?!\S)/).map((word, i) => (i % 2 ? h("span", { class: "whole" }, word) : word));

@@ -51,7 +51,15 @@ const SHORT = 10 * SECOND;
 export const TOGETHER = 10 * SECOND;
 
 /** How a node is in each state. @type {Record<string, How>} */
-const NODE = { joined: "live", live: "live", restarted: "live", suspected: "suspected", unreachable: "away", departed: "absent", forgotten: "absent" };
+const NODE = {
+  joined: "live",
+  live: "live",
+  restarted: "live",
+  suspected: "suspected",
+  unreachable: "away",
+  departed: "absent",
+  forgotten: "absent",
+};
 /** How an instance is with each health. @type {Record<string, How>} */
 const INSTANCE = { passing: "live", failing: "failing", maintenance: "resting", deregistered: "absent" };
 
@@ -71,8 +79,16 @@ export function lastHour(app) {
   const span = [MINUTE, 10 * MINUTE, HOUR].find((one) => to - since <= one) ?? chosen;
   const timed = (/** @type {import("./agent.js").Change[]} */ own) => own.map((one) => ({ ...one, at: Date.parse(one.at) }));
   // An agent also tells what an earlier run of it has saved. Nobody knows how the others were between the two.
-  const all = groups(changesOf(app), subject).map(([name, own]) => /** @type {const} */ ([name, timed(own).filter(({ at }) => at >= since)]));
-  return { from: to - span, to, began: Math.max(since, to - span), started: app.timeline && since > to - span ? app.self : "", changes: new Map(all) };
+  const all = groups(changesOf(app), subject).map(
+    ([name, own]) => /** @type {const} */ ([name, timed(own).filter(({ at }) => at >= since)]),
+  );
+  return {
+    from: to - span,
+    to,
+    began: Math.max(since, to - span),
+    started: app.timeline && since > to - span ? app.self : "",
+    changes: new Map(all),
+  };
 }
 
 /**
@@ -97,9 +113,13 @@ export function ofNode({ changes, began, started }, node) {
   const own = changes.get(node.name) ?? [];
   const now = NODE[node.state];
   /** @type {Part["steps"]} */
-  const steps = [{ at: began, how: before(own[0], now, node.since, began) }, ...own.map(({ at, state = "" }) => ({ at, how: NODE[state] ?? now }))];
+  const steps = [
+    { at: began, how: before(own[0], now, node.since, began) },
+    ...own.map(({ at, state = "" }) => ({ at, how: NODE[state] ?? now })),
+  ];
   // The events tell of a change before the timeline does.
-  if (steps[steps.length - 1].how !== now) steps.push({ at: Math.max(node.since ?? began, steps[steps.length - 1].at), how: now });
+  if (steps[steps.length - 1].how !== now)
+    steps.push({ at: Math.max(node.since ?? began, steps[steps.length - 1].at), how: now });
   const said = { joined: "joined", restarted: "restarted", departed: "left" };
   const marks = own.flatMap(({ at, state }) => {
     const did = said[/** @type {keyof typeof said} */ (state)];
@@ -117,13 +137,19 @@ export function ofNode({ changes, began, started }, node) {
  * @returns {Part}
  */
 export function ofInstance(hour, instance, node) {
-  const own = (hour.changes.get(`${instance.service} ${instance.node}`) ?? []).filter(({ id }) => id === undefined || id === instance.id);
+  const own = (hour.changes.get(`${instance.service} ${instance.node}`) ?? []).filter(
+    ({ id }) => id === undefined || id === instance.id,
+  );
   const now = INSTANCE[instance.health];
   const since = Date.parse(instance.since ?? "") || null;
-  const checks = [{ at: hour.began, how: before(own[0], now, since, hour.began) }, ...own.map(({ at, health = "", reason }) => ({ at, how: INSTANCE[health] ?? now, reason }))];
+  const checks = [
+    { at: hour.began, how: before(own[0], now, since, hour.began) },
+    ...own.map(({ at, health = "", reason }) => ({ at, how: INSTANCE[health] ?? now, reason })),
+  ];
   const last = checks[checks.length - 1];
   if (last.how !== now) checks.push({ at: Math.max(since ?? hour.began, last.at), how: now, reason: instance.reason });
-  const isNew = (/** @type {Change} */ { at, health, was }) => health === "passing" && at > hour.began && (was === undefined || was === "deregistered");
+  const isNew = (/** @type {Change} */ { at, health, was }) =>
+    health === "passing" && at > hour.began && (was === undefined || was === "deregistered");
   const marks = own.filter(isNew).map(({ at }) => ({ at, isGone: false, name: brief(instance.node), did: "registered" }));
   return { name: brief(instance.node), steps: node ? joint(checks, ofNode(hour, node).steps) : checks, marks };
 }
@@ -134,7 +160,9 @@ export function ofInstance(hour, instance, node) {
  * @param {Part["steps"]} node
  */
 function joint(checks, node) {
-  const all = [...checks.map((step) => ({ ...step, isNode: false })), ...node.map((step) => ({ ...step, isNode: true }))].sort((a, b) => a.at - b.at);
+  const all = [...checks.map((step) => ({ ...step, isNode: false })), ...node.map((step) => ({ ...step, isNode: true }))].sort(
+    (a, b) => a.at - b.at,
+  );
   let [own, host] = [checks[0], node[0]];
   return all.map((step) => {
     if (step.isNode) host = step;
@@ -152,7 +180,9 @@ function joint(checks, node) {
  * @returns {Line}
  */
 export function lineOf({ from, to, began }, parts, judge) {
-  const steps = parts.flatMap((part) => part.steps.map((step) => ({ ...step, name: part.name, part }))).sort((a, b) => a.at - b.at);
+  const steps = parts
+    .flatMap((part) => part.steps.map((step) => ({ ...step, name: part.name, part })))
+    .sort((a, b) => a.at - b.at);
   /** @type {Map<Part, typeof steps[number]>} */
   const now = new Map();
   const counts = { live: 0, suspected: 0, failing: 0, away: 0, resting: 0, absent: 0 };
@@ -165,10 +195,18 @@ export function lineOf({ from, to, began }, parts, judge) {
     now.set(step.part, step);
     const until = Math.min(to, steps[i + 1]?.at ?? to);
     if (until <= from || until === step.at) return;
-    const said = judge({ counts, present: parts.length - counts.absent, of: (how) => [...now.values()].filter((one) => one.how === how) });
+    const said = judge({
+      counts,
+      present: parts.length - counts.absent,
+      of: (how) => [...now.values()].filter((one) => one.how === how),
+    });
     extend(blocks, { from: Math.max(from, step.at), to: until, ...said }, until === to);
   });
-  return { from: Math.max(from, began), blocks: blocks.filter((block) => block.level), marks: together(parts.flatMap((part) => part.marks).filter(({ at }) => at >= from)) };
+  return {
+    from: Math.max(from, began),
+    blocks: blocks.filter((block) => block.level),
+    marks: together(parts.flatMap((part) => part.marks).filter(({ at }) => at >= from)),
+  };
 }
 
 /**
@@ -215,10 +253,19 @@ function together(marks) {
 
 /** What it means that nodes are not live. @param {Wrong} wrong @returns {Judged} */
 export function judgeNodes({ counts, of }) {
-  const [how, word] = counts.away ? /** @type {const} */ (["away", "unreachable"]) : /** @type {const} */ (["suspected", "suspected"]);
+  const [how, word] = counts.away
+    ? /** @type {const} */ (["away", "unreachable"])
+    : /** @type {const} */ (["suspected", "suspected"]);
   const number = counts[how];
   if (!number) return { level: "", texts: [] };
-  const names = number > 3 ? [] : [`${of(how).map((one) => one.name).join(", ")} ${word}`];
+  const names =
+    number > 3
+      ? []
+      : [
+          `${of(how)
+            .map((one) => one.name)
+            .join(", ")} ${word}`,
+        ];
   return { level: counts.away ? "alarm" : "warn", texts: [...names, `${figure(number)} ${word}`, word] };
 }
 

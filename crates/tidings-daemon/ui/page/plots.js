@@ -19,10 +19,12 @@ const LARGE = 5;
 const NAMED = 8;
 
 /** @param {number} ms */
-export const time = (ms) => (ms < 9.95 ? `${ms.toFixed(1)} ms` : ms < 9_950 ? `${figure(Math.round(ms))} ms` : `${(ms / 1000).toFixed(0)} s`);
+export const time = (ms) =>
+  ms < 9.95 ? `${ms.toFixed(1)} ms` : ms < 9_950 ? `${figure(Math.round(ms))} ms` : `${(ms / 1000).toFixed(0)} s`;
 
 /** The nodes that had it, the first one first. @param {Trace} trace */
-export const reached = (trace) => trace.nodes.flatMap((node) => (node.after_ms === undefined ? [] : [{ ...node, after: node.after_ms }]));
+export const reached = (trace) =>
+  trace.nodes.flatMap((node) => (node.after_ms === undefined ? [] : [{ ...node, after: node.after_ms }]));
 
 /**
  * The end of the time axis: a little after nearly all nodes had it.
@@ -64,7 +66,12 @@ function label(name, turn, radius, { note = "", isLined = false, letters }) {
   return h(
     "g",
     { key: `name ${name}` },
-    isLined ? h("path", { class: "hair", d: `M${nearX.toFixed(1)} ${nearY.toFixed(1)}L${x.toFixed(1)} ${y.toFixed(1)}H${far.toFixed(1)}` }) : null,
+    isLined
+      ? h("path", {
+          class: "hair",
+          d: `M${nearX.toFixed(1)} ${nearY.toFixed(1)}L${x.toFixed(1)} ${y.toFixed(1)}H${far.toFixed(1)}`,
+        })
+      : null,
     h("text", { ...text, y: y + 5, class: "strong" }, brief(name, letters)),
     note ? h("text", { ...text, y: y + 22 }, note) : null,
   );
@@ -74,7 +81,8 @@ function label(name, turn, radius, { note = "", isLined = false, letters }) {
 const lettersIn = (width) => (width < 500 ? 8 : 14);
 
 /** The radius that leaves room for names. @param {{width: number, height: number}} room @param {number} nodes */
-const radiusIn = ({ width, height }, nodes) => Math.max(40, Math.min(width / 2 - (width >= 500 ? 112 : nodes <= FEW ? 72 : 60), height / 2 - 44));
+const radiusIn = ({ width, height }, nodes) =>
+  Math.max(40, Math.min(width / 2 - (width >= 500 ? 112 : nodes <= FEW ? 72 : 60), height / 2 - 44));
 
 /**
  * The nodes before anything is written: none has it yet.
@@ -98,7 +106,14 @@ export function waiting(app, room) {
     h("circle", { class: "scale", r: radius }),
     h("circle", { r: 6 }),
     h("text", { class: "strong", y: 26, "text-anchor": "middle" }, brief(app.self, 16)),
-    order.map(({ name }, i) => (name === app.self ? null : [order.length > MANY ? null : seat(i), order.length > FEW ? null : label(name, i / order.length, radius, { letters: lettersIn(room.width) })])),
+    order.map(({ name }, i) =>
+      name === app.self
+        ? null
+        : [
+            order.length > MANY ? null : seat(i),
+            order.length > FEW ? null : label(name, i / order.length, radius, { letters: lettersIn(room.width) }),
+          ],
+    ),
   );
 }
 
@@ -132,10 +147,22 @@ export function shape(app, trace, box) {
     marks(most).map((ms, i, all) => {
       // Between two nodes, where no line of a single one runs.
       const [x, y] = point(0.5 / order.length, far(ms));
-      return h("text", { key: `time ${ms}`, class: "over", x, y: y + 4, "text-anchor": "middle" }, i === all.length - 1 ? `${figure(ms)} ms` : figure(ms));
+      return h(
+        "text",
+        { key: `time ${ms}`, class: "over", x, y: y + 4, "text-anchor": "middle" },
+        i === all.length - 1 ? `${figure(ms)} ms` : figure(ms),
+      );
     }),
-    order.length > FEW ? null : done.map(({ node, turn, x, y }) => label(node.name, turn, Math.max(Math.hypot(x, y), radius / 2), { letters })),
-    missing.map(({ node, turn }) => label(node.name, turn, radius, { note: node.after_ms === undefined ? "no answer" : time(node.after_ms), isLined: true, letters })),
+    order.length > FEW
+      ? null
+      : done.map(({ node, turn, x, y }) => label(node.name, turn, Math.max(Math.hypot(x, y), radius / 2), { letters })),
+    missing.map(({ node, turn }) =>
+      label(node.name, turn, radius, {
+        note: node.after_ms === undefined ? "no answer" : time(node.after_ms),
+        isLined: true,
+        letters,
+      }),
+    ),
     h("circle", { key: "writer", r: 6 }),
     h("text", { key: "owner", class: "strong over", y: 26, "text-anchor": "middle" }, brief(trace.owner, 16)),
   );
@@ -164,7 +191,11 @@ function whisker({ name, after_ms = 0, error_ms = 0 }, turn, far) {
   if (error_ms < LARGE) return null;
   const [x1, y1] = point(turn, far(Math.max(0, after_ms - error_ms)));
   const [x2, y2] = point(turn, far(after_ms + error_ms));
-  return h("path", { key: `error ${name}`, class: "hair", d: `M${x1.toFixed(1)} ${y1.toFixed(1)}L${x2.toFixed(1)} ${y2.toFixed(1)}` });
+  return h("path", {
+    key: `error ${name}`,
+    class: "hair",
+    d: `M${x1.toFixed(1)} ${y1.toFixed(1)}L${x2.toFixed(1)} ${y2.toFixed(1)}`,
+  });
 }
 
 /**
@@ -179,25 +210,51 @@ export function curve(trace, box) {
   const x = (/** @type {number} */ ms) => left + (Math.min(ms, most) / most) * (right - left);
   const y = (/** @type {number} */ nodes) => bottom - (nodes / all) * (bottom - top);
   const had = reached(trace).filter((node) => node.after <= now);
-  const steps = had.map((node, i) => `${i ? "H" : "M"}${x(node.after).toFixed(1)}${i ? "V" : " "}${y(i + 1).toFixed(1)}`).join("");
-  const line = (/** @type {"after_ms" | "least_ms" | "most_ms"} */ which) => trace.expected.map((at) => `${x(at[which]).toFixed(1)} ${y(at.nodes).toFixed(1)}`);
+  const steps = had
+    .map((node, i) => `${i ? "H" : "M"}${x(node.after).toFixed(1)}${i ? "V" : " "}${y(i + 1).toFixed(1)}`)
+    .join("");
+  const line = (/** @type {"after_ms" | "least_ms" | "most_ms"} */ which) =>
+    trace.expected.map((at) => `${x(at[which]).toFixed(1)} ${y(at.nodes).toFixed(1)}`);
   const levels = all > 3 ? [0, Math.round(all / 2), all] : [0, all];
   const ends = marks(most);
   const usual = trace.expected[Math.floor(trace.expected.length * 0.25)];
   const half = had[Math.floor(had.length * 0.62)];
   const named = (/** @type {string} */ name, /** @type {number} */ at, /** @type {number} */ level, /** @type {number} */ way) =>
-    h("g", { key: name }, h("path", { class: "hair", d: `M${x(at) + way * 4} ${y(level)}H${x(at) + way * 70}` }), h("text", { class: "strong", x: x(at) + way * 76, y: y(level) + 5, "text-anchor": way < 0 ? "end" : "start" }, name));
+    h(
+      "g",
+      { key: name },
+      h("path", { class: "hair", d: `M${x(at) + way * 4} ${y(level)}H${x(at) + way * 70}` }),
+      h("text", { class: "strong", x: x(at) + way * 76, y: y(level) + 5, "text-anchor": way < 0 ? "end" : "start" }, name),
+    );
   return plot(
     box,
     0,
     0,
     `${count(had.length, "node")} of ${figure(all)} had it after ${time(had[had.length - 1]?.after ?? 0)}`,
     h("text", { class: "strong", x: left, y: 14 }, "Nodes that have it"),
-    levels.map((level) => [h("path", { key: `level ${level}`, class: "scale", d: `M${left} ${y(level)}H${right}` }), h("text", { key: `nodes ${level}`, x: left - 10, y: y(level) + 5, "text-anchor": "end" }, figure(level))]),
-    [0, ...ends].map((ms, i) => h("text", { key: `time ${ms}`, x: x(ms), y: bottom + 22, "text-anchor": i ? "middle" : "start" }, i === ends.length ? `${figure(ms)} ms` : figure(ms))),
-    trace.expected.length ? [h("path", { key: "band", class: "band", d: `M${[...line("least_ms"), ...line("most_ms").reverse()].join("L")}Z` }), h("path", { key: "expected", class: "expected", d: `M${line("after_ms").join("L")}` })] : null,
+    levels.map((level) => [
+      h("path", { key: `level ${level}`, class: "scale", d: `M${left} ${y(level)}H${right}` }),
+      h("text", { key: `nodes ${level}`, x: left - 10, y: y(level) + 5, "text-anchor": "end" }, figure(level)),
+    ]),
+    [0, ...ends].map((ms, i) =>
+      h(
+        "text",
+        { key: `time ${ms}`, x: x(ms), y: bottom + 22, "text-anchor": i ? "middle" : "start" },
+        i === ends.length ? `${figure(ms)} ms` : figure(ms),
+      ),
+    ),
+    trace.expected.length
+      ? [
+          h("path", { key: "band", class: "band", d: `M${[...line("least_ms"), ...line("most_ms").reverse()].join("L")}Z` }),
+          h("path", { key: "expected", class: "expected", d: `M${line("after_ms").join("L")}` }),
+        ]
+      : null,
     steps ? h("path", { key: "measured", class: "measured", d: `${steps}H${x(now).toFixed(1)}` }) : null,
-    width > 500 && now >= most && half && x(half.after) > left + 190 ? named("measured", half.after, had.indexOf(half) + 1, -1) : null,
-    width > 500 && usual && all > FEW ? named("expected", usual.after_ms, usual.nodes, x(usual.after_ms) < right - 150 ? 1 : -1) : null,
+    width > 500 && now >= most && half && x(half.after) > left + 190
+      ? named("measured", half.after, had.indexOf(half) + 1, -1)
+      : null,
+    width > 500 && usual && all > FEW
+      ? named("expected", usual.after_ms, usual.nodes, x(usual.after_ms) < right - 150 ? 1 : -1)
+      : null,
   );
 }

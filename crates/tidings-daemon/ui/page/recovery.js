@@ -19,7 +19,12 @@ const HOUR = 3_600_000;
 /** The states that count as faults, the most severe first. */
 const FAULTS = ["unreachable", "suspected", "failing"];
 /** The ways in which a fault can end without a recovery. @type {Record<string, string>} */
-const REMOVALS = { departed: "left", forgotten: "was removed", deregistered: "was deregistered", maintenance: "went into maintenance" };
+const REMOVALS = {
+  departed: "left",
+  forgotten: "was removed",
+  deregistered: "was deregistered",
+  maintenance: "went into maintenance",
+};
 /** How long a starting agent takes to meet its peers, in milliseconds. */
 const STARTUP = 5_000;
 /** An instance is `failing` with this reason until its first check, which is no fault if the check passes promptly. */
@@ -42,7 +47,9 @@ export function describeRecovery({ timeline, now, self }) {
     // The changes that were dropped may have been failures.
     if (timeline.omitted) return "";
     const uptime = now - Date.parse(timeline.began);
-    return uptime < HOUR ? `Nothing has failed since ${brief(self)} started, ${ago(uptime)}.` : "Nothing has failed in the last hour.";
+    return uptime < HOUR
+      ? `Nothing has failed since ${brief(self)} started, ${ago(uptime)}.`
+      : "Nothing has failed in the last hour.";
   }
   // Suspicion usually precedes unreachability, so such a node is reported only once.
   const unreachable = new Set(outage.filter(({ state }) => state === "unreachable").map(({ change }) => change.node));
@@ -75,7 +82,9 @@ function findFaults({ changes, began }, now) {
     }
     // The instances of a node disappear with it, without changes of their own.
     const isNodeGone = change.service === undefined && state in REMOVALS;
-    const ended = isNodeGone ? [...open.values()].filter((fault) => fault.change.node === change.node) : [open.get(subjectOf(change))];
+    const ended = isNodeGone
+      ? [...open.values()].filter((fault) => fault.change.node === change.node)
+      : [open.get(subjectOf(change))];
     for (const fault of ended) {
       if (!fault) continue;
       Object.assign(fault, { to: at, outcome: state });
@@ -87,7 +96,9 @@ function findFaults({ changes, began }, now) {
       open.set(subjectOf(change), fault);
     }
   }
-  return faults.filter(({ change, from, to, outcome }) => change.reason !== UNCHECKED || (outcome !== null && to - (from ?? to) > FIRST_CHECK));
+  return faults.filter(
+    ({ change, from, to, outcome }) => change.reason !== UNCHECKED || (outcome !== null && to - (from ?? to) > FIRST_CHECK),
+  );
 }
 
 /**

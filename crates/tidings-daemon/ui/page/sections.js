@@ -38,10 +38,26 @@ export function sections(app, hour) {
     parts: group.instances.map((one) => ofInstance(hour, one, byNode.get(one.node))),
     to: address("services", group.name),
   }));
-  const places = zones(all).map((zone) => ({ ...zone, name: zone.name || "no zone", isChecked: true, note: noteOf(zone.nodes), suspected: countSuspected(zone.nodes), parts: zone.nodes.map((node) => ofNode(hour, node)), to: address("nodes", "", { find: zone.name }) }));
+  const places = zones(all).map((zone) => ({
+    ...zone,
+    name: zone.name || "no zone",
+    isChecked: true,
+    note: noteOf(zone.nodes),
+    suspected: countSuspected(zone.nodes),
+    parts: zone.nodes.map((node) => ofNode(hour, node)),
+    to: address("nodes", "", { find: zone.name }),
+  }));
   // Of a few nodes without zones, each has a row.
   const isPlain = places.length === 1 && places[0].name === "no zone";
-  const single = present.map((node) => ({ name: brief(node.name), level: node.level, parts: [ofNode(hour, node)], live: node.state === "unreachable" ? 0 : 1, isChecked: true, note: noteOf([node]), to: address("nodes", node.name) }));
+  const single = present.map((node) => ({
+    name: brief(node.name),
+    level: node.level,
+    parts: [ofNode(hour, node)],
+    live: node.state === "unreachable" ? 0 : 1,
+    isChecked: true,
+    note: noteOf([node]),
+    to: address("nodes", node.name),
+  }));
   const left = all.filter((node) => node.state === "departed").map((node) => ofNode(hour, node));
   const where = isPlain ? (present.length <= ROWS ? single : [{ ...places[0], name: "all", to: "#/nodes" }]) : places;
   where[where.length - 1].parts.push(...left.filter(({ steps }) => steps.length > 1));
@@ -71,7 +87,18 @@ function rows(hour, groups, judge, to) {
     const parts = some.flatMap((one) => one.parts);
     const live = some.reduce((all, one) => all + one.live, 0);
     const suspected = some.reduce((all, one) => all + (one.suspected ?? 0), 0);
-    return [row({ name: `${figure(some.length)} more`, level: worst(some), parts, live, suspected, isChecked: true, to, line: lineOf(hour, parts, judge) })];
+    return [
+      row({
+        name: `${figure(some.length)} more`,
+        level: worst(some),
+        parts,
+        live,
+        suspected,
+        isChecked: true,
+        to,
+        line: lineOf(hour, parts, judge),
+      }),
+    ];
   };
   return [...shown.map((one) => row(one)), ...share(busy.slice(shown.length)), ...share(calm)];
 }
@@ -88,7 +115,12 @@ function noteOf(nodes) {
 /** @param {Group & {line: import("./past.js").Line}} group @returns {Row} */
 function row({ name, level, parts, live, suspected = 0, isChecked, note, to, line }) {
   const present = parts.filter(({ steps }) => steps[steps.length - 1].how !== "absent").length;
-  const said = !isChecked && live === present ? count(present, "instance") : live === present && note ? note : `${figure(live - suspected)} of ${figure(present)} live`;
+  const said =
+    !isChecked && live === present
+      ? count(present, "instance")
+      : live === present && note
+        ? note
+        : `${figure(live - suspected)} of ${figure(present)} live`;
   return { name, level, state: level || (isChecked ? "live" : "unchecked"), count: said, to, line };
 }
 
@@ -96,7 +128,14 @@ function row({ name, level, parts, live, suspected = 0, isChecked, note, to, lin
 function lone(app, hour, node) {
   const began = Date.parse(app.timeline?.began ?? "") || null;
   const line = lineOf(hour, [ofNode(hour, node)], judgeNodes);
-  return { name: brief(node.name), level: "", state: "live", count: began === null ? "live" : `live for ${span(app.now - began)}`, to: address("nodes", node.name), line };
+  return {
+    name: brief(node.name),
+    level: "",
+    state: "live",
+    count: began === null ? "live" : `live for ${span(app.now - began)}`,
+    to: address("nodes", node.name),
+    line,
+  };
 }
 
 /** @param {App} app @param {Hour} hour @returns {Section[]} */
@@ -107,7 +146,13 @@ function seeds({ status }, hour) {
     const level = /** @type {import("./cluster.js").Level} */ (answered ? "" : "alarm");
     const texts = [`${count(attempts, "attempt")}, no answer`, "no answer"];
     const blocks = answered ? [] : [{ from: hour.began, to: hour.to, level, texts }];
-    return { name, level, state: level || "live", count: answered ? "answered" : "no answer", line: { from: hour.began, blocks, marks: [] } };
+    return {
+      name,
+      level,
+      state: level || "live",
+      count: answered ? "answered" : "no answer",
+      line: { from: hour.began, blocks, marks: [] },
+    };
   });
   return rows.length ? [{ name: "Seeds", rows }] : [];
 }

@@ -116,11 +116,13 @@ function rank(all) {
   /** @type {Map<string, number>} */
   const seen = new Map();
   const byVersion = [...all].sort((a, b) => b.version - a.version);
-  return new Map(byVersion.map((entry) => {
-    const later = seen.get(entry.owner) ?? 0;
-    seen.set(entry.owner, later + 1);
-    return [entry, later];
-  }));
+  return new Map(
+    byVersion.map((entry) => {
+      const later = seen.get(entry.owner) ?? 0;
+      seen.set(entry.owner, later + 1);
+      return [entry, later];
+    }),
+  );
 }
 
 /**

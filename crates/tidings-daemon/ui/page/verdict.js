@@ -50,7 +50,9 @@ const BUTTONS = 3;
 /** @param {Known} known @returns {Verdict} */
 export function verdict(known) {
   const facts = factsOf(known);
-  const found = [noAnswer, noSeed, unreachable, withoutInstance, failing, suspected, unanswered, late, warnings].flatMap((find) => find(facts) ?? []);
+  const found = [noAnswer, noSeed, unreachable, withoutInstance, failing, suspected, unanswered, late, warnings].flatMap(
+    (find) => find(facts) ?? [],
+  );
   const [first, ...rest] = found.length ? found : [alone(facts) ?? calm(facts)];
   const second = first.isWhole ? undefined : rest.find((one) => one.level === "alarm" && first.level === "alarm");
   const headline = [{ text: first.text, level: first.level }];
@@ -81,7 +83,9 @@ function noAnswer({ known: { link, self, now, ahead = 0, reconnect } }) {
     level: "alarm",
     isWhole: true,
     say: [
-      heard === null ? "This page can't reach its agent." : `What you see is from ${clock(heard, now)}, ${span(now - heard)} ago, and may have changed.`,
+      heard === null
+        ? "This page can't reach its agent."
+        : `What you see is from ${clock(heard, now)}, ${span(now - heard)} ago, and may have changed.`,
       wait > 0 ? `Trying again in ${wait} s.` : "Trying again.",
       "If the agent was stopped, start it again: the page goes on by itself.",
     ],
@@ -97,15 +101,29 @@ function suspected(facts) {
   const names = some.map((node) => brief(node.name));
   const [first] = some;
   const rest = all.length - some.length;
-  const text = some.length > 2 ? `${figure(some.length)} nodes are suspected.` : `${list(names)} ${some.length === 1 ? "is" : "are"} suspected.`;
+  const text =
+    some.length > 2
+      ? `${figure(some.length)} nodes are suspected.`
+      : `${list(names)} ${some.length === 1 ? "is" : "are"} suspected.`;
   const isMost = some.length >= rest;
   return {
     text,
     short: `${figure(some.length)} suspected`,
     level: "warn",
     also: rest > 1 ? `The other ${figure(rest)} nodes are live.` : undefined,
-    say: some.length === 1 ? probes(known, first.name) : [`${list(names, 4)} did not answer.`, isMost ? "That is half of the nodes or more: perhaps it is this machine or its network." : ""],
-    actions: [{ label: some.length === 1 ? `Open ${names[0]}` : "Show them", to: some.length === 1 ? `#/nodes/${encodeURIComponent(first.name)}` : "#/nodes?state=suspected" }],
+    say:
+      some.length === 1
+        ? probes(known, first.name)
+        : [
+            `${list(names, 4)} did not answer.`,
+            isMost ? "That is half of the nodes or more: perhaps it is this machine or its network." : "",
+          ],
+    actions: [
+      {
+        label: some.length === 1 ? `Open ${names[0]}` : "Show them",
+        to: some.length === 1 ? `#/nodes/${encodeURIComponent(first.name)}` : "#/nodes?state=suspected",
+      },
+    ],
     began: Date.parse(known.members.get(first.name)?.suspected_since ?? "") || null,
   };
 }
@@ -116,14 +134,22 @@ function suspected(facts) {
  * @returns {Finding | null}
  */
 function unanswered(facts) {
-  const { known: { self, status }, live } = facts;
+  const {
+    known: { self, status },
+    live,
+  } = facts;
   const isLive = (/** @type {string} */ name) => live.some((node) => node.name === name && node.state === "live");
-  const some = /** @type {{name: string, answers: number, since: string}[]} */ (status?.unanswered ?? []).filter((one) => isLive(one.name));
+  const some = /** @type {{name: string, answers: number, since: string}[]} */ (status?.unanswered ?? []).filter((one) =>
+    isLive(one.name),
+  );
   if (!some.length || warned(facts).some((text) => text.includes("not answer this node"))) return null;
   const [first] = some;
   const names = some.map((one) => brief(one.name));
   return {
-    text: some.length === 1 ? `${figure(first.answers)} answers in a row from ${names[0]} did not arrive.` : `The last answers of ${figure(some.length)} nodes did not arrive.`,
+    text:
+      some.length === 1
+        ? `${figure(first.answers)} answers in a row from ${names[0]} did not arrive.`
+        : `The last answers of ${figure(some.length)} nodes did not arrive.`,
     short: "answers missing",
     level: "warn",
     also: `Others reach ${some.length === 1 ? "it" : "them"}.`,
@@ -138,10 +164,19 @@ function late(facts) {
   if (!some.length) return null;
   const [first] = some;
   const lacks = Object.entries(facts.known.views?.nodes.get(first.name)?.behind ?? {}).sort(([, a], [, b]) => b - a);
-  const text = some.length === 1 ? `${brief(first.name)} is ${count(first.behind, "write")} behind.` : `${figure(some.length)} nodes are behind.`;
+  const text =
+    some.length === 1
+      ? `${brief(first.name)} is ${count(first.behind, "write")} behind.`
+      : `${figure(some.length)} nodes are behind.`;
   const [[owner, number] = ["", 0], ...others] = lacks;
   const most = `${some.length === 1 ? "It" : brief(first.name)} lacks ${list([`${count(number, "write")} of ${brief(owner)}`, ...others.map(([name, own]) => `${figure(own)} of ${brief(name)}`)])}.`;
-  return { text, short: `${figure(some.length)} behind`, level: "warn", say: lacks.length ? [most] : [], actions: [{ label: "Show who is behind", to: "#/lag" }] };
+  return {
+    text,
+    short: `${figure(some.length)} behind`,
+    level: "warn",
+    say: lacks.length ? [most] : [],
+    actions: [{ label: "Show who is behind", to: "#/lag" }],
+  };
 }
 
 /** What the agent warns of, without what is said in another way. @param {Facts} facts @returns {string[]} */
@@ -174,7 +209,8 @@ function calm(facts) {
   const resting = instances.filter((one) => one.health === "maintenance");
   const rest = instances.length - resting.length;
   const verb = instances.every((one) => one.checked) ? (rest === 1 ? "passes" : "pass") : rest === 1 ? "is live" : "are live";
-  const all = (/** @type {number} */ number, /** @type {string} */ what) => (number === 1 ? `The only ${what}` : number === 2 ? `Both ${what}s` : `All ${figure(number)} ${what}s`);
+  const all = (/** @type {number} */ number, /** @type {string} */ what) =>
+    number === 1 ? `The only ${what}` : number === 2 ? `Both ${what}s` : `All ${figure(number)} ${what}s`;
   const which = resting.length ? count(rest, "instance") : all(rest, "instance");
   const back = live.filter((node) => node.isCatchingUp).map((node) => brief(node.name));
   const older = live.filter((node) => known.views?.nodes.get(node.name)?.state === "older").length;

@@ -84,11 +84,13 @@ export function behind(views, state) {
 export function confirm(had, views, state) {
   const ids = new Set(state.circles.map((circle) => circle.id));
   for (const id of had.keys()) if (!ids.has(id)) had.delete(id);
-  const top = new Map([...state.scene.keys].map(([owner, keys]) => {
-    const versions = [...keys.values()].map((entry) => entry.version);
-    const recent = (state.recent.get(owner) ?? []).map(([version]) => version);
-    return [owner, [...versions, ...recent].reduce((most, version) => Math.max(most, version), 0)];
-  }));
+  const top = new Map(
+    [...state.scene.keys].map(([owner, keys]) => {
+      const versions = [...keys.values()].map((entry) => entry.version);
+      const recent = (state.recent.get(owner) ?? []).map(([version]) => version);
+      return [owner, [...versions, ...recent].reduce((most, version) => Math.max(most, version), 0)];
+    }),
+  );
   for (const circle of state.circles) {
     const names = had.get(circle.id) ?? new Set();
     had.set(circle.id, names);

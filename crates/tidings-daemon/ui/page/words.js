@@ -27,7 +27,12 @@ export function span(ms) {
   const seconds = Math.max(0, ms) / 1000;
   if (seconds < 0.95) return `${(Math.ceil(seconds * 10) / 10).toFixed(1)} s`;
   if (seconds < 60) return `${Math.round(seconds)} s`;
-  const units = /** @type {[string, number][]} */ ([["d", 86_400], ["h", 3_600], ["min", 60], ["s", 1]]);
+  const units = /** @type {[string, number][]} */ ([
+    ["d", 86_400],
+    ["h", 3_600],
+    ["min", 60],
+    ["s", 1],
+  ]);
   const first = units.findIndex(([, size]) => seconds >= size);
   const [[large, size], [small, part]] = [units[first], units[first + 1]];
   const whole = Math.floor(seconds / size);
@@ -98,7 +103,9 @@ let domain = "";
  * @param {string[]} names
  */
 export function compare(names) {
-  const ends = new Set(names.flatMap((name) => (name.includes(".") && /[a-z]/i.test(name) ? [name.slice(name.indexOf("."))] : [])));
+  const ends = new Set(
+    names.flatMap((name) => (name.includes(".") && /[a-z]/i.test(name) ? [name.slice(name.indexOf("."))] : [])),
+  );
   const [end] = ends;
   const isOwn = ends.size === 1 && new Set(names.map((name) => cut(name, end))).size === names.length;
   domain = isOwn && names.length > 1 ? end : "";

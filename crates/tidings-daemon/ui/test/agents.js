@@ -49,7 +49,11 @@ export async function pageOf(answer) {
 export async function start(name, { seed, api = "127.0.0.1:0", interval = "100ms", args = [] } = {}) {
   const others = seed ? ["--seed", seed.gossip] : [];
   const env = { PATH: process.env.PATH, TIDINGS_CLUSTER: `page ${process.pid}`, TIDINGS_LOG: "error" };
-  const child = spawn(PROGRAM, ["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api, "--interval", interval, ...others, ...args], { env, stdio: ["ignore", "pipe", "inherit"] });
+  const child = spawn(
+    PROGRAM,
+    ["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api, "--interval", interval, ...others, ...args],
+    { env, stdio: ["ignore", "pipe", "inherit"] },
+  );
   const ended = once(child, "exit");
   // Also where a test or a picture breaks off.
   process.once("exit", () => child.kill("SIGKILL"));
@@ -84,7 +88,10 @@ export async function cluster(number) {
 
 /** Starts the demo with a short story, after which its cluster runs on. Returns once its page is served. */
 export async function demo() {
-  const child = spawn(PROGRAM, ["demo", "--stay", "--seconds", "10"], { env: { PATH: process.env.PATH }, stdio: ["ignore", "pipe", "inherit"] });
+  const child = spawn(PROGRAM, ["demo", "--stay", "--seconds", "10"], {
+    env: { PATH: process.env.PATH },
+    stdio: ["ignore", "pipe", "inherit"],
+  });
   const ended = once(child, "exit");
   process.once("exit", () => child.kill("SIGKILL"));
   ends.push(async () => {
@@ -153,6 +160,8 @@ export const sees = (page, text) => page.getByText(text).first().waitFor();
  */
 export async function faults(page) {
   await page.evaluate(await readFile(new URL("node_modules/axe-core/axe.min.js", import.meta.url), "utf8"));
-  const found = /** @type {{violations: {id: string, nodes: {html: string, failureSummary: string}[]}[]}} */ (await page.evaluate("axe.run()"));
+  const found = /** @type {{violations: {id: string, nodes: {html: string, failureSummary: string}[]}[]}} */ (
+    await page.evaluate("axe.run()")
+  );
   return found.violations.flatMap(({ id, nodes }) => nodes.map((node) => `${id}: ${node.html}: ${node.failureSummary}`));
 }

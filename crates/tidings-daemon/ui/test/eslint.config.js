@@ -14,7 +14,11 @@ export default [
       "no-implied-eval": "error",
       "no-var": "error",
       "prefer-const": "error",
-      "no-restricted-properties": ["error", ...MARKUP.map((property) => ({ property })), { object: "document", property: "write" }],
+      "no-restricted-properties": [
+        "error",
+        ...MARKUP.map((property) => ({ property })),
+        { object: "document", property: "write" },
+      ],
       "max-lines-per-function": ["error", { max: 70, skipComments: true }],
     },
   },

@@ -49,7 +49,8 @@ const ENTRIES = [
 ];
 
 /** @param {number} nodes */
-const names = (nodes) => Array.from({ length: nodes }, (_, i) => `${KINDS[i % KINDS.length]}-${Math.floor(i / KINDS.length) + 1}`);
+const names = (nodes) =>
+  Array.from({ length: nodes }, (_, i) => `${KINDS[i % KINDS.length]}-${Math.floor(i / KINDS.length) + 1}`);
 
 /**
  * The zone of each node.
@@ -57,15 +58,30 @@ const names = (nodes) => Array.from({ length: nodes }, (_, i) => `${KINDS[i % KI
  * @param {Record<string, string[]>} [zones]
  */
 function zoned(all, zones) {
-  const by = new Map(Object.entries(zones ?? {}).flatMap(([zone, own]) => own.map((name) => /** @type {const} */ ([name, zone]))));
+  const by = new Map(
+    Object.entries(zones ?? {}).flatMap(([zone, own]) => own.map((name) => /** @type {const} */ ([name, zone]))),
+  );
   const many = all.length > 200 ? 12 : all.length > 12 ? 3 : 2;
-  return (/** @type {string} */ name) => by.get(name) ?? `zone ${"abcdefghijkl"[Math.floor((all.indexOf(name) * many) / all.length)]}`;
+  return (/** @type {string} */ name) =>
+    by.get(name) ?? `zone ${"abcdefghijkl"[Math.floor((all.indexOf(name) * many) / all.length)]}`;
 }
 
 /** @param {Plan} plan @returns {Cluster} */
 function complete({ nodes, zones, ...plan }) {
   const all = typeof nodes === "number" ? names(nodes) : nodes;
-  const none = { lost: [], left: [], suspected: [], behind: {}, services: {}, failing: {}, maintenance: [], unchecked: [], changes: [], seeds: [], warnings: [] };
+  const none = {
+    lost: [],
+    left: [],
+    suspected: [],
+    behind: {},
+    services: {},
+    failing: {},
+    maintenance: [],
+    unchecked: [],
+    changes: [],
+    seeds: [],
+    warnings: [],
+  };
   const times = { lostFor: 14_000, failingFor: 14_000, startedFor: 3 * DAY, rate: 0 };
   const cluster = { ...none, ...times, isOlder: false, ...plan, all, began: Date.now(), zoneOf: zoned(all, zones) };
   return { ...cluster, entries: written(cluster) };
@@ -81,7 +97,14 @@ function written({ all, left, began, lostFor, startedFor }) {
   return Array.from({ length: all.length > 1 ? 40 : 0 }, (_, i) => {
     const [key, value] = ENTRIES[i % ENTRIES.length];
     const at = new Date(began - lostFor - (40 - i) * 7 * 60_000).toISOString();
-    return { owner: owners[i % owners.length], key, value, version: Math.floor(i / owners.length) + 1, generation: began - startedFor, at };
+    return {
+      owner: owners[i % owners.length],
+      key,
+      value,
+      version: Math.floor(i / owners.length) + 1,
+      generation: began - startedFor,
+      at,
+    };
   });
 }
 
@@ -114,7 +137,8 @@ export function invent(plan) {
       const type = lost.includes(node) ? "unreachable" : left.includes(node) ? "departed" : "live";
       reader.write(data({ type: "joined", node }) + data({ type, node }));
     }
-    for (const { owner: node, ...entry } of entries) reader.write(data({ type: "set", node, ...entry, at: new Date().toISOString() }));
+    for (const { owner: node, ...entry } of entries)
+      reader.write(data({ type: "set", node, ...entry, at: new Date().toISOString() }));
     reader.write(data({ type: "synced", node: all[0] }));
     readers.add(reader);
     reader.on("close", () => readers.delete(reader));
@@ -130,7 +154,9 @@ export function invent(plan) {
     const path = decodeURIComponent(url.pathname);
     const isKnown = path in answers;
     response.writeHead(isKnown ? 200 : 404, { "content-type": "application/json" });
-    response.end(JSON.stringify(isKnown ? answers[path](url) : { type: "urn:tidings:problem:no-such-route", detail: "there is none" }));
+    response.end(
+      JSON.stringify(isKnown ? answers[path](url) : { type: "urn:tidings:problem:no-such-route", detail: "there is none" }),
+    );
   }
   return { answer, write, all };
 }

@@ -20,15 +20,55 @@ export const NOW = Date.parse("2026-01-01T00:01:00Z");
  */
 export function known(states, { views, zones = {}, services = [], status = {}, members = {}, isOlder = false } = {}) {
   const state = begin();
-  const event = (/** @type {object} */ fields, at = NOW - 60_000) => ({ type: "", node: "a", generation: 1, at: new Date(at).toISOString(), ...fields });
+  const event = (/** @type {object} */ fields, at = NOW - 60_000) => ({
+    type: "",
+    node: "a",
+    generation: 1,
+    at: new Date(at).toISOString(),
+    ...fields,
+  });
   const names = Object.keys(states);
-  take(state, [...names.map((node) => event({ type: "live", node })), event({ type: "set", key: "k", version: 5, value: "" }), event({ type: "synced", node: names[0] })]);
-  names.forEach((node, i) => ["unreachable", "departed"].includes(states[node]) && take(state, [event({ type: states[node], node }, NOW - 20_000 + i * 1_000)]));
-  const member = (/** @type {string} */ name, /** @type {number} */ i) => ({ name, address: `10.0.0.${i + 1}:8434`, answers: states[name] === "live", zone: zones[name] ?? null, ...members[name] });
-  const answers = views ?? names.slice(1).filter((name) => states[name] === "live").map((name) => ({ name, state: /** @type {const} */ ("answered"), behind: {}, not_live: Object.fromEntries(names.filter((one) => states[one] === "unreachable").map((one) => [one, "unreachable"])) }));
+  take(state, [
+    ...names.map((node) => event({ type: "live", node })),
+    event({ type: "set", key: "k", version: 5, value: "" }),
+    event({ type: "synced", node: names[0] }),
+  ]);
+  names.forEach(
+    (node, i) =>
+      ["unreachable", "departed"].includes(states[node]) &&
+      take(state, [event({ type: states[node], node }, NOW - 20_000 + i * 1_000)]),
+  );
+  const member = (/** @type {string} */ name, /** @type {number} */ i) => ({
+    name,
+    address: `10.0.0.${i + 1}:8434`,
+    answers: states[name] === "live",
+    zone: zones[name] ?? null,
+    ...members[name],
+  });
+  const answers =
+    views ??
+    names
+      .slice(1)
+      .filter((name) => states[name] === "live")
+      .map((name) => ({
+        name,
+        state: /** @type {const} */ ("answered"),
+        behind: {},
+        not_live: Object.fromEntries(names.filter((one) => states[one] === "unreachable").map((one) => [one, "unreachable"])),
+      }));
   const instances = services.map((said) => {
     const [service, node, health = "passing", reason] = said.split(" ");
-    return /** @type {any} */ ({ service, node, id: "1", health, reason, live: health === "passing" && states[node] === "live", zone: zones[node] ?? null, checked: true, tags: {} });
+    return /** @type {any} */ ({
+      service,
+      node,
+      id: "1",
+      health,
+      reason,
+      live: health === "passing" && states[node] === "live",
+      zone: zones[node] ?? null,
+      checked: true,
+      tags: {},
+    });
   });
   return {
     state,

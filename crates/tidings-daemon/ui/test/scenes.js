@@ -20,7 +20,15 @@ const SEVEN = {
   rate: 41,
   changes: [
     { ago: 42.6 * MINUTE, node: "api-7", state: "restarted", was: "live" },
-    { ago: 42.6 * MINUTE, node: "api-7", service: "web", id: "1", health: "failing", was: "passing", reason: "connection refused" },
+    {
+      ago: 42.6 * MINUTE,
+      node: "api-7",
+      service: "web",
+      id: "1",
+      health: "failing",
+      was: "passing",
+      reason: "connection refused",
+    },
     { ago: 41.9 * MINUTE, node: "api-7", service: "web", id: "1", health: "passing", was: "failing" },
   ],
 };
@@ -33,16 +41,31 @@ const REGISTERED = [{ ago: 24 * MINUTE, node: "api-6", service: "pay", id: "1", 
 const KINDS = ["api", "cache", "db", "search", "web"];
 const SITES = ["ams", "fra", "nyc"];
 const of = (/** @type {string[]} */ kinds, to = 12, from = 1) => kinds.flatMap((kind) => named(kind, to, from));
-const RACKS = { "rack 1": ["db-1", "db-2", "web-1", "web-2", "web-3"], "rack 2": ["db-3", "db-4", "db-5", "web-4", "web-5", "web-6", "web-7"] };
-const LARGE = Object.fromEntries(SITES.flatMap((site) => named(site, 4).map((zone) => [zone, named(zone, site === "ams" ? 84 : 83)])));
+const RACKS = {
+  "rack 1": ["db-1", "db-2", "web-1", "web-2", "web-3"],
+  "rack 2": ["db-3", "db-4", "db-5", "web-4", "web-5", "web-6", "web-7"],
+};
+const LARGE = Object.fromEntries(
+  SITES.flatMap((site) => named(site, 4).map((zone) => [zone, named(zone, site === "ams" ? 84 : 83)])),
+);
 
 /** @type {Record<string, Plan>} */
 export const SCENES = {
   well: { ...SEVEN, changes: [...SEVEN.changes, ...MAINTENANCE] },
   crash: { ...SEVEN, lost: ["api-3", "api-5", "api-6"], lostFor: 11.2 * MINUTE },
   one: { ...SEVEN, lost: ["api-6"] },
-  service: { ...SEVEN, changes: [...SEVEN.changes, ...REGISTERED], failing: { "pay api-6": "503 Service Unavailable\n\ndb: too many connections (100 of 100)" }, failingFor: 17.2 * MINUTE },
-  seed: { nodes: ["api-4"], startedFor: 38_000, seeds: [{ address: "10.0.0.70:8434", attempts: 38, source: "`seed` in /etc/tidings/agent.toml, line 4" }], warnings: ["no seed has answered: 10.0.0.70:8434 never answered: check that it runs"] },
+  service: {
+    ...SEVEN,
+    changes: [...SEVEN.changes, ...REGISTERED],
+    failing: { "pay api-6": "503 Service Unavailable\n\ndb: too many connections (100 of 100)" },
+    failingFor: 17.2 * MINUTE,
+  },
+  seed: {
+    nodes: ["api-4"],
+    startedFor: 38_000,
+    seeds: [{ address: "10.0.0.70:8434", attempts: 38, source: "`seed` in /etc/tidings/agent.toml, line 4" }],
+    warnings: ["no seed has answered: 10.0.0.70:8434 never answered: check that it runs"],
+  },
   alone: { nodes: ["api-1"], startedFor: 38_000 },
   split: {
     nodes: Object.values(RACKS).flat(),
@@ -58,7 +81,18 @@ export const SCENES = {
     left: ["cache-13"],
     lost: of(KINDS, 12, 9),
     lostFor: 9.3 * MINUTE,
-    services: { api: of(["api", "web"]), auth: named("api", 4), billing: named("db", 3), cache: of(["cache", "search"]), pay: ["api-1", "api-2", "api-5", "api-6", "api-9", "api-10"], queue: named("db", 5), search: named("search", 12, 9), thumbs: named("web", 8, 5), vault: named("db", 7, 5), web: of(["web", "db"]) },
+    services: {
+      api: of(["api", "web"]),
+      auth: named("api", 4),
+      billing: named("db", 3),
+      cache: of(["cache", "search"]),
+      pay: ["api-1", "api-2", "api-5", "api-6", "api-9", "api-10"],
+      queue: named("db", 5),
+      search: named("search", 12, 9),
+      thumbs: named("web", 8, 5),
+      vault: named("db", 7, 5),
+      web: of(["web", "db"]),
+    },
     changes: [
       { ago: 51 * MINUTE, node: "web-4", state: "restarted", was: "live" },
       { ago: 33 * MINUTE, node: "api-6", service: "pay", id: "1", health: "failing", was: "passing", reason: "timeout" },
@@ -67,16 +101,30 @@ export const SCENES = {
     ],
     rate: 60,
   },
-  suspected: { nodes: named("api", 3), services: { pay: ["api-1", "api-2"], web: named("api", 3) }, suspected: ["api-3"], rate: 3 },
+  suspected: {
+    nodes: named("api", 3),
+    services: { pay: ["api-1", "api-2"], web: named("api", 3) },
+    suspected: ["api-3"],
+    rate: 3,
+  },
   behind: { ...SEVEN, behind: { "api-4": { "api-2": 198, "api-1": 12, "api-7": 4 } }, rate: 1 },
   thousand: {
-    nodes: ["ams-1-7", ...Object.values(LARGE).flat().filter((name) => name !== "ams-1-7")],
+    nodes: [
+      "ams-1-7",
+      ...Object.values(LARGE)
+        .flat()
+        .filter((name) => name !== "ams-1-7"),
+    ],
     zones: LARGE,
     lost: ["ams-3-53", ...named("fra-2", 64, 41)],
     lostFor: 9.3 * MINUTE,
     suspected: ["nyc-1-18"],
     left: ["nyc-4-70"],
-    services: { db: named("nyc-1", 40), search: named("fra-2", 50, 31), web: Object.values(LARGE).flatMap((zone) => zone.slice(0, 20)) },
+    services: {
+      db: named("nyc-1", 40),
+      search: named("fra-2", 50, 31),
+      web: Object.values(LARGE).flatMap((zone) => zone.slice(0, 20)),
+    },
     rate: 200,
   },
 };

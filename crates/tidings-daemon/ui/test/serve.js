@@ -63,7 +63,11 @@ export async function serve(answer, port = 0) {
     const name = path === "/" ? "index.html" : path.replace("/ui/RELEASE/", "");
     const text = await readFile(new URL(name, FOLDER)).catch(() => null);
     const type = TYPES[extname(name)] ?? "text/html";
-    to.writeHead(text ? 200 : 404, { "content-type": `${type}; charset=utf-8`, "content-security-policy": POLICY, "cache-control": "no-store" });
+    to.writeHead(text ? 200 : 404, {
+      "content-type": `${type}; charset=utf-8`,
+      "content-security-policy": POLICY,
+      "cache-control": "no-store",
+    });
     to.end(text);
   });
   await new Promise((resolve) => server.listen(port, "127.0.0.1", () => resolve(undefined)));

@@ -43,10 +43,28 @@ export function show(app) {
   return [
     title(headline(behind, mute, agree)),
     said(app, behind),
-    behind.length || mute.length ? missing(app, behind, mute, agree) : h("p", null, "Each has all writes that are older than 2 s."),
-    differ.length ? disagreement(app, differ) : present.length > 1 ? h("p", { class: "soft" }, describeAgreement(present.length - mute.length, mute.length)) : null,
+    behind.length || mute.length
+      ? missing(app, behind, mute, agree)
+      : h("p", null, "Each has all writes that are older than 2 s."),
+    differ.length
+      ? disagreement(app, differ)
+      : present.length > 1
+        ? h("p", { class: "soft" }, describeAgreement(present.length - mute.length, mute.length))
+        : null,
     pairs.length && present.length >= MANY
-      ? [h("h2", null, "Who lacks writes of whom"), h("p", { class: "soft" }, "A row is what one node has, and a column what one wrote. A square lacks writes, and a large one lacks many."), sheet(app, present.map((node) => node.name), pairs)]
+      ? [
+          h("h2", null, "Who lacks writes of whom"),
+          h(
+            "p",
+            { class: "soft" },
+            "A row is what one node has, and a column what one wrote. A square lacks writes, and a large one lacks many.",
+          ),
+          sheet(
+            app,
+            present.map((node) => node.name),
+            pairs,
+          ),
+        ]
       : null,
   ];
 }
@@ -62,7 +80,10 @@ function said(app, behind) {
   if (memo.name !== (first?.name ?? "")) Object.assign(memo, { name: first?.name ?? "", since: app.now });
   if (!first) return null;
   const [[owner, writes]] = first.owners;
-  const most = first.owners.length > 1 || behind.length > 1 ? `${brief(first.name)} is furthest behind on ${brief(owner)}, by ${count(writes, "write")}.` : `All of them are of ${brief(owner)}.`;
+  const most =
+    first.owners.length > 1 || behind.length > 1
+      ? `${brief(first.name)} is furthest behind on ${brief(owner)}, by ${count(writes, "write")}.`
+      : `All of them are of ${brief(owner)}.`;
   return h("p", null, most, app.now - memo.since > LONG ? " That lasts: look at its load, and at lost datagrams." : "");
 }
 
@@ -75,17 +96,51 @@ function said(app, behind) {
 function missing(app, behind, mute, agree) {
   const isSmall = isNarrow(app);
   /** @type {(key: string, cells: Part[]) => Line} */
-  const line = (key, cells) => ({ key, cells: () => (isSmall ? [cells[0], cells[1]] : cells).map((cell, i) => h("td", { key: i }, cell)) });
+  const line = (key, cells) => ({
+    key,
+    cells: () => (isSmall ? [cells[0], cells[1]] : cells).map((cell, i) => h("td", { key: i }, cell)),
+  });
   const shown = mute.filter(({ name }) => !behind.some((one) => one.name === name));
   const lines = [
-    ...behind.map((one) => line(one.name, [[sign("behind"), link(one.name)], plate("warn", count(one.writes, "write")), owners(one), oldest(one)])),
+    ...behind.map((one) =>
+      line(one.name, [[sign("behind"), link(one.name)], plate("warn", count(one.writes, "write")), owners(one), oldest(one)]),
+    ),
     ...(shown.length > ROWS
-      ? groups(shown, (one) => one.state).map(([state, all]) => line(state, [[sign(state), count(all.length, "node")], isSmall ? state : "not known", `${state === "silent" ? "no answer" : state}: ${list(all.map(({ name }) => brief(name)), NAMED)}`, ""]))
+      ? groups(shown, (one) => one.state).map(([state, all]) =>
+          line(state, [
+            [sign(state), count(all.length, "node")],
+            isSmall ? state : "not known",
+            `${state === "silent" ? "no answer" : state}: ${list(
+              all.map(({ name }) => brief(name)),
+              NAMED,
+            )}`,
+            "",
+          ]),
+        )
       : shown.map(({ name, state, why }) => line(name, [[sign(state), link(name)], isSmall ? why : "not known", why, ""]))),
-    ...(agree ? [line("agree", [[sign("live"), behind.length || shown.length ? `${figure(agree)} more` : figure(agree)], "nothing", "", ""])] : []),
+    ...(agree
+      ? [
+          line("agree", [
+            [sign("live"), behind.length || shown.length ? `${figure(agree)} more` : figure(agree)],
+            "nothing",
+            "",
+            "",
+          ]),
+        ]
+      : []),
   ];
   const titles = ["Node", "Behind", "On the writes of", "Oldest missing write"];
-  return h("div", { class: "narrow" }, table(app, { id: "behind", label: "Nodes that are behind", head: heads(...(isSmall ? titles.slice(0, 2) : titles)), widths: isSmall ? undefined : [17, 17, 44, 22], lines }));
+  return h(
+    "div",
+    { class: "narrow" },
+    table(app, {
+      id: "behind",
+      label: "Nodes that are behind",
+      head: heads(...(isSmall ? titles.slice(0, 2) : titles)),
+      widths: isSmall ? undefined : [17, 17, 44, 22],
+      lines,
+    }),
+  );
 }
 
 /**
@@ -93,15 +148,30 @@ function missing(app, behind, mute, agree) {
  * @param {import("../tables/lag.js").Disputed[]} differ
  */
 function disagreement(app, differ) {
-  const names = (/** @type {string[]} */ all) => list(all.map((name) => brief(name)), 6);
-  const lines = differ.map(({ name, lost, live }) => ({ key: name, cells: () => [h("td", null, link(name)), h("td", null, names(lost)), h("td", null, names(live))] }));
+  const names = (/** @type {string[]} */ all) =>
+    list(
+      all.map((name) => brief(name)),
+      6,
+    );
+  const lines = differ.map(({ name, lost, live }) => ({
+    key: name,
+    cells: () => [h("td", null, link(name)), h("td", null, names(lost)), h("td", null, names(live))],
+  }));
   const [{ name, lost }] = differ;
   const who = lost.length === 1 ? brief(lost[0]) : `the other ${figure(lost.length)}`;
   return h(
     "div",
     { class: "narrow" },
     h("h2", null, "Nodes that others disagree about"),
-    table(app, { id: "disputed", label: "Nodes that others disagree about", head: heads("Node", "Seen as unreachable by", "Seen as live by"), widths: isNarrow(app) ? undefined : [17, 50, 33], lines }),
-    differ.length === 1 ? h("p", { class: "soft" }, `If that lasts, ${brief(name)} runs, and the network between it and ${who} is at fault.`) : null,
+    table(app, {
+      id: "disputed",
+      label: "Nodes that others disagree about",
+      head: heads("Node", "Seen as unreachable by", "Seen as live by"),
+      widths: isNarrow(app) ? undefined : [17, 50, 33],
+      lines,
+    }),
+    differ.length === 1
+      ? h("p", { class: "soft" }, `If that lasts, ${brief(name)} runs, and the network between it and ${who} is at fault.`)
+      : null,
   );
 }

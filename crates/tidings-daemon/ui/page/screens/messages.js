@@ -38,7 +38,9 @@ export function show(app) {
 /** The topics on which nodes have published, the last message first. @param {App} app @param {string} chosen */
 function inUse(app, chosen) {
   const last = (/** @type {Topic} */ { publishers }) => publishers[0].at ?? "";
-  const all = (app.topics ?? []).filter((one) => one.topic !== chosen).sort((a, b) => (last(a) < last(b) ? 1 : last(a) > last(b) ? -1 : byText(a.topic, b.topic)));
+  const all = (app.topics ?? [])
+    .filter((one) => one.topic !== chosen)
+    .sort((a, b) => (last(a) < last(b) ? 1 : last(a) > last(b) ? -1 : byText(a.topic, b.topic)));
   if (!all.length) return app.topics && !chosen ? h("p", { class: "soft" }, "Nobody has published anything yet.") : null;
   const name = (/** @type {Topic} */ { topic }) => h("a", { class: "name", href: address("messages", topic) }, topic);
   const said = (/** @type {Topic} */ one) => (last(one) ? ago(app.now - Date.parse(last(one))) : "earlier");
@@ -48,10 +50,22 @@ function inUse(app, chosen) {
   const lines = all.map((one) => ({
     key: one.topic,
     cells: () =>
-      isSmall ? [h("td", null, name(one), h("span", { class: "second" }, nodes(one))), h("td", null, said(one))] : [h("td", null, name(one)), h("td", null, said(one)), h("td", { class: "number" }, kept(one)), h("td", null, nodes(one))],
+      isSmall
+        ? [h("td", null, name(one), h("span", { class: "second" }, nodes(one))), h("td", null, said(one))]
+        : [
+            h("td", null, name(one)),
+            h("td", null, said(one)),
+            h("td", { class: "number" }, kept(one)),
+            h("td", null, nodes(one)),
+          ],
   }));
-  const heads = (isSmall ? ["Topic", "Last message"] : ["Topic", "Last message", "Kept", "Published by"]).map((text) => h("th", { key: text, scope: "col", class: text === "Kept" ? "number" : null }, text));
-  return [h("h2", null, chosen ? "Other topics" : "Topics in use"), table(app, { id: "topics", label: "Topics", head: heads, widths: isSmall ? [66, 34] : [34, 18, 8, 40], lines })];
+  const heads = (isSmall ? ["Topic", "Last message"] : ["Topic", "Last message", "Kept", "Published by"]).map((text) =>
+    h("th", { key: text, scope: "col", class: text === "Kept" ? "number" : null }, text),
+  );
+  return [
+    h("h2", null, chosen ? "Other topics" : "Topics in use"),
+    table(app, { id: "topics", label: "Topics", head: heads, widths: isSmall ? [66, 34] : [34, 18, 8, 40], lines }),
+  ];
 }
 
 /**
@@ -82,8 +96,18 @@ function forms(app, memo) {
   return h(
     "div",
     { class: "pair" },
-    h("form", { key: "read", class: "line", onsubmit: read }, field("Topic", { ...keep("topic"), required: true }), h("button", { class: "main", disabled: off }, "Subscribe")),
-    h("form", { key: "publish", class: "line", onsubmit: publish }, field("Message", keep("text")), h("button", { disabled: off || memo.isBusy }, "Publish")),
+    h(
+      "form",
+      { key: "read", class: "line", onsubmit: read },
+      field("Topic", { ...keep("topic"), required: true }),
+      h("button", { class: "main", disabled: off }, "Subscribe"),
+    ),
+    h(
+      "form",
+      { key: "publish", class: "line", onsubmit: publish },
+      field("Message", keep("text")),
+      h("button", { disabled: off || memo.isBusy }, "Publish"),
+    ),
   );
 }
 
@@ -99,9 +123,13 @@ function listed(app, letters) {
   const lines = letters.map((letter) => ({
     key: letter.id,
     cells: () =>
-      isSmall ? [h("td", null, letter.value, h("span", { class: "second" }, from(letter))), h("td", null, time(letter))] : [h("td", null, time(letter)), h("td", null, from(letter)), h("td", null, letter.value)],
+      isSmall
+        ? [h("td", null, letter.value, h("span", { class: "second" }, from(letter))), h("td", null, time(letter))]
+        : [h("td", null, time(letter)), h("td", null, from(letter)), h("td", null, letter.value)],
   }));
-  const heads = (isSmall ? ["Message", "Time"] : ["Time", "From", "Message"]).map((name) => h("th", { key: name, scope: "col" }, name));
+  const heads = (isSmall ? ["Message", "Time"] : ["Time", "From", "Message"]).map((name) =>
+    h("th", { key: name, scope: "col" }, name),
+  );
   const nodes = list([...new Set(letters.map((letter) => brief(letter.node)))]);
   return [
     h("p", { class: "spoken", role: "status" }, `${count(letters.length, "message")} of ${nodes}`),

@@ -36,14 +36,27 @@ export function show(app) {
   const path = h("p", { class: "path" }, h("a", { href: "#/nodes" }, "Nodes"), " / ", place);
   if (!node) {
     const said = app.history?.length ? "It was forgotten, or removed." : `${brief(app.self)} has never met it.`;
-    return [path, title([`There is no node ${name}.`], "name"), h("p", null, said), h("footer", { class: "foot" }, earlier(app, name))];
+    return [
+      path,
+      title([`There is no node ${name}.`], "name"),
+      h("p", null, said),
+      h("footer", { class: "foot" }, earlier(app, name)),
+    ];
   }
   return [
     path,
     h(
       "div",
       { class: "halves" },
-      h("div", null, title([headline(node)], "name"), h("p", null, lasted(app, node, all)), facts(evidence(app, node, all)), actions(app, node), app.demo ? controlsOf(app, app.demo, name) : null),
+      h(
+        "div",
+        null,
+        title([headline(node)], "name"),
+        h("p", null, lasted(app, node, all)),
+        facts(evidence(app, node, all)),
+        actions(app, node),
+        app.demo ? controlsOf(app, app.demo, name) : null,
+      ),
       h("div", null, servicesOf(app, node), keysOf(app, node)),
     ),
     past(app, node),
@@ -69,7 +82,12 @@ function actions(app, { name, state }) {
   const member = app.members.get(name);
   const page = name === app.self || state !== "live" ? null : pageOf(member);
   if (!member) return null;
-  return h("p", { class: "actions" }, copying(app, "Copy its address", member.address, true), page ? h("a", { class: "button", href: `${page}${address("")}` }, "Open its page") : null);
+  return h(
+    "p",
+    { class: "actions" },
+    copying(app, "Copy its address", member.address, true),
+    page ? h("a", { class: "button", href: `${page}${address("")}` }, "Open its page") : null,
+  );
 }
 
 /** The last hour of the node, and of its services. @param {App} app @param {Node} node */
@@ -79,12 +97,21 @@ function past(app, node) {
   const states = new Map([[node.name, node.state]]);
   const services = own.map((one) => {
     const { state, word, level } = healthOf(one, states);
-    return { name: one.service, state, level, count: word, to: address("services", one.service), line: lineOf(hour, [ofInstance(hour, one, node)], judgeOne) };
+    return {
+      name: one.service,
+      state,
+      level,
+      count: word,
+      to: address("services", one.service),
+      line: lineOf(hour, [ofInstance(hour, one, node)], judgeOne),
+    };
   });
   const line = lineOf(hour, [ofNode(hour, node)], judgeNodes);
   const rows = [{ name: brief(node.name), state: node.state, level: node.level, count: WORDS[node.state], line }];
   const began = node.level && node.since !== null ? node.since : null;
-  return hourOf(app, hour, [{ name: "Node", rows }, ...(services.length ? [{ name: "Services", rows: services }] : [])], { began });
+  return hourOf(app, hour, [{ name: "Node", rows }, ...(services.length ? [{ name: "Services", rows: services }] : [])], {
+    began,
+  });
 }
 
 /** The button that has all nodes forget one that is gone. @param {App} app @param {Node} node */

@@ -32,7 +32,8 @@ import { figure } from "../words.js";
 export const needs = (app) => ["views", ...(isDoubted(app) ? ["evidence"] : []), ...asks(app)];
 
 /** Whether there is evidence to ask for. Earlier releases tell the last contact only there. @param {App} app */
-const isDoubted = ({ members, self }) => [...members.values()].some((one) => one.name !== self && (!one.answers || one.last_contact_ms === undefined));
+const isDoubted = ({ members, self }) =>
+  [...members.values()].some((one) => one.name !== self && (!one.answers || one.last_contact_ms === undefined));
 
 /** @param {App} app */
 export function show(app) {
@@ -43,12 +44,19 @@ export function show(app) {
   const hasZones = all.some((row) => row.zone);
   const isGrouped = isLong && hasZones && by === "zone";
   const [name, ...details] = columns(app.now);
-  const own = [name, ...(hasZones && !isGrouped ? [zoneColumn] : []), ...details, hours(hour, (/** @type {Row} */ row) => lineOf(hour, [ofNode(hour, row)], judgeNodes))];
+  const own = [
+    name,
+    ...(hasZones && !isGrouped ? [zoneColumn] : []),
+    ...details,
+    hours(hour, (/** @type {Row} */ row) => lineOf(hour, [ofNode(hour, row)], judgeNodes)),
+  ];
   const chosen = all.filter((row) => !state || WORDS[row.state] === state);
   const { rows, moved } = settled(app, "nodes", found(chosen, own, find), own, sort, (row) => row.name);
   const isChosen = Boolean(state || find);
   const worst = all.filter((row) => row.state === "unreachable" || row.state === "suspected");
-  const states = ["unreachable", "suspected", "left"].map((word) => /** @type {const} */ ([word, all.filter((row) => WORDS[row.state] === word).length]));
+  const states = ["unreachable", "suspected", "left"].map(
+    (word) => /** @type {const} */ ([word, all.filter((row) => WORDS[row.state] === word).length]),
+  );
   const what = { all, rows, own, sort, isChosen };
   // Before the agent has said in which zones they are, rows would only jump.
   const listed = () => (isGrouped ? inZones(app, what) : flat(app, what));
@@ -62,7 +70,14 @@ export function show(app) {
       app.demo ? story(app.demo) : null,
       worst.length === 1 ? h("p", null, tried(worst[0].contact, app.evidence.get(worst[0].name))) : null,
       isLong || isChosen
-        ? h("div", { class: "tools" }, search(app, "Name, address, service"), filters(app, "state", all.length, states), anew(app, "nodes", moved), isLong && hasZones ? grouping(app, "by", "zone", "name") : null)
+        ? h(
+            "div",
+            { class: "tools" },
+            search(app, "Name, address, service"),
+            filters(app, "state", all.length, states),
+            anew(app, "nodes", moved),
+            isLong && hasZones ? grouping(app, "by", "zone", "name") : null,
+          )
         : null,
       !app.members.size ? null : rows.length ? listed() : h("p", { class: "soft" }, "No node has that."),
     ),
@@ -83,7 +98,13 @@ function flat(app, { all, rows, own, sort }) {
   // Long names and zones can squeeze fixed columns until their texts overlap. The browser's own layout wraps the names instead.
   const isCrowded = (shares[own.findIndex(({ id }) => id === "state")] / 100) * tableWidth(app) < STATE_WIDTH;
   const wide = isNarrow(app) || isCrowded ? undefined : shares;
-  return table(app, { id: "nodes", label: "Nodes", head: heads(app, shown, sort, "name"), widths: wide, lines: rows.map((row) => line(app, shown, row)) });
+  return table(app, {
+    id: "nodes",
+    label: "Nodes",
+    head: heads(app, shown, sort, "name"),
+    widths: wide,
+    lines: rows.map((row) => line(app, shown, row)),
+  });
 }
 
 /** Columns where the one for names says whose they are. @param {Column[]} columns @param {string} title */
@@ -102,20 +123,56 @@ function inZones(app, { all, rows, own, sort, isChosen }) {
   const wide = isFolded ? zones.folded(found, room) : widths(all, own);
   const strokes = (room * (100 - wide[0] - wide[1])) / 100;
   const zone = (/** @type {typeof found[0]} */ one) =>
-    zones.line(app, one, { isOpen: one.isOpen, room: strokes, toggle: () => ((memo.open[one.name] = !one.isOpen), app.redraw()) });
+    zones.line(app, one, {
+      isOpen: one.isOpen,
+      room: strokes,
+      toggle: () => ((memo.open[one.name] = !one.isOpen), app.redraw()),
+    });
   const inside = (/** @type {typeof found[0]} */ one) => (one.isOpen ? one.rows.map((row) => line(app, shown, row)) : []);
   const props = { id: "nodes", label: "Nodes by zone" };
   const tables = isNarrow(app)
     ? [
-        table(app, { ...props, head: [h("th", { scope: "col" }, "Zone"), h("th", { scope: "col" }, "a block is not live")], lines: found.map(zone) }),
-        found.filter((one) => one.isOpen).map((one) => table(app, { id: `zone ${one.name}`, label: `Nodes of ${one.name}`, head: heads(app, titled(shown, one.name), sort, "name"), lines: inside(one) })),
+        table(app, {
+          ...props,
+          head: [h("th", { scope: "col" }, "Zone"), h("th", { scope: "col" }, "a block is not live")],
+          lines: found.map(zone),
+        }),
+        found
+          .filter((one) => one.isOpen)
+          .map((one) =>
+            table(app, {
+              id: `zone ${one.name}`,
+              label: `Nodes of ${one.name}`,
+              head: heads(app, titled(shown, one.name), sort, "name"),
+              lines: inside(one),
+            }),
+          ),
       ]
-    : table(app, { ...props, head: isFolded ? zones.head : heads(app, own, sort, "name"), widths: wide, lines: found.flatMap((one) => [zone(one), ...inside(one)]) });
+    : table(app, {
+        ...props,
+        head: isFolded ? zones.head : heads(app, own, sort, "name"),
+        widths: wide,
+        lines: found.flatMap((one) => [zone(one), ...inside(one)]),
+      });
   const wrong = rows.filter((row) => row.state === "unreachable" || row.state === "suspected");
   if (folding(all.length) !== "folded" || isChosen || !wrong.length) return tables;
   const head = shown.map(({ id, title }) => h("th", { key: id, scope: "col" }, id === "name" ? "Not live" : title));
   // There are addresses "10.6.0.51 to .74".
   const roomy = own.map((column) => (column.id === "address" ? { ...column, width: 19 } : column));
-  const lines = together(app, shown, wrong.sort((a, b) => a.seat - b.seat), memo.runs);
-  return [tables, table(app, { id: "not-live", label: "Nodes that are not live", head, widths: isNarrow(app) ? undefined : widths(all, roomy), lines })];
+  const lines = together(
+    app,
+    shown,
+    wrong.sort((a, b) => a.seat - b.seat),
+    memo.runs,
+  );
+  return [
+    tables,
+    table(app, {
+      id: "not-live",
+      label: "Nodes that are not live",
+      head,
+      widths: isNarrow(app) ? undefined : widths(all, roomy),
+      lines,
+    }),
+  ];
 }

@@ -23,7 +23,9 @@ const MOST = 200;
 /** @param {App} app */
 export function needs(app) {
   const { state, members } = app;
-  const isOdd = [...state.scene.nodes.values()].some((node) => node.state === "unreachable" || members.get(node.name)?.answers === false);
+  const isOdd = [...state.scene.nodes.values()].some(
+    (node) => node.state === "unreachable" || members.get(node.name)?.answers === false,
+  );
   return ["views", ...(isOdd ? ["evidence"] : []), ...(failing(app) ? ["checks"] : [])];
 }
 
@@ -42,12 +44,24 @@ export function show(app) {
       { key: "said", class: "sentence" },
       title(said.headline, isLong ? "" : "large"),
       said.isWell ? notice : null,
-      said.say.length ? h("p", { key: "say" }, said.say.flatMap((one) => [one, " "])) : null,
+      said.say.length
+        ? h(
+            "p",
+            { key: "say" },
+            said.say.flatMap((one) => [one, " "]),
+          )
+        : null,
       said.rows.length ? facts(said.rows) : null,
       said.isWell ? null : notice,
       said.isWell && !isAlone ? lately(app) : null,
       said.note ? h("div", { key: "note", class: "soft note" }, said.note) : null,
-      said.actions.length ? h("p", { key: "actions", class: "actions" }, said.actions.map((one, i) => action(app, one, i === 0))) : null,
+      said.actions.length
+        ? h(
+            "p",
+            { key: "actions", class: "actions" },
+            said.actions.map((one, i) => action(app, one, i === 0)),
+          )
+        : null,
     ),
     (isAlone ? pair : circle)(app, { radius, label: said.headline.map(({ text }) => text).join(" ") }),
     hourOf(app, hour, sections(app, hour), { began: said.began, isWhole: !isAlone }),
@@ -59,7 +73,9 @@ export function show(app) {
 /** @param {App} app @param {import("../verdict.js").Action} action @param {boolean} isMain */
 function action(app, { label, to, copy = "", act }, isMain) {
   if (act) return button(label, act, { isMain });
-  return to === undefined ? copying(app, label, copy, isMain) : h("a", { key: label, class: isMain ? "button main" : "button", href: to }, label);
+  return to === undefined
+    ? copying(app, label, copy, isMain)
+    : h("a", { key: label, class: isMain ? "button main" : "button", href: to }, label);
 }
 
 /**
@@ -71,7 +87,9 @@ function lately(app) {
   if (!all.length || route.params.past) return null;
   return [
     h("div", { key: "lately", class: "lately" }, facts(all.slice(0, CHANGES).map(({ at, text }) => [clock(at, now), text]))),
-    all.length > CHANGES ? h("p", { key: "all", class: "soft" }, h("a", { href: address("", "", { past: "list" }) }, "All changes")) : null,
+    all.length > CHANGES
+      ? h("p", { key: "all", class: "soft" }, h("a", { href: address("", "", { past: "list" }) }, "All changes"))
+      : null,
   ];
 }
 
@@ -90,7 +108,8 @@ function foot(app) {
 
 /** Other ways to look at the past. @param {App} app */
 function choices({ timeline, route: { params } }) {
-  const to = (/** @type {string} */ text, /** @type {Record<string, string>} */ more) => h("a", { key: text, href: address("", "", { ...params, ...more }) }, text);
+  const to = (/** @type {string} */ text, /** @type {Record<string, string>} */ more) =>
+    h("a", { key: text, href: address("", "", { ...params, ...more }) }, text);
   return h("p", { key: "choices", class: "ways" }, [
     timeline ? (params.span ? to("The last hour", { span: "" }) : to("The last day", { span: "day" })) : null,
     params.past ? to("Without the list", { past: "" }) : to("As a list", { past: "list" }),
@@ -103,5 +122,10 @@ function choices({ timeline, route: { params } }) {
  */
 function past(app) {
   const [{ now }, all] = [app, inWords(changesOf(app))];
-  return h("section", { key: "list", class: "past" }, h("h2", null, all.length ? "All changes" : "Nothing has changed"), facts(all.slice(0, MOST).map(({ at, text }) => [clock(at, now), text])));
+  return h(
+    "section",
+    { key: "list", class: "past" },
+    h("h2", null, all.length ? "All changes" : "Nothing has changed"),
+    facts(all.slice(0, MOST).map(({ at, text }) => [clock(at, now), text])),
+  );
 }

@@ -43,11 +43,19 @@ export function show(app) {
   const own = columns(timesOf(app));
   const shown = isNarrow(app) ? own.filter(({ id }) => id === "node" || id === "check") : own;
   const failing = rows.filter((row) => row.mark === "failing").slice(0, OPEN);
-  const lines = sorted(rows, own, sort).flatMap((row) => instance(app, row, { columns: shown, isWrong: failing.includes(row), all: rows.length }));
+  const lines = sorted(rows, own, sort).flatMap((row) =>
+    instance(app, row, { columns: shown, isWrong: failing.includes(row), all: rows.length }),
+  );
   return [
     path,
     title([headlineOf(name, all, states)], "name"),
-    table(app, { id: "instances", label: `Instances of ${name}`, head: heads(app, shown, sort, "health"), widths: isNarrow(app) ? undefined : widths(rows, own), lines }),
+    table(app, {
+      id: "instances",
+      label: `Instances of ${name}`,
+      head: heads(app, shown, sort, "health"),
+      widths: isNarrow(app) ? undefined : widths(rows, own),
+      lines,
+    }),
     past(app, rows),
     elsewhere(app, rows),
   ];
@@ -75,8 +83,18 @@ function instance(app, row, { columns, isWrong, all }) {
     ...(isOpen && isNarrow(app) && row.since ? { check: () => `since ${clock(Date.parse(row.since ?? ""), app.now)}` } : {}),
     health: () => [sign(row.mark), h("span", { class: row.level ? "strong" : null }, row.word)],
   };
-  const line = { key, kind: isOpen ? "high open" : "high", cells: () => columns.map(({ id, text, isWhole }) => h("td", { key: id, class: isWhole ? "whole" : null }, cells[id]?.() ?? text(row))) };
-  const more = { key: `${key} more`, kind: "more", cells: () => h("td", { colspan: columns.length }, h("div", { class: "details" }, checked(row, app.now), actions(app, row, all))) };
+  const line = {
+    key,
+    kind: isOpen ? "high open" : "high",
+    cells: () =>
+      columns.map(({ id, text, isWhole }) => h("td", { key: id, class: isWhole ? "whole" : null }, cells[id]?.() ?? text(row))),
+  };
+  const more = {
+    key: `${key} more`,
+    kind: "more",
+    cells: () =>
+      h("td", { colspan: columns.length }, h("div", { class: "details" }, checked(row, app.now), actions(app, row, all))),
+  };
   return isOpen ? [line, more] : [line];
 }
 
@@ -87,8 +105,22 @@ function instance(app, row, { columns, isWrong, all }) {
  */
 function checked(row, now) {
   const { check } = row;
-  if (check?.state !== "answered") return h("p", null, check || row.checked === false ? `Its last check is not known: ${result(row, now)}.` : row.reason ? `Not live: ${row.reason}.` : "Nothing is known of its checks.");
-  return h("div", null, h("pre", { tabindex: 0, role: "group", "aria-label": "Last check" }, printed(check, row.reason)), h("p", { class: "soft" }, rhythm(check)));
+  if (check?.state !== "answered")
+    return h(
+      "p",
+      null,
+      check || row.checked === false
+        ? `Its last check is not known: ${result(row, now)}.`
+        : row.reason
+          ? `Not live: ${row.reason}.`
+          : "Nothing is known of its checks.",
+    );
+  return h(
+    "div",
+    null,
+    h("pre", { tabindex: 0, role: "group", "aria-label": "Last check" }, printed(check, row.reason)),
+    h("p", { class: "soft" }, rhythm(check)),
+  );
 }
 
 /**
@@ -105,16 +137,23 @@ function actions(app, row, all) {
   const isResting = health === "maintenance";
   return destroys(app, `deregister ${path}`, {
     opens: "Deregister…",
-    before: isResting ? "It is in maintenance: callers that ask Tidings avoid it." : "In maintenance, callers that ask Tidings avoid it.",
+    before: isResting
+      ? "It is in maintenance: callers that ask Tidings avoid it."
+      : "In maintenance, callers that ask Tidings avoid it.",
     title: `Deregister ${service} on ${row.name}?`,
     goes: [
-      all === 1 ? `All nodes forget the only instance of ${service} at once.` : `All nodes forget 1 of ${figure(all)} instances at once.`,
+      all === 1
+        ? `All nodes forget the only instance of ${service} at once.`
+        : `All nodes forget 1 of ${figure(all)} instances at once.`,
       "It comes back if its program registers again.",
       isResting ? "In maintenance, nobody is sent to it." : "To take it out for a while, use maintenance.",
     ],
     does: "Deregister",
     act: () => then(app.change("DELETE", path)),
-    mild: { label: isResting ? "End maintenance" : "Use maintenance", act: () => then(app.change("PUT", `${path}/maintenance`, isResting ? "off" : "on")) },
+    mild: {
+      label: isResting ? "End maintenance" : "Use maintenance",
+      act: () => then(app.change("PUT", `${path}/maintenance`, isResting ? "off" : "on")),
+    },
   });
 }
 
@@ -140,9 +179,19 @@ function elsewhere(app, rows) {
   if (!others.length) return null;
   const link = (/** @type {string} */ name) => {
     const api = app.members.get(name)?.api;
-    return h("a", { key: name, href: api ? `${location.protocol}//${api}/${address("services", app.route.name)}` : toNode(name) }, brief(name));
+    return h(
+      "a",
+      { key: name, href: api ? `${location.protocol}//${api}/${address("services", app.route.name)}` : toNode(name) },
+      brief(name),
+    );
   };
   const named = others.slice(0, PAGES).flatMap((name, i) => [i ? ", " : "", link(name)]);
   const rest = others.length - PAGES;
-  return h("footer", { class: "soft" }, "Each agent changes its own instances. For another one, open the page of its node: ", named, rest > 0 ? ` and ${figure(rest)} more` : "");
+  return h(
+    "footer",
+    { class: "soft" },
+    "Each agent changes its own instances. For another one, open the page of its node: ",
+    named,
+    rest > 0 ? ` and ${figure(rest)} more` : "",
+  );
 }

@@ -28,17 +28,43 @@ export function show(app) {
   const known = new Map(nodes(app).map((node) => [node.name, node]));
   const hour = lastHour(app);
   const all = rowsOf(app.services, new Map([...known].map(([name, node]) => [name, node.state])));
-  const own = [...columns(timesOf(app)), hours(hour, (/** @type {Row} */ row) => lineOf(hour, row.instances.map((one) => ofInstance(hour, one, known.get(one.node))), judgeInstances))];
+  const own = [
+    ...columns(timesOf(app)),
+    hours(hour, (/** @type {Row} */ row) =>
+      lineOf(
+        hour,
+        row.instances.map((one) => ofInstance(hour, one, known.get(one.node))),
+        judgeInstances,
+      ),
+    ),
+  ];
   const isChosen = KINDS.find(([kind]) => kind === health)?.[2] ?? (() => true);
   const { rows, moved } = settled(app, "services", found(all.filter(isChosen), own, find), own, sort, (row) => row.name);
   const kinds = KINDS.map(([kind, label, is]) => /** @type {const} */ ([kind, all.filter(is).length, label]));
   const shown = isNarrow(app) ? own.slice(0, 2) : own;
-  const lines = rows.map((row) => ({ key: row.name, kind: "high", cells: () => shown.map(({ id, text, show = text }) => h("td", { key: id }, CELLS[id]?.(row) ?? show(row))) }));
+  const lines = rows.map((row) => ({
+    key: row.name,
+    kind: "high",
+    cells: () => shown.map(({ id, text, show = text }) => h("td", { key: id }, CELLS[id]?.(row) ?? show(row))),
+  }));
   return [
     title(headline(all)),
-    h("div", { class: "tools" }, search(app, "Service, node, tag"), filters(app, "health", all.length, kinds), anew(app, "services", moved), grouping(app, "sort", "health", "service")),
+    h(
+      "div",
+      { class: "tools" },
+      search(app, "Service, node, tag"),
+      filters(app, "health", all.length, kinds),
+      anew(app, "services", moved),
+      grouping(app, "sort", "health", "service"),
+    ),
     rows.length
-      ? table(app, { id: "services", label: "Services", head: heads(app, shown, sort, "health"), widths: isNarrow(app) ? undefined : widths(all, own), lines })
+      ? table(app, {
+          id: "services",
+          label: "Services",
+          head: heads(app, shown, sort, "health"),
+          widths: isNarrow(app) ? undefined : widths(all, own),
+          lines,
+        })
       : h("p", { class: "soft" }, "No service has that."),
   ];
 }

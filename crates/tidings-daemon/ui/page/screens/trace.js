@@ -45,9 +45,24 @@ export function show(app) {
   const { trace } = memo;
   const { headline, facts } = trace
     ? summary(trace)
-    : { headline: "Write a key, and see when each node has it.", facts: ["A node sends a write on at once, as a rumor. A node that no rumor reaches gets it in a round, when two nodes compare what they have."] };
+    : {
+        headline: "Write a key, and see when each node has it.",
+        facts: [
+          "A node sends a write on at once, as a rumor. A node that no rumor reaches gets it in a round, when two nodes compare what they have.",
+        ],
+      };
   return [
-    h("div", { class: "top" }, h("div", null, title([headline], "large"), facts.filter(Boolean).map((fact) => h("p", null, fact))), form(app, memo)),
+    h(
+      "div",
+      { class: "top" },
+      h(
+        "div",
+        null,
+        title([headline], "large"),
+        facts.filter(Boolean).map((fact) => h("p", null, fact)),
+      ),
+      form(app, memo),
+    ),
     trace ? (trace.nodes.length > 1 ? plots(app, memo, trace) : null) : waiting(app, room(app)),
   ];
 }
@@ -64,20 +79,32 @@ function summary(trace) {
   const last = had[had.length - 1];
   const late = had.filter((node) => node.after > end(trace));
   const intime = had.slice(0, had.length - late.length);
-  const missing = (/** @type {string} */ state) => trace.nodes.filter((node) => node.state === state).map((node) => brief(node.name));
+  const missing = (/** @type {string} */ state) =>
+    trace.nodes.filter((node) => node.state === state).map((node) => brief(node.name));
   const [silent, older] = [missing("silent"), missing("older")];
   const all = trace.expected[trace.expected.length - 1];
   const wrote = [`${brief(trace.owner)} wrote `, h("strong", null, clip(trace.key, 60)), "."];
-  if (trace.nodes.length < 2) return { headline: "No other node is there.", facts: [wrote, "With a second node, you see when it has the write."] };
-  const who = intime.length < trace.nodes.length ? count(intime.length, "node") : intime.length === 2 ? "Both nodes" : `All ${figure(intime.length)} nodes`;
+  if (trace.nodes.length < 2)
+    return { headline: "No other node is there.", facts: [wrote, "With a second node, you see when it has the write."] };
+  const who =
+    intime.length < trace.nodes.length
+      ? count(intime.length, "node")
+      : intime.length === 2
+        ? "Both nodes"
+        : `All ${figure(intime.length)} nodes`;
   const others = [
-    ...late.map((node) => `${brief(node.name)} had it after ${time(node.after)}${node.by === "round" ? ", in a round" : ""}.`).slice(0, 4),
+    ...late
+      .map((node) => `${brief(node.name)} had it after ${time(node.after)}${node.by === "round" ? ", in a round" : ""}.`)
+      .slice(0, 4),
     silent.length ? `${list(silent)} did not answer.` : "",
     older.length ? `${count(older.length, "node runs", "nodes run")} a release that can't be asked.` : "",
   ];
   return {
     headline: `${who} had it after ${time((intime[intime.length - 1] ?? last).after)}.`,
-    facts: [[...wrote, ` ${[...others, ways(had, late)].filter(Boolean).join(" ")}`], all ? `Expected are ${time(all.after_ms)} for all, and nearly always ${time(all.least_ms)} to ${time(all.most_ms)}.` : null],
+    facts: [
+      [...wrote, ` ${[...others, ways(had, late)].filter(Boolean).join(" ")}`],
+      all ? `Expected are ${time(all.after_ms)} for all, and nearly always ${time(all.least_ms)} to ${time(all.most_ms)}.` : null,
+    ],
   };
 }
 
@@ -87,7 +114,10 @@ function summary(trace) {
  * @param {Traced[]} late those that are named for themselves
  */
 function ways(had, late) {
-  const said = /** @type {const} */ ([["round", "in a round"], ["stream", "by stream"]]).flatMap(([way, how]) => {
+  const said = /** @type {const} */ ([
+    ["round", "in a round"],
+    ["stream", "by stream"],
+  ]).flatMap(([way, how]) => {
     const names = had.filter((node) => node.by === way && !late.includes(node)).map((node) => brief(node.name));
     return names.length ? [`${list(names)} got it ${how}`] : [];
   });
@@ -118,7 +148,15 @@ function form(app, memo) {
     { onsubmit: write },
     field(`Key of ${brief(app.self)}`, { ...text("key"), placeholder: "trace" }),
     field("Value", { ...text("value"), placeholder: "unchanged; a new key has the time" }),
-    h("p", { class: "actions" }, h("button", { class: "main", disabled: !app.link.isOpen || memo.isBusy }, memo.isBusy ? "Asking all nodes" : memo.trace ? "Again" : "Write")),
+    h(
+      "p",
+      { class: "actions" },
+      h(
+        "button",
+        { class: "main", disabled: !app.link.isOpen || memo.isBusy },
+        memo.isBusy ? "Asking all nodes" : memo.trace ? "Again" : "Write",
+      ),
+    ),
     trouble(memo.error),
   );
 }
@@ -140,7 +178,25 @@ function plots(app, memo, trace) {
   return h(
     "div",
     { class: "plots" },
-    h("div", null, shape(app, trace, { ...at, most: Math.max(1, Math.min(most, last)), now }), h("p", { class: "soft" }, "The further out, the later a node had it. A dot came as a rumor, a square in a round, a triangle by stream.")),
-    h("div", null, curve(trace, { ...at, most, now }), h("p", { class: "soft" }, `${count(trace.copies, "copy", "copies")} of ${size(trace.bytes)} in all. The band has 99 of 100 runs. Times are ${brief(trace.owner)}'s own, ± ${time(error)}.`)),
+    h(
+      "div",
+      null,
+      shape(app, trace, { ...at, most: Math.max(1, Math.min(most, last)), now }),
+      h(
+        "p",
+        { class: "soft" },
+        "The further out, the later a node had it. A dot came as a rumor, a square in a round, a triangle by stream.",
+      ),
+    ),
+    h(
+      "div",
+      null,
+      curve(trace, { ...at, most, now }),
+      h(
+        "p",
+        { class: "soft" },
+        `${count(trace.copies, "copy", "copies")} of ${size(trace.bytes)} in all. The band has 99 of 100 runs. Times are ${brief(trace.owner)}'s own, ± ${time(error)}.`,
+      ),
+    ),
   );
 }

@@ -41,13 +41,25 @@ export function aside(app, label, controls) {
   const isOn = isOfExchanges(app);
   const toggle = () => (Object.assign(memoOf(app), { isOfExchanges: !isOn }), app.redraw());
   /** @type {(app: App, order: {name: string}[], radius: number) => import("../dom.js").Part} */
-  const inside = (app, order, radius) => [order.length > MANY ? links(app, order, app.self, radius) : null, exchanges(app, order, radius, memoOf(app).pointed)];
-  const whose = app.demo ? "Lines are the exchanges of the last rounds." : `Lines are the exchanges of ${brief(app.self)} in the last 30\u00a0s.`;
+  const inside = (app, order, radius) => [
+    order.length > MANY ? links(app, order, app.self, radius) : null,
+    exchanges(app, order, radius, memoOf(app).pointed),
+  ];
+  const whose = app.demo
+    ? "Lines are the exchanges of the last rounds."
+    : `Lines are the exchanges of ${brief(app.self)} in the last 30\u00a0s.`;
   return h(
     "aside",
     { "aria-label": "Circle" },
     circle(app, { radius: Math.min(RADIUS, (app.width - 180) / 2), label, isSaid: false, ...(isOn ? { inside } : {}) }),
-    h("p", { class: "soft" }, isOn ? `${whose} A broken one got no answer.${app.state.scene.nodes.size > MANY ? " Thick ones lead to the nodes that it writes to first." : ""} ` : "", h("button", { type: "button", class: "plain", onclick: toggle }, isOn ? "Show writes" : "Show exchanges")),
+    h(
+      "p",
+      { class: "soft" },
+      isOn
+        ? `${whose} A broken one got no answer.${app.state.scene.nodes.size > MANY ? " Thick ones lead to the nodes that it writes to first." : ""} `
+        : "",
+      h("button", { type: "button", class: "plain", onclick: toggle }, isOn ? "Show writes" : "Show exchanges"),
+    ),
     controls,
   );
 }

@@ -25,7 +25,9 @@ const AT_ONCE = 1_000;
 export function changes({ history, state }, name) {
   const seen = state.changes.filter((change) => change.node === name).map(({ at, type, cause }) => ({ at, state: type, cause }));
   const all = history ? [...history].reverse().map((one) => ({ ...one, at: Date.parse(one.at) })) : seen;
-  return all.filter((one, i) => one.state !== "live" || !["joined", "restarted"].includes(all[i + 1]?.state) || one.at - all[i + 1].at > AT_ONCE);
+  return all.filter(
+    (one, i) => one.state !== "live" || !["joined", "restarted"].includes(all[i + 1]?.state) || one.at - all[i + 1].at > AT_ONCE,
+  );
 }
 
 /**
@@ -66,12 +68,25 @@ export function summary(all) {
 export function earlier(app, name) {
   const all = changes(app, name).slice(0, LISTED);
   if (!all.length) return null;
-  const line = summary(all).slice(0, SAID).map(({ at, text }) => `${clock(at, app.now)} ${text}`).join("  ·  ");
+  const line = summary(all)
+    .slice(0, SAID)
+    .map(({ at, text }) => `${clock(at, app.now)} ${text}`)
+    .join("  ·  ");
   const mark = (/** @type {string} */ state) => (state === "joined" || state === "restarted" ? "live" : state);
   const row = (/** @type {Change} */ one) => {
     const reasons = reasonsOf(name, one).join("; ");
     const word = WORDS[/** @type {keyof typeof WORDS} */ (one.state)] ?? one.state;
-    return h("li", { key: `${one.at} ${one.state}` }, h("span", null, clock(one.at, app.now)), h("span", null, sign(mark(one.state)), " ", h("strong", null, word), reasons ? `: ${reasons}` : ""));
+    return h(
+      "li",
+      { key: `${one.at} ${one.state}` },
+      h("span", null, clock(one.at, app.now)),
+      h("span", null, sign(mark(one.state)), " ", h("strong", null, word), reasons ? `: ${reasons}` : ""),
+    );
   };
-  return h("details", { class: "earlier" }, h("summary", null, h("strong", null, "Earlier"), "  ", line), h("ul", null, all.map(row)));
+  return h(
+    "details",
+    { class: "earlier" },
+    h("summary", null, h("strong", null, "Earlier"), "  ", line),
+    h("ul", null, all.map(row)),
+  );
 }

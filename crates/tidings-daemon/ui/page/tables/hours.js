@@ -19,8 +19,16 @@ const [LETTERS, PIXELS] = [13, 112];
  * @returns {import("./order.js").Column<T>}
  */
 export function hours(hour, of) {
-  const wrong = (/** @type {T} */ row) => of(row).blocks.reduce((sum, { from, to, level }) => sum + (level === "rest" ? 0 : to - from), 0);
-  return { id: "hour", title: "Last hour", text: () => "", value: (row) => -wrong(row), show: (row) => track(hour, of(row), PIXELS), width: LETTERS };
+  const wrong = (/** @type {T} */ row) =>
+    of(row).blocks.reduce((sum, { from, to, level }) => sum + (level === "rest" ? 0 : to - from), 0);
+  return {
+    id: "hour",
+    title: "Last hour",
+    text: () => "",
+    value: (row) => -wrong(row),
+    show: (row) => track(hour, of(row), PIXELS),
+    width: LETTERS,
+  };
 }
 
 /**

@@ -59,7 +59,9 @@ export function result({ check, reason, checked, health }, now) {
  * @param {string} [reason]
  */
 export function printed({ what = "", took_ms: took, output = "", passed }, reason = "") {
-  const asked = [/^https?:/.test(what) ? `GET ${what}` : what, took === undefined ? "" : `${Math.round(took)} ms`].filter(Boolean).join("      ");
+  const asked = [/^https?:/.test(what) ? `GET ${what}` : what, took === undefined ? "" : `${Math.round(took)} ms`]
+    .filter(Boolean)
+    .join("      ");
   return [asked, passed !== false || output.startsWith(reason) ? "" : reason, output].filter(Boolean).join("\n");
 }
 
@@ -68,7 +70,9 @@ export function printed({ what = "", took_ms: took, output = "", passed }, reaso
  * @param {Check} check
  */
 export function rhythm({ every_ms: every, failures }) {
-  return [every ? `Every ${span(every)}.` : "", failures ? `${count(failures, "failure")} in a row.` : ""].filter(Boolean).join(" ");
+  return [every ? `Every ${span(every)}.` : "", failures ? `${count(failures, "failure")} in a row.` : ""]
+    .filter(Boolean)
+    .join(" ");
 }
 
 /** @type {(times: import("./when.js").Times) => import("./order.js").Column<Row>[]} */

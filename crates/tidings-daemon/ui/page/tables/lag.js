@@ -43,11 +43,17 @@ export function late({ views, state, now }) {
   if (!views) return [];
   /** @type {Map<string, [string, number][]>} */
   const all = new Map();
-  for (const { node, owner, versions, isNews } of lags(views, state)) if (!isNews) all.set(node, [...(all.get(node) ?? []), [owner, versions]]);
+  for (const { node, owner, versions, isNews } of lags(views, state))
+    if (!isNews) all.set(node, [...(all.get(node) ?? []), [owner, versions]]);
   const found = [...all].map(([name, owners]) => {
     const ages = owners.map(([owner, writes]) => age(state, owner, writes, now)).filter((one) => one !== null);
     const oldest = ages.sort((a, b) => b.ms - a.ms)[0] ?? null;
-    return { name, writes: owners.reduce((sum, [, writes]) => sum + writes, 0), owners: owners.sort((a, b) => b[1] - a[1]), oldest };
+    return {
+      name,
+      writes: owners.reduce((sum, [, writes]) => sum + writes, 0),
+      owners: owners.sort((a, b) => b[1] - a[1]),
+      oldest,
+    };
   });
   return found.sort((a, b) => b.writes - a.writes);
 }
@@ -64,7 +70,14 @@ export function unasked({ views, self, members, now }, all) {
     if (state === "departed" || name === self || (answer === "answered" && state !== "unreachable")) return [];
     const release = members.get(name)?.release;
     if (state !== "live") return [{ name, state, why: since === null ? state : `${state} since ${clock(since, now)}` }];
-    if (answer === "older") return [{ name, state: "older", why: release ? `runs release ${release}, which can't be asked` : "runs a release that can't be asked" }];
+    if (answer === "older")
+      return [
+        {
+          name,
+          state: "older",
+          why: release ? `runs release ${release}, which can't be asked` : "runs a release that can't be asked",
+        },
+      ];
     return [{ name, state: "silent", why: "did not answer" }];
   });
 }
@@ -78,12 +91,20 @@ export function unasked({ views, self, members, now }, all) {
 export function disputed({ views, self }, all) {
   const asked = [...(views?.nodes.values() ?? [])].filter((view) => view.state === "answered");
   const own = all.filter((node) => node.state === "unreachable").map((node) => node.name);
-  const names = new Set([...own, ...asked.flatMap((view) => Object.entries(view.not_live ?? {}).flatMap(([name, state]) => (state === "unreachable" ? [name] : [])))]);
+  const names = new Set([
+    ...own,
+    ...asked.flatMap((view) =>
+      Object.entries(view.not_live ?? {}).flatMap(([name, state]) => (state === "unreachable" ? [name] : [])),
+    ),
+  ]);
   return [...names].flatMap((name) => {
     const others = asked.filter((view) => view.name !== name && view.name !== self);
     const isLost = (/** @type {typeof asked[0]} */ view) => view.not_live?.[name] === "unreachable";
     const lost = [...(own.includes(name) ? [self] : []), ...others.filter(isLost).map((view) => view.name)];
-    const live = [...(own.includes(name) || name === self ? [] : [self]), ...others.filter((view) => !(name in (view.not_live ?? {}))).map((view) => view.name)];
+    const live = [
+      ...(own.includes(name) || name === self ? [] : [self]),
+      ...others.filter((view) => !(name in (view.not_live ?? {}))).map((view) => view.name),
+    ];
     return lost.length && live.length ? [{ name, lost, live }] : [];
   });
 }
@@ -96,11 +117,17 @@ export function disputed({ views, self }, all) {
  */
 export function headline(late, unasked, agree) {
   const other = unasked.length ? `, ${figure(unasked.length)} could not be asked.` : ".";
-  if (!late.length && !unasked.length) return [agree === 1 ? "One node, and no other yet." : agree === 2 ? "Both nodes agree." : `All ${figure(agree)} nodes agree.`];
+  if (!late.length && !unasked.length)
+    return [
+      agree === 1 ? "One node, and no other yet." : agree === 2 ? "Both nodes agree." : `All ${figure(agree)} nodes agree.`,
+    ];
   const rest = `${count(agree, "node agrees", "nodes agree")}${other}`;
   if (!late.length) return [rest];
   const [first] = late;
-  const text = late.length === 1 ? `${brief(first.name)} is ${count(first.writes, "write")} behind.` : `${figure(late.length)} nodes are behind.`;
+  const text =
+    late.length === 1
+      ? `${brief(first.name)} is ${count(first.writes, "write")} behind.`
+      : `${figure(late.length)} nodes are behind.`;
   return [{ text, level: "warn" }, rest];
 }
 
@@ -117,7 +144,12 @@ export function describeAgreement(answered, missing) {
 }
 
 /** @param {Late} late */
-export const oldest = ({ oldest: one }) => (one === null ? "not known" : `${one.isLonger ? "more than " : ""}${rough(Math.max(one.ms, MOMENT))} ago`);
+export const oldest = ({ oldest: one }) =>
+  one === null ? "not known" : `${one.isLonger ? "more than " : ""}${rough(Math.max(one.ms, MOMENT))} ago`;
 
 /** @param {Late} late @param {number} [most] */
-export const owners = ({ owners: all }, most = 4) => list(all.map(([owner, writes]) => `${brief(owner)} ${figure(writes)}`), most);
+export const owners = ({ owners: all }, most = 4) =>
+  list(
+    all.map(([owner, writes]) => `${brief(owner)} ${figure(writes)}`),
+    most,
+  );

@@ -61,10 +61,37 @@ export function contact({ members, evidence, now, self }, { name, state }) {
 
 /** @type {(now: number) => import("./order.js").Column<Row>[]} */
 export const columns = (now) => [
-  { id: "name", title: "Name", text: (row) => `${row.name}${row.isSelf ? " this agent" : ""}`, value: (row) => row.name, find: (row) => `${row.name}\n${row.zone}` },
-  { id: "state", title: "State", text: (row) => `    ${WORDS[row.state]}`, value: (row) => ["unreachable", "suspected", "live", "departed"].indexOf(row.state), width: 16, isWhole: true },
-  { id: "since", title: "Since", text: (row) => (row.since === null ? "" : clock(row.since, now)), value: (row) => row.since, width: 14, isWhole: true },
-  { id: "contact", title: "Last contact", text: (row) => (row.contact === null ? "" : row.isSelf ? "now" : `${rough(row.contact)} ago`), value: (row) => row.contact, width: 13, isWhole: true },
+  {
+    id: "name",
+    title: "Name",
+    text: (row) => `${row.name}${row.isSelf ? " this agent" : ""}`,
+    value: (row) => row.name,
+    find: (row) => `${row.name}\n${row.zone}`,
+  },
+  {
+    id: "state",
+    title: "State",
+    text: (row) => `    ${WORDS[row.state]}`,
+    value: (row) => ["unreachable", "suspected", "live", "departed"].indexOf(row.state),
+    width: 16,
+    isWhole: true,
+  },
+  {
+    id: "since",
+    title: "Since",
+    text: (row) => (row.since === null ? "" : clock(row.since, now)),
+    value: (row) => row.since,
+    width: 14,
+    isWhole: true,
+  },
+  {
+    id: "contact",
+    title: "Last contact",
+    text: (row) => (row.contact === null ? "" : row.isSelf ? "now" : `${rough(row.contact)} ago`),
+    value: (row) => row.contact,
+    width: 13,
+    isWhole: true,
+  },
   { id: "services", title: "Services", text: (row) => row.services.join(", ") },
   { id: "address", title: "Address", text: (row) => row.address, isWhole: true },
   { id: "release", title: "Release", text: (row) => row.release },
@@ -83,8 +110,18 @@ export function headline(all) {
   const lost = present.filter((node) => node.state === "unreachable");
   const doubted = present.filter((node) => node.state === "suspected");
   const [worst, state, level] = lost.length ? [lost, "unreachable", "alarm"] : [doubted, "suspected", "warn"];
-  if (!worst.length) return [present.length === 1 ? "One node, and no other yet." : present.length === 2 ? "Both nodes are live." : `All ${figure(present.length)} nodes are live.`];
-  const said = worst.length === 1 ? `${brief(worst[0].name)} is ${state}.` : `${figure(worst.length)} of ${count(present.length, "node")} are ${state}.`;
+  if (!worst.length)
+    return [
+      present.length === 1
+        ? "One node, and no other yet."
+        : present.length === 2
+          ? "Both nodes are live."
+          : `All ${figure(present.length)} nodes are live.`,
+    ];
+  const said =
+    worst.length === 1
+      ? `${brief(worst[0].name)} is ${state}.`
+      : `${figure(worst.length)} of ${count(present.length, "node")} are ${state}.`;
   return [{ text: said, level: /** @type {Level} */ (level) }, ...where(present, worst, lost.length ? doubted : [])];
 }
 
@@ -101,9 +138,12 @@ function where(present, worst, doubted) {
     if (own.length === worst.length) return [own.length === inZone ? `They are all of ${zone}.` : `They are all in ${zone}.`];
     if (own.length * 2 > worst.length) return [`${figure(own.length)} of them are in ${zone}.`];
   }
-  if (doubted.length) return [doubted.length === 1 ? `${brief(doubted[0].name)} is suspected.` : `${figure(doubted.length)} more are suspected.`];
+  if (doubted.length)
+    return [doubted.length === 1 ? `${brief(doubted[0].name)} is suspected.` : `${figure(doubted.length)} more are suspected.`];
   const rest = present.length - worst.length;
-  return rest ? [rest === 1 ? "The other one is live." : `The other ${figure(rest)} ${worst.length === 1 ? "nodes " : ""}are live.`] : [];
+  return rest
+    ? [rest === 1 ? "The other one is live." : `The other ${figure(rest)} ${worst.length === 1 ? "nodes " : ""}are live.`]
+    : [];
 }
 
 /**

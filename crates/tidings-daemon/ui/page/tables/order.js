@@ -36,7 +36,8 @@ export function sorted(rows, columns, by) {
   const isNothing = (/** @type {unknown} */ one) => one === null || one === "";
   all.sort((a, b) => {
     if (isNothing(a.value) || isNothing(b.value)) return Number(isNothing(a.value)) - Number(isNothing(b.value));
-    const order = typeof a.value === "number" && typeof b.value === "number" ? a.value - b.value : byText(String(a.value), String(b.value));
+    const order =
+      typeof a.value === "number" && typeof b.value === "number" ? a.value - b.value : byText(String(a.value), String(b.value));
     return isBack ? -order : order;
   });
   return all.map(({ row }) => row);
@@ -59,7 +60,15 @@ export const turned = (now, id) => (now === id ? `-${id}` : id);
 export function found(rows, columns, words) {
   const all = words.toLowerCase().split(/\s+/).filter(Boolean);
   if (!all.length) return rows;
-  const texts = new Map(rows.map((row) => [row, columns.map(({ text, find = text }) => find(row)).join("\n").toLowerCase()]));
+  const texts = new Map(
+    rows.map((row) => [
+      row,
+      columns
+        .map(({ text, find = text }) => find(row))
+        .join("\n")
+        .toLowerCase(),
+    ]),
+  );
   const having = (/** @type {string[]} */ parts) => rows.filter((row) => parts.every((part) => texts.get(row)?.includes(part)));
   const together = having([all.join(" ")]);
   return together.length ? together : having(all);

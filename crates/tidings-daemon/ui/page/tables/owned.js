@@ -46,10 +46,21 @@ export function servicesOf(app, node) {
     ];
     return { key: `${one.service} ${one.id}`, cells: () => cells };
   });
-  const heads = [head("Service"), head("Health"), ...(isNarrow(app) ? [] : [head(isLost ? "Before it failed" : "Since")]), head("All instances")];
+  const heads = [
+    head("Service"),
+    head("Health"),
+    ...(isNarrow(app) ? [] : [head(isLost ? "Before it failed" : "Since")]),
+    head("All instances"),
+  ];
   return [
     table(app, { id: "own-services", label: `Services of ${node.name}`, head: heads, lines }),
-    own.length > MOST ? h("p", { class: "soft" }, h("a", { href: address("services", "", { find: node.name }) }, `All ${figure(own.length)} services`)) : null,
+    own.length > MOST
+      ? h(
+          "p",
+          { class: "soft" },
+          h("a", { href: address("services", "", { find: node.name }) }, `All ${figure(own.length)} services`),
+        )
+      : null,
   ];
 }
 
@@ -68,16 +79,32 @@ export function keysOf(app, node) {
   const lines = shown.map((entry) => ({
     key: entry.key,
     cells: () => [
-      h("td", null, h("a", { class: "name", href: address("keys", "", { find: `${node.name} ${entry.key}` }) }, clip(entry.key, 40))),
+      h(
+        "td",
+        null,
+        h("a", { class: "name", href: address("keys", "", { find: `${node.name} ${entry.key}` }) }, clip(entry.key, 40)),
+      ),
       h("td", null, entry.isBinary ? "bytes" : clip(entry.text, 40)),
       isNarrow(app) ? null : h("td", { class: "number" }, figure(entry.version)),
-      h("td", { class: "number" }, [whole(entry) || entry.at ? when(writtenAt(entry, whole(entry)), times) : "", left(whole(entry), app.now)].filter(Boolean).join(", ")),
+      h(
+        "td",
+        { class: "number" },
+        [whole(entry) || entry.at ? when(writtenAt(entry, whole(entry)), times) : "", left(whole(entry), app.now)]
+          .filter(Boolean)
+          .join(", "),
+      ),
     ],
   }));
   const heads = [head("Key"), head("Value"), ...(isNarrow(app) ? [] : [head("Version", true)]), head("Written", true)];
   return [
     shown.length ? table(app, { id: "own-keys", label: `Keys of ${node.name}`, head: heads, lines }) : null,
-    own.length > MOST ? h("p", { class: "soft" }, h("a", { href: address("keys", "", { find: node.name }) }, `All ${count(own.length, "key")}`)) : null,
-    !all.length ? h("p", { class: "soft" }, `${brief(node.name)} has written no key.`) : forgotten === undefined ? null : h("p", { class: "soft" }, `The others keep its keys for ${span(forgotten)}, and then forget it.`),
+    own.length > MOST
+      ? h("p", { class: "soft" }, h("a", { href: address("keys", "", { find: node.name }) }, `All ${count(own.length, "key")}`))
+      : null,
+    !all.length
+      ? h("p", { class: "soft" }, `${brief(node.name)} has written no key.`)
+      : forgotten === undefined
+        ? null
+        : h("p", { class: "soft" }, `The others keep its keys for ${span(forgotten)}, and then forget it.`),
   ];
 }

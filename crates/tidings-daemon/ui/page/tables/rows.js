@@ -55,7 +55,12 @@ export function narrowed(columns, sort) {
  * @returns {Line}
  */
 export function line(app, columns, row) {
-  const cell = (/** @type {Column} */ column) => h("td", { key: column.id, class: column.isWhole ? "whole" : null }, CELLS[column.id]?.(row, isNarrow(app)) ?? (column.show ?? column.text)(row));
+  const cell = (/** @type {Column} */ column) =>
+    h(
+      "td",
+      { key: column.id, class: column.isWhole ? "whole" : null },
+      CELLS[column.id]?.(row, isNarrow(app)) ?? (column.show ?? column.text)(row),
+    );
   return { key: row.name, props: pointing(app, row.name), cells: () => columns.map(cell) };
 }
 
@@ -68,7 +73,11 @@ export function line(app, columns, row) {
  */
 export function together(app, columns, rows, open) {
   const isSame = (/** @type {Row} */ a, /** @type {Row} */ b) =>
-    b.seat === a.seat + 1 && a.state === b.state && a.release === b.release && a.zone === b.zone && Math.abs((a.since ?? 0) - (b.since ?? 0)) < TOGETHER;
+    b.seat === a.seat + 1 &&
+    a.state === b.state &&
+    a.release === b.release &&
+    a.zone === b.zone &&
+    Math.abs((a.since ?? 0) - (b.since ?? 0)) < TOGETHER;
   return joined(rows, isSame).flatMap((run) => {
     const { name } = run[0];
     if (run.length === 1 || open[name]) return run.map((row) => line(app, columns, row));
@@ -90,11 +99,15 @@ function several(app, columns, run, open) {
   const names = [brief(first.name, LETTERS), h("small", null, ` to ${brief(last.name, LETTERS)}`)];
   /** @type {Record<string, () => Part>} */
   const said = {
-    name: () => [isNarrow(app) ? sign(first.state) : null, h("button", { type: "button", class: "opens", "aria-expanded": "false", onclick: open }, names)],
+    name: () => [
+      isNarrow(app) ? sign(first.state) : null,
+      h("button", { type: "button", class: "opens", "aria-expanded": "false", onclick: open }, names),
+    ],
     since: () => reach(clock(times[0], app.now), clock(times[times.length - 1], app.now)),
     services: () => list([...new Set(run.flatMap((row) => row.services))].sort()),
     address: () => reach(host(first), host(last)),
   };
-  const cell = (/** @type {Column} */ column) => said[column.id]?.() ?? CELLS[column.id]?.(first, false) ?? (column.show ?? column.text)(first);
+  const cell = (/** @type {Column} */ column) =>
+    said[column.id]?.() ?? CELLS[column.id]?.(first, false) ?? (column.show ?? column.text)(first);
   return { key: `${first.name} and more`, cells: () => columns.map((column) => h("td", { key: column.id }, cell(column))) };
 }

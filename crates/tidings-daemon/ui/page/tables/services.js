@@ -70,12 +70,26 @@ export function why(instances, states) {
   };
   const [failing, resting, unchecked] = [of("failing"), of("maintenance"), of("unchecked")];
   const reasons = distinct(failing.map((one) => one.reason ?? ""));
-  const fails = failing.length ? [`${figure(failing.length)} ${failing.length === 1 ? "fails" : "fail"}${reasons.length ? `: ${clip(list(reasons, 2), LETTERS)}` : ""}`] : [];
+  const fails = failing.length
+    ? [
+        `${figure(failing.length)} ${failing.length === 1 ? "fails" : "fail"}${reasons.length ? `: ${clip(list(reasons, 2), LETTERS)}` : ""}`,
+      ]
+    : [];
   const doubtful = of("unknown");
   const doubts = doubtful.length ? [`${figure(doubtful.length)} doubtful: ${clip(doubtful[0].reason ?? "", LETTERS)}`] : [];
   const rests = resting.length ? [`${figure(resting.length)} in maintenance`] : [];
-  const free = unchecked.length ? [unchecked.length === instances.length ? "no check" : `${figure(unchecked.length)} without a check`] : [];
-  return [...nodes("unreachable", "unreachable"), ...nodes("suspected", "suspected"), ...fails, ...doubts, ...nodes("departed", "left"), ...rests, ...free].join(", ");
+  const free = unchecked.length
+    ? [unchecked.length === instances.length ? "no check" : `${figure(unchecked.length)} without a check`]
+    : [];
+  return [
+    ...nodes("unreachable", "unreachable"),
+    ...nodes("suspected", "suspected"),
+    ...fails,
+    ...doubts,
+    ...nodes("departed", "left"),
+    ...rests,
+    ...free,
+  ].join(", ");
 }
 
 /**
@@ -108,7 +122,12 @@ export const columns = (times) => [
   { id: "health", title: "Live", text: liveOf, value: (row) => ["alarm", "warn", ""].indexOf(row.level) },
   { id: "why", title: "Why", text: (row) => row.why },
   { id: "zones", title: "Zones", text: (row) => shortened(row.zones), find: (row) => row.zones.join(" ") },
-  { id: "tags", title: "Tags", text: (row) => list(row.tags, 3), find: (row) => [...row.tags, ...row.instances.map((one) => one.node)].join(" ") },
+  {
+    id: "tags",
+    title: "Tags",
+    text: (row) => list(row.tags, 3),
+    find: (row) => [...row.tags, ...row.instances.map((one) => one.node)].join(" "),
+  },
   { id: "changed", title: "Last change", text: (row) => when(row.changed, times), value: (row) => row.changed },
 ];
 
@@ -131,17 +150,26 @@ export function headline(rows) {
   const [gone, partly] = [rows.filter((row) => row.level === "alarm"), rows.filter((row) => row.level === "warn")];
   const all = rows.flatMap((row) => row.instances);
   if (gone.length) {
-    const said = gone.length === 1 ? `${gone[0].name} has no live instance.` : `${figure(gone.length)} services have no live instance.`;
-    const others = partly.length === 1 ? `${partly[0].name} has lost some.` : `${figure(partly.length)} other services have lost some.`;
+    const said =
+      gone.length === 1 ? `${gone[0].name} has no live instance.` : `${figure(gone.length)} services have no live instance.`;
+    const others =
+      partly.length === 1 ? `${partly[0].name} has lost some.` : `${figure(partly.length)} other services have lost some.`;
     return [{ text: said, level: "alarm" }, ...(partly.length ? [others] : [])];
   }
   if (partly.length) {
     const [{ name, live, instances }] = partly;
-    const said = partly.length === 1 ? `${figure(live)} of ${figure(instances.length)} instances of ${name} ${live === 1 ? "is" : "are"} live.` : `${figure(partly.length)} of ${count(rows.length, "service")} have lost instances.`;
+    const said =
+      partly.length === 1
+        ? `${figure(live)} of ${figure(instances.length)} instances of ${name} ${live === 1 ? "is" : "are"} live.`
+        : `${figure(partly.length)} of ${count(rows.length, "service")} have lost instances.`;
     return [{ text: said, level: "warn" }];
   }
   const live = all.filter((one) => one.live).length;
-  if (live < all.length) return [`${figure(live)} of ${count(all.length, "instance")} ${live === 1 ? "is" : "are"} live.`, `${figure(all.length - live)} ${all.length - live === 1 ? "is" : "are"} in maintenance.`];
+  if (live < all.length)
+    return [
+      `${figure(live)} of ${count(all.length, "instance")} ${live === 1 ? "is" : "are"} live.`,
+      `${figure(all.length - live)} ${all.length - live === 1 ? "is" : "are"} in maintenance.`,
+    ];
   return [all.length === 1 ? `${rows[0].name} is live.` : `${every(all.length)} instances are live.`];
 }
 
@@ -159,10 +187,19 @@ export function headlineOf(name, all, states) {
   const level = !isWrong ? "" : live ? "warn" : "alarm";
   if (level === "alarm") return { text: `${name} has no live instance.`, level };
   const failing = of("failing");
-  if (failing && failing === all.length - live) return { text: `${figure(failing)} of ${figure(all.length)} instances of ${name} ${failing === 1 ? "fails" : "fail"}.`, level };
-  if (level) return { text: `${figure(live)} of ${figure(all.length)} instances of ${name} ${live === 1 ? "is" : "are"} live.`, level };
+  if (failing && failing === all.length - live)
+    return {
+      text: `${figure(failing)} of ${figure(all.length)} instances of ${name} ${failing === 1 ? "fails" : "fail"}.`,
+      level,
+    };
+  if (level)
+    return { text: `${figure(live)} of ${figure(all.length)} instances of ${name} ${live === 1 ? "is" : "are"} live.`, level };
   if (of("unchecked") === all.length) return { text: `${name} has ${count(all.length, "instance")}, and no check.`, level };
-  if (live < all.length) return { text: `${figure(live)} of ${figure(all.length)} instances of ${name} ${live === 1 ? "is" : "are"} live, the rest in maintenance.`, level };
+  if (live < all.length)
+    return {
+      text: `${figure(live)} of ${figure(all.length)} instances of ${name} ${live === 1 ? "is" : "are"} live, the rest in maintenance.`,
+      level,
+    };
   if (all.length === 1) return { text: `${name} is live at ${brief(all[0].node)}.`, level };
   return { text: `${every(all.length)} instances of ${name} ${of("unchecked") ? "are live" : "pass"}.`, level };
 }

@@ -39,7 +39,8 @@ export function sheet(app, order, lags) {
   const cells = Math.ceil(order.length / group);
   const isNarrow = app.width < 1000;
   const letters = isNarrow ? 12 : LETTERS;
-  const room = (/** @type {"node" | "owner"} */ who) => 14 + LETTER * Math.max(0, ...lags.map((lag) => Math.min(letters, brief(lag[who]).length)));
+  const room = (/** @type {"node" | "owner"} */ who) =>
+    14 + LETTER * Math.max(0, ...lags.map((lag) => Math.min(letters, brief(lag[who]).length)));
   const names = room("node");
   const cell = Math.min(CELL, (Math.min(app.width - (isNarrow ? 40 : 96), 900) - names) / cells);
   const side = cells * cell;
@@ -53,17 +54,40 @@ export function sheet(app, order, lags) {
   const squares = [...worst].map(([key, { node, owner, versions }]) => {
     const [y, x] = key.split(" ").map(Number);
     const size = Math.min(edge(versions), Math.max(2, cell * 1.2));
-    return h("rect", { key, x: x - size / 2, y: y - size / 2, width: size, height: size }, h("title", null, `${brief(node)} lacks ${count(versions, "write")} of ${brief(owner)}`));
+    return h(
+      "rect",
+      { key, x: x - size / 2, y: y - size / 2, width: size, height: size },
+      h("title", null, `${brief(node)} lacks ${count(versions, "write")} of ${brief(owner)}`),
+    );
   });
-  const dot = h("pattern", { id: "dots", width: cell, height: cell, patternUnits: "userSpaceOnUse" }, h("circle", { class: "dot", cx: cell / 2, cy: cell / 2, r: cell > 8 ? 1 : 0.6 }));
+  const dot = h(
+    "pattern",
+    { id: "dots", width: cell, height: cell, patternUnits: "userSpaceOnUse" },
+    h("circle", { class: "dot", cx: cell / 2, cy: cell / 2, r: cell > 8 ? 1 : 0.6 }),
+  );
   const top = room("owner") * 0.8 + 8;
   return h(
     "svg",
-    { class: "sheet", width: names + side + (isNarrow ? 0 : 60), height: top + side, viewBox: `${-names} ${-top} ${names + side + (isNarrow ? 0 : 60)} ${top + side}`, role: "img", "aria-label": `${count(lags.length, "pair")} of ${figure(order.length ** 2)} differ` },
+    {
+      class: "sheet",
+      width: names + side + (isNarrow ? 0 : 60),
+      height: top + side,
+      viewBox: `${-names} ${-top} ${names + side + (isNarrow ? 0 : 60)} ${top + side}`,
+      role: "img",
+      "aria-label": `${count(lags.length, "pair")} of ${figure(order.length ** 2)} differ`,
+    },
     h("defs", null, dot),
     h("rect", { fill: "url(#dots)", width: side, height: side }),
     squares,
-    apart(places, lags.map((lag) => lag.node)).map(({ name, at }) => h("text", { key: `row ${name}`, x: -8, y: at + 4, "text-anchor": "end" }, brief(name, letters))),
-    apart(places, lags.map((lag) => lag.owner)).map(({ name, at }) => h("text", { key: `column ${name}`, transform: `translate(${at + 3} -8) rotate(-50)` }, brief(name, letters))),
+    apart(
+      places,
+      lags.map((lag) => lag.node),
+    ).map(({ name, at }) => h("text", { key: `row ${name}`, x: -8, y: at + 4, "text-anchor": "end" }, brief(name, letters))),
+    apart(
+      places,
+      lags.map((lag) => lag.owner),
+    ).map(({ name, at }) =>
+      h("text", { key: `column ${name}`, transform: `translate(${at + 3} -8) rotate(-50)` }, brief(name, letters)),
+    ),
   );
 }

@@ -44,7 +44,11 @@ export function heads(app, columns, by, usual) {
   return columns.map(({ id, title, isNumber }) => {
     const way = by === id ? "ascending" : by === `-${id}` ? "descending" : null;
     const arrow = way && h("span", { "aria-hidden": "true" }, way === "ascending" ? " ↓" : " ↑");
-    return h("th", { key: id, scope: "col", class: isNumber ? "number" : null, "aria-sort": way }, h("button", { type: "button", class: "sorts", onclick: sort(id) }, title, arrow));
+    return h(
+      "th",
+      { key: id, scope: "col", class: isNumber ? "number" : null, "aria-sort": way },
+      h("button", { type: "button", class: "sorts", onclick: sort(id) }, title, arrow),
+    );
   });
 }
 
@@ -76,7 +80,11 @@ export function settled(app, id, rows, columns, by, name) {
  */
 export function anew(app, id, moved) {
   if (!moved) return null;
-  return h("button", { key: "anew", type: "button", class: "small", onclick: () => (Object.assign(memoOf(app, id), { by: "" }), app.redraw()) }, `${moved} changed`);
+  return h(
+    "button",
+    { key: "anew", type: "button", class: "small", onclick: () => (Object.assign(memoOf(app, id), { by: "" }), app.redraw()) },
+    `${moved} changed`,
+  );
 }
 
 /** @param {App} app @param {string} id @returns {{isHeld: boolean, by: string, order: string[]}} */
@@ -89,20 +97,49 @@ const memoOf = (app, id) => (app.memo[`table ${id}`] ??= { isHeld: false, by: ""
 export function table(app, { id, label, head, widths, lines }) {
   const memo = memoOf(app, id);
   const height = isNarrow(app) ? HIGH : LOW;
-  const { from, to, before, after } = visible(lines.map(() => height), topOf(id), app.height);
+  const { from, to, before, after } = visible(
+    lines.map(() => height),
+    topOf(id),
+    app.height,
+  );
   if (to - from < lines.length) scrolls(app);
-  const room = (/** @type {string} */ key, /** @type {number} */ pixels) => (pixels ? h("tr", { key, "aria-hidden": "true" }, h("td", { colspan: head.length, style: { height: `${pixels}px`, padding: "0" } })) : null);
-  const hold = (/** @type {boolean} */ isHeld) => (/** @type {PointerEvent} */ { pointerType }) => void (memo.isHeld = isHeld && pointerType === "mouse");
+  const room = (/** @type {string} */ key, /** @type {number} */ pixels) =>
+    pixels
+      ? h("tr", { key, "aria-hidden": "true" }, h("td", { colspan: head.length, style: { height: `${pixels}px`, padding: "0" } }))
+      : null;
+  const hold =
+    (/** @type {boolean} */ isHeld) =>
+    (/** @type {PointerEvent} */ { pointerType }) =>
+      void (memo.isHeld = isHeld && pointerType === "mouse");
   return h(
     "table",
-    { key: id, id, class: widths ? "fixed" : null, "aria-label": label, "aria-rowcount": lines.length + 1, onpointerenter: hold(true), onpointerleave: hold(false), onkeydown: walk },
-    widths ? h("colgroup", null, widths.map((width) => h("col", { style: { width: `${width.toFixed(2)}%` } }))) : null,
+    {
+      key: id,
+      id,
+      class: widths ? "fixed" : null,
+      "aria-label": label,
+      "aria-rowcount": lines.length + 1,
+      onpointerenter: hold(true),
+      onpointerleave: hold(false),
+      onkeydown: walk,
+    },
+    widths
+      ? h(
+          "colgroup",
+          null,
+          widths.map((width) => h("col", { style: { width: `${width.toFixed(2)}%` } })),
+        )
+      : null,
     h("thead", null, h("tr", null, head)),
     h(
       "tbody",
       { class: to - from < lines.length ? "long" : null },
       room("before", before),
-      lines.slice(from, to).map((line, i) => h("tr", { ...line.props, key: line.key, class: line.kind || null, "aria-rowindex": from + i + 2 }, line.cells())),
+      lines
+        .slice(from, to)
+        .map((line, i) =>
+          h("tr", { ...line.props, key: line.key, class: line.kind || null, "aria-rowindex": from + i + 2 }, line.cells()),
+        ),
       room("after", after),
     ),
   );

@@ -12,7 +12,17 @@ import { figure } from "../words.js";
  */
 export function search(app, where) {
   const find = (/** @type {Event} */ event) => app.refine({ find: /** @type {HTMLInputElement} */ (event.target).value });
-  return h("input", { key: "search", class: "search", type: "search", "aria-label": `Search: ${where.toLowerCase()}`, placeholder: where, autocomplete: "off", spellcheck: "false", value: app.route.params.find ?? "", oninput: find });
+  return h("input", {
+    key: "search",
+    class: "search",
+    type: "search",
+    "aria-label": `Search: ${where.toLowerCase()}`,
+    placeholder: where,
+    autocomplete: "off",
+    spellcheck: "false",
+    value: app.route.params.find ?? "",
+    oninput: find,
+  });
 }
 
 /**
@@ -27,7 +37,12 @@ export function filters(app, param, all, kinds) {
   const one = (/** @type {string} */ kind, /** @type {string} */ label, /** @type {number} */ count) =>
     button(`${label} ${figure(count)}`, () => app.refine({ [param]: kind }), { isChosen: now === kind });
   const capital = (/** @type {string} */ text) => text.charAt(0).toUpperCase() + text.slice(1);
-  return h("p", { key: "filters", class: "filters" }, one("", "All", all), kinds.map(([kind, count, label]) => one(kind, label ?? capital(kind), count)));
+  return h(
+    "p",
+    { key: "filters", class: "filters" },
+    one("", "All", all),
+    kinds.map(([kind, count, label]) => one(kind, label ?? capital(kind), count)),
+  );
 }
 
 /**
@@ -40,5 +55,19 @@ export function filters(app, param, all, kinds) {
 export function grouping(app, param, usual, other) {
   const now = (app.route.params[param] ?? usual).replace(/^-/, "");
   const next = now === usual ? other : usual;
-  return h("p", { key: "by", class: "by soft" }, "by ", h("button", { type: "button", class: "plain", title: `Show them by ${next}`, onclick: () => app.refine({ [param]: next === usual ? "" : next }) }, now));
+  return h(
+    "p",
+    { key: "by", class: "by soft" },
+    "by ",
+    h(
+      "button",
+      {
+        type: "button",
+        class: "plain",
+        title: `Show them by ${next}`,
+        onclick: () => app.refine({ [param]: next === usual ? "" : next }),
+      },
+      now,
+    ),
+  );
 }

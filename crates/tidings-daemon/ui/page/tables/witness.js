@@ -32,11 +32,18 @@ export function agreement({ views, self }, node, all) {
   const differ = asked.filter((one) => view(one.name) !== seen);
   if (asked.length < 2) return "";
   // A view does not say whom its sender suspects, so it can neither confirm a suspicion nor show that the node is live.
-  if (!differ.length && node.state === "suspected") return `None of the ${figure(asked.length)} nodes that answered has marked it unreachable yet.`;
+  if (!differ.length && node.state === "suspected")
+    return `None of the ${figure(asked.length)} nodes that answered has marked it unreachable yet.`;
   const kind = node.state === "live" ? "other" : "live";
-  if (!differ.length) return asked.length === others.length ? `All ${figure(asked.length)} ${kind} nodes see it so.` : `All ${figure(asked.length)} nodes that answered see it so.`;
+  if (!differ.length)
+    return asked.length === others.length
+      ? `All ${figure(asked.length)} ${kind} nodes see it so.`
+      : `All ${figure(asked.length)} nodes that answered see it so.`;
   const [state] = new Set(differ.map((one) => view(one.name)));
-  const word = state === "live" && node.state === "unreachable" ? "live or suspected" : (WORDS[/** @type {keyof typeof WORDS} */ (state)] ?? state);
+  const word =
+    state === "live" && node.state === "unreachable"
+      ? "live or suspected"
+      : (WORDS[/** @type {keyof typeof WORDS} */ (state)] ?? state);
   return `${list(differ.map((one) => brief(one.name)))} ${differ.length === 1 ? "sees" : "see"} it as ${word}.`;
 }
 
@@ -68,13 +75,36 @@ export function evidence(app, node, all) {
   const behind = Object.entries(app.views?.nodes.get(node.name)?.behind ?? {}).sort((a, b) => b[1] - a[1]);
   /** @type {[string, Part][]} */
   const rows = [];
-  if (node.name !== app.self && node.state !== "departed") rows.push(["Last contact", node.state === "live" ? `${last}. It answers.` : last]);
-  if (probes) rows.push(["Failed probes", `${figure(probes)} since then: ${list(failed.map((one) => `${brief(one.name)} ${one.failed}`), NAMED)}`]);
+  if (node.name !== app.self && node.state !== "departed")
+    rows.push(["Last contact", node.state === "live" ? `${last}. It answers.` : last]);
+  if (probes)
+    rows.push([
+      "Failed probes",
+      `${figure(probes)} since then: ${list(
+        failed.map((one) => `${brief(one.name)} ${one.failed}`),
+        NAMED,
+      )}`,
+    ]);
   else if (node.state === "live" && node.name !== app.self) rows.push(["Failed probes", "none"]);
   if (isLost) rows.push(...together(node, all));
-  if (node.behind) rows.push(["Behind", `${count(node.behind, "write")}: ${list(behind.map(([owner, versions]) => `${brief(owner)} ${figure(versions)}`), NAMED)}`]);
+  if (node.behind)
+    rows.push([
+      "Behind",
+      `${count(node.behind, "write")}: ${list(
+        behind.map(([owner, versions]) => `${brief(owner)} ${figure(versions)}`),
+        NAMED,
+      )}`,
+    ]);
   if (brief(node.name) !== node.name) rows.push(["Whole name", node.name]);
-  if (member) rows.push(["Address", [member.address, ...(member.release ? [`release ${member.release}`] : []), `started ${clock(member.generation, app.now)}`].join(", ")]);
+  if (member)
+    rows.push([
+      "Address",
+      [
+        member.address,
+        ...(member.release ? [`release ${member.release}`] : []),
+        `started ${clock(member.generation, app.now)}`,
+      ].join(", "),
+    ]);
   return rows;
 }
 
@@ -87,10 +117,20 @@ export function evidence(app, node, all) {
 function together(node, all) {
   const { since } = node;
   if (since === null) return [];
-  const others = all.filter((one) => one.name !== node.name && one.state === "unreachable" && one.since !== null && Math.abs(one.since - since) <= TOGETHER);
+  const others = all.filter(
+    (one) =>
+      one.name !== node.name && one.state === "unreachable" && one.since !== null && Math.abs(one.since - since) <= TOGETHER,
+  );
   if (!others.length) return [["Failed with it", "no other node"]];
   const far = Math.max(1_000, ...others.map((one) => Math.abs((one.since ?? since) - since)));
-  const named = others.slice(0, NAMED).flatMap(({ name }, i) => [i ? (i === others.length - 1 ? " and " : ", ") : "", h("a", { key: name, href: toNode(name) }, brief(name))]);
+  const named = others
+    .slice(0, NAMED)
+    .flatMap(({ name }, i) => [
+      i ? (i === others.length - 1 ? " and " : ", ") : "",
+      h("a", { key: name, href: toNode(name) }, brief(name)),
+    ]);
   const rest = others.length - NAMED;
-  return [["Failed with it", [named, rest > 0 ? ` and ${figure(rest)} more` : "", `, within ${span(Math.ceil(far / 1_000) * 1_000)}`]]];
+  return [
+    ["Failed with it", [named, rest > 0 ? ` and ${figure(rest)} more` : "", `, within ${span(Math.ceil(far / 1_000) * 1_000)}`]],
+  ];
 }

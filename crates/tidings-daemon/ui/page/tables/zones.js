@@ -19,7 +19,11 @@ const [SMALL, STATE] = [136, 150];
 const REST = 6;
 
 /** What stands above zones that are all folded. */
-export const head = [["Zone", 1], ["State", 1], ["Nodes, by name: a line is live, a block is not", REST]].map(([title, colspan]) => h("th", { scope: "col", colspan }, title));
+export const head = [
+  ["Zone", 1],
+  ["State", 1],
+  ["Nodes, by name: a line is live, a block is not", REST],
+].map(([title, colspan]) => h("th", { scope: "col", colspan }, title));
 
 /**
  * The widths of the columns while all zones are folded, in percent.
@@ -39,7 +43,8 @@ function summary(rows, isShort) {
   const [lost, doubted, late] = [count("unreachable"), count("suspected"), count("behind")];
   const live = `${figure(present.length - lost - doubted)} of ${figure(present.length)}${isShort ? "" : " live"}`;
   if (lost) return { level: /** @type {const} */ ("alarm"), said: live };
-  if (doubted || late) return { level: /** @type {const} */ ("warn"), said: doubted ? `${figure(doubted)} suspected` : `${figure(late)} behind` };
+  if (doubted || late)
+    return { level: /** @type {const} */ ("warn"), said: doubted ? `${figure(doubted)} suspected` : `${figure(late)} behind` };
   return { level: /** @type {const} */ (""), said: live };
 }
 
@@ -51,9 +56,17 @@ function summary(rows, isShort) {
  */
 export function line(app, { name, rows }, { isOpen, toggle, room }) {
   const { level, said } = summary(rows, isNarrow(app));
-  const open = h("button", { type: "button", class: "opens", "aria-expanded": String(isOpen), onclick: toggle }, name || "no zone");
+  const open = h(
+    "button",
+    { type: "button", class: "opens", "aria-expanded": String(isOpen), onclick: toggle },
+    name || "no zone",
+  );
   const [mark, state] = [sign(level || "live"), level ? plate(level, said) : h("span", { class: "soft" }, said)];
-  const drawn = () => strokes([...rows].sort((a, b) => a.seat - b.seat), isNarrow(app) ? SMALL : room);
+  const drawn = () =>
+    strokes(
+      [...rows].sort((a, b) => a.seat - b.seat),
+      isNarrow(app) ? SMALL : room,
+    );
   const cells = () =>
     isNarrow(app)
       ? [h("td", null, mark, open), h("td", null, h("span", { class: "both" }, state, drawn()))]

@@ -29,7 +29,10 @@ test("a node that crashes and comes back appears so", async () => {
   await Promise.all([headline(page, /^All 4 nodes/), headline(other, /^api-4 is live/)]);
   await fourth.kill();
   await Promise.all([headline(page, "api-4 is unreachable. The other 3 agree."), headline(other, /^api-4 is unreachable/)]);
-  await page.getByRole("img", { name: /api-4 is unreachable/ }).locator(".alarm").waitFor();
+  await page
+    .getByRole("img", { name: /api-4 is unreachable/ })
+    .locator(".alarm")
+    .waitFor();
   await sees(other, /^Last contact/);
   const again = await start("api-4", { seed: agents[0] });
   await Promise.all([headline(page, /^All 4 nodes/), headline(other, /^api-4 is live/)]);
@@ -47,14 +50,20 @@ test("a double click on a button that removes something only asks", async () => 
   const fourth = await start("api-4", { seed: agents[0] });
   await fourth.ask("PUT", "/v1/kv/@self/color", "green");
   await fourth.ask("PUT", "/v1/services/db/1", '{"port": 80}');
-  const pages = await Promise.all([1_280, 390].map((width) => open(agents[0], "nodes/api-4", { viewport: { width, height: 800 } })));
+  const pages = await Promise.all(
+    [1_280, 390].map((width) => open(agents[0], "nodes/api-4", { viewport: { width, height: 800 } })),
+  );
   await Promise.all(pages.map((page) => headline(page, /^api-4 is live/)));
   await fourth.kill();
   for (const page of pages) {
     await headline(page, /^api-4 is unreachable/);
     const button = page.getByRole("button", { name: /^Gone for good/ });
     const box = (await button.boundingBox()) ?? assert.fail();
-    for (const [x, y] of [[3, box.height / 2], [box.width - 7, box.height / 2], [box.width / 2, box.height - 7]]) {
+    for (const [x, y] of [
+      [3, box.height / 2],
+      [box.width - 7, box.height / 2],
+      [box.width / 2, box.height - 7],
+    ]) {
       await button.dblclick({ position: { x, y } });
       await sees(page, /^All nodes forget it, with its 1 key and 1 service\./);
       await page.getByRole("button", { name: "Keep it" }).click();

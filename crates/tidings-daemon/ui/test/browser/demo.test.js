@@ -11,7 +11,6 @@ let page;
 /** @type {Awaited<ReturnType<typeof demo>>} */
 let cluster;
 
-
 /**
  * A moment of the story: where this machine is too busy to see one, its end.
  * @returns {Promise<import("../../page/demo.js").Demo>}

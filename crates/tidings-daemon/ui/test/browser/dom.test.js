@@ -32,9 +32,11 @@ test("text is text, whatever it says", async () => {
 });
 
 test("elements stay the same when others come and go", async () => {
-  const list = (/** @type {string} */ names) => `show(h("ul", null, [...${JSON.stringify(names)}].map((name) => h("li", { key: name }, name))));`;
+  const list = (/** @type {string} */ names) =>
+    `show(h("ul", null, [...${JSON.stringify(names)}].map((name) => h("li", { key: name }, name))));`;
   await run(`${list("abc")} for (const one of place.querySelectorAll("li")) one.was = one.textContent;`);
-  const was = (/** @type {string} */ names) => run(`${list(names)} return [...place.querySelectorAll("li")].map((one) => one.was ?? "new")`);
+  const was = (/** @type {string} */ names) =>
+    run(`${list(names)} return [...place.querySelectorAll("li")].map((one) => one.was ?? "new")`);
   assert.deepEqual(await was("cxa"), ["c", "new", "a"]);
   assert.deepEqual(await was("a"), ["a"]);
   assert.deepEqual(await was(""), []);
@@ -45,7 +47,11 @@ test("a field keeps its focus and what is typed", async () => {
   await run(`window.more = false; window.text = ""; ${show} place.querySelector("input").focus();`);
   await page.keyboard.type("typed");
   await run(`more = true; ${show}`);
-  assert.deepEqual(await run("return [document.activeElement.tagName, document.activeElement.value, text]"), ["INPUT", "typed", "typed"]);
+  assert.deepEqual(await run("return [document.activeElement.tagName, document.activeElement.value, text]"), [
+    "INPUT",
+    "typed",
+    "typed",
+  ]);
 });
 
 test("a field keeps its focus when what stands before it goes", async () => {
@@ -57,12 +63,19 @@ test("a field keeps its focus when what stands before it goes", async () => {
 });
 
 test("what is no longer said is taken away", async () => {
-  await run(`window.clicks = 0; show(h("button", { title: "t", disabled: false, style: { color: "red" }, onclick: () => clicks++ }, "a", 1, null, false));`);
+  await run(
+    `window.clicks = 0; show(h("button", { title: "t", disabled: false, style: { color: "red" }, onclick: () => clicks++ }, "a", 1, null, false));`,
+  );
   await run(`place.firstChild.click(); show(h("button", null, "b")); place.firstChild.click();`);
   assert.deepEqual(await run("return [clicks, place.innerHTML]"), [1, '<button style="">b</button>']);
 });
 
 test("drawings are SVG", async () => {
   await run(`show(h("svg", null, h("g", null, h("path", { d: "M0 0" }))), h("p", null, "text"));`);
-  assert.deepEqual(await run("return [...place.querySelectorAll('*')].map((one) => one.namespaceURI.slice(-3))"), ["svg", "svg", "svg", "tml"]);
+  assert.deepEqual(await run("return [...place.querySelectorAll('*')].map((one) => one.namespaceURI.slice(-3))"), [
+    "svg",
+    "svg",
+    "svg",
+    "tml",
+  ]);
 });

@@ -21,13 +21,21 @@ const open = async (plan, screen, options) => openAt(chromium, await pageOf(inve
 /** @typedef {[headline: string, title: string, said: RegExp]} Said */
 /** @type {Record<string, Said>} */
 const OVERVIEWS = {
-  well: ["All 7 nodes agree. All 18 instances pass.", "api-1, tidings", /^Recovered 4\d min ago\. web on api-7 was failing for 42 s\./],
+  well: [
+    "All 7 nodes agree. All 18 instances pass.",
+    "api-1, tidings",
+    /^Recovered 4\d min ago\. web on api-7 was failing for 42 s\./,
+  ],
   crash: ["3 of 7 nodes are unreachable.", "3 unreachable, tidings", /Each service still has a live instance\./],
   one: ["api-6 is unreachable. The other 6 agree.", "1 unreachable, tidings", /^Since \S+ Last contact/],
   service: ["pay on api-6 is failing. The other 2 serve.", "1 failing, tidings", /^http:\S+ every 5 s$/],
   seed: ["No seed answers. api-4 is alone.", "alone, tidings", /^It comes from/],
   alone: ["One node, and no other yet.", "api-1, tidings", /^Start a second one/],
-  split: ["All of rack 2 is unreachable. 5 of 12 nodes are still live.", "7 unreachable, tidings", /perhaps it is this side that is cut off/],
+  split: [
+    "All of rack 2 is unreachable. 5 of 12 nodes are still live.",
+    "7 unreachable, tidings",
+    /perhaps it is this side that is cut off/,
+  ],
   zone: ["All of eu-1c is unreachable. search has no live instance.", "20 unreachable, tidings", /^20 of 60 nodes since/],
   suspected: ["api-3 is suspected. The other 2 nodes are live.", "1 suspected, tidings", /^Last contact/],
   behind: ["api-4 is 214 writes behind.", "1 behind, tidings", /^It lacks 198 writes of api-2/],
@@ -36,7 +44,10 @@ const OVERVIEWS = {
 
 for (const [name, [said, title, text]] of Object.entries(OVERVIEWS)) {
   test(`the overview says what is so, and all can read it: ${name}`, async () => {
-    for (const [colorScheme, width] of /** @type {["light" | "dark", number][]} */ ([["light", 1_440], ["dark", 390]])) {
+    for (const [colorScheme, width] of /** @type {["light" | "dark", number][]} */ ([
+      ["light", 1_440],
+      ["dark", 390],
+    ])) {
       const page = await open(SCENES[name], "", { colorScheme, viewport: { width, height: 900 }, reducedMotion: "reduce" });
       await headline(page, said);
       await sees(page, text);
@@ -51,7 +62,10 @@ for (const [name, [said, title, text]] of Object.entries(OVERVIEWS)) {
 test("a suspected node is not counted as live beside an unreachable one", async () => {
   const page = await open({ ...SCENES.one, suspected: ["api-5"] });
   await headline(page, "api-6 is unreachable. 5 of 7 nodes are still live.");
-  await page.getByRole("link", { name: /zone b/ }).getByText("2 of 4 live").waitFor();
+  await page
+    .getByRole("link", { name: /zone b/ })
+    .getByText("2 of 4 live")
+    .waitFor();
   const large = await open({ ...SCENES.zone, lost: ["api-9"], suspected: ["api-10"] }, "nodes");
   await large.getByRole("table", { name: "Nodes by zone" }).getByText("18 of 20 live").waitFor();
 });
@@ -69,8 +83,12 @@ test("the ticks of the time axis are round local times with exact labels, at eve
     const page = await open({ nodes: 3, startedFor }, "?span=day", { timezoneId: "Asia/Kathmandu" });
     await page.getByRole("heading", { name: title }).waitFor();
     await sees(page, /^Nothing has failed/);
-    const ticks = await page.locator(".axis .time").evaluateAll((all) => all.map((tick) => ({ label: tick.textContent ?? "", left: parseFloat(tick.style.left) })));
-    const labelled = ticks.filter(({ label }) => label).map(({ label, left }) => ({ label, left, time: Date.parse(`1970-01-01T${label}Z`) }));
+    const ticks = await page
+      .locator(".axis .time")
+      .evaluateAll((all) => all.map((tick) => ({ label: tick.textContent ?? "", left: parseFloat(tick.style.left) })));
+    const labelled = ticks
+      .filter(({ label }) => label)
+      .map(({ label, left }) => ({ label, left, time: Date.parse(`1970-01-01T${label}Z`) }));
     assert.ok(labelled.length >= 4, title);
     for (const [i, { label, left, time }] of labelled.entries()) {
       assert.equal(time % step, 0, `${title}: ${label}`);
@@ -87,7 +105,13 @@ test("the last hour has a line for each zone and service, which leads there", as
   const rows = page.getByRole("region", { name: "The last hour" }).getByRole("link");
   await rows.nth(4).waitFor();
   assert.deepEqual(await rows.locator(".what").allTextContents(), ["zone a", "zone b", "pay", "web", "4 more"]);
-  assert.deepEqual(await rows.locator(".count").allTextContents(), ["2 of 3 live", "2 of 4 live", "1 of 3 live", "3 of 5 live", "10 of 10 live"]);
+  assert.deepEqual(await rows.locator(".count").allTextContents(), [
+    "2 of 3 live",
+    "2 of 4 live",
+    "1 of 3 live",
+    "3 of 5 live",
+    "10 of 10 live",
+  ]);
   await page.getByRole("link", { name: "As a list" }).click();
   await sees(page, "web on api-7 fails: connection refused");
   await rows.nth(2).click();
@@ -146,7 +170,9 @@ test("the circle is not drawn anew while nothing changes", async () => {
   await page.waitForTimeout(1_500);
   const changes = await page.evaluate(async () => {
     let changes = 0;
-    const seen = new MutationObserver((all) => void (changes += all.filter(({ target }) => target.parentElement?.closest(".circle")).length));
+    const seen = new MutationObserver(
+      (all) => void (changes += all.filter(({ target }) => target.parentElement?.closest(".circle")).length),
+    );
     seen.observe(document.body, { subtree: true, childList: true, attributes: true, characterData: true });
     await new Promise((resolve) => setTimeout(resolve, 3_000));
     return changes;

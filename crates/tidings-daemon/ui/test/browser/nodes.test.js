@@ -42,10 +42,17 @@ test("a few nodes are one table, which each of its columns sorts", async () => {
 
 test("long names and zones do not make the cells of a small table overlap", async () => {
   const nodes = ["payments-frontend-000001", "payments-frontend-000002"];
-  const plan = { nodes, zones: { "northamerica-northeast1-a": nodes }, lost: [nodes[1]], services: { payments: nodes, web: nodes } };
+  const plan = {
+    nodes,
+    zones: { "northamerica-northeast1-a": nodes },
+    lost: [nodes[1]],
+    services: { payments: nodes, web: nodes },
+  };
   const page = await open(plan, "nodes", { viewport: { width: 1_300, height: 800 } });
   await page.getByRole("row", { name: /northamerica-northeast1-a unreachable .*payments, web/ }).waitFor();
-  const overflowing = await page.locator("#nodes td.whole").evaluateAll((cells) => cells.filter((cell) => cell.scrollWidth > cell.clientWidth).map((cell) => cell.textContent));
+  const overflowing = await page
+    .locator("#nodes td.whole")
+    .evaluateAll((cells) => cells.filter((cell) => cell.scrollWidth > cell.clientWidth).map((cell) => cell.textContent));
   assert.deepEqual(overflowing, []);
 });
 
@@ -110,7 +117,10 @@ test("rows keep their places under the pointer", async () => {
   await page.getByRole("button", { name: /^\d+ changed$/ }).waitFor();
   assert.deepEqual(await names(page), before);
   await page.getByRole("button", { name: /^\d+ changed$/ }).click();
-  await page.waitForFunction((before) => [...document.querySelectorAll("#nodes .name")].map((one) => one.textContent).join() !== before, before.join());
+  await page.waitForFunction(
+    (before) => [...document.querySelectorAll("#nodes .name")].map((one) => one.textContent).join() !== before,
+    before.join(),
+  );
 });
 
 test("the circle shows the exchanges of the agent", async () => {
@@ -152,5 +162,8 @@ test("an agent that can't ask the others shows what it knows", async () => {
   await headline(page, "This agent can't ask who is behind.");
   await page.getByRole("link", { name: "Nodes" }).click();
   await headline(page, "All 5 nodes are live.");
-  await page.getByRole("cell", { name: /^0\.\d s ago|^\d s ago/ }).first().waitFor();
+  await page
+    .getByRole("cell", { name: /^0\.\d s ago|^\d s ago/ })
+    .first()
+    .waitFor();
 });

@@ -25,7 +25,11 @@ test("each screen has an address that survives a reload", async () => {
   await agents[0].ask("PUT", "/v1/services/web/1", '{"port": 80}');
   const page = await open(agents[0]);
   await headline(page, /^All 3 nodes/);
-  for (const [name, said] of /** @type {[string, RegExp][]} */ ([["Nodes", /^All 3 nodes are live/], ["Keys", /^\d+ keys? of/], ["Services", /^web is live/]])) {
+  for (const [name, said] of /** @type {[string, RegExp][]} */ ([
+    ["Nodes", /^All 3 nodes are live/],
+    ["Keys", /^\d+ keys? of/],
+    ["Services", /^web is live/],
+  ])) {
     await page.getByRole("link", { name, exact: true }).click();
     await headline(page, said);
     await page.reload();
@@ -33,7 +37,10 @@ test("each screen has an address that survives a reload", async () => {
   }
   await page.getByRole("link", { name: "web", exact: true }).click();
   await page.getByText("127.0.0.1:80").waitFor();
-  await page.getByRole("link", { name: /^api-1/ }).first().click();
+  await page
+    .getByRole("link", { name: /^api-1/ })
+    .first()
+    .click();
   await headline(page, /^api-1 is live/);
 });
 
@@ -138,7 +145,17 @@ test("a hidden tab reads nothing, and catches up when it is looked at", async ()
 
 test("a phone shows all screens without scrolling sideways", async () => {
   const page = await open(agents[0], "", { viewport: { width: 390, height: 844 }, hasTouch: true });
-  for (const [screen, said] of /** @type {[string, RegExp][]} */ ([["", /^All 3 nodes agree\. /], ["nodes", /nodes/], ["nodes/api-2", /^api-2 is/], ["lag", /./], ["keys", /^\d+ keys?/], ["trace", /^Write/], ["services", /live/], ["services/web", /web/], ["messages", /topic/]])) {
+  for (const [screen, said] of /** @type {[string, RegExp][]} */ ([
+    ["", /^All 3 nodes agree\. /],
+    ["nodes", /nodes/],
+    ["nodes/api-2", /^api-2 is/],
+    ["lag", /./],
+    ["keys", /^\d+ keys?/],
+    ["trace", /^Write/],
+    ["services", /live/],
+    ["services/web", /web/],
+    ["messages", /topic/],
+  ])) {
     await page.goto(`${agents[0].page}/#/${screen}`);
     await headline(page, said);
     const wide = await page.evaluate("document.documentElement.scrollWidth");

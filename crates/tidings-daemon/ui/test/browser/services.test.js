@@ -24,7 +24,8 @@ const FAR = 80;
 async function distance(page, a, b) {
   const [one, other] = await Promise.all([a, b].map((name) => page.getByRole("button", { name }).boundingBox()));
   assert.ok(one && other);
-  const gap = (/** @type {"x" | "y"} */ side, /** @type {"width" | "height"} */ size) => Math.max(0, one[side] - other[side] - other[size], other[side] - one[side] - one[size]);
+  const gap = (/** @type {"x" | "y"} */ side, /** @type {"width" | "height"} */ size) =>
+    Math.max(0, one[side] - other[side] - other[size], other[side] - one[side] - one[size]);
   return Math.hypot(gap("x", "width"), gap("y", "height"));
 }
 
@@ -77,7 +78,10 @@ test("what destroys something is never under the pointer, and a held key or a do
   await lone.ask("PUT", "/v1/services/web/1", '{"port": 80}');
   await lone.ask("PUT", "/v1/kv/@self/color", "green");
   for (const width of [1_280, 390]) {
-    for (const [screen, row, name, does] of [["services/web", "lone", "Deregister…", "Deregister"], ["keys", "color", "Delete…", "Delete"]]) {
+    for (const [screen, row, name, does] of [
+      ["services/web", "lone", "Deregister…", "Deregister"],
+      ["keys", "color", "Delete…", "Delete"],
+    ]) {
       const page = await openAt(chromium, lone.page, screen, { viewport: { width, height: 800 } });
       await page.locator("table").getByRole("button", { name: row, exact: true }).click();
       const ask = page.getByRole("button", { name });
@@ -86,7 +90,10 @@ test("what destroys something is never under the pointer, and a held key or a do
         await ask.dblclick({ position: { x, y: box.height / 2 } });
         const keep = page.getByRole("button", { name: "Keep it" });
         const at = (await keep.boundingBox()) ?? assert.fail();
-        assert.ok(at.x <= box.x + x && at.x + at.width >= box.x + x && at.y <= box.y + 2 && at.y + at.height >= box.y + box.height - 2, `${screen} at ${width}: the pointer is on it`);
+        assert.ok(
+          at.x <= box.x + x && at.x + at.width >= box.x + x && at.y <= box.y + 2 && at.y + at.height >= box.y + box.height - 2,
+          `${screen} at ${width}: the pointer is on it`,
+        );
         assert.ok((await distance(page, "Keep it", does)) >= FAR, `${screen} at ${width}: the other one is far`);
         await keep.click();
         await keep.waitFor({ state: "detached" });
@@ -102,7 +109,10 @@ test("what destroys something is never under the pointer, and a held key or a do
     }
   }
   const left = await (await fetch(`http://${lone.api}/v1/kv`)).json();
-  assert.deepEqual(left[0].entries.map((/** @type {{key: string}} */ one) => one.key), ["color", "service/web/1"]);
+  assert.deepEqual(
+    left[0].entries.map((/** @type {{key: string}} */ one) => one.key),
+    ["color", "service/web/1"],
+  );
 });
 
 test("what destroys something can be reached by keyboard alone", async () => {

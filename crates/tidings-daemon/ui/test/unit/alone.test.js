@@ -10,7 +10,9 @@ const CAUSE = "Can other machines join it?";
 /** Returns the advice of a node whose seeds are silent, by question. @param {{address: string, found?: string[]}[]} seeds */
 function advice(seeds) {
   const status = { gossip: "10.0.0.12:8434", seeds: seeds.map((seed) => ({ ...seed, attempts: 9 })) };
-  return Object.fromEntries(verdict(known({ a: "live" }, { status })).rows.map(([question, answer]) => [question, textOf(answer)]));
+  return Object.fromEntries(
+    verdict(known({ a: "live" }, { status })).rows.map(([question, answer]) => [question, textOf(answer)]),
+  );
 }
 
 test("a silent seed on another machine may listen on loopback only", () => {
@@ -22,11 +24,18 @@ test("a silent seed on another machine may listen on loopback only", () => {
 });
 
 test("the first node is told to be its own seed, which keeps it off loopback", () => {
-  assert.equal(advice([{ address: "10.0.0.11:8434" }])["Is a the first node?"], "Then restart it with its own address as the seed: --seed 10.0.0.12:8434");
+  assert.equal(
+    advice([{ address: "10.0.0.11:8434" }])["Is a the first node?"],
+    "Then restart it with its own address as the seed: --seed 10.0.0.12:8434",
+  );
 });
 
 test("the loopback notice stays in a cluster unless the user chose loopback", () => {
-  const loopback = { chosen: false, flags: "--listen 10.0.0.11", message: "listening on loopback only, so other machines cannot join: restart with --listen 10.0.0.11" };
+  const loopback = {
+    chosen: false,
+    flags: "--listen 10.0.0.11",
+    message: "listening on loopback only, so other machines cannot join: restart with --listen 10.0.0.11",
+  };
   const text = "Listening on loopback only, so other machines cannot join. Restart with --listen 10.0.0.11.";
   assert.equal(textOf(loopbackNotice(loopback, true)), text);
   assert.equal(textOf(loopbackNotice(loopback, false)), text);

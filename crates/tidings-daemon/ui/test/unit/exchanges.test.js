@@ -27,7 +27,10 @@ test("the last exchange of each pair is a line, broken where no answer came with
     { from: "a", at: ago(20), answered: false },
     { from: "a", to: "d", at: ago(31_000), answered: true },
   ];
-  assert.deepEqual(drawn(all), [["lost", 1], ["answered", 1]]);
+  assert.deepEqual(drawn(all), [
+    ["lost", 1],
+    ["answered", 1],
+  ]);
   assert.deepEqual(drawn(all, "c"), [["lost", 1]]);
 });
 

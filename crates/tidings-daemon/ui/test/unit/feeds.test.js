@@ -26,7 +26,10 @@ test("what is asked for in a hurry does not end the question before it", { timeo
   let all = feeds({}, { done: none, refused: none, date: none });
   const both = new Promise((resolve) => {
     const done = () => void (taken.length === 2 && resolve(undefined));
-    all = feeds({ one: { path: () => "v1/one", every: () => 3_600_000, take: (body) => taken.push(body) } }, { done, refused: none, date: none });
+    all = feeds(
+      { one: { path: () => "v1/one", every: () => 3_600_000, take: (body) => taken.push(body) } },
+      { done, refused: none, date: none },
+    );
   });
   all.want(["one"]);
   all.hurry("one");
@@ -42,7 +45,10 @@ test("a route that there is not is asked for once", { timeout: 20_000 }, async (
   const answer = agent(context);
   const lacks = new Promise((resolve) => {
     const done = () => {};
-    const all = feeds({ one: { path: () => "v1/one", every: () => 0, take: done, lack: () => resolve(all) } }, { done, refused: done, date: done });
+    const all = feeds(
+      { one: { path: () => "v1/one", every: () => 0, take: done, lack: () => resolve(all) } },
+      { done, refused: done, date: done },
+    );
     all.want(["one"]);
   });
   const asked = await answer({ type: "urn:tidings:problem:no-such-route" }, 404);

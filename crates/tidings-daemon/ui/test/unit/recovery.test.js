@@ -32,25 +32,46 @@ test("the time since an outage counts from its end", () => {
 
 test("only the last outage is described, with everything that overlaps it", () => {
   assert.equal(summary([...outage("b", 900, 800), ...outage("c", 30, 20)]), "Recovered 20 s ago. c was unreachable for 10 s.");
-  assert.equal(summary([...outage("b", 70, 25), ...outage("c", 30, 20)]), "Recovered 20 s ago. 2 nodes were unreachable for up to 45 s.");
-  assert.equal(summary([...outage("b", 50, 35), ...outage("b", 30, 25)]), "Recovered 25 s ago. b was unreachable 2 times for up to 15 s.");
+  assert.equal(
+    summary([...outage("b", 70, 25), ...outage("c", 30, 20)]),
+    "Recovered 20 s ago. 2 nodes were unreachable for up to 45 s.",
+  );
+  assert.equal(
+    summary([...outage("b", 50, 35), ...outage("b", 30, 25)]),
+    "Recovered 25 s ago. b was unreachable 2 times for up to 15 s.",
+  );
 });
 
 test("failing instances and suspected nodes recover, too", () => {
   const failing = (/** @type {string} */ name) => [pay(40, name, "passing", "failing"), pay(10, name, "failing", "passing")];
   assert.equal(summary(failing("b")), "Recovered 10 s ago. pay on b was failing for 30 s.");
-  assert.equal(summary([...failing("b"), ...failing("c"), ...outage("c", 20, 5)]), "Recovered 5 s ago. c was unreachable for 15 s. 2 instances were failing for 30 s.");
+  assert.equal(
+    summary([...failing("b"), ...failing("c"), ...outage("c", 20, 5)]),
+    "Recovered 5 s ago. c was unreachable for 15 s. 2 instances were failing for 30 s.",
+  );
   const suspected = node(20, "b", "live", "suspected");
   assert.equal(summary([suspected, node(8, "b", "suspected", "live")]), "Recovered 8 s ago. b was suspected for up to 12 s.");
-  assert.equal(summary([suspected, node(17, "b", "suspected", "unreachable"), node(8, "b", "unreachable", "restarted")]), "Recovered 8 s ago. b was unreachable for 9 s.");
+  assert.equal(
+    summary([suspected, node(17, "b", "suspected", "unreachable"), node(8, "b", "unreachable", "restarted")]),
+    "Recovered 8 s ago. b was unreachable for 9 s.",
+  );
 });
 
 test("removing what failed is not a recovery", () => {
   const removed = node(10, "d", "unreachable", "forgotten");
-  assert.equal(summary([node(40, "d", "live", "unreachable"), removed]), "The last failure ended 10 s ago. d was unreachable for 30 s, and then was removed.");
+  assert.equal(
+    summary([node(40, "d", "live", "unreachable"), removed]),
+    "The last failure ended 10 s ago. d was unreachable for 30 s, and then was removed.",
+  );
   const failing = pay(40, "d", "passing", "failing");
-  assert.equal(summary([failing, pay(10, "d", "failing", "deregistered")]), "The last failure ended 10 s ago. pay on d was failing for 30 s, and then was deregistered.");
-  assert.match(summary([failing, node(10, "d", "live", "departed")]), /^The last failure ended 10 s ago\. pay on d was failing for 30 s/);
+  assert.equal(
+    summary([failing, pay(10, "d", "failing", "deregistered")]),
+    "The last failure ended 10 s ago. pay on d was failing for 30 s, and then was deregistered.",
+  );
+  assert.match(
+    summary([failing, node(10, "d", "live", "departed")]),
+    /^The last failure ended 10 s ago\. pay on d was failing for 30 s/,
+  );
 });
 
 test("a timeline that lacks the start or the end of a fault gives no duration", () => {

@@ -11,8 +11,15 @@ const AT = Date.parse("2026-01-01T00:00:00Z");
  * @param {object} [fields]
  * @param {number} [after]
  */
-const event = (type, fields = {}, after = 0) => ({ type, node: "api-1", generation: 1, at: new Date(AT + after).toISOString(), ...fields });
-const set = (/** @type {string} */ key, /** @type {number} */ version, after = 0) => event("set", { key, version, value: "v" }, after);
+const event = (type, fields = {}, after = 0) => ({
+  type,
+  node: "api-1",
+  generation: 1,
+  at: new Date(AT + after).toISOString(),
+  ...fields,
+});
+const set = (/** @type {string} */ key, /** @type {number} */ version, after = 0) =>
+  event("set", { key, version, value: "v" }, after);
 
 /** @param {import("../../page/store.js").Event[]} events */
 function after(events) {
@@ -35,12 +42,22 @@ test("what is not told again after a gap is gone", () => {
   assert.deepEqual(keys(state), ["a", "b"], "the former state stands until the next one is whole");
   take(state, [event("live"), set("b", 2), set("c", 3), event("synced")]);
   assert.deepEqual(keys(state), ["b", "c"]);
-  assert.deepEqual(state.circles.map((circle) => circle.key), ["c", "b", "a"]);
+  assert.deepEqual(
+    state.circles.map((circle) => circle.key),
+    ["c", "b", "a"],
+  );
 });
 
 test("writes within half a second are one circle", () => {
   const state = after([event("live"), event("synced"), set("a", 1), set("b", 2, 499), set("c", 3, 1_000), set("d", 3, 1_600)]);
-  assert.deepEqual(state.circles.map(({ key, count }) => [key, count]), [["d", 2], ["b", 2]], "one version is one write");
+  assert.deepEqual(
+    state.circles.map(({ key, count }) => [key, count]),
+    [
+      ["d", 2],
+      ["b", 2],
+    ],
+    "one version is one write",
+  );
   take(state, [event("deleted", { key: "c", version: 4 }, 3_000), { ...set("a", 5, 9_000), changed: false }]);
   assert.deepEqual([state.circles[0].key, state.circles[0].isGone, state.circles.length], ["c", true, 3]);
   assert.equal(writtenSince(state, "api-1", AT + 1_000), 2);
@@ -53,7 +70,10 @@ test("nodes go, come back and are forgotten", () => {
   assert.equal(state.scene.nodes.get("api-1")?.state, "live");
   take(state, [event("forgotten", {}, 3_000)]);
   assert.deepEqual([state.scene.nodes.size, keys(state)], [0, []]);
-  assert.deepEqual(state.changes.map((change) => change.type), ["forgotten", "live", "unreachable"]);
+  assert.deepEqual(
+    state.changes.map((change) => change.type),
+    ["forgotten", "live", "unreachable"],
+  );
 });
 
 test("long values are cut, and counted whole", () => {

@@ -12,7 +12,11 @@ const COLUMNS = [
   { id: "name", title: "Name", text: (row) => row.name },
   { id: "since", title: "Since", text: (row) => (row.since === null ? "" : `at ${row.since}`), value: (row) => row.since },
 ];
-const rows = [["n10", 2], ["n2", null], ["n1", 30]].map(([name, since]) => /** @type {Row} */ ({ name, since }));
+const rows = [
+  ["n10", 2],
+  ["n2", null],
+  ["n1", 30],
+].map(([name, since]) => /** @type {Row} */ ({ name, since }));
 const names = (/** @type {Row[]} */ all) => all.map((row) => row.name).join(" ");
 
 test("rows are sorted as people count, and what has no value comes last both ways", () => {
@@ -51,18 +55,31 @@ test("columns are as wide as their texts, and together as wide as the table", ()
 
 test("groups are in order of their names, and what has none is last", () => {
   const all = sections(["b1", "a10", "-", "a2", "b2"], (row) => (row === "-" ? null : row.replace(/\d/g, "")));
-  assert.deepEqual(all, [{ name: "a", rows: ["a10", "a2"] }, { name: "b", rows: ["b1", "b2"] }, { name: "", rows: ["-"] }]);
+  assert.deepEqual(all, [
+    { name: "a", rows: ["a10", "a2"] },
+    { name: "b", rows: ["b1", "b2"] },
+    { name: "", rows: ["-"] },
+  ]);
 });
 
 test("a group is open if something is wrong in it and there is room, or as its user chose", () => {
   assert.deepEqual([3, 12, 13, 200, 201].map(folding), ["flat", "flat", "open", "open", "folded"]);
-  assert.deepEqual([60, 1000].map((all) => isOpen({ chosen: undefined, isWrong: true, all })), [true, false]);
+  assert.deepEqual(
+    [60, 1000].map((all) => isOpen({ chosen: undefined, isWrong: true, all })),
+    [true, false],
+  );
   assert.equal(isOpen({ chosen: undefined, isWrong: false, all: 60 }), false);
-  assert.deepEqual([true, false].map((chosen) => isOpen({ chosen, isWrong: !chosen, all: 60 })), [true, false]);
+  assert.deepEqual(
+    [true, false].map((chosen) => isOpen({ chosen, isWrong: !chosen, all: 60 })),
+    [true, false],
+  );
 });
 
 test("rows that follow each other and say the same are one", () => {
-  assert.deepEqual(joined([1, 2, 3, 5, 6, 9], (before, row) => row === before + 1), [[1, 2, 3], [5, 6], [9]]);
+  assert.deepEqual(
+    joined([1, 2, 3, 5, 6, 9], (before, row) => row === before + 1),
+    [[1, 2, 3], [5, 6], [9]],
+  );
   assert.equal(reach("10.6.0.51", "10.6.0.74"), "10.6.0.51 to .74");
   assert.equal(reach("02:49:03", "02:49:06"), "02:49:03 to :06");
   assert.equal(reach("a", "a"), "a");

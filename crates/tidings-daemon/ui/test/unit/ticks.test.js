@@ -8,7 +8,9 @@ const [MINUTE, HOUR] = [60_000, 3_600_000];
 /** The labels of an axis in a time zone. @param {string} zone @param {string} end @param {number} span */
 function labels(zone, end, span) {
   process.env.TZ = zone;
-  return chooseTicks(Date.parse(end) - span, Date.parse(end)).map(({ label }) => label).join(" ");
+  return chooseTicks(Date.parse(end) - span, Date.parse(end))
+    .map(({ label }) => label)
+    .join(" ");
 }
 
 test("each span has ticks on round times", () => {

@@ -7,11 +7,19 @@ import { NOW, known, textOf } from "../known.js";
 
 /** @typedef {ReturnType<typeof known>} Known */
 
-const headline = (/** @type {Known} */ of) => verdict(of).headline.map(({ text }) => text).join(" ");
+const headline = (/** @type {Known} */ of) =>
+  verdict(of)
+    .headline.map(({ text }) => text)
+    .join(" ");
 const said = (/** @type {Known} */ of) => verdict(of).say.map(textOf).filter(Boolean).join(" ");
 /** What is said for each case. @param {Known} of @returns {Record<string, string>} */
 const cases = (of) => Object.fromEntries(verdict(of).rows.map(([name, what]) => [name, textOf(what)]));
-const answered = (/** @type {string} */ name, behind = {}, not_live = {}) => ({ name, state: /** @type {const} */ ("answered"), behind, not_live });
+const answered = (/** @type {string} */ name, behind = {}, not_live = {}) => ({
+  name,
+  state: /** @type {const} */ ("answered"),
+  behind,
+  not_live,
+});
 const five = { a: "live", b: "live", c: "live", d: "live", e: "live" };
 
 test("the first thing that is wrong is the headline", () => {
@@ -27,22 +35,37 @@ test("the first thing that is wrong is the headline", () => {
   const more = known({ ...five, c: "unreachable", d: "unreachable", e: "unreachable" }, { zones });
   assert.match(headline(more), /^All of y is unreachable\./);
   assert.match(said(more), /c is unreachable, too\./);
-  assert.equal(headline(known(five, { services: ["pay a", "pay b failing", "pay c"] })), "pay on b is failing. The other 2 serve.");
+  assert.equal(
+    headline(known(five, { services: ["pay a", "pay b failing", "pay c"] })),
+    "pay on b is failing. The other 2 serve.",
+  );
   assert.equal(headline(known(five, { services: ["pay a", "pay b"] })), "All 5 nodes agree. Both instances pass.");
   assert.equal(headline(known({ a: "live" })), "One node, and no other yet.");
 });
 
 test("only what was asked is said to agree", () => {
   assert.equal(headline(known(five, { isOlder: true })), "All 5 nodes are live.");
-  assert.equal(headline(known({ a: "live", b: "live", c: "live" }, { views: [answered("b"), { name: "c", state: "silent" }] })), "All 3 nodes are live.");
-  assert.match(said(known({ a: "live", b: "live" }, { views: [{ name: "b", state: "older" }] })), /1 node runs a release that can't be asked/);
-  const behind = known({ a: "live", b: "live", c: "live" }, { views: [answered("b"), answered("c", { a: 2 })], members: { c: { since: new Date(NOW - 60_000).toISOString() } } });
+  assert.equal(
+    headline(known({ a: "live", b: "live", c: "live" }, { views: [answered("b"), { name: "c", state: "silent" }] })),
+    "All 3 nodes are live.",
+  );
+  assert.match(
+    said(known({ a: "live", b: "live" }, { views: [{ name: "b", state: "older" }] })),
+    /1 node runs a release that can't be asked/,
+  );
+  const behind = known(
+    { a: "live", b: "live", c: "live" },
+    { views: [answered("b"), answered("c", { a: 2 })], members: { c: { since: new Date(NOW - 60_000).toISOString() } } },
+  );
   assert.equal(headline(behind), "c is 2 writes behind.");
   assert.equal(verdict(behind).headline[0].level, "warn");
 });
 
 test("a node that came back is catching up, which is no warning", () => {
-  const back = known({ a: "live", b: "live" }, { views: [answered("b", { a: 2 })], members: { b: { since: new Date(NOW - 9_000).toISOString() } } });
+  const back = known(
+    { a: "live", b: "live" },
+    { views: [answered("b", { a: 2 })], members: { b: { since: new Date(NOW - 9_000).toISOString() } } },
+  );
   assert.deepEqual([headline(back), verdict(back).isWell, said(back)], ["Both nodes are live.", true, "Catching up: b."]);
 });
 
@@ -74,7 +97,10 @@ const CLAIMS = /crashed|dead|split|has failed because|power is out/i;
 test("several crashed agents: their hosts answer, and then the agents are the cause", () => {
   const crash = known({ ...five, d: "unreachable", e: "unreachable" });
   assert.match(cases(crash)["If their hosts answer"], /^the agents don't run, or UDP 8434 is blocked\./);
-  assert.match(said(crash), new RegExp(`^d and e since ${clock(NOW - 17_000, NOW)}, within 1 s of each other\\. The other 3 agree\\.`));
+  assert.match(
+    said(crash),
+    new RegExp(`^d and e since ${clock(NOW - 17_000, NOW)}, within 1 s of each other\\. The other 3 agree\\.`),
+  );
   assert.doesNotMatch(all(crash), CLAIMS);
 });
 
@@ -118,13 +144,24 @@ test("a seed that does not answer may be a wrong address, a stopped agent, or no
   const seed = { address: "10.0.0.70:8434", attempts: 9, source: "`seed` in agent.toml, line 4" };
   const alone = known({ a: "live" }, { status: { seeds: [seed] } });
   assert.equal(headline(alone), "No seed answers. a is alone.");
-  assert.deepEqual(Object.keys(cases(alone)), ["Is the address right?", "Does an agent run there?", "Can other machines join it?", "Is a the first node?"]);
+  assert.deepEqual(Object.keys(cases(alone)), [
+    "Is the address right?",
+    "Does an agent run there?",
+    "Can other machines join it?",
+    "Is a the first node?",
+  ]);
   assert.equal(cases(alone)["Is the address right?"], "It comes from seed in agent.toml, line 4.");
-  for (const one of [{ ...seed, attempts: 1 }, { ...seed, attempts: 0, answered_at: new Date(NOW).toISOString() }]) {
+  for (const one of [
+    { ...seed, attempts: 1 },
+    { ...seed, attempts: 0, answered_at: new Date(NOW).toISOString() },
+  ]) {
     assert.equal(headline(known({ a: "live" }, { status: { seeds: [one] } })), "One node, and no other yet.");
   }
   const before = { ...seed, answered_at: new Date(NOW - 90_000).toISOString() };
-  assert.equal(said(known({ a: "live" }, { status: { seeds: [before] } })), `10.0.0.70:8434 last answered at ${clock(NOW - 90_000, NOW)}. a goes on trying.`);
+  assert.equal(
+    said(known({ a: "live" }, { status: { seeds: [before] } })),
+    `10.0.0.70:8434 last answered at ${clock(NOW - 90_000, NOW)}. a goes on trying.`,
+  );
   assert.equal(headline(known({ a: "live", b: "live" }, { status: { seeds: [seed] } })), "Both nodes agree.");
 });
 
@@ -140,8 +177,19 @@ test("a check fails, or its node is gone: that is not the same", () => {
 });
 
 test("a full disk is what the agent says, with what to do", () => {
-  const full = known(five, { status: { warnings: ["the state cannot be saved (No space left), and writes are refused: check the disk and its free space"] } });
-  assert.deepEqual([headline(full), cases(full), verdict(full).isWell], ["The state cannot be saved (No space left), and writes are refused.", { "What to do": "Check the disk and its free space." }, false]);
+  const full = known(five, {
+    status: {
+      warnings: ["the state cannot be saved (No space left), and writes are refused: check the disk and its free space"],
+    },
+  });
+  assert.deepEqual(
+    [headline(full), cases(full), verdict(full).isWell],
+    [
+      "The state cannot be saved (No space left), and writes are refused.",
+      { "What to do": "Check the disk and its free space." },
+      false,
+    ],
+  );
 });
 
 test("what the agent warns of is not said twice, nor after it is over", () => {
@@ -150,13 +198,19 @@ test("what the agent warns of is not said twice, nor after it is over", () => {
   const warning = "b runs, but does not answer this node: let UDP through";
   const members = { b: { since: new Date(NOW - 3_000).toISOString() } };
   assert.equal(verdict(known({ a: "live", b: "live" }, { members, status: { warnings: [warning] } })).isWell, true);
-  assert.equal(headline(known({ a: "live", b: "live" }, { status: { warnings: [warning] } })), "b runs, but does not answer this node.");
+  assert.equal(
+    headline(known({ a: "live", b: "live" }, { status: { warnings: [warning] } })),
+    "b runs, but does not answer this node.",
+  );
 });
 
 test("a page without its agent says from when it knows what it shows", () => {
   const link = { isOpen: false, failed: 2, retryAt: NOW + 2_500, heardAt: NOW - 14_000 };
   const lost = { ...known({ ...five, e: "unreachable" }), link, reconnect: () => {} };
   assert.equal(headline(lost), "No answer from a.");
-  assert.match(said(lost), new RegExp(`^What you see is from ${clock(NOW - 14_000, NOW)}, 14 s ago, and may have changed\\. Trying again in 3 s\\.`));
+  assert.match(
+    said(lost),
+    new RegExp(`^What you see is from ${clock(NOW - 14_000, NOW)}, 14 s ago, and may have changed\\. Trying again in 3 s\\.`),
+  );
   assert.doesNotMatch(said(lost), /unreachable/);
 });

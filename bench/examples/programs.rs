@@ -55,7 +55,8 @@ impl Node {
     /// Starts a node of `program` that knows `seed`. Returns it with its address.
     fn start(program: &str, seed: Option<&str>) -> anyhow::Result<(Self, String)> {
         let path = std::env::current_exe()?.with_file_name(program);
-        let (address, mark) = (format!("127.0.0.1:{}", port()?), port()?.to_string());
+        let address = format!("127.0.0.1:{}", port()?);
+        let mark = port()?.to_string();
         let has_mark = !program.starts_with("members");
         let args = [Some(address.as_str()), has_mark.then_some(&mark), seed];
         let mut child = Command::new(&path)

@@ -53,7 +53,8 @@ impl BroadcastHandler<Id> for Settings {
 async fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
     let id = Id::new(args.next().unwrap_or_default().parse()?, None)?;
-    let (key, value) = ("color".to_owned(), args.next().unwrap_or_default());
+    let key = "color".to_owned();
+    let value = args.next().unwrap_or_default();
     let own = Setting { node: id.address, key, version: id.life, value };
     let settings = Settings::default();
     let known = settings.clone();

@@ -75,7 +75,8 @@ impl Row {
         self.peer = Some(peer);
         self.theirs = theirs.map(rounded);
         self.ratio = self.theirs.zip(self.ours).map(|(theirs, ours)| {
-            let (theirs, ours) = (theirs.max(least), ours.max(least));
+            let theirs = theirs.max(least);
+            let ours = ours.max(least);
             rounded(match self.better {
                 Better::Less => ours / theirs,
                 Better::More => theirs / ours,
@@ -104,7 +105,8 @@ impl Row {
 
     /// Whether we reach what we want; `None` where there is no goal, or no figure.
     pub(crate) fn is_reached(&self) -> Option<bool> {
-        let (ours, goal) = (self.ours?, self.goal?);
+        let ours = self.ours?;
+        let goal = self.goal?;
         Some(match self.better {
             Better::Less => ours <= goal,
             Better::More => ours >= goal,

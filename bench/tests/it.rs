@@ -45,7 +45,8 @@ fn fault(row: &Value) -> Option<&'static str> {
         Some("more") => false,
         _ => return Some("better"),
     };
-    let (ours, theirs) = (number("ours"), number("theirs"));
+    let ours = number("ours");
+    let theirs = number("theirs");
     match (number("ratio"), ours, theirs) {
         (None, Some(_), Some(_)) => Some("no ratio of two figures"),
         (Some(_), None, _) | (Some(_), _, None) => Some("a ratio of one figure"),
@@ -116,7 +117,8 @@ fn what_is_not_understood_ends_with_two() {
 #[test]
 fn people_get_a_table_and_are_told_how_far_it_is() {
     let done = bench(&["largest", "--quick"]);
-    let (said, progress) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
+    let said = String::from_utf8_lossy(&done.stdout);
+    let progress = String::from_utf8_lossy(&done.stderr);
     assert!(said.starts_with("work") && said.contains("ratio above 1 says that we lose"), "{said}");
     assert!(progress.contains("largest, up to"), "{progress}");
 }

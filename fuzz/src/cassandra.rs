@@ -102,7 +102,8 @@ fn drain_syns(observer: &mut Observer) -> usize {
 
 /// The messages that come out if the bytes come in parts, and what ends them.
 fn read(framing: Framing, bytes: &[u8], part: usize) -> (Vec<Message>, Option<Invalid>) {
-    let (mut frames, mut all) = (Frames::new(framing), Vec::new());
+    let mut frames = Frames::new(framing);
+    let mut all = Vec::new();
     for part in bytes.chunks(part) {
         frames.push(part);
         loop {

@@ -7,7 +7,8 @@ use crate::world::{CLUSTER, FRIEND, STRANGER, World};
 /// `bytes` are a datagram, but for the checksum, which is made to fit. Whoever sends it, the node stands, keeps what is
 /// its own, says nothing too large, and sends nobody whom it does not know more than three times as much.
 pub fn datagram(bytes: &[u8]) -> bool {
-    let (seal, mut bytes) = (Seal::new(CLUSTER), bytes.to_vec());
+    let seal = Seal::new(CLUSTER);
+    let mut bytes = bytes.to_vec();
     seal.reseal(&mut bytes);
     let Ok(message) = seal.decode(&bytes) else { return false };
     let again = seal.encode(&message);

@@ -91,7 +91,8 @@ type Sections = Vec<(u8, Vec<u8>)>;
 
 fn sections(bytes: &[u8]) -> Option<(Vec<u8>, Sections)> {
     let (head, rest) = bytes.split_at_checked(FRAME)?;
-    let (mut rest, mut sections) = (Reader::new(rest), Vec::new());
+    let mut rest = Reader::new(rest);
+    let mut sections = Vec::new();
     while !rest.is_empty() {
         sections.push((rest.byte().ok()?, rest.counted().ok()?.to_vec()));
     }

@@ -98,7 +98,8 @@ impl Story {
     }
 
     fn go_on(&mut self, step: u8, more: u8, bytes: &mut impl Iterator<Item = u8>) {
-        let (node, elsewhere) = (usize::from(more & 1), v4(10 + more));
+        let node = usize::from(more & 1);
+        let elsewhere = v4(10 + more);
         let mut next = || usize::from(bytes.next().unwrap_or_default());
         match step {
             step::SEND => self.send(node),

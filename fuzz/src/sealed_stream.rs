@@ -14,8 +14,10 @@ const LONG: usize = 80 << 10;
 pub fn sealed_stream(bytes: &[u8]) -> bool {
     let said = RECORDS.concat();
     let size = 1 + crc32fast::hash(bytes) as usize % 97;
-    let (mut whole, mut cut) = (side(false), side(false));
-    let (at_once, in_parts) = (take(&mut whole, bytes, bytes.len()), take(&mut cut, bytes, size));
+    let mut whole = side(false);
+    let mut cut = side(false);
+    let at_once = take(&mut whole, bytes, bytes.len());
+    let in_parts = take(&mut cut, bytes, size);
     assert_eq!(at_once.1, in_parts.1, "cut into parts of {size}, it ends otherwise");
     assert!(said.starts_with(&in_parts.0), "nobody said that: {:?}", in_parts.0);
     if at_once.1.is_none() {
@@ -23,7 +25,8 @@ pub fn sealed_stream(bytes: &[u8]) -> bool {
         assert!(take(&mut whole, &[0; LONG], LONG / 8).1.is_some(), "it waits without end");
     }
 
-    let (mut opener, mut accepter) = (side(true), side(false));
+    let mut opener = side(true);
+    let mut accepter = side(false);
     opener.take(&accepter.hello()).expect("a hello");
     let sent = [opener.hello(), opener.seal(bytes)].concat();
     assert_eq!(take(&mut accepter, &sent, size), (bytes.to_vec(), None));

@@ -51,7 +51,8 @@ fn hear(world: &mut World, stream: StreamId, messages: &[(usize, Message)], brea
 
 /// The frames that come out, and what ends them.
 fn cut<'a>(parts: impl Iterator<Item = &'a [u8]>) -> (Vec<Vec<u8>>, Option<WireError>) {
-    let (mut frames, mut out) = (Frames::new(LONGEST), Vec::new());
+    let mut frames = Frames::new(LONGEST);
+    let mut out = Vec::new();
     for part in parts {
         frames.push(part);
         loop {

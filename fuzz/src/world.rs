@@ -95,7 +95,8 @@ impl World {
     /// The friend answers the latest that it was asked, with nothing in it but what `large` and `has_much` say.
     pub(crate) fn answer_with_ack(&mut self, has_much: bool, large: &[DigestEntry]) {
         let (heads, evidence, lines, deltas) = Default::default();
-        let (summary, large) = (Summary(7), large.to_vec());
+        let summary = Summary(7);
+        let large = large.to_vec();
         self.answer(Body::Ack(Ack {
             summary,
             heads,
@@ -220,7 +221,8 @@ pub(crate) fn far(owner: &str) -> DigestEntry {
 }
 
 fn introduced((owner, address): (&str, SocketAddr)) -> Delta {
-    let (owner, version) = (name(owner), Version(1));
+    let owner = name(owner);
+    let version = Version(1);
     let entry = tidings_core::Entry::new(Some(Value::from("1")), version);
     Delta {
         owner: owner.id(),
@@ -241,7 +243,8 @@ fn introduced((owner, address): (&str, SocketAddr)) -> Delta {
 }
 
 fn forgotten(owner: &str) -> Delta {
-    let (name, entered) = (name(owner), Moment::default() - SECOND);
+    let name = name(owner);
+    let entered = Moment::default() - SECOND;
     let head = HeartbeatState { generation: LIFE, heartbeat: Heartbeat(100) };
     Delta::forgotten(name.id(), DeathCertificate { name, head, entered, until: entered + 600 * SECOND })
 }

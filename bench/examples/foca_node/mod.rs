@@ -53,8 +53,9 @@ pub(crate) async fn run<B: BroadcastHandler<Id>>(
     let socket = UdpSocket::bind(id.address).await?;
     let config = Config::new_lan(NonZeroU32::new(5).expect("some nodes"));
     let mut foca = Foca::with_custom_broadcast(id, config, rand::make_rng(), PostcardCodec, broadcasts);
-    let (mut runtime, mut timers, mut buffer) =
-        (AccumulatingRuntime::<Id>::new(), BinaryHeap::new(), [0; 65_535]);
+    let mut runtime = AccumulatingRuntime::<Id>::new();
+    let mut timers = BinaryHeap::new();
+    let mut buffer = [0; 65_535];
     let seeds = seeds.map(|seed| Id::new(seed.parse()?, None)).collect::<anyhow::Result<Vec<_>>>()?;
     let mut again = interval(Duration::from_secs(1));
     changed(&mut foca);

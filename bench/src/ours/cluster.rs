@@ -79,7 +79,9 @@ impl Cluster for Ours {
         sim.network.loss = Share(setup.loss);
         let numbers = places.iter().enumerate().map(|(at, &place)| (sim.name(place).clone(), at)).collect();
         let seen = vec![0; places.len()];
-        let (heard, convictions, stalled) = (Vec::new(), Vec::new(), Vec::new());
+        let heard = Vec::new();
+        let convictions = Vec::new();
+        let stalled = Vec::new();
         Self { sim, places, numbers, seen, heard, convictions, stalled }
     }
 

@@ -32,7 +32,9 @@ impl Group {
     /// Nodes as they are when all begins.
     pub(crate) fn new(cores: impl IntoIterator<Item = (usize, Gossiper)>) -> Self {
         let cores = cores.into_iter().collect();
-        let (now, seal, streams) = (world::begin(), Seal::new("bench"), BTreeMap::new());
+        let now = world::begin();
+        let seal = Seal::new("bench");
+        let streams = BTreeMap::new();
         Self { cores, now, seal, parts: None, streams, exchanges: 0, bytes: 0 }
     }
 

@@ -99,7 +99,8 @@ impl ChitchatCluster {
 
     /// Notes which updates a node comes to hold.
     async fn listen(&self, handle: &ChitchatHandle) {
-        let (heard, begun) = (Arc::clone(&self.heard), self.begun);
+        let heard = Arc::clone(&self.heard);
+        let begun = self.begun;
         let note = move |event: chitchat::KeyChangeEvent<'_>| {
             if let Some(update) = data::number_of(event.value) {
                 let at = Instant::now().duration_since(begun);

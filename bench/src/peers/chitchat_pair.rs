@@ -175,7 +175,8 @@ mod tests {
         let pair = ChitchatPair::new(ProtocolVersion::V0);
         pair.teach(0, 50, 10, |_, _| 0);
         pair.teach(1, 50, 10, |owner, key| u64::from(owner == 7 && key == 3));
-        let (behind, ahead) = (pair.versions(0), pair.versions(1));
+        let behind = pair.versions(0);
+        let ahead = pair.versions(1);
         assert!(behind < ahead);
         let (messages, bytes) = pair.exchange();
         assert!(messages == 3 && bytes > 4_000, "{messages} messages, {bytes} bytes");

@@ -43,7 +43,8 @@ fn run(bench: &Bench<'_>) -> Vec<Row> {
 fn of(bench: &Bench<'_>, change: &Change) -> Vec<Row> {
     bench.tell(&format!("changed exchange, {} owners", change.owners));
     let wires = [ProtocolVersion::V0, ProtocolVersion::V1];
-    let (mut ours, mut theirs) = (Vec::new(), [Vec::new(), Vec::new()]);
+    let mut ours = Vec::new();
+    let mut theirs = [Vec::new(), Vec::new()];
     for _ in 0..bench.size(5, 1) {
         ours.push(ours_once(World::new(change.nodes, 10), change));
         for (at, wire) in wires.into_iter().enumerate() {
@@ -78,7 +79,9 @@ struct Exchanged {
 
 fn ours_once(world: World, change: &Change) -> Exchanged {
     // Node 1 hears of the changes; node 0 exchanges with a third that knows nothing of them.
-    let (behind, ahead, other) = (0, 1, 2);
+    let behind = 0;
+    let ahead = 1;
+    let other = 2;
     let owners = 3..3 + change.owners;
     let mut group = Group::new([(behind, world.node(behind, other)), (other, world.node(other, behind))]);
     group.cores.insert(ahead, world.node(ahead, owners.start));
@@ -121,10 +124,13 @@ fn theirs_once(change: &Change, wire: ProtocolVersion) -> Exchanged {
         before(owner) + u64::from(has_changed)
     });
     let ahead = pair.versions(1);
-    let (mut bytes, mut cpu, mut exchanges) = (0, 0.0, 0);
+    let mut bytes = 0;
+    let mut cpu = 0.0;
+    let mut exchanges = 0;
     while pair.versions(0) < ahead {
         let ((_, sent), took) = timed(|| pair.exchange());
-        (bytes, exchanges) = (bytes + sent, exchanges + 1);
+        bytes += sent;
+        exchanges += 1;
         cpu += micros(took);
         assert!(exchanges < 100, "it hears of all changes");
     }

@@ -27,7 +27,8 @@ fn run(bench: &Bench<'_>) -> Vec<Row> {
     let world = World::new(nodes, 10);
     let size = world.encoded() as f64;
     let wires = [ProtocolVersion::V0, ProtocolVersion::V1];
-    let (mut ours, mut theirs) = (Vec::new(), [Vec::new(), Vec::new()]);
+    let mut ours = Vec::new();
+    let mut theirs = [Vec::new(), Vec::new()];
     for _ in 0..bench.size(5, 1) {
         ours.push(ours_once(&world));
         for (at, wire) in wires.into_iter().enumerate() {
@@ -60,7 +61,8 @@ struct Joined {
 }
 
 fn ours_once(world: &World) -> Joined {
-    let (member, newcomer) = (0, world.nodes);
+    let member = 0;
+    let newcomer = world.nodes;
     let all = world.nodes + 1;
     let mut group =
         Group::new([(member, world.node(member, newcomer)), (newcomer, world.stranger(newcomer))]);
@@ -74,10 +76,13 @@ fn theirs_once(nodes: usize, wire: ProtocolVersion) -> Joined {
     let pair = ChitchatPair::new(wire);
     pair.teach(1, nodes, 10, |owner, _| data::rounds(owner));
     let all = pair.versions(1);
-    let (mut bytes, mut cpu, mut exchanges) = (0, 0.0, 0);
+    let mut bytes = 0;
+    let mut cpu = 0.0;
+    let mut exchanges = 0;
     while pair.versions(0) < all {
         let ((_, sent), took) = timed(|| pair.exchange());
-        (bytes, exchanges) = (bytes + sent, exchanges + 1);
+        bytes += sent;
+        exchanges += 1;
         cpu += micros(took);
         assert!(exchanges < 1_000, "it comes to know everything");
     }

@@ -38,7 +38,8 @@ fn run(bench: &Bench<'_>) -> Vec<Row> {
     let mut jobs: Vec<Job<'_, Watched>> = Vec::new();
     for (setup, stalls) in &cases {
         jobs.push(Box::new(move || {
-            let (loss, patience) = (setup.loss / 10, words(setup.patience));
+            let loss = setup.loss / 10;
+            let patience = words(setup.patience);
             bench.tell(&format!("false convictions, loss {loss} %, stalls {stalls}, patience {patience}"));
             watch::<ChitchatCluster>(setup, *stalls, bench.size(90, 10))
         }));

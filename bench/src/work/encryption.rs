@@ -23,7 +23,8 @@ pub(crate) const WORK: Work = Work { name: "encryption", run };
 const EACH: usize = 8;
 
 fn run(bench: &Bench<'_>) -> Vec<Row> {
-    let (clusters, span) = (bench.size(5, 1), Duration::from_secs(bench.size(60, 1)));
+    let clusters = bench.size(5, 1);
+    let span = Duration::from_secs(bench.size(60, 1));
     let agents = clusters * EACH;
     bench.tell(&format!("encryption, {agents} agents with keys and {agents} without"));
     let figures = measure(clusters, span, bench.size(Duration::from_secs(15), Duration::ZERO));
@@ -56,9 +57,11 @@ fn measure(clusters: usize, span: Duration, calm: Duration) -> io::Result<[f64; 
     }
     thread::sleep(calm);
     let time = |at: usize| pairs.iter().map(|pair| pair[at].processor_time()).sum::<io::Result<Duration>>();
-    let (begun, before) = (Instant::now(), [time(0)?, time(1)?]);
+    let begun = Instant::now();
+    let before = [time(0)?, time(1)?];
     thread::sleep(span);
-    let (passed, after) = (begun.elapsed(), [time(0)?, time(1)?]);
+    let passed = begun.elapsed();
+    let after = [time(0)?, time(1)?];
     let each = (clusters * EACH) as f64 * passed.as_secs_f64();
     Ok([0, 1].map(|at| micros(after[at] - before[at]) / each))
 }

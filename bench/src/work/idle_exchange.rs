@@ -44,7 +44,8 @@ fn of(bench: &Bench<'_>, nodes: usize) -> Vec<Row> {
         pair.teach(1, nodes, 10, |owner, _| data::rounds(owner));
         (wire, pair.speaks().then_some(pair))
     });
-    let (mut bytes, mut cpu) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut cpu = Vec::new();
     let mut theirs = [Vec::new(), Vec::new()];
     let mut their_bytes = [None, None];
     let each = bench.size(20, 2);
@@ -64,7 +65,8 @@ fn of(bench: &Bench<'_>, nodes: usize) -> Vec<Row> {
             their_bytes[at] = Some(sent as f64 / rounds as f64);
         }
     }
-    let (bytes, cpu) = (Sample::new(bytes).median(), Sample::new(cpu).median());
+    let bytes = Sample::new(bytes).median();
+    let cpu = Sample::new(cpu).median();
     let goals = [100, 1_000, 10_000].contains(&nodes);
     let mut rows = Vec::new();
     for (at, (wire, pair)) in peers.iter().enumerate() {

@@ -36,7 +36,8 @@ fn run(bench: &Bench<'_>) -> Vec<Row> {
 
 /// Instructions for each exchange, or why nobody knows.
 fn each(who: &str, nodes: usize) -> Result<f64, String> {
-    let (few, many) = (4, 12);
+    let few = 4;
+    let many = 12;
     let all = [few, many].map(|exchanges| count(who, nodes, exchanges));
     let [Ok(less), Ok(more)] = all else {
         return Err(all.into_iter().find_map(Result::err).unwrap_or_default());

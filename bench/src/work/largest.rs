@@ -42,7 +42,8 @@ fn largest(most: usize, holds: impl Fn(usize) -> bool) -> usize {
     if holds(most) {
         return most;
     }
-    let (mut low, mut high) = (1, most);
+    let mut low = 1;
+    let mut high = most;
     while high - low > 1 {
         let middle = (low + high) / 2;
         *(if holds(middle) { &mut low } else { &mut high }) = middle;

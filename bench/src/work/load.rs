@@ -68,7 +68,8 @@ fn measure(mut cluster: impl Cluster, nodes: usize, counted: u32) -> Loaded {
     let mut cpu = Duration::ZERO;
     let mut written = 0;
     let mut turn = |cluster: &mut dyn Cluster, counts: bool| {
-        let (node, count) = (written % nodes, written / nodes);
+        let node = written % nodes;
+        let count = written / nodes;
         let number = update(node, u32::try_from(count).expect("few writes") + 1);
         if counts {
             born.insert(number, cluster.now());

@@ -122,7 +122,8 @@ fn spread<C: Cluster>(setup: &Setup, runs: u32) -> Spread {
 
 fn once(cluster: &mut impl Cluster, setup: &Setup, number: u64, writer: usize, spread: &mut Spread) {
     cluster.heard();
-    let (start, before) = (cluster.now(), cluster.traffic());
+    let start = cluster.now();
+    let before = cluster.traffic();
     cluster.write(writer, number);
     // The writer has it from the start.
     let mut times = vec![0.0];
@@ -151,7 +152,8 @@ fn once(cluster: &mut impl Cluster, setup: &Setup, number: u64, writer: usize, s
 }
 
 fn beside(setup: &Setup, ours: &Spread, theirs: &Spread, peer: String, is_as_much: bool) -> Vec<Row> {
-    let (nodes, loss) = (setup.nodes, setup.loss);
+    let nodes = setup.nodes;
+    let loss = setup.loss;
     let row = |work, unit, of: fn(&Spread) -> Option<f64>, least, goal| {
         let row = Row::new(work, unit, Better::Less, of(ours)).with("nodes", nodes);
         let row = row.with("loss", f64::from(loss) / 1_000.0).beside(peer.clone(), of(theirs), least);

@@ -61,7 +61,8 @@ fn main() {
 fn come_to_rest(count: u16, what: &str) -> bool {
     let began = Instant::now();
     while began.elapsed() < PATIENCE {
-        let (before, since) = (busy(), Instant::now());
+        let before = busy();
+        let since = Instant::now();
         std::thread::sleep(PAUSE);
         let cores = (busy() - before) / since.elapsed().as_secs_f64();
         let live = five(count);

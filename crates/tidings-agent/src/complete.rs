@@ -95,7 +95,8 @@ struct Line {
 
 impl Line {
     fn read(text: &str) -> Self {
-        let (mut line, mut chars) = (Self::default(), text.trim_start().chars());
+        let mut line = Self::default();
+        let mut chars = text.trim_start().chars();
         while let Some(c) = chars.next() {
             line.typed.push(c);
             match (line.quote, c) {
@@ -169,8 +170,11 @@ struct Named {
 
 impl Place {
     fn read(all: &Command, line: &Line) -> Option<Self> {
-        let (mut command, mut first, mut given) = (all, "", BTreeMap::new());
-        let (mut place, mut open) = (0, None::<&Arg>);
+        let mut command = all;
+        let mut first = "";
+        let mut given = BTreeMap::new();
+        let mut place = 0;
+        let mut open = None::<&Arg>;
         for word in &line.before {
             if let Some(arg) = open.take() {
                 given.insert(arg.get_id().to_string(), word.clone());

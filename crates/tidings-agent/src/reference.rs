@@ -102,7 +102,10 @@ fn the_documentation_lists_all_commands() {
 
 /// The words of a line for a shell, as far as documentation has them, up to a comment.
 fn words(line: &str) -> Vec<String> {
-    let (mut all, mut word, mut quote, mut is_word) = (Vec::new(), String::new(), None, false);
+    let mut all = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
+    let mut is_word = false;
     for c in line.chars() {
         match (quote, c) {
             (Some(end), _) if c == end => quote = None,
@@ -145,7 +148,8 @@ fn each_command_in_the_documentation_can_be_typed() {
     pages.extend(["README.md", "README.zh-CN.md", "CONTRIBUTING.md"].map(|page| root().join(page)));
     let mut number = 0;
     for page in pages.iter().filter(|page| page.extension().is_some_and(|kind| kind == "md")) {
-        let (text, mut is_console) = (fs::read_to_string(page).unwrap(), false);
+        let text = fs::read_to_string(page).unwrap();
+        let mut is_console = false;
         for line in text.lines() {
             if line.starts_with("```") {
                 is_console = line == "```console";
@@ -177,7 +181,8 @@ fn words_are_found_as_a_shell_finds_them() {
 
 /// What two translations of a page have in common: headings by level, code, rows of tables, and where links lead.
 fn skeleton(page: &str) -> Vec<String> {
-    let (mut all, mut is_code) = (Vec::new(), false);
+    let mut all = Vec::new();
+    let mut is_code = false;
     for line in page.lines() {
         let is_fence = line.starts_with("```");
         if is_fence || is_code {

@@ -1,4 +1,4 @@
-//! Where an agent serves HTTP: at an address, on a Unix socket, or on both.
+//! Addresses: where an agent serves HTTP, and checks that apply to any address.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

@@ -211,7 +211,8 @@ impl From<&Instance> for InstanceBody {
 
 impl From<&Instance> for PlaceBody {
     fn from(instance: &Instance) -> Self {
-        let (name, id) = (instance.node.to_string(), Some(instance.id.to_string()));
+        let name = instance.node.to_string();
+        let id = Some(instance.id.to_string());
         Self { name, id, address: instance.address }
     }
 }
@@ -550,7 +551,8 @@ impl EntryBody {
 impl From<&NodeState> for StateBody {
     fn from(state: &NodeState) -> Self {
         let NodeState { member, entries, suspected } = state;
-        let (name, generation) = (member.name.to_string(), member.generation.0);
+        let name = member.name.to_string();
+        let generation = member.generation.0;
         let entries = entries.iter().map(|(key, Shown { value, version, lifetime })| EntryBody {
             owner: name.clone(),
             key: key.to_string(),
@@ -793,7 +795,8 @@ mod tests {
     }
 
     fn lasting(value: &[u8], lifetime: Lifetime) -> EntryBody {
-        let (generation, version) = (Generation(9), Version(7));
+        let generation = Generation(9);
+        let version = Version(7);
         EntryBody::new("api-1", "a/b", &Found { generation, version, value: Value::from(value), lifetime })
     }
 

@@ -45,7 +45,8 @@ pub fn identity(certificate: &Path, key: &Path) -> Result<Identity, Failure> {
         .with_no_client_auth()
         .with_single_cert(chain.clone(), read_key(key)?);
     let mut config = config.map_err(|error| {
-        let (certificate, key) = (certificate.display(), key.display());
+        let certificate = certificate.display();
+        let key = key.display();
         if let rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) = error {
             let fact = format!("the key {key} does not fit the certificate {certificate}");
             let fix = "give the key that the certificate was made for; where a file has several certificates, the agent's own comes first";

@@ -66,7 +66,8 @@ pub fn nearest<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> Opt
         } else if digits(name) != digits(typed) {
             0.0
         } else {
-            let (name, typed) = (name.to_lowercase(), typed.to_lowercase());
+            let name = name.to_lowercase();
+            let typed = typed.to_lowercase();
             // Of a short name, one wrong letter is a large part.
             let is_one_off = typed.len() > 2 && strsim::osa_distance(&name, &typed) == 1;
             strsim::jaro_winkler(&name, &typed).max(if is_one_off { ALIKE } else { 0.0 })

@@ -29,7 +29,7 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Reads the tokens in the file `path`: at least one, and [`MOST`] at most.
+/// Reads the tokens in the file `path`: at least one, and two at most.
 pub fn read(path: &Path) -> Result<Vec<Token>, Failure> {
     let refuse = |fact: String, fix: &str| {
         Failure::new(Exit::Refused, format!("the token file {} {fact}", path.display()), fix)

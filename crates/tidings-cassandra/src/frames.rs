@@ -19,7 +19,8 @@ pub fn frame(message: &[u8]) -> Vec<u8> {
     assert!(message.len() <= LONGEST, "{} bytes are too many for a frame", message.len());
     // The highest bit says that the messages in it are whole.
     let head = &(message.len() | 1 << 17).to_le_bytes()[..3];
-    let (head_sum, sum) = (crc24(head).to_le_bytes(), crc32(message).to_le_bytes());
+    let head_sum = crc24(head).to_le_bytes();
+    let sum = crc32(message).to_le_bytes();
     [head, &head_sum[..3], message, &sum].concat()
 }
 
@@ -82,12 +83,15 @@ impl Frames {
                 return Ok(Some(message));
             }
             // A full fetch takes megabytes, which an idle connection must not hold on to.
-            (self.content, self.read) = (Vec::new(), 0);
+            self.content = Vec::new();
+            self.read = 0;
             let Some((head, content)) = self.next_frame()? else { return Ok(None) };
             if head.is_whole {
-                (self.content, self.read) = (content, 0);
+                self.content = content;
+                self.read = 0;
             } else if let Some(message) = self.join(&content)? {
-                (self.content, self.read) = (message, 0);
+                self.content = message;
+                self.read = 0;
             }
         }
     }

@@ -47,7 +47,8 @@ impl Initiate {
     /// What an observer at `from` begins with.
     #[must_use]
     pub fn new(from: SocketAddr) -> Self {
-        let (kind, framing) = (1, Framing::Crc);
+        let kind = 1;
+        let framing = Framing::Crc;
         Self { kind, framing, requested: LOWEST, lowest: LOWEST, highest: HIGHEST, from }
     }
 
@@ -135,7 +136,8 @@ impl Accept {
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         let mut bytes = [0; Self::LEN];
-        (bytes[3], bytes[7]) = (self.highest, self.version);
+        bytes[3] = self.highest;
+        bytes[7] = self.version;
         let sum = crc32(&bytes[..8]);
         bytes[8..].copy_from_slice(&sum.to_be_bytes());
         bytes

@@ -374,7 +374,8 @@ fn tokens(text: &Text) -> (usize, Option<Vec<u8>>) {
         let len = usize::try_from(rest.int().ok()?).ok().filter(|len| *len > 0)?;
         rest.raw(len).ok()
     };
-    let (mut count, mut lowest) = (0, None);
+    let mut count = 0;
+    let mut lowest = None;
     for token in std::iter::from_fn(next) {
         count += 1;
         lowest = Some(lowest.map_or(token, |lowest| token.min(lowest)));

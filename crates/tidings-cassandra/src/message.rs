@@ -96,7 +96,8 @@ impl State {
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, Invalid> {
-        let (generation, heartbeat) = (from.int()?, from.int()?);
+        let generation = from.int()?;
+        let heartbeat = from.int()?;
         let values = from.list(10, |from| Ok((from.int()?, from.text()?, from.int()?)))?;
         Ok(Self { generation, heartbeat, values })
     }
@@ -174,8 +175,12 @@ struct Header {
 
 impl Header {
     fn read(from: &mut Reader<'_>) -> Result<Self, Invalid> {
-        let (id, created, expiry, verb) = (from.vint()?, from.word()?, from.vint()?, from.vint()?);
-        let (flags, count) = (from.vint()?, from.vint()?);
+        let id = from.vint()?;
+        let created = from.word()?;
+        let expiry = from.vint()?;
+        let verb = from.vint()?;
+        let flags = from.vint()?;
+        let count = from.vint()?;
         // Not collected into a vector of that size, which nobody has paid for.
         let mut parameters = Vec::new();
         for _ in 0..count {

@@ -55,7 +55,8 @@ pub(crate) fn patience(text: &str) -> Result<Duration, String> {
 
 /// `tidings state`.
 pub fn state(node: Option<&str>, live: bool, to: &To) -> Result<(), Failure> {
-    let (client, format) = (client(to)?, to.print.output);
+    let client = client(to)?;
+    let format = to.print.output;
     let path = format!("/v1/kv?live={live}");
     let body = match node {
         Some(node) => client.of_node(node, |node| client.get(&format!("{path}&owner={}", escape(node))))?.1,
@@ -106,7 +107,8 @@ pub fn delete(key: &str, terms: &Terms, to: &To) -> Result<(), Failure> {
 
 /// `tidings status`. With `check`, it fails if not all is well.
 pub fn status(check: bool, verbose: bool, to: &To) -> Result<(), Failure> {
-    let (body, format) = (client(to)?.get("/v1/status")?, to.print.output);
+    let body = client(to)?.get("/v1/status")?;
+    let format = to.print.output;
     output::one(format, &body, |status| Ok(status_table(&status, verbose || format == Format::Wide)))?;
     let reasons = if check { reasons_of(&output::understand(&body)?) } else { Vec::new() };
     if reasons.is_empty() {
@@ -172,7 +174,8 @@ fn state_table(nodes: &[StateBody], me: &str, wide: bool) -> String {
         row.push(gone.map_or_else(String::new, |state| format!("(owner {})", state.as_str())));
         row
     };
-    let (rows, keys) = (entries.clone().map(row), count(entries.count(), "key"));
+    let rows = entries.clone().map(row);
+    let keys = count(entries.count(), "key");
     let table = output::table(&columns, rows);
     let table = table.lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
     let suspected = suspected::table(nodes, wide).map_or_else(String::new, |table| format!("\n{table}\n\n"));

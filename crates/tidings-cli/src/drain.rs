@@ -36,7 +36,8 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), Failure> {
     let (client, ids) = own(which)?;
     let client = client.with_patience(PATIENCE.saturating_add(*timeout));
     let until = Instant::now() + *timeout;
-    let (mut silent, mut older) = (BTreeSet::new(), BTreeSet::new());
+    let mut silent = BTreeSet::new();
+    let mut older = BTreeSet::new();
     for id in ids {
         let left = until.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
         let path = format!("{}/drain?wait={}ms", path_of(&which.name, &id), millis(left));
@@ -49,7 +50,8 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), Failure> {
     // This also helps with nodes that did not answer.
     sleep(*linger);
     let told = |nodes: BTreeSet<String>, what: &str| {
-        let (number, nodes) = (nodes.len(), nodes.into_iter().collect::<Vec<_>>());
+        let number = nodes.len();
+        let nodes = nodes.into_iter().collect::<Vec<_>>();
         (number > 0).then(|| format!("{} {what}: {}", count(number, "node"), some(&nodes, NAMED)))
     };
     let late = format!("did not answer within {}", humantime::format_duration(*timeout));

@@ -267,7 +267,8 @@ pub fn services(args: &ServicesArgs) -> Result<(), Failure> {
     }
     let client = client.with_patience(WAIT + PATIENCE);
     let path = format!("{path}&wait={}s", WAIT.as_secs());
-    let (mut tag, mut tries) = (None, 0);
+    let mut tag = None;
+    let mut tries = 0;
     loop {
         let (body, new) = match client.get_if_changed(&path, tag.as_deref()) {
             Ok(answer) => {

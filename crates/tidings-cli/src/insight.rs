@@ -28,10 +28,7 @@ pub fn why(node: &str, to: &To) -> Result<(), Failure> {
     let body = if format.is_for_people() { body } else { with_live_entries(&body, &node, &client)? };
     output::list(format, &body, |changes: Vec<ChangeBody>| {
         let line = |ChangeBody { at, state, was, evidence, .. }: &ChangeBody| {
-            format!(
-                "{at}  {}",
-                node_in_words(&node, (state, was.as_deref()), evidence, format == Format::Wide)
-            )
+            format!("{at}  {}", node_in_words(&node, state, was.as_deref(), evidence, format == Format::Wide))
         };
         let mut lines: Vec<_> = changes.iter().map(line).collect();
         if lines.is_empty() {
@@ -349,7 +346,8 @@ mod tests {
 
     #[test]
     fn views_show_only_what_differs() {
-        let (e, f) = (("e", State::Unreachable), ("f", State::Departed));
+        let e = ("e", State::Unreachable);
+        let f = ("f", State::Departed);
         let all = views(vec![
             view("a", &[e, f], &[]),
             view("b", &[e, f], &[]),

@@ -71,12 +71,14 @@ pub fn run(command: &KeyringCommand) -> Result<(), Failure> {
             settle(&client, to.print.output, |keys| names.iter().all(|name| keys.contains(name)))
         }
         KeyringCommand::Use(which) => {
-            let (client, key) = (client(&which.to)?, which.fingerprint()?);
+            let client = client(&which.to)?;
+            let key = which.fingerprint()?;
             client.put(&which.path(&key), b"", None)?;
             settle(&client, which.to.print.output, |keys| keys.first() == Some(&key))
         }
         KeyringCommand::Remove(which) => {
-            let (client, key) = (client(&which.to)?, which.fingerprint()?);
+            let client = client(&which.to)?;
+            let key = which.fingerprint()?;
             client.delete(&which.path(&key), None)?;
             settle(&client, which.to.print.output, |keys| !keys.contains(&key))
         }

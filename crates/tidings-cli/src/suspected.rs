@@ -44,7 +44,9 @@ mod tests {
     fn node(name: &str, silence: f64, accusers: &[(&str, u32)]) -> StateBody {
         let accusers =
             accusers.iter().map(|&(name, failed)| AccuserBody { name: name.to_owned(), failed }).collect();
-        let (attempts, threshold, quiet_ms) = (2.6_f64, 8.0, 1_250);
+        let attempts = 2.6_f64;
+        let threshold = 8.0;
+        let quiet_ms = 1_250;
         let phi = attempts.max(silence);
         let suspected = Some(SuspectedBody { phi, silence, attempts, threshold, quiet_ms, accusers });
         let name = name.to_owned();
@@ -65,7 +67,8 @@ mod tests {
     fn who_is_well_has_a_row_only_where_it_was_asked_for() {
         let mut nodes = [node("api-2", 0.5, &[])];
         if let Some(suspected) = &mut nodes[0].suspected {
-            (suspected.phi, suspected.attempts) = (0.5, 0.0);
+            suspected.phi = 0.5;
+            suspected.attempts = 0.0;
         }
         assert_eq!(table(&nodes, false), None);
         assert!(table(&nodes, true).is_some());

@@ -56,7 +56,7 @@ fn table(timeline: &TimelineBody, since: Duration) -> String {
 fn words(change: &ChangedBody) -> String {
     let ChangedBody { node, state, was, health, checked, reason, evidence, .. } = change;
     if let Some(state) = state {
-        return node_in_words(node, (state, was.as_deref()), evidence, false);
+        return node_in_words(node, state, was.as_deref(), evidence, false);
     }
     let said = match health.as_deref() {
         Some("passing") if *checked == Some(false) => "passing, without a check".to_owned(),
@@ -69,7 +69,8 @@ fn words(change: &ChangedBody) -> String {
 /// What became of `node`, and what spoke for that. If it is to be `whole`, the measures of the protocol are in it.
 pub(crate) fn node_in_words(
     node: &str,
-    (state, was): (&str, Option<&str>),
+    state: &str,
+    was: Option<&str>,
     evidence: &EvidenceBody,
     whole: bool,
 ) -> String {

@@ -1,4 +1,4 @@
-//! The commands `topics`, `publish`, `subscribe` and `query`, and the JSON of messages.
+//! The commands `topics`, `publish`, `subscribe` and `query`.
 
 use std::io::{self, BufRead as _, Write as _};
 use std::ops::ControlFlow;
@@ -140,7 +140,8 @@ pub fn subscribe(args: &SubscribeArgs) -> Result<(), Failure> {
     follow(&client, &path, |json| {
         let delivery: DeliveryBody = output::understand(json)?;
         if let (DeliveryBody::Query { .. }, Some(command)) = (&delivery, &args.answer) {
-            let (client, command) = (Arc::clone(&client), command.clone());
+            let client = Arc::clone(&client);
+            let command = command.clone();
             // Others may ask meanwhile.
             thread::spawn(move || {
                 if let Err(error) = answer(&client, &delivery, &command) {

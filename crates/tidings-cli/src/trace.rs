@@ -52,7 +52,8 @@ fn table(trace: &TraceBody) -> String {
     let answered: Vec<_> = trace.nodes.iter().filter(|node| node.state == "answered").collect();
     let left_out = if answered.len() > FEW { answered.len() - LAST } else { 0 };
     let row = |node: &&TracedNode| {
-        let (after, error) = (node.after_ms.unwrap_or_default(), node.error_ms.unwrap_or_default());
+        let after = node.after_ms.unwrap_or_default();
+        let error = node.error_ms.unwrap_or_default();
         let is_own = node.by.as_deref() == Some(word(Way::Own));
         let after =
             if is_own { "0 ms".to_owned() } else { format!("{} ±{} ms", short(after), short(error)) };

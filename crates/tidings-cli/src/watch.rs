@@ -18,7 +18,8 @@ use crate::output::{self, Format};
 /// Prints events until nobody reads the output any more, or until the agent ends and does not come back soon.
 pub fn run(prefix: &str, only_changes: bool, to: &To) -> Result<(), Failure> {
     let path = format!("/v1/events?prefix={}", escape(prefix));
-    let (client, mut state) = (Client::new(to, PATIENCE)?, None);
+    let client = Client::new(to, PATIENCE)?;
+    let mut state = None;
     follow(&client, &path, |json| {
         let event: EventBody = output::understand(json)?;
         match to.print.output {
@@ -61,7 +62,8 @@ fn show(event: &EventBody, client: &Client, part: &mut Option<Part>) -> Result<(
             let is_key = event.key.is_some();
             let at = since.get(&event.node).filter(|_| !is_key).cloned().unwrap_or_default();
             let kind = if is_key { "key".to_owned() } else { event.kind.clone() };
-            let (phi, cause) = (None, None);
+            let phi = None;
+            let cause = None;
             output::line(&sentence(&EventBody { at, kind, phi, cause, ..event.clone() }))
         }
         Some(Part::Changes) | None => output::line(&sentence(event)),
@@ -92,7 +94,9 @@ fn take_all(
     last: &mut String,
     take: &mut impl FnMut(&str) -> Result<ControlFlow<()>, Failure>,
 ) -> Result<ControlFlow<()>, Failure> {
-    let (mut id, mut name, mut data) = (None, None, None);
+    let mut id = None;
+    let mut name = None;
+    let mut data = None;
     for line in answer.lines() {
         let Ok(line) = line else { return Ok(ControlFlow::Continue(())) };
         if !line.is_empty() {
@@ -159,7 +163,8 @@ mod tests {
     fn an_event_with_a_name_tells_its_id_alone() {
         let named = ": here\n\nevent: here\nid: 7\ndata:\n\nevent: later\nid: 8\ndata: {}\n\n";
         let text = format!("{named}data: 1\n\nid: 9\ndata: 2");
-        let (mut last, mut told) = (String::new(), Vec::new());
+        let mut last = String::new();
+        let mut told = Vec::new();
         let mut take = |json: &str| {
             told.push(json.to_owned());
             Ok(ControlFlow::Continue(()))

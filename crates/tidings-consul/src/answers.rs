@@ -207,7 +207,8 @@ fn of_node(node: &str, host: &Host) -> Value {
     } else {
         (Status::Critical, "Agent not live or unreachable")
     };
-    let (id, name) = ("serfHealth".to_owned(), "Serf Health Status".to_owned());
+    let id = "serfHealth".to_owned();
+    let name = "Serf Health Status".to_owned();
     check(node, &Told { id, name, status, output: output.to_owned(), notes: String::new() }, None)
 }
 

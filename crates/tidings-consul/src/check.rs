@@ -114,8 +114,10 @@ impl Check {
             let why = "scripts are disabled on this agent, since whoever reaches its port could run anything";
             return Err(bad(&format!("{why}: use TTL, HTTP or TCP")));
         }
-        let (ttl, every) = (fields.span("ttl")?, fields.span("interval")?);
-        let (url, tcp) = (fields.text("http")?, fields.text("tcp")?);
+        let ttl = fields.span("ttl")?;
+        let every = fields.span("interval")?;
+        let url = fields.text("http")?;
+        let tcp = fields.text("tcp")?;
         let kind = match (ttl, url.is_empty(), tcp.is_empty()) {
             (Some(_), true, true) => Kind::Ttl,
             (None, false, true) => Kind::Http(request(url, &mut fields)?),
@@ -236,7 +238,8 @@ fn request(url: String, fields: &mut Fields) -> Result<Request, Refusal> {
     }
     let method = Some(fields.text("method")?).filter(|method| !method.is_empty());
     let headers = fields.lists("header")?;
-    let (body, is_any_certificate) = (fields.text("body")?, fields.flag("tlsskipverify")?);
+    let body = fields.text("body")?;
+    let is_any_certificate = fields.flag("tlsskipverify")?;
     Ok(Request { url, method: method.unwrap_or_else(|| "GET".to_owned()), headers, body, is_any_certificate })
 }
 

@@ -94,7 +94,8 @@ impl Directory {
     /// The directory of the agent at the node `me`, which began at `now`, in milliseconds. It knows nothing yet.
     #[must_use]
     pub fn new(me: &str, datacenter: &str, now: u64) -> Self {
-        let (me, datacenter) = (me.to_owned(), datacenter.to_owned());
+        let me = me.to_owned();
+        let datacenter = datacenter.to_owned();
         let (hosts, entries, services, changes) = Default::default();
         Self { me, datacenter, hosts, entries, services, first: now.max(1), newest: now.max(1), changes }
     }
@@ -347,7 +348,8 @@ mod tests {
 
     #[test]
     fn an_index_never_goes_back() {
-        let (mut directory, web) = (directory(), Subject::Service("web".to_owned()));
+        let mut directory = directory();
+        let web = Subject::Service("web".to_owned());
         let mut last = directory.index(&web);
         let mut is_later = |directory: &Directory| {
             directory.index(&web) > std::mem::replace(&mut last, directory.index(&web))

@@ -134,10 +134,16 @@ struct Clock {
     phase: Option<Duration>,
     /// When an exchange last left this node with all that the other node had.
     caught_up: Moment,
-    /// How many nodes this one met since the last round, and in the interval before it.
-    met: (u32, u32),
+    met: NodesMet,
     /// How many repairs this node has made: pulls of state that a message showed to be missing.
     repaired: u64,
+}
+
+/// How many new nodes this one has met since the last round, and in the interval before it.
+#[derive(Debug, Default)]
+struct NodesMet {
+    this_round: u32,
+    last_round: u32,
 }
 
 impl Clock {
@@ -150,7 +156,7 @@ impl Clock {
             slot: 0,
             phase: Some(rng.part_of(config.interval)),
             caught_up: now.moment,
-            met: (0, 0),
+            met: NodesMet::default(),
             repaired: 0,
         }
     }
@@ -187,7 +193,9 @@ impl Gossiper {
         let (topics, shown) = Topics::restored(&saved, shown, generation);
         let replica = Replica::restored(generation, saved.max, Version(0), shown);
         let requests = Requests::restored(&replica);
-        let (id, heartbeat, authored) = (me.name.id(), Heartbeat(0), now.moment);
+        let id = me.name.id();
+        let heartbeat = Heartbeat(0);
+        let authored = now.moment;
         let record = Record { replica, address: me.address, name: me.name };
         let own = EndpointState::new(record, heartbeat, authored, pulse);
         // Holders allow twice what owners allow themselves, for two reasons. A replica that was cut can hold old
@@ -289,7 +297,8 @@ impl Gossiper {
     /// Begins a round at once if no live node is known, since there are new addresses to try.
     fn hurry(&mut self, now: Time) {
         if self.cluster.live().is_empty() {
-            (self.clock.next, self.clock.slot) = (now.moment, 0);
+            self.clock.next = now.moment;
+            self.clock.slot = 0;
             self.clock.phase = Some(self.rng.part_of(self.config.interval));
         }
     }

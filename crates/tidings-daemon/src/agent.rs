@@ -166,7 +166,8 @@ async fn serve(builder: Builder, settings: Settings, flags: &Flags, log: Log) ->
     let listening = unless_ended(api::listen(&settings), &mut signals).await;
     let Some((listeners, api, access)) = listening.transpose()? else { return Ok(()) };
     let dns = config.dns.map(Sockets::open).transpose()?;
-    let (entrance, connections) = (Entrance::new(), Connections::new());
+    let entrance = Entrance::new();
+    let connections = Connections::new();
     #[cfg(feature = "consul")]
     let consul = consul::Door::open(config, &connections).await?;
     let starting = start(api::tell(builder, &api), config, name_until);
@@ -306,7 +307,9 @@ pub fn builder(config: &AgentConfig) -> Result<Builder, Failure> {
 }
 
 fn say_ready(node: &Node, desk: &Desk, dns: Option<SocketAddr>, consul: Option<SocketAddr>) {
-    let (name, gossip, api) = (node.name().to_string(), node.address(), desk.api());
+    let name = node.name().to_string();
+    let gossip = node.address();
+    let api = desk.api();
     let (api, api_socket) = (api.to_string(), api.socket_url());
     let ready = ReadyBody { ready: true, name, gossip, api, api_socket, dns, consul };
     tracing::info!(name = %ready.name, gossip = %ready.gossip, api = %ready.api, "started");

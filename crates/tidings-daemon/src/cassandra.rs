@@ -1,7 +1,7 @@
-//! The Cassandra observer: `tidings cassandra`, and the nodes of a cluster as service instances and metrics.
+//! The Cassandra observer, which presents the nodes of a cluster as service instances and metrics.
 //!
-//! The protocol is in the crate `tidings-cassandra`. The [`driver`] runs it over the [`transport`], and [`status`], [`watch`]
-//! and the agent's [`bridge`] present what it finds.
+//! The protocol is in the crate `tidings-cassandra`. `driver` runs it over `transport`, and `bridge` publishes what it finds.
+//! `tidings cassandra` uses the same driver.
 
 use std::net::SocketAddr;
 

@@ -56,7 +56,8 @@ impl Door {
                        perhaps an agent of Consul";
             Failure::new(Exit::Refused, format!("Consul's API can't be served on {place}: {error}"), fix)
         })?;
-        let (datacenter, has_disk) = (config.consul_datacenter.clone(), config.data_dir.is_some());
+        let datacenter = config.consul_datacenter.clone();
+        let has_disk = config.data_dir.is_some();
         Ok(Self(Some(Open { listeners, connections: connections.beside(), served, datacenter, has_disk })))
     }
 
@@ -97,7 +98,8 @@ impl Door {
             return;
         }
         consul.keep_all().await;
-        let (node, routes) = (node.clone(), routes::router(consul));
+        let node = node.clone();
+        let routes = routes::router(consul);
         let stop = async move { node.stopped().await };
         tokio::spawn(beside::serve(routes, listeners, connections, Arc::clone(desk), stop));
     }

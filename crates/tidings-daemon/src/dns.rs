@@ -82,7 +82,8 @@ impl Dns {
     }
 
     async fn answer_datagrams(&self, udp: &Datagrams) {
-        let (mut buffer, mut networks) = (vec![0; usize::from(u16::MAX)], Networks::default());
+        let mut buffer = vec![0; usize::from(u16::MAX)];
+        let mut networks = Networks::default();
         loop {
             let asked = match udp.receive(&mut buffer).await {
                 Ok(asked) => asked,

@@ -1,4 +1,4 @@
-//! The HTTP interface: which route does what.
+//! The HTTP API: assembles the router, and serves it.
 
 use std::sync::Arc;
 

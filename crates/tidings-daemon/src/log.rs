@@ -108,7 +108,8 @@ impl io::Write for Line {
 
 /// Says what panicked, as the standard library does. That one would write by itself, and wait for the reader.
 fn tell_panic(panic: &panic::PanicHookInfo<'_>) {
-    let (thread, trace) = (thread::current(), Backtrace::capture());
+    let thread = thread::current();
+    let trace = Backtrace::capture();
     let trace =
         if trace.status() == BacktraceStatus::Captured { format!("{trace}\n") } else { String::new() };
     let name = thread.name().unwrap_or("<unnamed>");

@@ -93,7 +93,8 @@ impl Timeline {
             tally: Tally::default(),
             told: chronicle::keep(),
         };
-        let ((changed, unsaved), (done, saved)) = (watch::channel(()), watch::channel(()));
+        let (changed, unsaved) = watch::channel(());
+        let (done, saved) = watch::channel(());
         let timeline = Arc::new(Self { inner: Mutex::new(inner), changed, saved });
         timeline.catch_up(node, state).await;
         timeline.lock().is_beginning = false;
@@ -151,7 +152,8 @@ impl Timeline {
     /// The changes of a node in the last day, the oldest first.
     pub(crate) fn of_node(&self, name: &str) -> Vec<ChangeBody> {
         let Ok(node) = NodeName::new(name) else { return Vec::new() };
-        let (inner, from) = (self.lock(), oldest());
+        let inner = self.lock();
+        let from = oldest();
         let all = inner.nodes.of(&Subject { node, key: None });
         all.filter(|change| change.at >= from).map(Change::row).collect()
     }
@@ -170,7 +172,8 @@ impl Timeline {
     /// What happened in the last `span`.
     pub(crate) fn tell(&self, span: Duration) -> TimelineBody {
         let mut inner = self.lock();
-        let (at, now) = (now(), tidings_api::time::wall());
+        let at = now();
+        let now = tidings_api::time::wall();
         let from = WallClock(now.saturating_sub(tidings_api::time::millis(span)));
         let mut changes: Vec<_> = inner.nodes.after(from).chain(inner.instances.after(from)).collect();
         changes.sort_by_key(|change| change.at);
@@ -205,8 +208,10 @@ impl Inner {
     /// Decides what an event says of a node: something new, or what was so before this agent met it.
     fn take_node(&mut self, event: &Event) -> Option<Change> {
         let Event { at, node, kind, generation } = event;
-        let (state, subject) = (state_of(kind)?, Subject { node: node.clone(), key: None });
-        let (before, is_saved) = (self.nodes.state(&subject), self.nodes.is_saved(&subject));
+        let state = state_of(kind)?;
+        let subject = Subject { node: node.clone(), key: None };
+        let before = self.nodes.state(&subject);
+        let is_saved = self.nodes.is_saved(&subject);
         let is_known = before.is_some_and(|before| !before.is_end());
         let was_live = before.is_some_and(State::is_live);
         // It may also have restarted while this agent was away.

@@ -114,7 +114,8 @@ impl Answers {
         if *sent >= most || self.all >= ANSWERS.1 {
             return false;
         }
-        (*sent, self.all) = (*sent + 1, self.all + 1);
+        *sent += 1;
+        self.all += 1;
         true
     }
 }
@@ -284,8 +285,10 @@ impl Datagrams {
             return Ok(None);
         }
         let (head, sealed) = bytes.split_first_chunk::<HEAD>().ok_or(Refused::Malformed)?;
-        let (form, print) = (head[1], Fingerprint([head[2], head[3], head[4], head[5]]));
-        let (start, number) = (part(head, 6), u64::from_be_bytes(part(head, 14)));
+        let form = head[1];
+        let print = Fingerprint([head[2], head[3], head[4], head[5]]);
+        let start = part(head, 6);
+        let number = u64::from_be_bytes(part(head, 14));
         if !self.keys.iter().any(|(known, _)| *known == print) {
             self.tell_key(now, from, bytes);
             return Err(Refused::Key(print));
@@ -385,7 +388,8 @@ impl Datagrams {
         bytes.extend(
             [MAGIC, form].iter().chain(&print.0).chain(&self.start).chain(&self.number.to_be_bytes()),
         );
-        let (nonce, head) = (nonce(&bytes), with(&bytes, receiver));
+        let nonce = nonce(&bytes);
+        let head = with(&bytes, receiver);
         bytes.extend(content);
         let sealed = key.seal_in_place_separate_tag(nonce, Aad::from(head), &mut bytes[HEAD..]);
         bytes.extend(sealed.expect("a datagram is short enough").as_ref());
@@ -483,7 +487,8 @@ mod tests {
     /// Carries all datagrams between two nodes at the ports 1 and 2. Returns the contents that came in at each, and all
     /// datagrams with the port that they went to.
     fn carry(nodes: &mut [Datagrams; 2], now: Moment) -> ([Contents; 2], Vec<(u16, Vec<u8>)>) {
-        let (mut contents, mut all) = ([Vec::new(), Vec::new()], Vec::new());
+        let mut contents = [Vec::new(), Vec::new()];
+        let mut all = Vec::new();
         loop {
             let next = (0..2).find_map(|from| Some((from, nodes[from].poll_datagram()?)));
             let Some((from, (to, bytes))) = next else { return (contents, all) };
@@ -519,7 +524,8 @@ mod tests {
             captured.extend(carry(&mut nodes, at(number.into())).1);
         }
         assert!(captured.len() > 100);
-        let (other, restarted) = (node(3, &[7]), node(4, &[7]));
+        let other = node(3, &[7]);
+        let restarted = node(4, &[7]);
         let [one, two] = nodes;
         for mut receiver in [one, two, other, restarted] {
             for (_, bytes) in &captured {
@@ -603,7 +609,8 @@ mod tests {
 
     #[test]
     fn a_node_without_the_key_is_told_which_one_is_in_use() {
-        let (mut inside, mut outside) = (node(1, &[7]), node(2, &[9]));
+        let mut inside = node(1, &[7]);
+        let mut outside = node(2, &[9]);
         outside.send(at(0), place(1), b"hello".to_vec());
         let (_, greeting) = outside.poll_datagram().expect("a greeting");
         let key = Key::new([9; 32]).fingerprint();
@@ -670,7 +677,8 @@ mod tests {
         assert_eq!(node.waiting.since().count(), WAITED_FOR);
         let dropped: Vec<_> = std::iter::from_fn(|| node.poll_dropped()).collect();
         // The port 1 gets a message twice in the first turn.
-        let (crowded, displaced) = (9_999 - WAITED_FOR as u64, 10_000 - WAITING as u64);
+        let crowded = 9_999 - WAITED_FOR as u64;
+        let displaced = 10_000 - WAITING as u64;
         assert_eq!(dropped, [("crowded", crowded), ("displaced", displaced)]);
         assert!(node.answers.to.len() <= 10_000 && node.answers.all == ANSWERS.1);
         node.send(at(5_000), place(10_001), vec![0]);
@@ -707,7 +715,8 @@ mod tests {
     /// of content, or a greeting.
     fn sealed(rng: &mut Rng, content: Option<usize>) -> (Datagrams, Vec<u8>) {
         let mut random = || u8::try_from(rng.below(256)).expect("a byte");
-        let (key, entropy) = (random(), random());
+        let key = random();
+        let entropy = random();
         let mut nodes = [node(entropy, &[key]), node(entropy.wrapping_add(1), &[key])];
         if let Some(len) = content {
             nodes[0].send(at(0), place(2), vec![]);
@@ -723,7 +732,8 @@ mod tests {
 
     #[test]
     fn of_a_million_datagrams_with_a_flipped_bit_none_is_taken() {
-        let (mut rng, mut tried) = (Rng::new(1), 0);
+        let mut rng = Rng::new(1);
+        let mut tried = 0;
         while tried < 1_000_000 {
             for content in [None, Some(0), Some(1), Some(16), Some(100), Some(rng.below(1_400))] {
                 let (mut receiver, mut bytes) = sealed(&mut rng, content);

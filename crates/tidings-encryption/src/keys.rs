@@ -265,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_key_file_is_read_as_people_save_it() {
-        let (one, other) = (Key::new([1; 32]), Key::new([0xff; 32]));
+        let one = Key::new([1; 32]);
+        let other = Key::new([0xff; 32]);
         let text = format!("\u{feff}# the keys\r\n\r\n  {}  \r\n{}\r\n", one.text(), other.text());
         let ring = Keyring::read(&text).expect("two keys");
         assert_eq!(ring.keys(), [one.clone(), other.clone()]);

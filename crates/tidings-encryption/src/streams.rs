@@ -35,7 +35,8 @@ impl StreamCipher {
     /// the stream.
     #[must_use]
     pub fn new(cluster: &str, keys: &Keyring, is_opener: bool, random: [u8; 16]) -> Self {
-        let (cluster, keys) = (cluster.to_owned(), keys.clone());
+        let cluster = cluster.to_owned();
+        let keys = keys.clone();
         Self { cluster, keys, is_opener, random, ciphers: None, sent: 0, received: 0, bytes: Vec::new() }
     }
 
@@ -78,7 +79,8 @@ impl StreamCipher {
     /// Nobody with a key of this node sealed them for this stream. Nothing sensible can follow.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Vec<u8>, Refused> {
         self.bytes.extend(bytes);
-        let (mut content, mut from) = (Vec::new(), 0);
+        let mut content = Vec::new();
+        let mut from = 0;
         if self.ciphers.is_none() {
             if self.bytes.first().is_some_and(|first| *first != MAGIC) {
                 return Err(Refused::Plain);
@@ -99,7 +101,8 @@ impl StreamCipher {
             let opened = other.open_in_place(nonce(self.received), Aad::from(len), &mut content[start..]);
             opened.map_err(|_| Refused::Unauthentic)?;
             content.truncate(start + size);
-            (self.received, from) = (self.received + 1, from + LEN + size + TAG);
+            self.received += 1;
+            from = from + LEN + size + TAG;
         }
         self.bytes.drain(..from);
         Ok(content)
@@ -147,7 +150,8 @@ mod tests {
         let contents = [b"one".to_vec(), vec![7; 150_000], b"three".to_vec()];
         for cut in [1, 5, 4_096, 100_000, 1 << 20] {
             // The sides seal with different keys, as they do while keys are changed.
-            let (mut one, mut other) = (side(true, 1, &[7, 8]), side(false, 2, &[8, 7]));
+            let mut one = side(true, 1, &[7, 8]);
+            let mut other = side(false, 2, &[8, 7]);
             assert_eq!(one.take(&other.hello()), Ok(vec![]));
             let mut sent = one.hello();
             contents.iter().for_each(|content| sent.extend(one.seal(content)));
@@ -161,10 +165,12 @@ mod tests {
 
     #[test]
     fn records_fit_no_other_place() {
-        let (mut one, mut other) = (side(true, 1, &[7]), side(false, 2, &[7]));
+        let mut one = side(true, 1, &[7]);
+        let mut other = side(false, 2, &[7]);
         let hello = one.hello();
         one.take(&other.hello()).expect("a hello");
-        let (first, second) = (one.seal(b"first"), one.seal(b"second"));
+        let first = one.seal(b"first");
+        let second = one.seal(b"second");
         other.take(&hello).expect("a hello");
         assert_eq!(other.take(&second), Err(Refused::Unauthentic), "out of order");
         let mut later = side(false, 3, &[7]);

@@ -47,7 +47,9 @@ pub(crate) fn watch(heartbeats: usize, chance: &mut Chance) -> Vec<Watched> {
     let mut window = Window::default();
     let mut mistakes = [0_u32; THRESHOLDS.len()];
     let mut waits = [0.0; THRESHOLDS.len()];
-    let (mut last, mut heard, mut in_burst) = (0.0, 0_u32, false);
+    let mut last = 0.0;
+    let mut heard = 0_u32;
+    let mut in_burst = false;
     for number in 1..=heartbeats {
         in_burst = if in_burst { chance.below(287) < 277 } else { chance.below(BURST.1) < BURST.0 };
         if in_burst || chance.below(SINGLE.1) < SINGLE.0 {
@@ -118,7 +120,8 @@ mod tests {
         for pair in watched.windows(2) {
             assert!(pair[0].mistakes >= pair[1].mistakes && pair[0].detection < pair[1].detection);
         }
-        let (eight, twelve) = (watched[3], watched[5]);
+        let eight = watched[3];
+        let twelve = watched[5];
         assert!(eight.mistakes > 3.0 * twelve.mistakes, "{eight:?} {twelve:?}");
         assert!(twelve.detection < 2.5 * eight.detection, "{eight:?} {twelve:?}");
     }

@@ -47,7 +47,8 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
         let params = vec![("by", by.into()), ("age_s", age.into())];
         Row::new(Experiment::Balancing, params, measured).with("metric", "wait")
     };
-    let (oracle, in_turn) = (mean(Chooser::Oracle, 0.0), mean(Chooser::Callers(By::RoundRobin), 0.0));
+    let oracle = mean(Chooser::Oracle, 0.0);
+    let in_turn = mean(Chooser::Callers(By::RoundRobin), 0.0);
     let mut rows = vec![row("oracle", 0.0, oracle), row("round-robin", 0.0, in_turn)];
     for by in [By::Adaptive, By::TwoChoices, By::LeastLoad, By::Random] {
         for age in AGES {
@@ -188,7 +189,8 @@ mod tests {
     fn old_figures_pile_nothing_up() {
         let wait = |chooser, age| wait(chooser, age, 40_000, &mut Chance::new(1, "balancing", 0));
         // Neither of these looks at figures, so they may be old. Fresh ones take long to tell.
-        let (oracle, in_turn) = (wait(Chooser::Oracle, 10.0), wait(Chooser::Callers(By::RoundRobin), 10.0));
+        let oracle = wait(Chooser::Oracle, 10.0);
+        let in_turn = wait(Chooser::Callers(By::RoundRobin), 10.0);
         let adaptive = AGES.map(|age| wait(Chooser::Callers(By::Adaptive), age));
         let fresh = adaptive[0];
         assert!(fresh <= 2.0 * oracle, "{fresh} with fresh figures, {oracle} with an oracle");

@@ -87,7 +87,8 @@ impl Links {
 }
 
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let (mut rows, mut series) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut series = Vec::new();
     for (colour, part) in [Part::Frugal, Part::Fast].into_iter().enumerate() {
         for links in [Links::Constant, Links::Exponential, Links::Parted] {
             let (more, last) = measure(lab, part, links, 10 * INTERVAL);

@@ -102,7 +102,8 @@ impl Lab<'_> {
 
     /// Calls `once` with the number of each run, on all threads. This is not generic, so that it is compiled once for all experiments.
     fn for_each_run(&self, what: &str, runs: usize, once: &(dyn Fn(usize, &mut Chance) + Sync)) {
-        let (next, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let next = AtomicUsize::new(0);
+        let done = AtomicUsize::new(0);
         let tell = |done| (self.progress)(&Progress { what, done, runs });
         tell(0);
         let work = || {

@@ -70,7 +70,8 @@ fn phi(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
         Sample::new(traces.iter().map(|trace| of(&trace[at]))).mean()
     };
     let mut rows = Vec::new();
-    let (mut mistakes, mut detections) = (Vec::new(), Vec::new());
+    let mut mistakes = Vec::new();
+    let mut detections = Vec::new();
     // The paper's figures 8 and 9, read by eye. The trace that they are of is not available.
     let paper = [0.09, 0.05, 0.033, 0.022, 0.0125, 0.0037, 0.0025, 0.0011]
         .into_iter()

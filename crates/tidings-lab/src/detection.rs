@@ -66,12 +66,14 @@ fn crashes(lab: &Lab<'_>) -> Vec<Row> {
         let seen = lab.measure(&what, runs, |chance| crashes_of(nodes, Share(loss), patience, chance));
         let seen: Vec<_> = seen.into_iter().flatten().collect();
         let of = |metric: &str, measured: f64| {
-            let (loss, patience) = (f64::from(loss) / 1_000.0, patience as usize);
+            let loss = f64::from(loss) / 1_000.0;
+            let patience = patience as usize;
             let params = vec![("nodes", nodes.into()), ("loss", loss.into()), ("patience", patience.into())];
             row("crash", params, metric, measured)
         };
         let sample = |of: fn(&Seen) -> f64| Sample::new(seen.iter().map(of));
-        let (median, last) = (sample(|seen| seen.median).median(), sample(|seen| seen.last).median());
+        let median = sample(|seen| seen.median).median();
+        let last = sample(|seen| seen.last).median();
         let goal = patience == 2 && nodes <= 1_000;
         rows.extend([
             of("first_observer_intervals", sample(|seen| seen.first).median()),
@@ -111,7 +113,8 @@ fn crash(sim: &mut Simulation, places: &mut Vec<Place>, chance: &mut Chance) -> 
     let times = sim.until_each(places, 600 * INTERVAL, convicts);
     assert_eq!(times.len(), places.len(), "all convict it within 600 intervals");
     let at = |number: usize| times[number].as_secs_f64();
-    let (counts, last) = (sim.counts() - before, at(times.len() - 1));
+    let counts = sim.counts() - before;
+    let last = at(times.len() - 1);
     let beside = (counts.syns + counts.help + counts.pushes) as f64 / places.len() as f64 - last;
     Seen { first: at(0), median: at(times.len() / 2), last, beside }
 }
@@ -162,7 +165,8 @@ fn stall(patience: u32, length: Duration, chance: &mut Chance) -> f64 {
     let (mut sim, places) = cluster(64, &config, Share(10), chance);
     let mut convicted = 0;
     for _ in 0..TIMES {
-        let (victim, since) = (places[chance.below(places.len())], sim.moment());
+        let victim = places[chance.below(places.len())];
+        let since = sim.moment();
         sim.pause(victim, Arrivals::Wait);
         sim.run(length);
         sim.resume(victim);
@@ -296,7 +300,8 @@ fn calm(weather: Weather, patience: u32, chance: &mut Chance) -> Calm {
     let (mut sim, places) = cluster(64, &config, Share(0), chance);
     weather.begin(&mut sim, &places, chance);
     sim.run(30 * INTERVAL);
-    let (since, before) = (sim.moment(), sim.counts());
+    let since = sim.moment();
+    let before = sim.counts();
     let mut left = SECONDS;
     while left > 0 {
         if let Weather::StalledObservers = weather {

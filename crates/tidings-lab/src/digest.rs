@@ -37,7 +37,8 @@ fn changes(lab: &Lab<'_>) -> Vec<Row> {
                 Row::new(Experiment::Digest, params, measured).with("metric", metric)
             };
             let mean = |of: fn(&Outcome) -> f64| Sample::new(outcomes.iter().map(of)).mean();
-            let (differing, copies) = (mean(|outcome| outcome.differing), mean(|outcome| outcome.copies));
+            let differing = mean(|outcome| outcome.differing);
+            let copies = mean(|outcome| outcome.copies);
             rows.push(row("f_d_per_u", differing).near(expected, 0.03));
             rows.push(row("f_d_per_u_over_copies", differing / copies).near(1.0, 0.01));
         };
@@ -87,7 +88,8 @@ fn differing_share(nodes: usize, fanout: usize, chance: &mut Chance) -> f64 {
     const ROUNDS: u16 = 80;
     const WARM: u16 = 30;
     let mut versions = vec![vec![0_u16; nodes]; nodes];
-    let (mut differing, mut all) = (0, 0);
+    let mut differing = 0;
+    let mut all = 0;
     for round in 1..=ROUNDS {
         for (node, versions) in versions.iter_mut().enumerate() {
             versions[node] = round;
@@ -102,7 +104,8 @@ fn differing_share(nodes: usize, fanout: usize, chance: &mut Chance) -> f64 {
                 }
                 for (one, other) in one.iter_mut().zip(other) {
                     let newest = (*one).max(*other);
-                    (*one, *other) = (newest, newest);
+                    *one = newest;
+                    *other = newest;
                 }
             }
         }

@@ -58,7 +58,9 @@ impl Epidemic {
             copies: 0,
             differing: 0,
         };
-        let (mut rounds, mut knowing, mut sum) = (0_u32, self.informed, 0.0);
+        let mut rounds = 0_u32;
+        let mut knowing = self.informed;
+        let mut sum = 0.0;
         while knowing < self.nodes {
             rounds += 1;
             round.learnt = 0;

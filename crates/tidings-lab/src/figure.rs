@@ -213,7 +213,8 @@ mod tests {
 
     #[test]
     fn numbers_on_axes_are_short() {
-        let (linear, log) = (Axis::linear("x"), Axis::log("x"));
+        let linear = Axis::linear("x");
+        let log = Axis::log("x");
         assert_eq!([0.0, 0.5, 10.0, 5_000.0].map(|place| linear.label(place)), ["0", "0.5", "10", "5000"]);
         assert_eq!(
             [0.0, 2.0, 2.5, 5.0, -4.0].map(|place| log.label(place)),

@@ -194,7 +194,8 @@ impl Writers {
 
     fn write(&mut self, node: usize, chance: &mut Chance) -> bool {
         let key = Key::new(&format!("key-{:03}", chance.below(KEYS))).expect("a proper key");
-        let (place, now) = (self.places[node], self.sim.now());
+        let place = self.places[node];
+        let now = self.sim.now();
         let is_taken = self.sim.try_set(place, vec![(key, Value::from(&b"12345678"[..]))]).is_ok();
         if is_taken {
             let made = self.made.get_mut(&self.sim.name(place).id()).expect("it was there at the start");
@@ -256,7 +257,8 @@ mod tests {
 
     #[test]
     fn writers_that_outrun_the_cluster_are_held_back_alike() {
-        let (held, free) = (course(Setup::PLAIN), course(Setup { flow_control: false, ..Setup::PLAIN }));
+        let held = course(Setup::PLAIN);
+        let free = course(Setup { flow_control: false, ..Setup::PLAIN });
         assert!(held.total() < 0.8 * free.total(), "{} {}", held.total(), free.total());
         assert!(fairness(&held.rates) >= 0.95, "{:?}", held.rates);
         let stale = [held.settled(50), free.settled(50)];

@@ -32,7 +32,8 @@ fn stalled(lab: &Lab<'_>) -> Vec<Row> {
                 for (&place, (at, is_stalled)) in places.iter().zip(&mut turns) {
                     if sim.now() >= *at {
                         let span = Duration::from_millis(128 << chance.below(9));
-                        (*at, *is_stalled) = (sim.now() + span, !*is_stalled);
+                        *at = sim.now() + span;
+                        *is_stalled = !*is_stalled;
                         if *is_stalled { sim.pause(place, Arrivals::Wait) } else { sim.resume(place) }
                     }
                 }
@@ -72,7 +73,8 @@ fn returned(lab: &Lab<'_>) -> Row {
     const NODES: usize = 1_000;
     let times = lab.measure("detection, a return among 1000", 6, |chance| {
         let (mut sim, places) = cluster(NODES, &Config::new("lab"), Share(0), chance);
-        let (lost, others) = (places[0], &places[1..]);
+        let lost = places[0];
+        let others = &places[1..];
         sim.network.part(&[lost], others);
         let id = sim.id(lost);
         let given_up = |core: &Gossiper| core.standing(id) == Some(MemberState::Unreachable);

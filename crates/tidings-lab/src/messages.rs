@@ -73,7 +73,8 @@ fn alone(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
         (delivered, costs)
     });
     let all = |of: fn(&Delivered) -> &[f64]| Sample::new(runs.iter().flat_map(|(run, _)| of(run)).copied());
-    let (each, last) = (all(|run| &run.each), all(|run| &run.last));
+    let each = all(|run| &run.each);
+    let last = all(|run| &run.last);
     let mean = |of: fn(&(Delivered, (f64, f64))) -> f64| Sample::new(runs.iter().map(of)).mean();
     let ours = |metric, measured| row("one alone", "tidings", metric, measured);
     let serf = |metric, measured| row("one alone", "serf, measured by others", metric, measured);

@@ -100,7 +100,8 @@ fn measure(lab: &Lab<'_>, setting: Setting) -> Vec<Row> {
         ];
         Row::new(Experiment::Mongering, params, measured).with("metric", metric)
     };
-    let (last, copies) = (sample(|heard| heard.last), sample(|heard| heard.copies));
+    let last = sample(|heard| heard.last);
+    let copies = sample(|heard| heard.copies);
     let late = heard.iter().filter(|heard| heard.late).count() as f64 / heard.len() as f64;
     let rows = [
         row("half_ms", sample(|heard| heard.half).median()),

@@ -74,7 +74,8 @@ fn turns(ill: usize, chance: &mut Chance) -> Vec<(u64, usize, u64)> {
     for node in 0..ill {
         let mut at = 0;
         while at < u64::from(WATCHED) * 1_000 {
-            let (well, mute) = (128 << chance.below(9), 128 << chance.below(9));
+            let well = 128 << chance.below(9);
+            let mute = 128 << chance.below(9);
             turns.push((at + well, node, at + well + mute));
             at += well + mute;
         }
@@ -105,7 +106,8 @@ fn of_swim(patience: u32, turns: &[(u64, usize, u64)], chance: &mut Chance) -> W
 
 fn of_protocol(patience: u32, turns: &[(u64, usize, u64)], chance: &mut Chance) -> Wrong {
     let (mut sim, places) = cluster(NODES, &Config { patience, ..Config::new("lab") }, Share(0), chance);
-    let (since, begin) = (sim.moment(), sim.now());
+    let since = sim.moment();
+    let begin = sim.now();
     let mut rules = vec![None; NODES];
     for &(at, node, until) in turns {
         sim.run((begin + Duration::from_millis(at)).saturating_sub(sim.now()));
@@ -143,7 +145,8 @@ fn crash(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
     let protocol = lab.measure(&what("protocol"), 40, |chance| protocol_crash(patience, chance));
     let all = |seen: &[Seen]| {
         let of = |of: fn(&Seen) -> f64| Sample::new(seen.iter().map(of));
-        let (first, last) = (of(|seen| seen.first), of(|seen| seen.last));
+        let first = of(|seen| seen.first);
+        let last = of(|seen| seen.last);
         [
             first.median(),
             first.percentile(99),
@@ -152,7 +155,8 @@ fn crash(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
             of(|seen| seen.messages).mean(),
         ]
     };
-    let (swim, protocol) = (all(&swim), all(&protocol));
+    let swim = all(&swim);
+    let protocol = all(&protocol);
     let metrics = [
         "first_observer",
         "first_observer_p99",
@@ -172,7 +176,8 @@ fn crash(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
 }
 
 fn swim_crash(patience: u32, chance: &mut Chance) -> Seen {
-    let (begin, victim) = (30 * pings::SECOND + chance.word() % pings::SECOND, chance.below(NODES));
+    let begin = 30 * pings::SECOND + chance.word() % pings::SECOND;
+    let victim = chance.below(NODES);
     let mut swim = Pings::new(NODES, u64::from(patience) * pings::SECOND, chance);
     swim.run(begin);
     let messages = swim.messages as f64 / NODES as f64 / (begin as f64 / pings::SECOND as f64);
@@ -190,8 +195,8 @@ fn protocol_crash(patience: u32, chance: &mut Chance) -> Seen {
     sim.run(10 * INTERVAL);
     let messages = (sim.counts() - before).messages() as f64 / NODES as f64 / 10.0;
     let victim = places[chance.below(NODES)];
-    let (id, others) =
-        (sim.id(victim), places.into_iter().filter(|&place| place != victim).collect::<Vec<_>>());
+    let id = sim.id(victim);
+    let others = places.into_iter().filter(|&place| place != victim).collect::<Vec<_>>();
     sim.crash(victim);
     let convicts = |core: &Gossiper| core.standing(id) == Some(MemberState::Unreachable);
     let times = sim.until_each(&others, 600 * INTERVAL, convicts);
@@ -207,7 +212,8 @@ mod tests {
     fn the_mute_harm_others_in_plain_swim_alone() {
         let chance = &mut Chance::new(1, "mute", 0);
         let turns = turns(4, chance);
-        let (swim, protocol) = (of_swim(2, &turns, chance), of_protocol(2, &turns, chance));
+        let swim = of_swim(2, &turns, chance);
+        let protocol = of_protocol(2, &turns, chance);
         // A node that hears no other one for long takes all others for unreachable, once. The other nodes convict no
         // healthy node.
         assert!(swim[0] > 20.0 && protocol[0] <= swim[0] * 0.05, "{swim:?} {protocol:?}");

@@ -83,7 +83,8 @@ impl Unseen {
     /// How many copies are stale, and since when the stalest one is.
     fn look(&mut self, sim: &Simulation, places: &[Place]) -> (f64, Option<Duration>) {
         for (at, writes) in self.writes.iter_mut().enumerate().filter(|(_, writes)| !writes.is_empty()) {
-            let (owner, key) = (places[at / KEYS], at % KEYS);
+            let owner = places[at / KEYS];
+            let key = at % KEYS;
             let seen = sim.value(self.viewer, owner, &format!("key-{key:02}"));
             let seen = seen.and_then(|shown| shown.value.as_str()?.parse().ok()).unwrap_or(0);
             while writes.front().is_some_and(|&(number, _)| number <= seen) {

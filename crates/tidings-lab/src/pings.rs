@@ -121,7 +121,8 @@ impl<'a> Pings<'a> {
             convictions: Vec::new(),
         };
         for me in 0..members {
-            let (period, gossip) = (pings.chance.word() % PERIOD, pings.chance.word() % GOSSIP);
+            let period = pings.chance.word() % PERIOD;
+            let gossip = pings.chance.word() % GOSSIP;
             pings.put(period, me, What::Period);
             pings.put(gossip, me, What::Gossip);
         }

@@ -174,10 +174,16 @@ fn push(table: Table, k: usize, chance: &mut Chance) -> Rumor {
     let mut sites = [Site::Unaware; SITES];
     let mut useless = [0; SITES];
     // A site that has learned the rumour in this cycle counts as unaware until the cycle ends.
-    let (mut interested, mut learnt) = (vec![0], Vec::new());
+    let mut interested = vec![0];
+    let mut learnt = Vec::new();
     let mut aware = [false; SITES];
-    (sites[0], aware[0]) = (Site::Interested, true);
-    let (mut cycle, mut sent, mut reached, mut sum, mut last) = (0_u32, 0_u32, 0_u32, 0_u64, 0_u32);
+    sites[0] = Site::Interested;
+    aware[0] = true;
+    let mut cycle = 0_u32;
+    let mut sent = 0_u32;
+    let mut reached = 0_u32;
+    let mut sum = 0_u64;
+    let mut last = 0_u32;
     while !interested.is_empty() {
         cycle += 1;
         for &site in &interested {
@@ -215,10 +221,16 @@ fn pull(k: usize, chance: &mut Chance) -> Rumor {
     let mut sites = [Site::Unaware; SITES];
     let mut useless = [0; SITES];
     sites[0] = Site::Interested;
-    let (mut interested, mut learnt) = (vec![0], Vec::new());
+    let mut interested = vec![0];
+    let mut learnt = Vec::new();
     // The last cycle in which a site was asked, and the last one in which a site asked it that needed the rumour.
-    let (mut asked, mut needed) = ([0; SITES], [0; SITES]);
-    let (mut cycle, mut sent, mut reached, mut sum, mut last) = (0_u32, 0_u32, 0_u32, 0_u64, 0_u32);
+    let mut asked = [0; SITES];
+    let mut needed = [0; SITES];
+    let mut cycle = 0_u32;
+    let mut sent = 0_u32;
+    let mut reached = 0_u32;
+    let mut sum = 0_u64;
+    let mut last = 0_u32;
     while !interested.is_empty() {
         cycle += 1;
         for (site, &state) in sites.iter().enumerate() {

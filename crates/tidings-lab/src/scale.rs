@@ -178,7 +178,8 @@ fn cluster(nodes: usize, config: &Config, latency: u64, chance: &mut Chance) -> 
 fn write(sim: &mut Simulation, places: &[Place], number: usize, chance: &mut Chance) -> Write {
     sim.run(INTERVAL + INTERVAL * u32::try_from(chance.below(1_000)).unwrap_or(0) / 1_000);
     let writer = places[chance.below(places.len())];
-    let (owner, key) = (sim.name(writer).clone(), format!("key-{number}"));
+    let owner = sim.name(writer).clone();
+    let key = format!("key-{number}");
     let before = sim.counts().entries;
     sim.set(writer, &key, &"v".repeat(64));
     let times = sim.until_each(places, 300 * INTERVAL, |core| core.value(&owner, &key).is_some());

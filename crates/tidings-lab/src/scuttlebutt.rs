@@ -204,7 +204,8 @@ impl<'a> Scuttlebutt<'a> {
     fn differing(&self, from: usize, to: usize) -> Vec<Update> {
         let mut updates = Vec::new();
         for owner in 0..self.nodes {
-            let (mine, theirs) = (self.place(from, owner, 0), self.place(to, owner, 0));
+            let mine = self.place(from, owner, 0);
+            let theirs = self.place(to, owner, 0);
             let pairs = self.copies[mine..][..KEYS].iter().zip(&self.copies[theirs..][..KEYS]);
             for (key, (mine, _)) in
                 pairs.enumerate().filter(|(_, (mine, theirs))| mine.version > theirs.version)
@@ -278,8 +279,10 @@ mod tests {
             for second in 0..40 {
                 world.second(second, &phases, |_| 3, |_, _, _| ());
                 for (viewer, owner, key) in all(12) {
-                    let (mine, theirs) = (world.place(viewer, owner, key), world.place(owner, owner, key));
-                    let (mine, theirs) = (world.copies[mine].version, world.copies[theirs].version);
+                    let mine = world.place(viewer, owner, key);
+                    let theirs = world.place(owner, owner, key);
+                    let mine = world.copies[mine].version;
+                    let theirs = world.copies[theirs].version;
                     let newest = world.newest[viewer * 12 + owner];
                     assert!(mine == theirs || theirs > newest, "{ordering:?}: {mine}, {theirs}, {newest}");
                 }

@@ -51,13 +51,15 @@ struct Seen {
 }
 
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let (mut rows, mut figures) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut figures = Vec::new();
     for sickness in [Sickness::Lossy, Sickness::Deaf, Sickness::Mute] {
         let seen = |detector: &str, of: fn(Sickness, &mut Chance) -> Seen| {
             let what = format!("sick-links, {}, {detector}", sickness.name());
             lab.measure(&what, 1, |chance| of(sickness, chance))
         };
-        let (protocol, swim) = (seen("protocol", of_protocol), seen("swim", of_swim));
+        let protocol = seen("protocol", of_protocol);
+        let swim = seen("swim", of_swim);
         for (detector, seen) in [("protocol", &protocol), ("swim", &swim)] {
             let of = |metric, measured| row(sickness.name(), detector, NODES, metric, measured);
             let wrong =
@@ -102,8 +104,10 @@ impl Sickness {
 fn of_protocol(sickness: Sickness, chance: &mut Chance) -> Seen {
     let (mut sim, places) = cluster(NODES, &Config::new("lab"), Share(0), chance);
     let (ill, well) = places.split_at(ILL);
-    let (since, mut rule) = (sim.moment(), None);
-    let (mut sizes, mut course) = (BTreeSet::new(), Vec::new());
+    let since = sim.moment();
+    let mut rule = None;
+    let mut sizes = BTreeSet::new();
+    let mut course = Vec::new();
     for interval in (0..WATCHED).step_by(LOOK as usize) {
         match rule {
             None if sickness.is_on(interval) => {
@@ -141,7 +145,8 @@ fn of_swim(sickness: Sickness, chance: &mut Chance) -> Seen {
     const BEGIN: u64 = 30 * pings::SECOND;
     let mut swim = Pings::new(NODES, SUSPICION, chance);
     swim.run(BEGIN);
-    let (mut sizes, mut course) = (BTreeSet::new(), Vec::new());
+    let mut sizes = BTreeSet::new();
+    let mut course = Vec::new();
     for interval in (0..WATCHED).step_by(LOOK as usize) {
         let is_on = sickness.is_on(interval);
         for member in 0..ILL {
@@ -166,7 +171,8 @@ fn crashes(lab: &Lab<'_>) -> Vec<Row> {
     let protocol = lab.measure("sick-links, 10 crash, protocol", 4, |chance| {
         let (mut sim, places) = cluster(MANY, &Config::new("lab"), Share(0), chance);
         let (dead, others) = places.split_at(DEAD);
-        let (before, begin) = (sim.counts(), sim.now());
+        let before = sim.counts();
+        let begin = sim.now();
         dead.iter().for_each(|&place| sim.crash(place));
         let knows = |core: &Gossiper| core.counts()[1] == (MemberState::Unreachable, DEAD);
         let times = sim.until_each(others, 600 * INTERVAL, knows);

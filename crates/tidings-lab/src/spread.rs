@@ -76,7 +76,8 @@ pub(crate) fn run(lab: &Lab<'_>, asked: &Spread) -> Findings {
     }
     for row in &mut rows {
         if lab.runs.is_some_and(|runs| runs < runs_to_judge(row)) {
-            (row.low, row.high) = (None, None);
+            row.low = None;
+            row.high = None;
         }
     }
     let figures = figures(asked, &rows);

@@ -229,7 +229,8 @@ fn capacity(nodes: usize, chance: &mut Chance) -> [Adapted; 2] {
             |node| writes[node],
             |one, other, is_full| {
                 let shared = (rates[one] + rates[other]) / 2.0;
-                (rates[one], rates[other]) = (shared, shared);
+                rates[one] = shared;
+                rates[other] = shared;
                 let (full, roomy) = &mut streaks[one];
                 (*full, *roomy) = if is_full { (*full + 1, 0) } else { (0, *roomy + 1) };
                 if *full >= 3 {
@@ -273,7 +274,8 @@ mod tests {
     #[test]
     fn depth_keeps_the_stalest_copy_fresher_than_newest_does() {
         let one = |ordering| overload(ordering, &mut Chance::new(1, "overload", 0));
-        let (depth, newest) = (one(Ordering::ScuttleDepth), one(Ordering::PreciseNewest));
+        let depth = one(Ordering::ScuttleDepth);
+        let newest = one(Ordering::PreciseNewest);
         assert!(depth.peak <= 55.0 && newest.peak >= 60.0, "{} {}", depth.peak, newest.peak);
         assert!(depth.stale[74] > newest.stale[74] && depth.settled <= 132.0);
     }

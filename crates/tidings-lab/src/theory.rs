@@ -142,8 +142,11 @@ pub(crate) fn recursion(mode: Mode, nodes: usize, fanout: usize, loss: f64) -> f
         Mode::Pull => (0.0, 1.0),
         Mode::PushPull => (1.0, 1.0),
     };
-    let (n, f, there) = (nodes as f64, fanout as f64, 1.0 - loss);
-    let (push, pull) = (f * there * pushes, f * there * there * pulls);
+    let n = nodes as f64;
+    let f = fanout as f64;
+    let there = 1.0 - loss;
+    let push = f * there * pushes;
+    let pull = f * there * there * pulls;
     let growth = 1.0 + push + pull;
     let variance = (push * loss + pull) / (growth * (growth - 1.0));
     let spread = (1.0 + variance).ln().sqrt();
@@ -211,8 +214,8 @@ mod tests {
                 assert!((recursion - table).abs() < 0.45, "{recursion} for {mode}, {nodes}, not {table}");
             }
             for loss in [0.05, 0.1, 0.2, 0.3, 0.5] {
-                let (table, recursion) =
-                    (rounds(mode, 1_000, 1, loss).value, recursion(mode, 1_000, 1, loss));
+                let table = rounds(mode, 1_000, 1, loss).value;
+                let recursion = recursion(mode, 1_000, 1, loss);
                 assert!(
                     (recursion / table - 1.0).abs() < 0.04,
                     "{recursion} for {mode}, {loss}, not {table}"

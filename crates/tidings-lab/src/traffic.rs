@@ -50,7 +50,8 @@ impl Traffic {
         chance: &mut Chance,
     ) -> Self {
         let mut sim = Simulation::new(chance.word());
-        (sim.network.latency, sim.network.tail) = ((latency, latency), tail);
+        sim.network.latency = (latency, latency);
+        sim.network.tail = tail;
         let places = sim.start_acquainted(nodes, config);
         let subscribers = places.iter().map(|&place| sim.subscribe(place, TOPIC, Duration::ZERO)).collect();
         sim.run(10 * config.interval);
@@ -91,7 +92,8 @@ impl Traffic {
     /// What came of all messages by now.
     pub(crate) fn delivered(&self) -> Delivered {
         let mut got: BTreeMap<_, (usize, f64)> = BTreeMap::new();
-        let (mut each, mut gaps) = (Vec::new(), 0);
+        let mut each = Vec::new();
+        let mut gaps = 0;
         for (at, delivery) in self.subscribers.iter().flat_map(|&one| self.sim.deliveries(one)) {
             let Delivery::Message(message) = delivery else {
                 gaps += 1;
@@ -101,7 +103,8 @@ impl Traffic {
             let took = at.since(self.published[&number]).as_secs_f64() * 1_000.0;
             each.extend(Some(took).filter(|took| *took > 0.0));
             let (count, last) = got.entry(number).or_default();
-            (*count, *last) = (*count + 1, last.max(took));
+            *count += 1;
+            *last = last.max(took);
         }
         let last: Vec<f64> = got
             .into_values()

@@ -39,14 +39,17 @@ impl<M> Bounded<M> {
     /// A ring whose members have nothing under way.
     #[must_use]
     pub fn new(ring: Ring<M>) -> Self {
-        let (counts, loads) = (vec![0; ring.members().len()], vec![None; ring.members().len()]);
+        let counts = vec![0; ring.members().len()];
+        let loads = vec![None; ring.members().len()];
         let weights = (0..counts.len()).map(|place| ring.weight(place)).sum();
         Self { ring, counts, loads, weights }
     }
 
     /// Gives a request for `key` to the first owner of the key that has room. `None` if the ring has no members.
     pub fn take(&mut self, key: impl AsRef<[u8]>) -> Option<Taken> {
-        let (key, all, levels) = (key.as_ref(), self.counts.len(), self.levels());
+        let key = key.as_ref();
+        let all = self.counts.len();
+        let levels = self.levels();
         let total: f64 = levels.iter().sum();
         let has_room = |place: &usize| {
             let share = (total + 1.0) * self.ring.weight(*place) / self.weights;
@@ -71,7 +74,8 @@ impl<M> Bounded<M> {
     /// ```
     pub fn hear(&mut self, load: impl Fn(&M) -> Option<Load>) {
         for (place, member) in self.ring.members().iter().enumerate() {
-            let (new, known) = (load(member), self.loads[place]);
+            let new = load(member);
+            let known = self.loads[place];
             if new != known.map(|(load, _)| load) {
                 self.loads[place] = new.map(|load| (load, self.counts[place]));
             }

@@ -80,7 +80,10 @@ impl Instance {
     /// A live instance of weight 1 without tags.
     #[must_use]
     pub fn new(service: Label, id: Label, node: NodeName, address: SocketAddr) -> Self {
-        let (tags, weight, zone, health) = (BTreeMap::new(), 1, None, Health::Passing);
+        let tags = BTreeMap::new();
+        let weight = 1;
+        let zone = None;
+        let health = Health::Passing;
         Self {
             service,
             id,

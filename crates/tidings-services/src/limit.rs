@@ -164,7 +164,8 @@ pub fn check(limit: f64) -> Result<(), InvalidLimit> {
 pub fn shares(all: f64, demands: &[f64]) -> Vec<f64> {
     let mut order: Vec<_> = (0..demands.len()).collect();
     order.sort_by(|a, b| demands[*a].total_cmp(&demands[*b]));
-    let (mut rest, mut shares) = (all, vec![0.0; demands.len()]);
+    let mut rest = all;
+    let mut shares = vec![0.0; demands.len()];
     for (place, node) in order.iter().enumerate() {
         shares[*node] = demands[*node].min(rest / count(demands.len() - place));
         rest -= shares[*node];
@@ -285,7 +286,9 @@ impl Quota {
         if !is_news {
             return None;
         }
-        (self.ledger.limit, self.ledger.demand, self.told) = (self.limit, rounded(demand, limit), Some(now));
+        self.ledger.limit = self.limit;
+        self.ledger.demand = rounded(demand, limit);
+        self.told = Some(now);
         Some(self.ledger.clone())
     }
 
@@ -306,7 +309,8 @@ impl Quota {
         }
         if absent.iter().any(is_expired) {
             self.ledger.start = rounded(self.share(), self.limit);
-            (self.ledger.id, self.ledger.given) = (id(&mut self.rng), BTreeMap::new());
+            self.ledger.id = id(&mut self.rng);
+            self.ledger.given = BTreeMap::new();
             self.received.clear();
             self.startup = None;
             return true;

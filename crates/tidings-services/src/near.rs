@@ -112,7 +112,8 @@ fn odds<'a>(
     let of_weights = |zone: Option<&str>| weights.get(&zone).copied().unwrap_or(0.0) / all_weights;
     let room = |zone: Option<&str>| (of_weights(zone) - of_callers(zone)).max(0.0);
     let all_room: f64 = weights.keys().map(|zone| room(*zone)).sum();
-    let (here, there) = (of_callers(Some(own)), of_weights(Some(own)));
+    let here = of_callers(Some(own));
+    let there = of_weights(Some(own));
     let stay = if there > 0.0 { (there / here).min(1.0) } else { 0.0 };
     let part = |zone: Option<&'a str>| {
         let of_rest = if all_room > NOTHING { room(zone) / all_room } else { of_weights(zone) };
@@ -196,7 +197,9 @@ mod tests {
             divide(instances.iter().map(|(zone, one)| (Some(*zone), one)).collect(), known)
         };
         let portions: Vec<_> = zones.iter().map(|(zone, ..)| portions(*zone)).collect();
-        let (mut rng, mut stayed, mut counts) = (Rng::new(40), 0_u32, BTreeMap::<_, u32>::new());
+        let mut rng = Rng::new(40);
+        let mut stayed = 0_u32;
+        let mut counts = BTreeMap::<_, u32>::new();
         for _ in 0..requests {
             let mut caller = rng.below(all);
             let mut of_caller = |(_, callers, _): &&(&str, usize, usize)| {

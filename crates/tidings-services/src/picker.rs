@@ -100,7 +100,9 @@ impl Picker {
             let mut server =
                 found.map_or_else(|| self.newcomer(instance, now), |place| known.swap_remove(place));
             if instance.load != server.load {
-                (server.load, server.heard, server.told) = (instance.load, now, server.under_way);
+                server.load = instance.load;
+                server.heard = now;
+                server.told = server.under_way;
             }
             if *server.instance != *instance {
                 server.instance = Arc::new(instance.clone());
@@ -140,7 +142,8 @@ impl Picker {
                 self.in_turn(&shares)
             }
             By::TwoChoices => {
-                let (one, other) = (self.any(), self.any());
+                let one = self.any();
+                let other = self.any();
                 let usual = self.usual();
                 if self.servers[one].level(usual) <= self.servers[other].level(usual) { one } else { other }
             }
@@ -184,7 +187,9 @@ impl Picker {
         let mut levels: Vec<_> =
             self.servers.iter().map(|server| (server.level(usual), server.weight)).collect();
         levels.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
-        let (mut weights, mut loads, mut level) = (0.0, 0.0, 0.0);
+        let mut weights = 0.0;
+        let mut loads = 0.0;
+        let mut level = 0.0;
         for (own, weight) in levels {
             if weights > 0.0 && own >= level {
                 break;

@@ -91,7 +91,8 @@ impl<M> Ring<M> {
         let zones: BTreeMap<_, _> = zones.into_iter().zip(0..).collect();
         let mut classes: Vec<Class> = Vec::new();
         for (place, (_, share)) in members.iter().enumerate() {
-            let (weight, zone) = (f64::from(share.weight), zones[&share.zone]);
+            let weight = f64::from(share.weight);
+            let zone = zones[&share.zone];
             match classes.last_mut() {
                 #[allow(clippy::float_cmp)] // Weights are whole numbers.
                 Some(class) if (class.weight, class.zone) == (weight, zone) => class.places.end = place + 1,
@@ -123,7 +124,8 @@ impl<M> Ring<M> {
 
     /// The places of the owners of `key` among the members.
     pub(crate) fn places(&self, key: &[u8], most: usize) -> Vec<usize> {
-        let (key, most) = (hash(key), most.min(self.members.len()));
+        let key = hash(key);
+        let most = most.min(self.members.len());
         let mut all: Vec<Candidate> = Vec::new();
         for class in &self.classes {
             self.best_of(class, key, most, &mut all);
@@ -268,7 +270,8 @@ mod tests {
             let owners = |ring: &Ring<usize>| -> BTreeSet<usize> {
                 ring.owners(key.to_be_bytes(), most).into_iter().copied().collect()
             };
-            let (old, new) = (owners(&before), owners(&after));
+            let old = owners(&before);
+            let new = owners(&after);
             prop_assert!(new.difference(&old).all(|node| *node == nodes), "{old:?} {new:?}");
             prop_assert!(old.difference(&new).count() <= 1);
             prop_assert_eq!(new.len(), most.min(nodes + 1));
@@ -289,8 +292,10 @@ mod tests {
         for (nodes, most) in [(10_u32, 1.1), (100, 1.15)] {
             let ring =
                 |nodes: u32| Ring::new((0..nodes).map(|node| (node, Share::named(&format!("node-{node}")))));
-            let (before, after) = (ring(nodes), ring(nodes + 1));
-            let (mut loads, mut moved) = (vec![0_u32; nodes as usize], 0);
+            let before = ring(nodes);
+            let after = ring(nodes + 1);
+            let mut loads = vec![0_u32; nodes as usize];
+            let mut moved = 0;
             for key in 0..1_000 * nodes {
                 let owner = |ring: &Ring<u32>| *ring.owners(key.to_be_bytes(), 1)[0];
                 loads[owner(&before) as usize] += 1;

@@ -22,7 +22,8 @@ pub fn unchecked(value: &Value) -> Option<Value> {
     let checks = fields.get_mut("consul").and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
     for check in checks.into_iter().flatten().filter_map(Json::as_array_mut) {
         if let [_, _, status, output, ..] = check.as_mut_slice() {
-            (*status, *output) = (json!("critical"), json!(REASON));
+            *status = json!("critical");
+            *output = json!(REASON);
         }
     }
     Some(Value::from(serde_json::to_vec(&fields).ok()?))

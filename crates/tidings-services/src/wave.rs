@@ -96,7 +96,9 @@ impl<'a> Run<'a> {
     fn new(wave: &'a Wave, rng: &'a mut Rng) -> Self {
         let link = micros(wave.link);
         let events = BinaryHeap::from([Reverse((0, 0, What::Gets))]);
-        let (had, is_asking, left) = (vec![None; wave.nodes], vec![false; wave.nodes], wave.nodes);
+        let had = vec![None; wave.nodes];
+        let is_asking = vec![false; wave.nodes];
+        let left = wave.nodes;
         let mut run = Self { wave, rng, link, events, had, is_asking, left };
         let pace = run.pace();
         for node in 0..wave.nodes {
@@ -146,7 +148,8 @@ impl<'a> Run<'a> {
         if self.had[node].is_some() {
             return;
         }
-        (self.had[node], self.left) = (Some(now), self.left - 1);
+        self.had[node] = Some(now);
+        self.left -= 1;
         if self.wave.spread == RumorSpread::Off {
             return;
         }
@@ -171,11 +174,14 @@ impl<'a> Run<'a> {
                 }
             }
             RumorSpread::Random { partners, feedback, stop } => {
-                let (mut times, mut misses, mut goes_on) = (times, misses, self.wave.nodes > 1);
+                let mut times = times;
+                let mut misses = misses;
+                let mut goes_on = self.wave.nodes > 1;
                 for _ in 0..partners {
                     let other = self.rng.below(self.wave.nodes);
                     self.at(now + self.link, other, What::Gets);
-                    (times, misses) = (times + 1, misses + u32::from(self.had[other].is_some()));
+                    times += 1;
+                    misses += u32::from(self.had[other].is_some());
                     goes_on &= !feedback || misses == 0 || !self.stops(stop, misses);
                     goes_on &= feedback || !self.stops(stop, times);
                 }

@@ -52,7 +52,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Runs ten minutes of weather, and the calm after it.
 fn measure_weather(scenario: &Scenario) -> Result<(), Box<dyn Error>> {
-    let (nodes, fanout) = (scenario.nodes, scenario.fanout);
+    let nodes = scenario.nodes;
+    let fanout = scenario.fanout;
     let start = ThreadTime::now();
     let outcome = run(scenario);
     let took = start.elapsed().as_secs_f64();

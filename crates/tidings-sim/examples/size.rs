@@ -29,7 +29,8 @@ fn measure(nodes: usize) {
     let places = sim.start_acquainted(nodes, &Config::new("size"));
     sim.run(20 * SECOND);
 
-    let (before, start) = (sim.counts(), ThreadTime::now());
+    let before = sim.counts();
+    let start = ThreadTime::now();
     sim.run(REST * SECOND);
     let each = |amount: f64| amount / nodes as f64 / f64::from(REST);
     let bytes = each((sim.counts() - before).bytes as f64);
@@ -46,7 +47,8 @@ fn measure(nodes: usize) {
 
     let (gone, left) = left.split_at(nodes / 10);
     gone.iter().for_each(|&place| sim.crash(place));
-    let (before, start) = (sim.counts().messages(), ThreadTime::now());
+    let before = sim.counts().messages();
+    let start = ThreadTime::now();
     let times = sim.until_each(left, 120 * SECOND, |core| unreachable(core) == gone.len() + 1);
     let ends = times.first().zip(times.last()).filter(|_| times.len() == left.len());
     let ends = ends.map_or_else(

@@ -12,7 +12,9 @@ fn main() {
     let mut given =
         std::env::args().skip(1).map(|arg| arg.parse::<usize>().expect("NODES, FANOUT and RUNS are numbers"));
     let mut number = |default| given.next().unwrap_or(default).max(1);
-    let (nodes, fanout, runs) = (number(100), number(1), number(200));
+    let nodes = number(100);
+    let fanout = number(1);
+    let runs = number(200);
     let (mut times, mut copies): (Vec<f64>, Vec<f64>) =
         (0..runs).map(|seed| spread(nodes, fanout, seed)).unzip();
     times.sort_by(f64::total_cmp);

@@ -201,7 +201,9 @@ impl Checker {
         what: fmt::Arguments<'_>,
     ) {
         if self.broken.is_none() {
-            let (at, place, what) = (now.since(Moment::default()), place.into(), what.to_string());
+            let at = now.since(Moment::default());
+            let place = place.into();
+            let what = what.to_string();
             self.broken = Some(Broken { promise, at, place, what });
         }
     }

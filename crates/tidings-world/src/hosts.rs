@@ -167,7 +167,8 @@ impl Simulation {
             taken += 1;
         }
         let SimNode { desk, .. } = &mut self.nodes[place.0];
-        (desk.is_in_line, desk.since) = (!desk.inbox.is_empty(), self.now);
+        desk.is_in_line = !desk.inbox.is_empty();
+        desk.since = self.now;
         if let Some(host) = desk.host.filter(|_| desk.is_in_line) {
             self.hosts[host.0].line.push_back(place);
         }

@@ -62,7 +62,8 @@ impl Simulation {
             if is_reached { address } else { place.address_beside(node.address) }
         };
         let addresses = |places: &[Place]| places.iter().map(reached).collect();
-        let (seeds, neighbours) = (addresses(&node.seeds), node.neighbours.as_deref().map(addresses));
+        let seeds = addresses(&node.seeds);
+        let neighbours = node.neighbours.as_deref().map(addresses);
         let time = node.time(self.now);
         let Some(core) = self.nodes[place.0].core_mut() else { return };
         core.handle_seeds(time, seeds);
@@ -113,7 +114,8 @@ impl Simulation {
     fn be_late(&mut self, place: Place) {
         let node = &mut self.nodes[place.0];
         let Some(mark) = node.saving.as_ref().map(|persist| persist.mark) else { return };
-        let (now, life) = (node.time(self.now), node.life);
+        let now = node.time(self.now);
+        let life = node.life;
         let moved = node.core_mut().map(|core| core.handle_persist_late(now, mark)).unwrap_or_default();
         if let Some(checker) = &mut self.checker {
             checker.moved(place, &moved);

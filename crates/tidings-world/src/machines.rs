@@ -77,7 +77,9 @@ impl Simulation {
         self.break_streams(place);
         self.end_subscriptions(place);
         let node = &mut self.nodes[place.0];
-        (node.core, node.paused, node.saving) = (None, None, None);
+        node.core = None;
+        node.paused = None;
+        node.saving = None;
         if let Some(checker) = &mut self.checker {
             checker.crashed(self.now, place);
         }
@@ -209,7 +211,8 @@ impl Simulation {
     /// # Panics
     /// If the node refuses the write, or is down.
     pub fn set_traced(&mut self, place: Place, key: &str, value: &str, wait: Duration) {
-        let (key, value) = (Key::new(key).expect("a proper key"), Value::from(value));
+        let key = Key::new(key).expect("a proper key");
+        let value = Value::from(value);
         let request = Request::new(key.clone(), Some(value.clone()));
         let write = vec![(key, Some(value))];
         let trace = |core: &mut Gossiper, now| match core.trace(now, request, wait) {
@@ -271,7 +274,7 @@ impl Simulation {
         let now = node.time(self.now);
         let written = command(node.core_mut().expect("the node is up"), now);
         if let (Ok(version), Some(checker)) = (&written, &mut self.checker) {
-            checker.wrote(self.now, place, *version, (write, is_announced));
+            checker.wrote(self.now, place, *version, write, is_announced);
         }
         self.touch(place);
         self.drain(place);
@@ -341,7 +344,8 @@ impl Simulation {
     /// # Panics
     /// If the node has no disk.
     pub fn clone_disk(&mut self, of: Place, seeds: &[Place]) -> Place {
-        let (name, config) = (self.nodes[of.0].name.to_string(), self.nodes[of.0].config.clone());
+        let name = self.nodes[of.0].name.to_string();
+        let config = self.nodes[of.0].config.clone();
         let disk = self.nodes[of.0].disk.clone();
         assert!(disk.is_some(), "there is nothing to copy");
         let place = self.add(&name, config, seeds);

@@ -208,7 +208,8 @@ mod tests {
 
     #[test]
     fn an_exponential_has_its_mean_and_its_tail() {
-        let (mut rng, mean) = (Rng::new(1), Duration::from_millis(100));
+        let mut rng = Rng::new(1);
+        let mean = Duration::from_millis(100);
         let mut drawn: Vec<_> = (0..100_000).map(|_| exponential(&mut rng, mean).as_secs_f64()).collect();
         drawn.sort_by(f64::total_cmp);
         let average = drawn.iter().sum::<f64>() / 1e5;

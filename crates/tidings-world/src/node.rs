@@ -176,7 +176,8 @@ impl SimNode {
         if self.drift == 0 || moment == Moment::NEVER {
             return moment;
         }
-        let (shown, drift) = (i128::from(moment.as_micros()), i128::from(self.drift));
+        let shown = i128::from(moment.as_micros());
+        let drift = i128::from(self.drift);
         let micros = i64::try_from(shown * MILLION / (MILLION + drift)).unwrap_or(i64::MAX);
         let mut world = Moment::from_micros(micros);
         while self.moment(world) < moment {
@@ -194,7 +195,8 @@ impl SimNode {
             Disk::Stale => self.disk = self.backups.pop_front(),
             Disk::Collected => {
                 if let Some(saved) = &mut self.disk {
-                    (saved.gc, saved.max) = (saved.max, Version(saved.max.0 + 1));
+                    saved.gc = saved.max;
+                    saved.max = Version(saved.max.0 + 1);
                     saved.entries.retain(|(_, entry)| entry.value.is_some());
                 }
             }

@@ -101,7 +101,8 @@ impl Simulation {
     /// Gives `keys` to all nodes that start from now on. They encrypt their datagrams. Their streams are not encrypted
     /// here. `accepts_plain` says whether they also take datagrams that are not encrypted.
     pub fn encrypt(&mut self, keys: Option<Keyring>, accepts_plain: bool) {
-        (self.keys, self.accepts_plain) = (keys, accepts_plain);
+        self.keys = keys;
+        self.accepts_plain = accepts_plain;
     }
 
     /// Captures all datagrams from now on, also those that are lost.
@@ -260,7 +261,8 @@ impl Simulation {
     /// Lets time pass until `done` is true, for `limit` at most. Returns how long it took. `None` if `done` never was
     /// true.
     pub fn until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
-        let (start, end) = (self.now, self.now + limit);
+        let start = self.now;
+        let end = self.now + limit;
         while !done(self) {
             if !self.step(end) {
                 self.now = end;
@@ -279,7 +281,8 @@ impl Simulation {
         limit: Duration,
         holds: impl Fn(&Gossiper) -> bool,
     ) -> Vec<Duration> {
-        let (start, end) = (self.now, self.now + limit);
+        let start = self.now;
+        let end = self.now + limit;
         let mut waiting: BTreeSet<Place> = places.iter().copied().collect();
         let mut times = Vec::new();
         self.touched = Some(waiting.clone());

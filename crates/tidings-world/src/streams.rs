@@ -143,7 +143,8 @@ impl Simulation {
         link.frames += 1;
         let slow = if let StreamFault::Slow(span) = fault { span } else { Duration::ZERO };
         link.last = link.last.max(arrival) + slow;
-        let (last, frames) = (link.last, link.frames);
+        let last = link.last;
+        let frames = link.frames;
         if fault == StreamFault::Stalled {
             return;
         }

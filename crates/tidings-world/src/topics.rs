@@ -44,7 +44,8 @@ impl Simulation {
     /// # Panics
     /// If the node is down, or if there can be no such topic.
     pub fn try_publish(&mut self, place: Place, topic: &str, text: &str) -> Result<u64, PublishError> {
-        let (topic, value) = (Topic::new(topic).expect("a proper topic"), Value::from(text));
+        let topic = Topic::new(topic).expect("a proper topic");
+        let value = Value::from(text);
         let node = &mut self.nodes[place.0];
         let now = node.time(self.now);
         let core = node.core_mut().expect("the node is up");
@@ -85,10 +86,12 @@ impl Simulation {
         let subscription = &mut self.subscriptions[number];
         let position = subscription.reader.position(self.nodes[subscription.place.0].time(self.now).wall);
         let node = &self.nodes[place.0];
-        let (core, now) = (node.core.as_ref().expect("the node is up"), node.time(self.now));
+        let core = node.core.as_ref().expect("the node is up");
+        let now = node.time(self.now);
         let resumed = core.resumed_reader(now, subscription.reader.topic().clone(), &position);
         subscription.reader = resumed.expect("a position that was just made");
-        (subscription.place, subscription.is_there) = (place, true);
+        subscription.place = place;
+        subscription.is_there = true;
         if let Some(checker) = &mut self.checker {
             checker.resubscribed(number, Some(place));
         }
@@ -136,7 +139,8 @@ impl Simulation {
         for delivery in core.read(node.time(self.now), &mut subscription.reader, publisher) {
             match &delivery {
                 Delivery::Message(message) => {
-                    let (node, seq) = (&message.node, message.seq);
+                    let node = &message.node;
+                    let seq = message.seq;
                     self.trace.line(
                         self.now,
                         place,
@@ -144,7 +148,8 @@ impl Simulation {
                     );
                 }
                 Delivery::Gap(gap) => {
-                    let (node, missed) = (&gap.node, gap.missed);
+                    let node = &gap.node;
+                    let missed = gap.missed;
                     self.trace.line(
                         self.now,
                         place,

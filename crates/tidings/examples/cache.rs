@@ -49,7 +49,8 @@ async fn get(caches: &LiveService, key: &str) -> Result<String, Box<dyn Error>> 
 async fn main() -> Result<(), Box<dyn Error>> {
     let first = cache("cache-1", &[]).await?;
     let seeds = [first.address().to_string()];
-    let (_second, third) = (cache("cache-2", &seeds).await?, cache("cache-3", &seeds).await?);
+    let _second = cache("cache-2", &seeds).await?;
+    let third = cache("cache-3", &seeds).await?;
     let mut caches = first.live_service("cache").await?;
     caches.wait_for(|all| all.len() == 3).await?;
     for key in ["red", "green", "blue", "red", "green", "blue"] {

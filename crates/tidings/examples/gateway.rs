@@ -72,21 +72,26 @@ async fn start(network: &Network, name: &str) -> Result<Node, Error> {
 
 /// How many of a hundred requests find a worker that remembers their beginning.
 async fn hits(gateways: usize, way: Way) -> Result<f64, Box<dyn std::error::Error>> {
-    let (network, mut workers) = (Network::new(), Vec::new());
+    let network = Network::new();
+    let mut workers = Vec::new();
     for number in 0..WORKERS {
         let node = start(&network, &worker(number)).await?;
         node.register("model", "1", &Registration::new(8_000 + number)).await?;
         workers.push(Worker { node, remembers: Mutex::default(), under_way: AtomicU32::new(0) });
     }
-    let (workers, mut tasks) = (Arc::new(workers), Vec::new());
+    let workers = Arc::new(workers);
+    let mut tasks = Vec::new();
     for number in 0..gateways {
-        let (node, workers) = (start(&network, &format!("gateway-{number}")).await?, Arc::clone(&workers));
+        let node = start(&network, &format!("gateway-{number}")).await?;
+        let workers = Arc::clone(&workers);
         tasks.push(tokio::spawn(async move {
             let limit = node.limit("model", LIMIT.into()).await?;
             let balancer =
                 node.balancer("model", if let Way::By(by) = way { by } else { By::default() }).await?;
-            let (mut services, began) = (node.services().await?, Instant::now());
-            let (mut answers, mut seed) = (Vec::new(), number as u64);
+            let mut services = node.services().await?;
+            let began = Instant::now();
+            let mut answers = Vec::new();
+            let mut seed = number as u64;
             while began.elapsed() < Duration::from_secs(20) {
                 // All gateways together get 400 requests a second.
                 sleep(Duration::from_micros(random(&mut seed, 5_000 * gateways as u64))).await;
@@ -101,24 +106,28 @@ async fn hits(gateways: usize, way: Way) -> Result<f64, Box<dyn std::error::Erro
                     Way::Beginning => owner(&services.current().await?, beginning),
                 };
                 let Some(chosen) = chosen else { continue };
-                let (workers, is_counted) = (Arc::clone(&workers), began.elapsed() > Duration::from_secs(10));
+                let workers = Arc::clone(&workers);
+                let is_counted = began.elapsed() > Duration::from_secs(10);
                 let answer = tokio::spawn(async move {
                     let _picked = picked;
                     workers[usize::from(chosen.address.port() - 8_000)].answer(beginning).await
                 });
                 answers.extend(is_counted.then_some(answer));
             }
-            let (mut hits, all) = (0, answers.len());
+            let mut hits = 0;
+            let all = answers.len();
             for answer in answers {
                 hits += usize::from(answer.await.expect("it does not panic")?);
             }
             Ok::<_, Error>((hits, all))
         }));
     }
-    let (mut hits, mut all) = (0, 0);
+    let mut hits = 0;
+    let mut all = 0;
     for task in tasks {
         let (some, of) = task.await??;
-        (hits, all) = (hits + some, all + of);
+        hits += some;
+        all += of;
     }
     Ok(100.0 * hits as f64 / all as f64)
 }
@@ -130,7 +139,8 @@ const STEP: usize = 5;
 
 /// Sends more requests to eight gateways than the limit admits, and prints what is admitted while things happen to them.
 async fn admitted() -> Result<(), Error> {
-    let (network, mut gateways) = (Network::new(), Vec::<(Node, Limit)>::new());
+    let network = Network::new();
+    let mut gateways = Vec::<(Node, Limit)>::new();
     for number in 0..8 {
         let node = start(&network, &worker(number)).await?;
         let limit = node.limit("model", LIMIT.into()).await?;
@@ -147,7 +157,8 @@ async fn admitted() -> Result<(), Error> {
             _ => usual(gateway),
         }
     };
-    let (mut admitted, mut second) = (Vec::new(), 0);
+    let mut admitted = Vec::new();
+    let mut second = 0;
     for (name, until) in
         [("", 5), ("all run", 20), ("one was killed", 30), ("cut in halves", 60), ("together again", 80)]
     {
@@ -157,7 +168,8 @@ async fn admitted() -> Result<(), Error> {
             "together again" => network.heal(),
             _ => {}
         }
-        let (began, mut fixed) = (admitted.len(), 0);
+        let began = admitted.len();
+        let mut fixed = 0;
         while second < until {
             for step in (0..1_000).step_by(STEP) {
                 sleep(Duration::from_millis(STEP as u64)).await;
@@ -171,8 +183,10 @@ async fn admitted() -> Result<(), Error> {
             fixed += (0..8).map(|gateway| demand(gateway, second).min(LIMIT as usize / 8)).sum::<usize>();
             second += 1;
         }
-        let (seconds, steps) = ((admitted.len() - began) * STEP / 1_000, 1_000 / STEP);
-        let (mean, fixed) = (admitted[began..].iter().sum::<usize>() / seconds, fixed / seconds);
+        let seconds = (admitted.len() - began) * STEP / 1_000;
+        let steps = 1_000 / STEP;
+        let mean = admitted[began..].iter().sum::<usize>() / seconds;
+        let fixed = fixed / seconds;
         let busiest = admitted[began.saturating_sub(steps)..]
             .windows(steps)
             .map(|second| second.iter().sum::<usize>())
@@ -181,7 +195,8 @@ async fn admitted() -> Result<(), Error> {
             println!("{name:26}{mean:8}{:16}{fixed:14}", busiest.unwrap_or(0));
         }
     }
-    let (limit, began) = (&gateways[0].1, std::time::Instant::now());
+    let limit = &gateways[0].1;
+    let began = std::time::Instant::now();
     let admitted = (0..100_000).filter(|_| limit.take(1).is_ok()).count();
     println!(
         "\nasking for room takes {} ns ({admitted} of 100000 had some)",

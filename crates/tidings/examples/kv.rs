@@ -30,7 +30,8 @@ impl Store {
         let mut asked = JoinSet::new();
         for owner in ring.owners(key, 3) {
             let url = format!("http://{}/copies/{key}", owner.address);
-            let (client, copy) = (self.client.clone(), copy.clone());
+            let client = self.client.clone();
+            let copy = copy.clone();
             asked.spawn_blocking(move || match copy {
                 Some(copy) => client.put(url).send(copy).ok().map(|_| Vec::new()),
                 None => client.get(url).call().ok()?.body_mut().read_to_vec().ok(),
@@ -42,7 +43,8 @@ impl Store {
 
 /// The answers of most owners. So the caller does not have to wait for an owner that does not run.
 async fn answers(mut asked: JoinSet<Option<Vec<u8>>>) -> Vec<Vec<u8>> {
-    let (most, mut answers) = (asked.len() / 2 + 1, Vec::new());
+    let most = asked.len() / 2 + 1;
+    let mut answers = Vec::new();
     while answers.len() < most
         && let Some(answer) = asked.join_next().await
     {
@@ -85,7 +87,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let client =
         ureq::Agent::config_builder().timeout_global(Some(Duration::from_millis(700))).build().into();
-    let (services, mut changes) = (tokio::sync::Mutex::new(node.services().await?), node.services().await?);
+    let services = tokio::sync::Mutex::new(node.services().await?);
+    let mut changes = node.services().await?;
     let store = Arc::new(Store { services, client, copies: Mutex::default() });
     let routes =
         Router::new().route("/{key}", get(value).put(put)).route("/copies/{key}", get(copy).put(keep));

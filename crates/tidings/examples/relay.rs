@@ -15,7 +15,8 @@ const LONGEST: usize = 65_535;
 
 /// Passes datagrams on. Each has an address in front: of the node that gets it, and then of the one that sent it.
 async fn relay(socket: UdpSocket) -> io::Result<()> {
-    let (mut nodes, mut buffer) = (BTreeSet::new(), vec![0; LONGEST]);
+    let mut nodes = BTreeSet::new();
+    let mut buffer = vec![0; LONGEST];
     loop {
         let (len, from) = socket.recv_from(&mut buffer).await?;
         nodes.insert(from);

@@ -34,7 +34,8 @@ async fn greeter(name: &str, seeds: &[String]) -> Result<Node, Box<dyn Error>> {
 async fn main() -> Result<(), Box<dyn Error>> {
     let ann = greeter("ann", &[]).await?;
     let seeds = [ann.address().to_string()];
-    let (bob, _cyd) = (greeter("bob", &seeds).await?, greeter("cyd", &seeds).await?);
+    let bob = greeter("bob", &seeds).await?;
+    let _cyd = greeter("cyd", &seeds).await?;
 
     let mut greeters = ann.live_service("greeter").await?;
     for instance in &*greeters.wait_for(|all| all.len() == 3).await? {

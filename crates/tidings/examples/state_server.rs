@@ -42,7 +42,9 @@ async fn delete(State(node): State<Node>, Query(pair): Query<Pair>) -> Result<()
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let mut next = || args.next().ok_or("give a name, the address to gossip on, the one for HTTP, and seeds");
-    let (name, gossip, http) = (next()?, next()?.parse::<SocketAddr>()?, next()?);
+    let name = next()?;
+    let gossip = next()?.parse::<SocketAddr>()?;
+    let http = next()?;
     let node = Node::builder(name).listen(gossip).seeds(args).start().await?;
     let routes = Router::new()
         .route("/", get(state))

@@ -117,7 +117,8 @@ impl Node {
         let services = tokio::sync::Mutex::new(self.services().await?.detached());
         // Callers with the same seed would choose the same instances.
         let seed = getrandom::u64().unwrap_or_else(|_| self.name().id().0);
-        let (within, chooser) = (Within::default(), Chooser::new(by, seed));
+        let within = Within::default();
+        let chooser = Chooser::new(by, seed);
         let state = Mutex::new(State { within, chooser, known: None, why_none: None });
         let fits = Fits(AssertUnwindSafe(Box::new(fits)));
         let inner = Arc::new(Inner { service, fits, services, state, begun: Instant::now() });
@@ -145,7 +146,8 @@ impl Balancer {
     pub fn within(self, zones: Within) -> Self {
         {
             let mut state = self.state();
-            (state.within, state.known) = (zones, None);
+            state.within = zones;
+            state.known = None;
         }
         self
     }

@@ -208,7 +208,8 @@ impl Builder {
     /// [`topic_budget`](Self::topic_budget).
     #[must_use]
     pub fn rumor_budget(mut self, datagrams: u32, bytes: u32) -> Self {
-        (self.config.rumor_datagrams, self.config.rumor_bytes) = (datagrams, bytes);
+        self.config.rumor_datagrams = datagrams;
+        self.config.rumor_bytes = bytes;
         self
     }
 
@@ -224,14 +225,16 @@ impl Builder {
     /// 2 MiB by default, and never more than half of those limits. Each message takes a key, and each topic another one.
     #[must_use]
     pub fn topic_limits(mut self, keys: usize, bytes: usize) -> Self {
-        (self.config.topic_keys, self.config.topic_bytes) = (keys, bytes);
+        self.config.topic_keys = keys;
+        self.config.topic_bytes = bytes;
         self
     }
 
     /// Sets how many datagrams and bytes rumors about messages may take in a second: 2,048 datagrams and 2 MiB by default.
     #[must_use]
     pub fn topic_budget(mut self, datagrams: u32, bytes: u32) -> Self {
-        (self.config.topic_datagrams, self.config.topic_rate) = (datagrams, bytes);
+        self.config.topic_datagrams = datagrams;
+        self.config.topic_rate = bytes;
         self
     }
 
@@ -274,7 +277,8 @@ impl Builder {
     /// other node.
     #[must_use]
     pub fn limits(mut self, keys: usize, bytes: usize) -> Self {
-        (self.config.max_keys, self.config.max_bytes) = (keys, bytes);
+        self.config.max_keys = keys;
+        self.config.max_bytes = bytes;
         self
     }
 
@@ -397,7 +401,8 @@ impl Builder {
     /// Starts the node in a [network in memory](Network), for tests. Seeds are then names of nodes in it, or addresses.
     #[must_use]
     pub fn network(mut self, network: &Network) -> Self {
-        (self.network, self.transport) = (Some(network.clone()), None);
+        self.network = Some(network.clone());
+        self.transport = None;
         self
     }
 
@@ -405,7 +410,8 @@ impl Builder {
     /// another one. The node has its address, and [`listen`](Self::listen) changes nothing.
     #[must_use]
     pub fn transport(mut self, transport: impl Transport) -> Self {
-        (self.network, self.transport) = (None, Some(ForOne::new(transport)));
+        self.network = None;
+        self.transport = Some(ForOne::new(transport));
         self
     }
 

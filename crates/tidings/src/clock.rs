@@ -43,8 +43,10 @@ impl Clock {
     pub(crate) fn start() -> Self {
         // The two clocks are read in this order here, and in the opposite one in `now`. So the time between
         // two readings never counts as sleep.
-        let (awake, set) = (Instant::now(), since_1970());
-        let (began, booted) = (tokio::time::Instant::now(), since_boot());
+        let awake = Instant::now();
+        let set = since_1970();
+        let began = tokio::time::Instant::now();
+        let booted = since_boot();
         Self { began, awake, booted, slept: Duration::ZERO, set, was_set: false, both: None }
     }
 
@@ -58,7 +60,9 @@ impl Clock {
             let moment = Moment::default() + self.began.elapsed();
             return Time { moment, wall: clock(wall + began.elapsed()) };
         }
-        let (booted, wall, awake) = (since_boot(), since_1970(), self.awake.elapsed());
+        let booted = since_boot();
+        let wall = since_1970();
+        let awake = self.awake.elapsed();
         self.notice_sleep(booted, awake);
         self.notice_set(wall, awake);
         Time { moment: Moment::default() + self.began.elapsed() + self.slept, wall: clock(wall) }
@@ -80,14 +84,16 @@ impl Clock {
     fn notice_set(&mut self, wall: Duration, awake: Duration) {
         let set = wall.saturating_sub(awake);
         if set.abs_diff(self.set) >= SET {
-            (self.set, self.was_set) = (set, true);
+            self.set = set;
+            self.was_set = true;
         }
     }
 
     /// As if this machine had slept for an hour.
     #[cfg(all(test, feature = "encryption"))]
     pub(crate) fn sleep(&mut self) {
-        let (hour, awake) = (Duration::from_secs(3_600), self.awake.elapsed());
+        let hour = Duration::from_secs(3_600);
+        let awake = self.awake.elapsed();
         self.notice_sleep(self.booted + awake + hour, awake);
         self.notice_set(self.set + awake + hour, awake);
     }
@@ -128,7 +134,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_the_machine_slept_has_passed() {
         let mut clock = Clock::start();
-        let (began, hour) = (clock.now().moment, Duration::from_millis(3_600_500));
+        let began = clock.now().moment;
+        let hour = Duration::from_millis(3_600_500);
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(clock.now().moment.since(began).as_secs(), 5);
         let awake = clock.awake.elapsed();
@@ -144,7 +151,8 @@ mod tests {
     #[test]
     fn a_wall_clock_that_is_set_is_noticed_once() {
         let mut clock = Clock::start();
-        let (hour, awake) = (Duration::from_secs(3_600), Duration::from_secs(7));
+        let hour = Duration::from_secs(3_600);
+        let awake = Duration::from_secs(7);
         for wall in [clock.set + hour, clock.set] {
             clock.notice_set(wall + awake, awake);
             assert!(clock.was_set() && !clock.was_set());

@@ -135,14 +135,15 @@ impl Disk {
             Err(fs::TryLockError::Error(source)) => return Err(failed(source)),
         }
         let lock = (lock, Thing::directory(dir).hold());
-        Self::over(Box::new(Directory(dir.to_owned())), dir, (name, former), Some(lock))
+        Self::over(Box::new(Directory(dir.to_owned())), dir, name, former, Some(lock))
     }
 
     /// Reads `files`, the files of the directory `dir`.
     fn over(
         files: Box<dyn Files>,
         dir: &Path,
-        (name, former): (&NodeName, Option<&NodeName>),
+        name: &NodeName,
+        former: Option<&NodeName>,
         lock: Option<(File, Held)>,
     ) -> Result<(Self, Found), Error> {
         let failed = |source| Error::DataDir { path: dir.to_owned(), source };

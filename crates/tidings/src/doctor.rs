@@ -103,7 +103,8 @@ pub(crate) async fn diagnose(plan: Plan) -> Result<Diagnosis, Error> {
         Err(error) => SeedDiagnosis { seed, error: Some(error.to_string()), addresses: Vec::new() },
     };
     let seeds = found.into_iter().map(of_seed).collect();
-    let (listen, runs) = (port.listens, life.is_some());
+    let listen = port.listens;
+    let runs = life.is_some();
     Ok(Diagnosis { name, listen, advertised, runs, faults, namesake, datagram, seeds })
 }
 

@@ -78,7 +78,8 @@ impl Node {
     pub(crate) async fn drain_all(&self) -> Result<(), Error> {
         let name = self.name().clone();
         let own = self.ask(move |view| view.core.state(&name, view.now.moment)).await?;
-        let (mut live, mut has_drained) = (Vec::new(), false);
+        let mut live = Vec::new();
+        let mut has_drained = false;
         for (key, shown) in own.into_iter().flat_map(|own| own.entries) {
             let registration =
                 Registration::labels(key.as_str()).and_then(|_| Registration::read(&shown.value));

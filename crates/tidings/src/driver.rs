@@ -318,13 +318,15 @@ impl Driver {
 
     /// Tells the status which nodes were there before the start, and whether there are others in any case.
     pub(crate) fn remember(mut self, members: Vec<NodeName>, expects_others: bool) -> Self {
-        (self.books.before, self.books.expects_others) = (members, expects_others);
+        self.books.before = members;
+        self.books.expects_others = expects_others;
         self
     }
 
     /// Lets `encryption` seal what is sent, and open what comes in. `about` is what this node says of itself.
     pub(crate) fn encrypt(mut self, encryption: Option<Sealer>, accepts_plain: bool, about: About) -> Self {
-        (self.encryption, self.about) = (encryption, about);
+        self.encryption = encryption;
+        self.about = about;
         self.key_manager().accept_plain(accepts_plain);
         self.key_manager().take_keys();
         self
@@ -645,7 +647,8 @@ impl Driver {
                 if let Some(exchanges) = &mut self.exchanges {
                     exchanges.hear(&message);
                 }
-                let (peer, answered) = (Peer::Datagram { from, len }, attempts::answers(&message));
+                let peer = Peer::Datagram { from, len };
+                let answered = attempts::answers(&message);
                 if let Err(rejected) = self.core.handle_message(self.clock.now(), peer, message) {
                     self.books.refuse(rejected.reason(), from);
                     tracing::debug!(%from, %rejected, "a message was refused");
@@ -706,7 +709,7 @@ impl Driver {
                 drop(reply.send(self.subscriptions.add(&self.core, now, topic, start)));
             }
             Command::Query(topic, value, wait, reply) => {
-                drop(reply.send(self.queries.ask(&mut self.core, now, (&topic, value, wait))));
+                drop(reply.send(self.queries.ask(&mut self.core, now, &topic, value, wait)));
             }
             Command::Views(wait, reply) => {
                 drop(reply.send(self.queries.ask_views(&mut self.core, now, wait)));
@@ -725,7 +728,7 @@ impl Driver {
                 drop(reply.send(self.key_manager().change_keys(&change, is_forced)));
             }
             Command::Demand(demands, reply) => {
-                drop(reply.send(self.key_manager().demand_encryption(demands)))
+                drop(reply.send(self.key_manager().demand_encryption(demands)));
             }
             // The caller may have gone.
             Command::Meet(seeds, is_more, reply) => {

@@ -96,8 +96,8 @@ impl Node {
     pub async fn keys_settled(&self, wait: Duration) -> Result<(), Error> {
         let until = Instant::now() + wait;
         loop {
-            let (about, members) =
-                (self.about().await?, self.ask(|view| view.core.members(view.now.moment)).await?);
+            let about = self.about().await?;
+            let members = self.ask(|view| view.core.members(view.now.moment)).await?;
             let own = about.get(self.name()).filter(|own| !own.keys.is_empty()).ok_or(Error::NoKeys)?;
             let live = members.into_iter().filter(|member| member.standing == MemberState::Live);
             let late = live.filter_map(|member| {

@@ -224,7 +224,9 @@ impl Picture {
         let mut picture = Self::default();
         for NodeState { member, entries, .. } in core.snapshot(now.moment).nodes {
             let keys = entries.into_iter().map(|(key, shown)| (key, Kept::new(shown))).collect();
-            let (name, address, generation) = (member.name, member.address, member.generation);
+            let name = member.name;
+            let address = member.address;
+            let generation = member.generation;
             let node = Arc::new(LiveNode { name: name.clone(), address, generation, keys });
             if member.standing == MemberState::Live {
                 picture.live.0.insert_mut(name.clone(), Arc::clone(&node));

@@ -76,7 +76,8 @@ impl Node {
                 let apart = rounded(now - reported.at).max(reported.apart.map_or(OFTEN, |apart| apart / 2));
                 reported.apart = Some(apart);
             }
-            (reported.latest, reported.at) = (f64::from(requests), now);
+            reported.latest = f64::from(requests);
+            reported.at = now;
             let news = reported.news(now);
             if let Some(value) = &news {
                 reported.told = Some((value.clone(), reported.latest, now));

@@ -164,7 +164,8 @@ impl Node {
         ended: Arc<OnceLock<Conflict>>,
         network: Option<Network>,
     ) -> Self {
-        let (loads, limits) = (Loads::default(), Limits::default());
+        let loads = Loads::default();
+        let limits = Limits::default();
         let picture = Arc::new(AssertUnwindSafe(OnceCell::new()));
         Self { name, cluster, address, commands, events, ended, loads, limits, picture, network }
     }
@@ -725,7 +726,8 @@ impl Node {
     /// - [`Error::Write`]: this node may not write now, as for [`set`](Self::set).
     /// - [`Error::Stopped`]: the node has stopped. It may have published the message before.
     pub async fn publish(&self, topic: impl AsRef<str>, message: impl Into<Value>) -> Result<u64, Error> {
-        let (topic, value) = (Topic::new(topic.as_ref())?, message.into());
+        let topic = Topic::new(topic.as_ref())?;
+        let value = message.into();
         self.patiently(WRITE_PATIENCE, |reply| Command::Publish(topic.clone(), value.clone(), reply)).await
     }
 
@@ -810,7 +812,8 @@ impl Node {
         question: impl Into<Value>,
         wait: Duration,
     ) -> Result<Answers, Error> {
-        let (topic, value) = (Topic::new(topic.as_ref())?, question.into());
+        let topic = Topic::new(topic.as_ref())?;
+        let value = question.into();
         let command = |reply| Command::Query(topic.clone(), value.clone(), wait, reply);
         let asked = self.patiently(WRITE_PATIENCE, command).await?;
         let (answers, heard) = asked.gather().await;

@@ -133,7 +133,9 @@ impl Queries {
         &mut self,
         core: &mut Gossiper,
         now: Time,
-        (topic, value, wait): (&Topic, Value, Duration),
+        topic: &Topic,
+        value: Value,
+        wait: Duration,
     ) -> Result<Asked, Error> {
         Ok(self.await_replies(core.query(now, topic, value, wait)?))
     }
@@ -152,7 +154,8 @@ impl Queries {
         &mut self,
         core: &mut Gossiper,
         now: Time,
-        (request, wait): (Request, Duration),
+        request: Request,
+        wait: Duration,
     ) -> Result<(Asked, Version), Error> {
         let (id, version) = core.trace(now, request, wait)?;
         Ok((self.await_replies(id), version))
@@ -184,7 +187,8 @@ impl Queries {
 impl Asked {
     /// Waits until the query is over.
     pub(crate) async fn gather(mut self) -> (Answers, BTreeSet<NodeName>) {
-        let (mut all, mut heard) = (Answers::default(), BTreeSet::new());
+        let mut all = Answers::default();
+        let mut heard = BTreeSet::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
                 Reply::Subscribers { node, count } => {
@@ -236,7 +240,8 @@ impl Asked {
 impl Asked {
     /// Waits until a trace is over. Returns how the write came to the nodes, and which ones don't know traces.
     pub(crate) async fn gather_arrivals(mut self) -> (Vec<Arrival>, BTreeSet<NodeName>) {
-        let (mut arrivals, mut older) = (Vec::new(), BTreeSet::new());
+        let mut arrivals = Vec::new();
+        let mut older = BTreeSet::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
                 Reply::Arrival(arrival) => arrivals.push(arrival),

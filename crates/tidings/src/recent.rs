@@ -44,7 +44,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_happened_is_recent_for_five_minutes() {
-        let (mut recent, mut by_now) = (Recent::default(), 0);
+        let mut recent = Recent::default();
+        let mut by_now = 0;
         for half_minutes in 0..40 {
             by_now += u64::from(half_minutes == 10);
             recent.note(|| BTreeMap::from([("cluster", by_now)]));

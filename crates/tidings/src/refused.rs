@@ -31,7 +31,8 @@ impl Refused {
     /// Notes an `error`, which came up with a datagram of `bytes` for `to`. Logs it if it is new, or was last logged an
     /// hour ago.
     pub(crate) fn note(&mut self, to: SocketAddr, bytes: usize, error: &io::Error) {
-        let (now, text) = (Instant::now(), error.to_string());
+        let now = Instant::now();
+        let text = error.to_string();
         if self.0.len() >= MOST && !self.0.contains_key(&text) {
             return;
         }
@@ -44,7 +45,9 @@ impl Refused {
             refusal.said = now;
             tracing::warn!(%to, %error, "this machine refuses network traffic; `tidings status` shows further errors");
         }
-        (refusal.to, refusal.bytes, refusal.at) = (to, bytes, now);
+        refusal.to = to;
+        refusal.bytes = bytes;
+        refusal.at = now;
     }
 
     fn present(&self) -> impl Iterator<Item = (&String, &Refusal)> {

@@ -290,7 +290,9 @@ impl Name {
         let now = Instant::now();
         match result {
             Ok(_) if is_alone => {
-                (self.wait, self.next, self.said) = (self.next, (2 * self.next).min(CALM), None);
+                self.wait = self.next;
+                self.next = (2 * self.next).min(CALM);
+                self.said = None;
             }
             Ok(_) => (self.wait, self.next, self.said) = (CALM, EAGER, None),
             Err(error) => {
@@ -429,7 +431,8 @@ mod tests {
     /// A name server that lists a service one by one may know this node alone at first.
     #[tokio::test(start_paused = true)]
     async fn a_node_that_is_alone_soon_looks_up_its_seeds_again() {
-        let (begun, alone) = (Instant::now(), Alone::default());
+        let begun = Instant::now();
+        let alone = Alone::default();
         let asked = Arc::new(std::sync::Mutex::new(Vec::new()));
         let noted = Arc::clone(&asked);
         let resolve = move |_| {
@@ -449,13 +452,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn seeds_that_are_all_addresses_are_looked_up_once() {
         for (seeds, times) in [(["10.0.0.1:1", "[::1]:1"], 2), (["10.0.0.1:1", "name:1"], 4)] {
-            let (seeds, asked) = (read(seeds, None).unwrap(), Arc::new(AtomicU8::new(0)));
+            let seeds = read(seeds, None).unwrap();
+            let asked = Arc::new(AtomicU8::new(0));
             let noted = Arc::clone(&asked);
             let resolve = move |_| {
                 noted.fetch_add(1, Ordering::SeqCst);
                 async { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]) }
             };
-            let ((sender, found), alone) = (watch::channel(unknown(&seeds)), Alone::default());
+            let (sender, found) = watch::channel(unknown(&seeds));
+            let alone = Alone::default();
             alone.set(false);
             let mut task = tokio::spawn(look_up_by(seeds, sender, alone, resolve));
             assert!(timeout(CALM + EAGER, &mut task).await.is_err(), "it lasts as long as the receiver");

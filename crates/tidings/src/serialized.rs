@@ -53,7 +53,8 @@ impl Serialize for Trace {
             version: u64,
             nodes: T,
         }
-        let (generation, version) = (self.revision.0.0, self.revision.1.0);
+        let generation = self.revision.0.0;
+        let version = self.revision.1.0;
         Body { generation, version, nodes: asked(&self.arrivals, &self.silent, &self.older) }.serialize(to)
     }
 }
@@ -71,7 +72,8 @@ impl Serialize for Found {
             ephemeral: bool,
         }
         let Self { generation, version, value, lifetime } = self;
-        let (ttl_ms, ephemeral) = (lifetime.ttl.as_ref().map(in_millis), lifetime.is_ephemeral);
+        let ttl_ms = lifetime.ttl.as_ref().map(in_millis);
+        let ephemeral = lifetime.is_ephemeral;
         Body { value, version: version.0, generation: generation.0, ttl_ms, ephemeral }.serialize(to)
     }
 }

@@ -63,9 +63,11 @@ impl Node {
     /// The name or the ID is not valid ([`Error::Service`]), or no client could use the instance
     /// ([`Error::Registration`]). Otherwise as for [`set`](Self::set).
     pub async fn register(&self, service: &str, id: &str, registration: &Registration) -> Result<(), Error> {
-        let (service, id) = (Label::new(service)?, Label::new(id)?);
+        let service = Label::new(service)?;
+        let id = Label::new(id)?;
         registration.check()?;
-        let (key, value) = (Registration::key(&service, &id), registration.value());
+        let key = Registration::key(&service, &id);
+        let value = registration.value();
         let found = self.get(self.name().as_str(), key.as_str()).await?;
         if found
             .is_some_and(|found| found.value == value && found.lifetime == tidings_core::Lifetime::default())
@@ -88,8 +90,10 @@ impl Node {
     /// # Errors
     /// The name or the ID is not valid ([`Error::Service`]). Otherwise as for [`set`](Self::set).
     pub async fn deregister(&self, service: &str, id: &str) -> Result<bool, Error> {
-        let (service, id) = (Label::new(service)?, Label::new(id)?);
-        let (load, key) = (load_key(&service, &id), Registration::key(&service, &id));
+        let service = Label::new(service)?;
+        let id = Label::new(id)?;
+        let load = load_key(&service, &id);
+        let key = Registration::key(&service, &id);
         self.loads().forget(&load);
         let was_there = self.get(self.name().as_str(), key.as_str()).await?.is_some();
         match self.announce(vec![(load, None), (key, None)]).await {
@@ -105,9 +109,11 @@ impl Node {
     /// # Errors
     /// The name or the ID is not valid ([`Error::Service`]), or the node has stopped.
     pub async fn own_instance(&self, service: &str, id: &str) -> Result<Option<Instance>, Error> {
-        let (service, id) = (Label::new(service)?, Label::new(id)?);
+        let service = Label::new(service)?;
+        let id = Label::new(id)?;
         // Its load stands below it.
-        let (name, key) = (self.name().clone(), Registration::key(&service, &id));
+        let name = self.name().clone();
+        let key = Registration::key(&service, &id);
         let state = self.ask(move |view| view.core.state_under(&name, key.as_str(), view.now.moment)).await?;
         let own = instances(state.as_slice(), &Silence::default());
         Ok(own.into_iter().find(|one| (&one.service, &one.id) == (&service, &id)))
@@ -122,7 +128,9 @@ impl Node {
         let changes = self.ask(|view| view.books.service_changes.subscribe()).await?;
         let known = self.look_for_services(false).await?;
         let told = Arc::clone(known.instances());
-        let (node, hold, looked) = (self.downgrade(), Some(self.hold()), Instant::now());
+        let node = self.downgrade();
+        let hold = Some(self.hold());
+        let looked = Instant::now();
         Ok(Services { node, _hold: hold, changes, known, looked, told, has_told: false })
     }
 
@@ -225,7 +233,8 @@ impl Services {
             return self.changed().await;
         }
         let now = self.current().await?;
-        (self.told, self.has_told) = (Arc::clone(&now), true);
+        self.told = Arc::clone(&now);
+        self.has_told = true;
         Ok(now)
     }
 
@@ -240,7 +249,8 @@ impl Services {
         let told = Arc::clone(&self.told);
         let now =
             self.until(|known| Some(known.instances()).filter(|now| !are_alike(now, &told)).cloned()).await?;
-        (self.told, self.has_told) = (Arc::clone(&now), true);
+        self.told = Arc::clone(&now);
+        self.has_told = true;
         Ok(now)
     }
 

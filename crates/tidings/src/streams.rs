@@ -73,7 +73,8 @@ impl Streams {
         connector: Connector,
     ) -> (Self, mpsc::Receiver<(StreamId, StreamNews)>) {
         let (news, inbox) = mpsc::channel(NEWS);
-        let (writers, opening) = (BTreeMap::new(), JoinSet::new());
+        let writers = BTreeMap::new();
+        let opening = JoinSet::new();
         (Self { seal, connector, ciphers: None, longest, writers, opening, news }, inbox)
     }
 
@@ -124,7 +125,9 @@ impl Streams {
     ) -> (Task, mpsc::Sender<(StreamId, StreamNews)>) {
         let (writer, messages) = mpsc::channel(WAITING);
         self.writers.insert(id, writer);
-        let (seal, frames, news) = (self.seal.clone(), Frames::new(longest), self.news.clone());
+        let seal = self.seal.clone();
+        let frames = Frames::new(longest);
+        let news = self.news.clone();
         let cipher = self.ciphers.as_ref().map(|ciphers| ciphers.stream(is_opener));
         let task = Task {
             id,

@@ -178,7 +178,8 @@ impl View<'_> {
 
     /// The last contact with each other node.
     pub(crate) fn contacts(&self) -> BTreeMap<NodeName, Contact> {
-        let (now, silence) = (self.now.moment, self.core.silent(self.now.moment));
+        let now = self.now.moment;
+        let silence = self.core.silent(self.now.moment);
         let interval = self.core.config().interval;
         let contact = |(name, (quiet, failed)): (NodeName, (Duration, Option<Duration>))| {
             let is_suspected = silence.nodes.binary_search(&name).is_ok();

@@ -48,7 +48,9 @@ impl Watch {
         loop {
             if self.is_behind {
                 let scene = look(&self.node, self.prefix.clone()).await.ok()?;
-                (self.state, self.changes, self.position) = (scene.state, scene.changes, scene.position);
+                self.state = scene.state;
+                self.changes = scene.changes;
+                self.position = scene.position;
                 self.is_behind = false;
             }
             if let Some(event) = self.state.pop_front() {
@@ -116,7 +118,8 @@ impl View<'_> {
             version,
         }));
         let event = |kind| {
-            let (node, generation) = (member.name.clone(), member.generation);
+            let node = member.name.clone();
+            let generation = member.generation;
             Event { at: self.now.wall, node, generation, kind }
         };
         kinds.into_iter().map(event).collect()

@@ -64,8 +64,10 @@ fn seeds(target: &Target) -> io::Result<Vec<Vec<u8>>> {
 /// Runs the seeds, and then changed ones until the time is over. The error is the input that breaks a promise.
 fn smoke(target: &Target, seeds: Vec<Vec<u8>>, seed: u64, span: Duration) -> Result<(), Vec<u8>> {
     let end = Instant::now() + span;
-    let (mut rng, mut pool) = (Rng::new(seed), seeds.clone());
-    let (mut tried, mut understood) = (0_u64, 0_u64);
+    let mut rng = Rng::new(seed);
+    let mut pool = seeds.clone();
+    let mut tried = 0_u64;
+    let mut understood = 0_u64;
     for bytes in seeds {
         attempt(target, bytes)?;
     }

@@ -300,7 +300,8 @@ mod tests {
 
     #[test]
     fn a_node_that_is_down_since_a_restart_of_the_ring_has_a_row() {
-        let (up, down) = (([10, 0, 0, 1], 7000).into(), ([10, 0, 0, 2], 7000).into());
+        let up = ([10, 0, 0, 1], 7000).into();
+        let down = ([10, 0, 0, 2], 7000).into();
         let observer =
             mock::observer(vec![(up, mock::normal_state("a")), (down, mock::placeholder_state("b"))]);
         let members = observer.members().iter();

@@ -127,7 +127,8 @@ impl Stage {
                 format!("Of all datagrams, {:.0} % are lost.", share * 100.0)
             }
             Act::Heal {} => {
-                (self.troubles, self.loss) = (Troubles::default(), 0.0);
+                self.troubles = Troubles::default();
+                self.loss = 0.0;
                 for name in self.killed() {
                     self.restart(&name).await?;
                 }
@@ -198,7 +199,8 @@ impl Stage {
             let all = self.nodes().filter(|(name, _)| !cut.is_empty() && cut.contains(*name) == is_there);
             Arc::new(all.map(|(_, node)| node.address()).collect())
         };
-        let (here, there) = (side(false), side(true));
+        let here = side(false);
+        let there = side(true);
         let tell = async |(name, node): (&String, &Node)| {
             let far = if cut.contains(name) { &here } else { &there };
             let delay = if slow.contains(name) { self.delay() } else { Duration::ZERO };

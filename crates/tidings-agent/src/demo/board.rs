@@ -79,7 +79,8 @@ impl Board {
     /// Begins with something new.
     pub(super) fn begin(&self, said: &str) {
         let mut scene = lock(&self.scene);
-        (scene.said, scene.steps) = (said.to_owned(), Vec::new());
+        scene.said = said.to_owned();
+        scene.steps = Vec::new();
     }
 
     /// Goes on with it.

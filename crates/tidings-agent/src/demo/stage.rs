@@ -178,7 +178,9 @@ impl Stage {
     /// would be far more than anybody reads.
     pub(super) fn listen(&self) {
         for (name, node) in &self.nodes {
-            let (mut events, tell, by) = (node.events(), self.tell.clone(), name.clone());
+            let mut events = node.events();
+            let tell = self.tell.clone();
+            let by = name.clone();
             tokio::spawn(async move {
                 while let Some(notice) = events.next().await {
                     let Notice::Event(event) = notice else { continue };

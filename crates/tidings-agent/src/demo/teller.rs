@@ -37,7 +37,11 @@ pub(super) struct Step {
 impl Step {
     /// A step with its sentence.
     pub(super) fn new(step: &'static str, said: String) -> Self {
-        let (ms, rounds, datagrams, bytes, lost) = (0, 0.0, 0, 0, 0);
+        let ms = 0;
+        let rounds = 0.0;
+        let datagrams = 0;
+        let bytes = 0;
+        let lost = 0;
         Self {
             step,
             node: None,

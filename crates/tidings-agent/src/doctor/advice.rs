@@ -198,7 +198,8 @@ impl Address<'_> {
 
     /// What is wrong if the node there encrypts with a key that is not in use here.
     fn other_key(&self) -> Option<String> {
-        let (place, key) = (&self.place, self.found.other_key.as_ref()?);
+        let place = &self.place;
+        let key = self.found.other_key.as_ref()?;
         Some(match (&self.config.key_file, self.config.encryption) {
             (Some(_), Encryption::Off) => {
                 format!("{place} encrypts, and this node does not: set `encryption = \"on\"`")
@@ -225,7 +226,8 @@ impl Address<'_> {
     }
 
     fn fault_of_length(&self) -> Option<String> {
-        let (place, most) = (&self.place, self.diagnosis.datagram);
+        let place = &self.place;
+        let most = self.diagnosis.datagram;
         let longest = self.found.longest.filter(|longest| *longest < most)?;
         let least = *tidings_core::Config::DATAGRAM.start();
         let fix = if longest < least {
@@ -240,7 +242,8 @@ impl Address<'_> {
 
     /// Compares the address that the node there saw with the one that this node tells others.
     fn tell_address(&self, findings: &mut Findings) {
-        let (place, told) = (&self.place, self.diagnosis.advertised);
+        let place = &self.place;
+        let told = self.diagnosis.advertised;
         let is_other = |seen: &SocketAddr| {
             !seen.ip().is_loopback() && seen.is_ipv4() == told.is_ipv4() && seen.ip() != told.ip()
         };

@@ -161,6 +161,7 @@ fn client_of(config: &AgentConfig, patience: Duration) -> Result<Client, Failure
     let place = config.api.socket_url().unwrap_or_else(|| config.api.to_string());
     let api = place.parse().map_err(|fact: String| Failure::new(Exit::Usage, fact, "correct `api`"))?;
     let print = Print { output: Format::Json };
-    let (api_token_file, api_ca) = (config.api_token_file.clone(), config.api_cert.clone());
+    let api_token_file = config.api_token_file.clone();
+    let api_ca = config.api_cert.clone();
     Client::new(&To { api, api_token_file, api_ca, print }, patience)
 }

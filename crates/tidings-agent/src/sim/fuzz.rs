@@ -114,7 +114,8 @@ fn table(report: &Report) -> Result<String, Failure> {
 }
 
 fn failure(found: &Found) -> Result<String, Failure> {
-    let (seed, broken) = (found.seed, &found.broken);
+    let seed = found.seed;
+    let broken = &found.broken;
     let path = Path::new(super::FOLDER).join(format!("seed-{seed}.toml"));
     let write = || {
         fs::create_dir_all(super::FOLDER)?;

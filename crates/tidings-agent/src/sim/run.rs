@@ -105,7 +105,8 @@ pub(super) fn again(file: &str, seed: Option<u64>) -> String {
 /// Says which steps did nothing.
 fn tell_idle(scenario: &Scenario, outcome: &Outcome) {
     for step in outcome.idle.iter().filter_map(|number| scenario.steps.get(*number)) {
-        let (name, at) = (step.action.name(), humantime::format_duration(step.at));
+        let name = step.action.name();
+        let at = humantime::format_duration(step.at);
         // With stderr closed there is nobody to tell.
         let _ = writeln!(
             io::stderr(),

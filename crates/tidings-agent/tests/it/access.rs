@@ -100,7 +100,8 @@ fn all_but_probes_may_need_a_token() {
 #[test]
 fn tokens_are_changed_by_a_hangup_and_are_never_shown() {
     let folder = Folder::new();
-    let (file, log) = (folder.write("tokens", OLD), folder.path("log"));
+    let file = folder.write("tokens", OLD);
+    let log = folder.path("log");
     let log = Path::new(&log);
     let agent = Agent::start_logged("api-1", &["--api-token-file", &file], log);
     let put = |token| ask(&agent, "PUT /v1/kv/@self/k", Some(token)).status;
@@ -155,7 +156,8 @@ fn a_token_that_goes_to_another_machine_unencrypted_is_warned_about() {
 #[test]
 fn a_file_that_others_may_read_is_warned_about() {
     let folder = Folder::new();
-    let (file, log) = (folder.write("tokens", OLD), folder.path("log"));
+    let file = folder.write("tokens", OLD);
+    let log = folder.path("log");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).expect("it is ours");
     let _agent = Agent::start_logged("api-1", &["--api-token-file", &file], Path::new(&log));
     logged(Path::new(&log), &["other users of this machine may read", &format!("chmod 600 {file}")]);
@@ -188,8 +190,10 @@ impl Authority {
 #[test]
 fn https_is_spoken_with_those_who_trust_the_authority() {
     let folder = Folder::new();
-    let (ours, other) = (Authority::new("ours"), Authority::new("other"));
-    let (ca, wrong) = (folder.write("ca.pem", &ours.0.pem()), folder.write("wrong.pem", &other.0.pem()));
+    let ours = Authority::new("ours");
+    let other = Authority::new("other");
+    let ca = folder.write("ca.pem", &ours.0.pem());
+    let wrong = folder.write("wrong.pem", &other.0.pem());
     ours.sign(&folder, &["localhost"], 4_000);
     let log = folder.path("log");
     let certified = ["--api-cert", &folder.path("cert.pem"), "--api-key", &folder.path("key.pem")];
@@ -222,7 +226,8 @@ fn a_certificate_that_can_not_serve_is_told_with_the_fix() {
     let authority = Authority::new("ours");
     authority.sign(&folder, &["127.0.0.1"], 4_000);
     let other_key = KeyPair::generate().expect("a key").serialize_pem();
-    let (cert, key) = (folder.path("cert.pem"), folder.path("key.pem"));
+    let cert = folder.path("cert.pem");
+    let key = folder.path("key.pem");
     let start = |cert: &str, key: &str| fail_to_start(&["--name", "a", "--api-cert", cert, "--api-key", key]);
     start(&cert, &folder.write("other.pem", &other_key)).failed(1, "other.pem does not fit the certificate");
     start(&cert, &folder.path("missing")).failed(1, "missing can't be read");
@@ -236,8 +241,9 @@ fn an_expired_certificate_is_noted_and_no_reason_not_to_be_well() {
     let authority = Authority::new("ours");
     let ca = folder.write("ca.pem", &authority.0.pem());
     authority.sign(&folder, &["127.0.0.1"], 2020);
-    let (cert, key, socket) =
-        (folder.path("cert.pem"), folder.path("key.pem"), format!("unix:{}", folder.path("api.sock")));
+    let cert = folder.path("cert.pem");
+    let key = folder.path("key.pem");
+    let socket = format!("unix:{}", folder.path("api.sock"));
     let agent = Agent::start(
         "api-1",
         &["--api-cert", &cert, "--api-key", &key, "--api", "127.0.0.1:0", "--api", &socket],
@@ -261,7 +267,8 @@ fn an_expired_certificate_is_noted_and_no_reason_not_to_be_well() {
 #[test]
 fn a_unix_socket_is_for_the_agents_user_and_needs_no_token() {
     let folder = Folder::new();
-    let (path, file) = (folder.path("api.sock"), folder.write("tokens", OLD));
+    let path = folder.path("api.sock");
+    let file = folder.write("tokens", OLD);
     let place = format!("unix:{path}");
     let guarded = ["--api", &place, "--api-token-file", &file, "--api-token-for", "all"];
     let mut agent = Agent::start("api-1", &guarded);

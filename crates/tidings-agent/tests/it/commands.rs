@@ -172,7 +172,8 @@ fn status_tells_all_that_the_interface_names() {
     assert_eq!((&status["gossip"], &status["api"]), (&json!(agent.gossip), &json!(agent.api)));
     assert_eq!((&status["live"], &status["unreachable"]), (&json!(1), &json!(0)));
     assert_eq!(status["digest"].as_str().map(str::len), Some(16));
-    let (brief, verbose) = (agent.ok(&["status"]), agent.ok(&["status", "--verbose"]));
+    let brief = agent.ok(&["status"]);
+    let verbose = agent.ok(&["status", "--verbose"]);
     assert!(brief.contains("node        api-1 in cluster blue\n"), "{brief}");
     assert!(!brief.contains("digest") && verbose.contains("\ndigest      "), "{verbose}");
 }
@@ -226,7 +227,8 @@ fn the_status_says_in_one_word_whether_all_is_well() {
     let agent = Agent::start("api-1", &[]);
     let status = agent.json(&["status", "--check"]);
     assert_eq!((&status["ok"], &status["reasons"]), (&json!(true), &json!([])));
-    let (other, _third) = (Agent::join("api-2", &agent, &[]), Agent::join("api-3", &agent, &[]));
+    let other = Agent::join("api-2", &agent, &[]);
+    let _third = Agent::join("api-3", &agent, &[]);
     agent.wait_for_members(3);
     drop(other);
     agent.wait_for_members(2);

@@ -40,7 +40,8 @@ fn get(agent: &Agent, path: &str) -> Value {
 /// Asks until `holds`, by waiting requests as clients have them.
 #[track_caller]
 fn watch(agent: &Agent, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    let (begun, mut index) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut index = 0;
     loop {
         let answer = ask(agent, "GET", &format!("{path}?index={index}&wait=10s"), &Value::Null);
         let body = answer.json();
@@ -106,7 +107,8 @@ fn answers_have_what_clients_need() {
         let method = if step["put"].is_string() { "PUT" } else { "GET" };
         let path =
             step[method.to_lowercase()].as_str().and_then(|path| path.strip_prefix("/v1/")).expect("a path");
-        let (answer, about) = (ask(&agent, method, path, &step["send"]), &step["about"]);
+        let answer = ask(&agent, method, path, &step["send"]);
+        let about = &step["about"];
         assert_eq!(answer.status, step["status"], "{about}: {}", answer.body);
         if step["index"] == true {
             assert!(index_of(&answer) > 0 && answer.head.contains("x-consul-knownleader: true"), "{about}");
@@ -218,7 +220,8 @@ fn an_instance_survives_a_restart_and_the_loss_of_a_node_shows() {
 /// A server that answers any request with a status.
 fn server(status: &Arc<AtomicU16>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let (place, status) = (listener.local_addr().expect("an address"), Arc::clone(status));
+    let place = listener.local_addr().expect("an address");
+    let status = Arc::clone(status);
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let mut request = [0; 4_096];
@@ -235,7 +238,8 @@ fn server(status: &Arc<AtomicU16>) -> SocketAddr {
 
 #[test]
 fn checks_are_made_as_consul_makes_them() {
-    let (agent, status) = (Agent::start("a", &CONSUL), Arc::new(AtomicU16::new(200)));
+    let agent = Agent::start("a", &CONSUL);
+    let status = Arc::new(AtomicU16::new(200));
     let place = server(&status);
     let checks = json!([
         {"HTTP": format!("http://{place}/old"), "Interval": "100ms"},

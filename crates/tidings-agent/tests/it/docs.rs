@@ -124,7 +124,8 @@ const EITHER: [(&str, &[&str]); 2] =
 fn without_chance(command: &str, text: &str) -> String {
     let names = ["10.0.0.7", "10.0.0.8", "10.0.0.9", "127.0.0.1", "api-1", "api-2", "api-3"];
     let counted = [" live", " unreachable", " departed", " instance", " answer"];
-    let (mut out, mut rest) = (String::new(), text.trim_end());
+    let mut out = String::new();
+    let mut rest = text.trim_end();
     while let Some(c) = rest.chars().next() {
         let name = names.iter().find(|name| rest.starts_with(**name)).map_or(0, |name| name.len());
         let is_part = |c: char| c.is_ascii_digit() || c == '.';

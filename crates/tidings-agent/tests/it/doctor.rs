@@ -53,7 +53,8 @@ fn all_is_well_where_the_seed_answers() {
 fn what_is_wrong_is_exit_1_with_what_to_do() {
     let bob = Agent::start("bob", &[]);
     let held = UdpSocket::bind("127.0.0.1:0").expect("a port");
-    let (held, seed) = (held.local_addr().expect("an address").to_string(), bob.gossip.to_string());
+    let held = held.local_addr().expect("an address").to_string();
+    let seed = bob.gossip.to_string();
     let done = doctor(&["--name", "bob", "--listen", &held, "--key-file", "/nowhere", "--seed", &seed]);
     done.failed(1, "3 problems found");
     for reason in [
@@ -76,7 +77,9 @@ fn an_agent_that_runs_is_asked_and_not_disturbed() {
     let bob = Agent::start("bob", &[]);
     let ann = Agent::join("ann", &bob, &[]);
     ann.wait_for_members(2);
-    let (listen, api, seed) = (ann.gossip.to_string(), ann.api.to_string(), bob.gossip.to_string());
+    let listen = ann.gossip.to_string();
+    let api = ann.api.to_string();
+    let seed = bob.gossip.to_string();
     let same = ["--listen", &listen, "--api", &api, "--seed", &seed, "-o", "json"];
     let done = doctor(&same);
     let report = report(&done);

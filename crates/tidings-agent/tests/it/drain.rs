@@ -89,7 +89,8 @@ fn a_drain_survives_a_restart_of_the_agent_and_a_departure_drains_until_then() {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--data-dir", dir.path().to_str().expect("UTF-8")];
     let mut agent = Agent::start("a", &flags);
-    let ((first, address), (_second, other)) = (serve(reserved()), serve(reserved()));
+    let (first, address) = serve(reserved());
+    let (_second, other) = serve(reserved());
     register(&agent, address, &[]);
     agent.ok(&["service", "register", "db", "--address", &other.to_string()]);
     agent.ok(&["service", "drain", "web"]);

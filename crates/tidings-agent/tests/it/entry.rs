@@ -12,7 +12,8 @@ fn tag(answer: &Answer) -> String {
 
 /// Asks for a key, unless it still shows the write with the tag `known`.
 fn ask(agent: &Agent, path: &str, known: &str) -> Answer {
-    let (host, known) = (format!("Host: {}", agent.api), format!("If-None-Match: {known}"));
+    let host = format!("Host: {}", agent.api);
+    let known = format!("If-None-Match: {known}");
     http(agent.api, &format!("GET {path} HTTP/1.1"), &[&host, &known], b"")
 }
 
@@ -33,7 +34,8 @@ fn a_value_alone_is_no_page() {
 #[test]
 fn whoever_waits_is_told_of_the_next_write() {
     let agent = &Agent::start("api-1", &[]);
-    let (brief, slow) = (&format!("{PATH}?wait=1ms"), &format!("{PATH}?wait=1m"));
+    let brief = &format!("{PATH}?wait=1ms");
+    let slow = &format!("{PATH}?wait=1m");
     agent.http("GET", brief, b"").is_problem(404, "no-such-key");
     agent.http("GET", &format!("{PATH}?wait=soon"), b"").is_problem(400, "bad-request");
     agent.http("GET", &format!("{PATH}?wait=2h"), b"").is_problem(400, "bad-request");

@@ -53,7 +53,9 @@ impl Events {
 
     /// The name and the data of the next block that has data; `None` at the end.
     fn block(&mut self) -> Option<(String, String)> {
-        let (mut name, mut id, mut data) = (String::new(), None, None);
+        let mut name = String::new();
+        let mut id = None;
+        let mut data = None;
         loop {
             let mut line = String::new();
             if self.stream.read_line(&mut line).expect("something comes in time") == 0 {
@@ -191,7 +193,8 @@ fn what_is_so_comes_first_and_then_what_changes() {
     assert!(state.iter().all(|event| event["seq"] == state[0]["seq"]), "{state:?}");
     put(&agent, "color", "blue");
     assert_eq!(agent.http("DELETE", "/v1/kv/@self/color", b"").status, 200);
-    let (set, deleted) = (events.next().expect("an event"), events.next().expect("an event"));
+    let set = events.next().expect("an event");
+    let deleted = events.next().expect("an event");
     assert_eq!(brief(&set), "set api-1 color blue");
     assert_eq!(brief(&deleted), "deleted api-1 color");
     assert_eq!(set["seq"].as_u64(), state[0]["seq"].as_u64().map(|seq| seq + 1));
@@ -328,8 +331,8 @@ fn a_reader_to_whom_nothing_is_told_learns_its_place() {
 fn a_key_that_is_set_to_what_it_shows_is_told_as_no_change() {
     let agent = Agent::start("api-1", &[]);
     put(&agent, "lease", "7");
-    let (mut all, mut changes) =
-        (Watch::start(&agent, &["-o", "jsonl"]), Watch::start(&agent, &["-o", "jsonl", "--changes"]));
+    let mut all = Watch::start(&agent, &["-o", "jsonl"]);
+    let mut changes = Watch::start(&agent, &["-o", "jsonl", "--changes"]);
     for watch in [&mut all, &mut changes] {
         while watch.brief() != "synced api-1" {}
     }
@@ -340,7 +343,8 @@ fn a_key_that_is_set_to_what_it_shows_is_told_as_no_change() {
         let events = (0..number).map(|_| serde_json::from_str::<Value>(&watch.line()).expect("JSON"));
         events.map(|event| (event["value"].clone(), event["changed"].clone())).collect()
     };
-    let (as_before, is_new) = (json!(false), Value::Null);
+    let as_before = json!(false);
+    let is_new = Value::Null;
     let expected = [("7", &as_before), ("8", &is_new), ("8", &as_before), ("7", &is_new)];
     assert_eq!(told(&mut all, 4), expected.map(|(value, changed)| (json!(value), changed.clone())));
     assert_eq!(told(&mut changes, 2), ["8", "7"].map(|value| (json!(value), Value::Null)));

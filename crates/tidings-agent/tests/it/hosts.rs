@@ -263,8 +263,10 @@ fn hosts_follow_a_machine_to_its_next_addresses() {
                 hosts.until("y", &["status"], "this machine no longer has the address");
             }
             hosts.set_up(&format!("ip -n @y addr add {net}{last}/{bits} dev eth0"));
-            let (begun, new) = (Instant::now(), at(last, 8080).to_string());
-            let (mut failed, mut learned) = (0, None);
+            let begun = Instant::now();
+            let new = at(last, 8080).to_string();
+            let mut failed = 0;
+            let mut learned = None;
             while learned.is_none() || !hosts.answers("x", &new) {
                 let picked = hosts.run("x", &["pick", "web"]).stdout;
                 let picked = String::from_utf8_lossy(&picked).trim().to_owned();

@@ -51,9 +51,11 @@ fn same_everywhere(agent: &Agent, node: &str) {
         let (at, said) = line.split_once("Z ")?;
         Some((at.to_owned(), said.rsplit("  ").next()?.trim().to_owned()))
     };
-    let (why, lines) = (agent.ok(&["why", node]), agent.ok(&["timeline", "--since", "24h"]));
+    let why = agent.ok(&["why", node]);
+    let lines = agent.ok(&["timeline", "--since", "24h"]);
     let lines = lines.lines().filter(|line| line.contains(&format!("  {node}  "))).filter_map(line);
-    let (lines, why) = (lines.collect::<Vec<_>>(), why.lines().filter_map(line).collect::<Vec<_>>());
+    let lines = lines.collect::<Vec<_>>();
+    let why = why.lines().filter_map(line).collect::<Vec<_>>();
     assert_eq!(lines, why);
 }
 

@@ -53,7 +53,8 @@ fn wait_for_keys(agent: &Agent, holds: impl Fn(&[Value]) -> bool) {
 #[test]
 fn keys_are_rotated_under_load() {
     let dir = TempDir::new().expect("a directory");
-    let (old, new) = (new_key(), new_key());
+    let old = new_key();
+    let new = new_key();
     // The writer takes much of the processor, so that an agent may have to wait for it for long.
     let slow = ["--interval", "1s", "--key-file"];
     let first = Agent::start("api-0", &[&slow[..], &[&key_file(&dir, "api-0", &[&old])]].concat());
@@ -171,7 +172,8 @@ fn what_is_wrong_with_keys_is_said_without_them() {
 #[test]
 fn a_node_that_cannot_save_its_keys_is_named() {
     let dir = TempDir::new().expect("a directory");
-    let (old, new) = (new_key(), new_key());
+    let old = new_key();
+    let new = new_key();
     let first = Agent::start("first", &["--key-file", &key_file(&dir, "first", &[&old])]);
     let file = key_file(&dir, "stuck", &[&old]);
     let stuck = Agent::join("stuck", &first, &["--key-file", &file]);

@@ -66,7 +66,8 @@ fn writes(api: SocketAddr, writer: usize, from: u64, told: Sender<Acknowledged>)
             let text = format!("{value}{}", " ".repeat(usize::try_from(value % 7).expect("small") * 300));
             let Some(body) = set(api, &format!("key-{writer}"), &text) else { return };
             let number = |field: &str| body[field].as_u64().expect(field);
-            let (version, generation) = (number("version"), number("generation"));
+            let version = number("version");
+            let generation = number("generation");
             if told.send(Acknowledged { writer, value, version, generation }).is_err() {
                 return;
             }
@@ -109,7 +110,9 @@ fn r69_two_hundred_kills_lose_no_acknowledged_write_and_reuse_no_generation() {
     let mut chance = Chance(69);
     let mut known = vec![Known::default(); WRITERS];
     let mut meanings = BTreeMap::new();
-    let (mut latest, mut acknowledged, mut in_flight) = (0, 0, 0);
+    let mut latest = 0;
+    let mut acknowledged = 0;
+    let mut in_flight = 0;
     for life in 0..LIVES {
         if life % 4 == 3 {
             kill_while_starting(dir.path(), chance.below(1_500));

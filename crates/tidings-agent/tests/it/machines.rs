@@ -47,7 +47,8 @@ pub(crate) struct Machines {
 impl Machines {
     /// Machines for the test of this name, for as long as `time`.
     pub(crate) fn new(test: &str, time: Duration) -> Self {
-        let (deadline, mut hosts) = (Instant::now() + time, Hosts::new(test));
+        let deadline = Instant::now() + time;
+        let mut hosts = Hosts::new(test);
         hosts.set_up(
             "
             ip netns add @switch && ip -n @switch link add br0 type bridge && ip -n @switch link set br0 up
@@ -61,7 +62,8 @@ impl Machines {
         let path =
             format!("{}:{}", bin.parent().expect("a folder").display(), std::env::var("PATH").unwrap());
         let shells = MACHINES.map(|name| {
-            let (home, said) = (dir.path().join(name), dir.path().join(format!("{name}-said")));
+            let home = dir.path().join(name);
+            let said = dir.path().join(format!("{name}-said"));
             fs::create_dir(&home).and_then(|()| fs::create_dir(&said)).expect("the directory takes folders");
             let script = "hostname \"$0\" && mount --bind ../hosts /etc/hosts && mount -t tmpfs tmpfs /run &&
                 mount -t tmpfs tmpfs /var/lib && mkdir /run/tidings && exec bash ../machine.sh";
@@ -92,7 +94,8 @@ impl Machines {
             let name = format!("{machine}-said/{}{end}", shell.number);
             String::from_utf8_lossy(&fs::read(self.dir.path().join(name)).unwrap_or_default()).into_owned()
         };
-        let (out, errors) = (file(""), file(".errors"));
+        let out = file("");
+        let errors = file(".errors");
         let Ok(code) = code else {
             panic!("{machine} does not end this before the page has had its time: {command}\n{out}{errors}");
         };

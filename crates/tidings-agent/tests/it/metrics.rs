@@ -63,7 +63,8 @@ fn dashboard_and_alerts_ask_for_figures_that_there_are() {
     agent.ok(&["service", "register", "web", "--address", ":8080"]);
     let page = agent.http("GET", "/metrics", b"").body;
     for text in [DASHBOARD, ALERTS] {
-        let (asked_for, there) = (asked_for(text), names(&page));
+        let asked_for = asked_for(text);
+        let there = names(&page);
         assert!(!asked_for.is_empty());
         assert!(asked_for.is_subset(&there), "{:?} is not there", asked_for.difference(&there));
     }

@@ -66,7 +66,8 @@ fn a_restart_at_another_address_is_found_under_its_name() {
     for agent in [&seed, &other, &moved] {
         agent.wait_for_members(3);
     }
-    let (before, old) = (other.member("moved"), moved.gossip);
+    let before = other.member("moved");
+    let old = moved.gossip;
     assert_eq!(before["address"], old.to_string());
     moved.signal("KILL");
     drop(moved);

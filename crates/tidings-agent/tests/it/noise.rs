@@ -63,7 +63,8 @@ fn shower(socket: &UdpSocket, agent: &Agent, mut datagram: impl FnMut() -> Vec<u
         for _ in 0..BATCH {
             socket.send_to(&datagram(), agent.gossip).expect("loopback takes it");
         }
-        let (taken, refused) = (received(&status), dropped(&status));
+        let taken = received(&status);
+        let refused = dropped(&status);
         status =
             agent.fetch_until("/v1/status", |status| received(status) > taken && dropped(status) > refused);
     }

@@ -303,7 +303,9 @@ fn a_token_is_asked_for_as_described() {
 /// The routes in the first cell of a row of the manual. In "`GET`, `PUT /a/b`, `…/c`", both methods are for `/a/b` and for `/a/c`.
 fn routes_of(row: &str) -> Vec<String> {
     let cell = row.strip_prefix("| ").and_then(|row| row.split(" | ").next()).unwrap_or_default();
-    let (mut methods, mut path, mut all) = (Vec::new(), String::new(), Vec::new());
+    let mut methods = Vec::new();
+    let mut path = String::new();
+    let mut all = Vec::new();
     for part in cell.split('`').skip(1).step_by(2) {
         let (method, place) = part.split_at(part.find(['/', '…']).unwrap_or(part.len()));
         if !method.is_empty() {
@@ -336,7 +338,8 @@ fn the_document_lists_what_the_agent_and_its_manual_do() {
         let rest = page.split(&format!("\n## {title}\n")).nth(1).expect("a section");
         rest.split("\n## ").next().unwrap_or_default().to_owned()
     };
-    let (routes, errors) = (section("Routes"), section("Errors"));
+    let routes = section("Routes");
+    let errors = section("Errors");
     assert_eq!(routes.lines().flat_map(routes_of).collect::<BTreeSet<_>>(), all);
     let cells = errors.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").nth(1));
     let names: BTreeSet<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();

@@ -12,7 +12,8 @@ use crate::harness::{Agent, logged, reserved};
 fn serve(agent: &Agent) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("an address").port();
-    let (address, check) = (format!(":{port}"), format!("tcp://:{port}"));
+    let address = format!(":{port}");
+    let check = format!("tcp://:{port}");
     let flags =
         ["--id", "1", "--address", &address, "--check", &check, "--every", "100ms", "--timeout", "5s"];
     assert!(agent.ok(&[&["service", "register", "web"][..], &flags].concat()).contains("is passing"));

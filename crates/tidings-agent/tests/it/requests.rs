@@ -35,7 +35,8 @@ fn start_owner(middle: &Agent, args: &[&str]) -> Agent {
 
 /// Asks over HTTP, with the header If-Match.
 fn on_terms(agent: &Agent, method: &str, path: &str, tag: &str) -> Answer {
-    let (host, terms) = (format!("Host: {}", agent.api), format!("If-Match: {tag}"));
+    let host = format!("Host: {}", agent.api);
+    let terms = format!("If-Match: {tag}");
     http(agent.api, &format!("{method} {path} HTTP/1.1"), &[&host, &terms], b"by terms")
 }
 
@@ -136,7 +137,8 @@ fn conditions_may_name_any_write_or_several() {
     let now = tag(&agent, path);
     on_terms(&agent, "PUT", path, &format!("W/{now}")).is_problem(412, "conflict");
     assert_eq!(on_terms(&agent, "PUT", path, &format!("\"other\", {now}")).status, 200);
-    let (host, known) = (format!("Host: {}", agent.api), format!("If-None-Match: {}", tag(&agent, path)));
+    let host = format!("Host: {}", agent.api);
+    let known = format!("If-None-Match: {}", tag(&agent, path));
     let answer = http(agent.api, &format!("GET {path} HTTP/1.1"), &[&host, &known], b"");
     assert_eq!((answer.status, answer.body.as_str()), (304, ""));
     agent.http("PUT", path, b"w");

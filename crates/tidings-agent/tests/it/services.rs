@@ -27,8 +27,8 @@ struct Web {
 impl Web {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let (address, is_well) =
-            (listener.local_addr().expect("an address"), Arc::new(AtomicBool::new(true)));
+        let address = listener.local_addr().expect("an address");
+        let is_well = Arc::new(AtomicBool::new(true));
         let well = Arc::clone(&is_well);
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
@@ -180,7 +180,8 @@ fn whoever_waits_is_told_that_the_agent_leaves() {
 #[test]
 fn services_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (data, file) = (dir.path().join("data"), dir.path().join("tidings.toml"));
+    let data = dir.path().join("data");
+    let file = dir.path().join("tidings.toml");
     let services = |ids: &str| {
         let tables = ids
             .chars()
@@ -250,7 +251,8 @@ fn what_fails_for_too_long_is_deregistered() {
 fn a_choice_may_be_among_some_instances() {
     let agent = Agent::start("a", &[]);
     for version in ["1", "2"] {
-        let (address, tag) = (format!(":{version}"), format!("version={version}"));
+        let address = format!(":{version}");
+        let tag = format!("version={version}");
         agent.ok(&["service", "register", "web", "--address", &address, "--tag", &tag]);
     }
     for _ in 0..4 {
@@ -414,7 +416,8 @@ fn prometheus_finds_instances_and_agents() {
 #[test]
 fn commands_of_the_file_are_checks() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (file, ready) = (dir.path().join("tidings.toml"), dir.path().join("ready"));
+    let file = dir.path().join("tidings.toml");
+    let ready = dir.path().join("ready");
     // Nothing else on this machine sleeps for just so long.
     let mark = format!("300.{}", std::process::id());
     let text = format!(
@@ -470,7 +473,8 @@ fn the_file_can_change() {
 #[test]
 fn the_file_counts_again_when_it_is_read() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (file, log) = (dir.path().join("tidings.toml"), dir.path().join("log"));
+    let file = dir.path().join("tidings.toml");
+    let log = dir.path().join("log");
     let text = "[[service]]\nname = \"web\"\nport = 1\nweight = 7\n[[service]]\nname = \"web\"\nport = 2\n";
     std::fs::write(&file, text).expect("the directory takes a file");
     let agent = Agent::start_logged("a", &["--config", file.to_str().expect("UTF-8")], &log);

@@ -17,7 +17,8 @@ fn start(name: &str, file: &Path, log: &Path) -> Agent {
 #[test]
 fn a_hangup_has_the_agent_read_its_configuration_again() {
     let dir = TempDir::new().expect("a directory");
-    let (file, log) = (dir.path().join("tidings.toml"), dir.path().join("log"));
+    let file = dir.path().join("tidings.toml");
+    let log = dir.path().join("log");
     let base = "listen = \"127.0.0.1:0\"\napi = \"127.0.0.1:0\"\n";
     let write = |text: &str| fs::write(&file, format!("{base}{text}")).expect("the directory takes a file");
     write("interval = \"100ms\"");
@@ -57,9 +58,12 @@ fn signals_of_other_daemons_change_nothing() {
 /// A shell has what it starts in the background ignore SIGINT, and `nohup` SIGHUP: they are for others.
 #[test]
 fn what_was_ignored_at_the_start_stays_so() {
-    let (hangup, interrupt, terminate) = (1, 1 << 1, 1 << 14);
+    let hangup = 1;
+    let interrupt = 1 << 1;
+    let terminate = 1 << 14;
     let mut agent = Agent::start_by("trap '' INT HUP; exec \"$0\" \"$@\"", "api-1", &[]);
-    let (ignored, taken) = (agent.signals("SigIgn"), agent.signals("SigCgt"));
+    let ignored = agent.signals("SigIgn");
+    let taken = agent.signals("SigCgt");
     assert_eq!((ignored & (hangup | interrupt), taken & (hangup | interrupt)), (hangup | interrupt, 0));
     assert_eq!(taken & terminate, terminate);
     let usual = Agent::start("api-2", &[]);
@@ -99,7 +103,8 @@ fn a_token_file_that_hangs_does_not_keep_the_agent_from_ending() {
 #[test]
 fn a_hangup_during_a_reload_is_not_lost() {
     let dir = TempDir::new().expect("a directory");
-    let (tokens, log) = (dir.path().join("tokens"), dir.path().join("log"));
+    let tokens = dir.path().join("tokens");
+    let log = dir.path().join("log");
     let (agent, hung) = with_hung_reload(&tokens, &log);
     fs::remove_file(&tokens).expect("it is there");
     fs::write(&tokens, "the-second-token-of-this-test").expect("the directory takes a file");

@@ -76,7 +76,8 @@ fn nginx(dir: &Path, upstream: &str, address: SocketAddr) -> Server {
 fn tools_nginx_leads_to_agents_and_events_come_at_once() {
     let first = Agent::start("api-1", &["--api-host", "agents"]);
     let second = Agent::join("api-2", &first, &["--api-host", "agents"]);
-    let (dir, address) = (TempDir::new().expect("a directory"), reserved());
+    let dir = TempDir::new().expect("a directory");
+    let address = reserved();
     let upstream = format!("upstream agents {{ server {}; server {}; }}", first.api, second.api);
     let _nginx = nginx(dir.path(), &upstream, address);
     let ask = |request: &str, body: &[u8]| http(address, request, &["Host: tidings.example"], body);

@@ -100,7 +100,7 @@ impl<'a> Routes<'a> {
         // Whatever a round adds to the misses, both have their turn soon. So this is as good as random.
         let draw = (self.cluster.round() << 8 | u64::from(missed)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let address = elsewhere.filter(|_| draw >> 63 == 0).unwrap_or(endpoint.address());
-        self.contacts.reaches(self.cluster, self.config.reach, (id, address)).then_some(address)
+        self.contacts.reaches(self.cluster, self.config.reach, id, address).then_some(address)
     }
 
     /// The address of `id`, if anything can be sent there.
@@ -248,11 +248,15 @@ mod tests {
     /// Tells ann that bob is in life `life`, at the address that ends in `last`.
     fn introduce(ann: &mut Gossiper, life: u64, last: u8) -> NodeId {
         let name = NodeName::new("bob").unwrap();
-        let (owner, age) = (name.id(), Duration::ZERO);
+        let owner = name.id();
+        let age = Duration::ZERO;
         let introduction =
             Introduction { name, address: place(last), heartbeat: Heartbeat(1), age, is_unreachable: false };
-        let (generation, nothing) = (Generation(life), Version(0));
-        let (span, introduction, entries) = (Span::Reset, Some(introduction), Vec::new());
+        let generation = Generation(life);
+        let nothing = Version(0);
+        let span = Span::Reset;
+        let introduction = Some(introduction);
+        let entries = Vec::new();
         let delta = Delta {
             owner,
             generation,

@@ -64,8 +64,10 @@ impl Gossiper {
         if self.farewell.is_none() {
             self.end_programs(now);
             // No other node knows of a life that has not begun.
-            let (until, is_confirmed) = (now.moment + SAVING, !self.has_begun());
-            let (next, wait) = (Moment::NEVER, LEAST_APART);
+            let until = now.moment + SAVING;
+            let is_confirmed = !self.has_begun();
+            let next = Moment::NEVER;
+            let wait = LEAST_APART;
             self.farewell = Some(Farewell { until, next, wait, is_confirmed, nearest: None });
             self.depart_if_ready(now);
         }
@@ -124,7 +126,8 @@ impl Gossiper {
         self.say(now, self.cluster.me(), EventKind::Departed);
         let span = (2 * self.config.interval).clamp(ANNOUNCED.0, ANNOUNCED.1);
         if let Some(farewell) = &mut self.farewell {
-            (farewell.until, farewell.next) = (now.moment + span, now.moment);
+            farewell.until = now.moment + span;
+            farewell.next = now.moment;
         }
         self.announce_departure(now);
     }
@@ -135,7 +138,8 @@ impl Gossiper {
             return;
         };
         let least = self.round_trips.smoothed().unwrap_or_default().max(farewell.wait);
-        (farewell.next, farewell.wait) = (now.moment + least, farewell.wait * 3 / 2);
+        farewell.next = now.moment + least;
+        farewell.wait = farewell.wait * 3 / 2;
         let told = self.departure().whom_to_tell();
         if told.is_empty()
             && let Some(farewell) = &mut self.farewell

@@ -136,7 +136,8 @@ impl Gossiper {
     pub(super) fn receive_help(&mut self, received: &Received, evidence: Evidence) {
         let &Received { now, sender, .. } = received;
         let allowed = self.allowance(received);
-        let (id, since) = (evidence.head.id, evidence.since);
+        let id = evidence.head.id;
+        let since = evidence.since;
         self.hear(now, sender);
         if self.cluster.standing(sender.id) != Some(MemberState::Live) {
             return self.drop_for("stranger");

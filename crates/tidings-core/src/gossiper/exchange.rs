@@ -167,7 +167,8 @@ impl Gossiper {
         if is_peer {
             signs.share = self.flow.share_with(syn.share, now.moment);
         }
-        let (line, datagram) = (line_of(sender), self.routes().room_to(Some(sender.id)));
+        let line = line_of(sender);
+        let datagram = self.routes().room_to(Some(sender.id));
         let allowed = if is_proved { usize::MAX } else { self.allowance(received) };
         // A node that knows no other one and was never answered cannot tell two cases apart: no node runs, or none
         // believes its generation (G3).

@@ -99,8 +99,14 @@ impl Join<'_> {
         let source = (sender.id, sender.head.generation);
         if let Some(newcomer) = ack.newcomer {
             let seeds = self.contacts.seeds().len() + self.contacts.remembered().len();
-            let times = (exchange.sent, now.moment);
-            if !self.joining.on_newcomer_answer((source, newcomer), times, seeds, self.config) {
+            if !self.joining.on_newcomer_answer(
+                source,
+                newcomer,
+                exchange.sent,
+                now.moment,
+                seeds,
+                self.config,
+            ) {
                 return false;
             }
         } else {

@@ -140,7 +140,7 @@ impl<P: ProgramData> Kernel<'_, P> {
     /// Deletes what is over, even while writes are limited, since that makes room. Keys that are gone already, and a lack of
     /// versions, do no harm.
     pub(crate) fn clear(&mut self, write: Write) {
-        if self.node.own_state().check(self.now, (&write, Reserve::Nothing), false).is_ok() {
+        if self.node.own_state().check(self.now, &write, Reserve::Nothing, false).is_ok() {
             let step = if self.node.own_state().is_ephemeral(&write) { Step::Present } else { Step::Write };
             self.node.take(self.now, step(write));
         }

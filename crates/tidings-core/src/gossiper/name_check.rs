@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::Gossiper;
 use crate::protocol::peers::contacts::Contacts;
-use crate::protocol::peers::name_check::{Answerer, Conflict, NameCheck, Question};
+use crate::protocol::peers::name_check::{Answerer, Conflict, NameCheck, OwnProcess, Question};
 use crate::protocol::peers::proof::Proofs;
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
@@ -168,9 +168,9 @@ impl NameChecker<'_> {
         }
         let was_settled = self.name_check.is_settled();
         let is_namesake = sender.id == self.cluster.me();
-        let own = (self.cluster.own().head(), self.cluster.own().address());
+        let own = OwnProcess { head: self.cluster.own().head(), address: self.cluster.own().address() };
         let answerer = Answerer { is_namesake, head: sender.head, address: from };
-        let heard = self.name_check.hear(self.rng, exchange, own, (answerer, namesake), now.moment);
+        let heard = self.name_check.hear(self.rng, exchange, own, answerer, namesake, now.moment);
         let question = heard.ok_or(Rejected::Unsolicited)?;
         question.into_iter().for_each(|question| self.ask_who(question));
         self.begin_if_settled(now, was_settled);

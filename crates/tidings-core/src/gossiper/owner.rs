@@ -5,7 +5,7 @@ use crate::programs::topic::topics::Topics;
 use crate::state::cluster::{Cluster, recent};
 use crate::state::event::EventKind;
 use crate::state::owner::tombstones::Collector;
-use crate::state::owner::{Owner, Reserve, Step, Write};
+use crate::state::owner::{OwnSize, Owner, Reserve, Step, Write};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::entry::{Key, WriteError};
@@ -56,15 +56,14 @@ impl Gossiper {
 
     /// Checks `write`, and collects tombstones first if that makes room for it.
     pub(super) fn make_room(&mut self, now: Time, write: &Write, reserve: Reserve) -> Result<(), WriteError> {
-        let checked = self.own_state().check(now, (write, reserve), false);
+        let checked = self.own_state().check(now, write, reserve, false);
         let is_full =
             checked.as_ref().err().is_some_and(|refused| self.own_state().may_make_room(now, refused));
-        if !is_full || self.farewell.is_some() || self.own_state().check(now, (write, reserve), true).is_err()
-        {
+        if !is_full || self.farewell.is_some() || self.own_state().check(now, write, reserve, true).is_err() {
             return checked;
         }
         self.collect(now);
-        self.own_state().check(now, (write, reserve), false)
+        self.own_state().check(now, write, reserve, false)
     }
 
     /// Makes `step` show once it is saved, or at once if it need not wait for that. Returns its version.
@@ -107,7 +106,8 @@ impl Gossiper {
         self.programs.begin_life(generation);
         self.rumor_handler().heat(now, &before, me);
         let own = self.cluster.own_mut();
-        (own.heartbeat, own.authored) = (Heartbeat(0), now.moment);
+        own.heartbeat = Heartbeat(0);
+        own.authored = now.moment;
         self.say(now, me, EventKind::Restarted);
     }
 
@@ -207,11 +207,15 @@ impl<'a> OwnState<'a> {
     pub(super) fn check(
         &self,
         now: Time,
-        write: (&Write, Reserve),
+        write: &Write,
+        reserve: Reserve,
         collects: bool,
     ) -> Result<(), WriteError> {
-        let own = (self.cluster.own().replica(), self.topics.size(self.config, now.moment));
-        self.owner.check(self.config, own, write, collects, now.wall)
+        let own = OwnSize {
+            replica: self.cluster.own().replica(),
+            topics: self.topics.size(self.config, now.moment),
+        };
+        self.owner.check(self.config, own, write, reserve, collects, now.wall)
     }
 
     /// Refuses if `key` of this node does not show the `expected` write. With [`NOTHING`], the key must show nothing.

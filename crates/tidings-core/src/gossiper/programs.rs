@@ -82,7 +82,7 @@ impl Gossiper {
     pub(super) fn see_life_begin(&mut self, id: NodeId, max: Version) {
         self.programs.topics.see_life_begin(&self.cluster, id, max);
         let parts = self.parts::<Requests>();
-        parts.data.meet(parts.cluster, parts.own, (id, max));
+        parts.data.meet(parts.cluster, parts.own, id, max);
     }
 
     /// Takes a message for a program.

@@ -76,13 +76,15 @@ impl Gossiper {
     }
 
     fn remove_if_gone(&mut self, now: Time, name: &NodeName) -> Result<Removed, RemoveError> {
-        let (id, node) = (name.id(), name.clone());
+        let id = name.id();
+        let node = name.clone();
         if id == self.cluster.me() {
             return Err(RemoveError::Myself { node });
         }
         if let Some(held) = self.cluster.certificates().get(id) {
             let DeathCertificate { entered, until, .. } = held.certificate;
-            let (quiet, remembered_for) = (now.moment.since(entered), until.since(now.moment));
+            let quiet = now.moment.since(entered);
+            let remembered_for = until.since(now.moment);
             return Ok(Removed { was: None, quiet, keys: 0, remembered_for });
         }
         let Some(member) = self.member(id, now.moment) else { return Err(RemoveError::Unknown { node }) };
@@ -141,7 +143,8 @@ impl Gossiper {
         if certificate.head.generation > known.generation() {
             return self.tell_of_its_end(id, &certificate);
         }
-        let (standing, known_life) = (self.cluster.standing(id), known.generation());
+        let standing = self.cluster.standing(id);
+        let known_life = known.generation();
         if standing == Some(MemberState::Live) && certificate.ends(known_life) {
             // The node itself said that it departed.
             self.see_off(now, id);
@@ -149,7 +152,8 @@ impl Gossiper {
         }
         if standing == Some(MemberState::Live) && certificate.covers(known.head(), known.authored) {
             let until = now.moment.since(certificate.entered);
-            let (head, since) = (known.head_line(id, now.moment), until + self.config.patience());
+            let head = known.head_line(id, now.moment);
+            let since = until + self.config.patience();
             self.hear_evidence(
                 now,
                 from,
@@ -183,7 +187,8 @@ impl Gossiper {
         }
         let me = self.cluster.me();
         let state = self.cluster.own_mut();
-        (state.heartbeat, state.authored) = (Heartbeat(end.heartbeat.0 + 1), now.moment);
+        state.heartbeat = Heartbeat(end.heartbeat.0 + 1);
+        state.authored = now.moment;
         self.rumor_handler().heat(now, &DigestEntry::unknown(me), me);
     }
 
@@ -243,7 +248,8 @@ impl Retention<'_> {
 
     fn certificate_of(&self, id: NodeId, now: Moment) -> Option<DeathCertificate> {
         let endpoint = self.cluster.endpoint(id)?;
-        let (name, head) = (endpoint.name().clone(), endpoint.end());
+        let name = endpoint.name().clone();
+        let head = endpoint.end();
         let head =
             if flaw!(Shortsighted) { HeartbeatState { heartbeat: Heartbeat(0), ..head } } else { head };
         let entered = if flaw!(Shortsighted) { now - self.remembered_for() } else { now };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::addresses::Routes;
 use super::exchange::line_of;
-use super::{Budget, Gossiper};
+use super::{Budget, Gossiper, NodesMet};
 use crate::protocol::digest::{self, Depth, LivenessNews, SynKind};
 use crate::protocol::failure::detector::Detector;
 use crate::protocol::failure::rules::Rules;
@@ -104,7 +104,7 @@ impl Gossiper {
         self.programs.topics.begin_round(self.cluster.round());
         self.forget_the_long_gone(now);
         self.detector.reckon_supply(&self.config);
-        self.clock.met = (0, self.clock.met.0);
+        self.clock.met = NodesMet { this_round: 0, last_round: self.clock.met.this_round };
         self.flow.begin_round(self.cluster.live().len() + 1, now.moment);
         self.budget = Budget::OF_A_ROUND;
         self.detector.begin_round(self.rules(now.moment).retries());
@@ -171,9 +171,16 @@ impl Gossiper {
     /// Sends a push of at most `room` bytes. `back` is the sender of the push that this one answers, if it answers one.
     pub(super) fn push(&mut self, now: Time, to: SocketAddr, back: Option<Sender>, room: usize) {
         let signs = self.signs(now, back);
-        let sizes = (room, self.config.datagram);
         let outdone = back.map(line_of).filter(|line| self.cluster.compare(line).is_gt());
-        let push = digest::push(&self.cluster, signs, self.window_from, outdone, now.moment, sizes);
+        let push = digest::push(
+            &self.cluster,
+            signs,
+            self.window_from,
+            outdone,
+            now.moment,
+            room,
+            self.config.datagram,
+        );
         self.turn_window(push.window.as_ref());
         self.transmit(to, 0, Body::Push(push));
     }
@@ -214,7 +221,8 @@ impl Gossiper {
         let fails = Some(now.moment + self.round_trips.patience(with, self.config.interval));
         let generation = self.cluster.own().generation();
         let expected = with.filter(|_| is_live);
-        let (summary, listed) = (syn.summary, syn.lines.last().map(|line| line.id));
+        let summary = syn.summary;
+        let listed = syn.lines.last().map(|line| line.id);
         let max = self.cluster.own().max_version();
         let tells_departures = self.departure().tells_departures(&syn);
         let exchange = Exchange {

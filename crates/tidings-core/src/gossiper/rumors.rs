@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::Gossiper;
 use super::addresses::Routes;
+use super::{Gossiper, NodesMet};
 use crate::programs::query::Way;
 use crate::protocol::digest;
 use crate::protocol::failure::detector::Detector;
@@ -127,7 +127,7 @@ impl Gossiper {
         let allowed = self.allowance(received);
         let datagram = self.routes().room_to(Some(sender.id));
         let room = room_for(datagram.min(allowed));
-        let (news, _) = digest::news(&self.cluster, lines, now.moment, (room, datagram));
+        let (news, _) = digest::news(&self.cluster, lines, now.moment, room, datagram);
         if news == News::default() {
             return;
         }
@@ -182,7 +182,7 @@ pub(super) struct RumorHandler<'a> {
     routes: Routes<'a>,
     rules: Rules<'a>,
     is_settled: bool,
-    met: &'a mut (u32, u32),
+    met: &'a mut NodesMet,
     rumors: &'a mut Rumors,
     proofs: &'a mut Proofs,
     rng: &'a mut Rng,
@@ -198,7 +198,7 @@ impl RumorHandler<'_> {
         let is_rumor = self.rumors.is_wanted(line.id);
         self.rumors.learned(&line, now.moment);
         let is_own = line.id == self.cluster.me();
-        self.met.0 += u32::from(before.known().is_none());
+        self.met.this_round += u32::from(before.known().is_none());
         // Under strain, what came by a round or a stream goes on by rounds.
         let passes_all = self.is_settled && self.detector.strain.halved() == 0;
         if self.config.mongering == RumorSpread::Off || !(passes_all || is_rumor || is_own) {
@@ -207,7 +207,7 @@ impl RumorHandler<'_> {
         // Many that come at once are news in most exchanges. So rounds tell of all of them together.
         if !is_own
             && before.known().is_none()
-            && self.met.0.max(self.met.1) > self.detector.strain.of(self.wave())
+            && self.met.this_round.max(self.met.last_round) > self.detector.strain.of(self.wave())
         {
             return;
         }
@@ -216,8 +216,7 @@ impl RumorHandler<'_> {
         let relay = self.relay();
         let wait = if is_own { self.config.hold } else { self.rng.part_of(relay) };
         let due = (now.moment + wait).max(self.rumors.about(subject).free_at(relay));
-        let times = (now.moment, due);
-        self.rumors.heat(subject, (line.id, since), Some(from).filter(|_| !is_own), times);
+        self.rumors.heat(subject, line.id, since, Some(from).filter(|_| !is_own), now.moment, due);
     }
 
     /// How many new nodes are told of by rumors in an interval.
@@ -279,7 +278,7 @@ impl RumorHandler<'_> {
             }
             RumorSpread::Ring { eager } => self.offer_along_the_ring(now, subject, eager),
             RumorSpread::Random { partners, feedback, stop } => {
-                self.push_at_random(now, subject, (partners, feedback, stop));
+                self.push_at_random(now, subject, partners, feedback, stop);
             }
         }
     }
@@ -350,16 +349,11 @@ impl RumorHandler<'_> {
         let of_lines: usize = lines.iter().map(|line| size::line(&self.cluster.line(line.id))).sum();
         let room = room_for(self.config.datagram).saturating_sub(of_lines);
         let (News { deltas, .. }, left) =
-            digest::news(self.cluster, lines, now.moment, (room, self.config.datagram));
+            digest::news(self.cluster, lines, now.moment, room, self.config.datagram);
         Rumor { deltas, ..self.offer(left) }
     }
 
-    fn push_at_random(
-        &mut self,
-        now: Time,
-        subject: Subject,
-        (partners, feedback, stop): (usize, bool, Stop),
-    ) {
+    fn push_at_random(&mut self, now: Time, subject: Subject, partners: usize, feedback: bool, stop: Stop) {
         let lines = self.hot_lines(subject);
         let live = self.routes.partners().into_owned();
         let most = 4 * (usize::BITS - live.len().leading_zeros()) + stop.number();

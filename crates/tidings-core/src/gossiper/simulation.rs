@@ -151,7 +151,8 @@ impl Gossiper {
         // All nodes have the same list of live nodes. Each should relay other heartbeats.
         self.head_from = self.rng.below(self.cluster.live().len().max(1));
         self.beat_from = self.head_from;
-        (self.wide, self.is_settled) = (false, true);
+        self.wide = false;
+        self.is_settled = true;
         self.joining.finish();
         self.settle(now);
     }

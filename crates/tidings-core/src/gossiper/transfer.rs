@@ -168,7 +168,9 @@ impl Gossiper {
         }
         if news.deltas.is_empty() || is_hopeless && !fetching.has_much && fetching.owners.len() == 1 {
             let Fetching { to, with, owners, brought, has_much, .. } = fetching;
-            let (to, with, is_futile) = (*to, *with, *has_much && brought.is_empty());
+            let to = *to;
+            let with = *with;
+            let is_futile = *has_much && brought.is_empty();
             let futile: Vec<_> = owners.difference(brought).map(|&owner| (owner, Scope::Owner)).collect();
             let everything = is_futile.then_some((with, Scope::Everything));
             futile.into_iter().chain(everything).for_each(|what| self.streams.give_up(what, now.moment));
@@ -386,7 +388,8 @@ impl Transfers<'_> {
         else {
             return;
         };
-        let (mut deltas, mut room) = (Vec::new(), FRAME);
+        let mut deltas = Vec::new();
+        let mut room = FRAME;
         while let Some(theirs) = lacks.front_mut() {
             let least = if deltas.is_empty() { self.cluster.next_room(theirs) } else { 0 };
             match self.cluster.delta(theirs, now.moment, room.max(least)) {

@@ -209,7 +209,8 @@ impl Question {
     /// The question in the value of an entry. If only its number can be read, a later release may have asked it.
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(value.as_bytes());
-        let (kind, word) = (bytes.byte()?, bytes.word()?);
+        let kind = bytes.byte()?;
+        let word = bytes.word()?;
         let content = match kind {
             TOPIC => read_topic(bytes).ok(),
             VIEWS => read_known(bytes).ok(),
@@ -247,7 +248,8 @@ mod tests {
 
     #[test]
     fn a_question_is_read_as_it_was_written_or_is_not_understood() {
-        let (topic, value) = (Topic::new("news").unwrap(), Value::from("who is there?"));
+        let topic = Topic::new("news").unwrap();
+        let value = Value::from("who is there?");
         let content = Content::Topic(topic, value);
         let bytes = Question::encode(7, &content);
         assert_eq!(Question::decode(&bytes), Ok(Question { word: 7, content: Some(content) }));

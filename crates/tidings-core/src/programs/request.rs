@@ -91,7 +91,7 @@ pub enum Unanswered {
     Unsaved,
 }
 
-/// A request of another node on which the user of this node decides: see [`Policy::Decided`].
+/// A request of another node on which the user of this node decides: see [`Policy::Decided`](crate::Policy::Decided).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
     /// The node that asks.
@@ -247,7 +247,8 @@ impl RequestEntry {
     /// The request in the value of an entry.
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(value.as_bytes());
-        let (owner, id) = (NodeId(bytes.word()?), RequestId::read(bytes)?);
+        let owner = NodeId(bytes.word()?);
+        let id = RequestId::read(bytes)?;
         let flags = bytes.byte()?;
         if flags & !(DELETE | EXPECTED | EPHEMERAL | TTL) != 0 {
             return Err(WireError::Malformed("an unknown kind of request"));
@@ -269,7 +270,8 @@ impl RequestEntry {
             let slot = key.as_str().strip_prefix(Key::REQUEST)?.parse().ok()?;
             let value = entry.value.as_ref()?;
             let bytes = &mut Reader::new(value.as_bytes());
-            let (owner, id) = (NodeId(bytes.word().ok()?), RequestId::read(bytes).ok()?);
+            let owner = NodeId(bytes.word().ok()?);
+            let id = RequestId::read(bytes).ok()?;
             Some(Place { slot, owner, id, until: entry.expires, value })
         })
     }

@@ -216,7 +216,8 @@ impl PublicationEntry {
             Topic::new(text(bytes.counted()?)?).map_err(|_| WireError::Malformed("a topic out of bounds"))?;
         let first = bytes.varint()?;
         let seq = later(first, bytes.varint()?)?;
-        let (ttl, at) = (Duration::from_millis(bytes.varint()?), WallClock(bytes.varint()?));
+        let ttl = Duration::from_millis(bytes.varint()?);
+        let at = WallClock(bytes.varint()?);
         Ok(Self { topic, first, seq, ttl, at, value: Value::from("") })
     }
 

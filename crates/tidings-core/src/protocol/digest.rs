@@ -60,7 +60,10 @@ pub(crate) fn syn(cluster: &Cluster, signs: LivenessNews, kind: SynKind, datagra
     let unreachable = unreachable::sums(cluster.roll(MemberState::Unreachable));
     room = room.saturating_sub(size::sums(&unreachable));
     let LivenessNews { heads, evidence, share, .. } = fitting(signs, &mut room);
-    let (mut lines, mut marks, mut sketch, mut window) = (Vec::new(), None, Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut marks = None;
+    let mut sketch = Vec::new();
+    let mut window = None;
     let mut list = room;
     match depth {
         Depth::Recent => marks = marks::of_recent(cluster, room.saturating_sub(size::LIST + 1) / size::MARK),
@@ -124,7 +127,8 @@ pub(crate) fn push(
     window: NodeId,
     outdone: Option<DigestEntry>,
     now: Moment,
-    (room, datagram): (usize, usize),
+    room: usize,
+    datagram: usize,
 ) -> Push {
     let mut room = room.saturating_sub(size::GREETING + 4 * size::LIST + size::WINDOW);
     let LivenessNews { heads, evidence, .. } = fitting(signs, &mut room);
@@ -133,11 +137,12 @@ pub(crate) fn push(
     let window = self::window(cluster, window, of_window);
     room -= of_window;
     let news = outdone.map_or_else(|| young_news(cluster, &Named::new()), |outdone| vec![outdone]);
-    let mut queue = Queue::new(cluster, &news, now, (room, datagram));
+    let mut queue = Queue::new(cluster, &news, now, room, datagram);
     let Packed { deltas, spent } = queue.fill(room, Portion::Half);
     let rest = queue.rest(&deltas);
     room -= spent;
-    let (mut lines, mut large) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut large = Vec::new();
     take_lines(&rest.large, &mut large, &mut room);
     take_lines(&rest.unsent, &mut lines, &mut room);
     Push { summary: cluster.summary(), heads, evidence, lines, window, deltas, large }
@@ -220,7 +225,7 @@ pub(crate) fn ack(
     }
     let of_missing = if missing.is_empty() { 0 } else { size::LIST + size::MARK * missing.len() };
     let reserved = (wants.iter().map(size::line).sum::<usize>() + of_missing).min(all / 3);
-    let mut queue = Queue::new(cluster, &lacks, now, (all - reserved, datagram));
+    let mut queue = Queue::new(cluster, &lacks, now, all - reserved, datagram);
     let before = if is_certain { before } else { 0 };
     let before = fill_before(&mut queue, before, all - reserved, datagram);
     let mut packed = queue.fill(all - reserved, Portion::Half);
@@ -231,7 +236,8 @@ pub(crate) fn ack(
     let Packed { deltas, spent } = packed;
     let rest = queue.rest(&deltas);
     let mut room = all - spent;
-    let (mut lines, mut large) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut large = Vec::new();
     // The room that was kept for these entries is theirs. A leaving node relies on that.
     take_lines(&wants, &mut lines, &mut room);
     missing.truncate(room.saturating_sub(size::LIST) / size::MARK);
@@ -292,8 +298,9 @@ pub(crate) fn ack2s(
     most: usize,
 ) -> (Vec<News>, bool) {
     let room = room_of_ack2(datagram);
-    let mut queue = Queue::new(cluster, &behind(cluster, lines), now, (room, datagram));
-    let (mut all, mut left) = (Vec::new(), room);
+    let mut queue = Queue::new(cluster, &behind(cluster, lines), now, room, datagram);
+    let mut all = Vec::new();
+    let mut left = room;
     while all.len() < most {
         let portion = if all.len() + 1 < most { Portion::All } else { Portion::Half };
         let Packed { deltas, spent } = queue.fill(room, portion);
@@ -327,12 +334,14 @@ pub(crate) fn news(
     cluster: &Cluster,
     lines: &[DigestEntry],
     now: Moment,
-    (room, datagram): (usize, usize),
+    room: usize,
+    datagram: usize,
 ) -> (News, Vec<DigestEntry>) {
     let lacks = behind(cluster, lines);
-    let mut queue = Queue::new(cluster, &lacks, now, (room, datagram));
+    let mut queue = Queue::new(cluster, &lacks, now, room, datagram);
     let Packed { deltas, spent } = queue.fill(room, Portion::Half);
-    let (mut large, mut room) = (Vec::new(), room - spent);
+    let mut large = Vec::new();
+    let mut room = room - spent;
     take_lines(&queue.rest(&deltas).large, &mut large, &mut room);
     let is_told = |line: &DigestEntry| deltas.iter().any(|delta| delta.owner == line.id);
     let left = lacks.into_iter().filter(|line| !is_told(line)).collect();
@@ -375,7 +384,8 @@ mod tests {
     use crate::types::version::{Generation, Heartbeat, Version};
 
     fn state(name: &str, generation: u64, writes: usize) -> (NodeId, EndpointState) {
-        let (now, name) = (Moment::default(), NodeName::new(name).unwrap());
+        let now = Moment::default();
+        let name = NodeName::new(name).unwrap();
         let mut replica = Replica::new(Generation(generation));
         for _ in 0..writes {
             let entry = Entry::new(Some(Value::from("value")), Version(0));
@@ -407,12 +417,14 @@ mod tests {
     #[test]
     fn d9_an_exchange_looks_at_as_many_nodes_as_differ() {
         for known in [1_000, 10_000, 100_000] {
-            let (ours, theirs) = (view("ann", known, 10), view("ann", known, 0));
+            let ours = view("ann", known, 10);
+            let theirs = view("ann", known, 0);
             for (depth, differ) in [(Depth::Recent, 0), (Depth::Sketch(Sketch::MOST), 10)] {
                 let kind = SynKind { is_pull: false, cookie: None, depth };
                 touched();
                 let syn = syn(&theirs, LivenessNews::default(), kind, 1_200);
-                let (sender, rng) = (theirs.line(theirs.me()), &mut Rng::new(9));
+                let sender = theirs.line(theirs.me());
+                let rng = &mut Rng::new(9);
                 let responder = if differ == 0 { &theirs } else { &ours };
                 let room = Room { ack: 1_200, datagram: 1_200, before: 0 };
                 let answer =

@@ -176,7 +176,8 @@ impl Rumors {
     /// Halves the budgets of rumors so many times, until the next call. Requests and answers keep theirs: they follow
     /// from rumors.
     pub(crate) fn halve(&mut self, times: u32) {
-        (self.state.offers.halved, self.topics.offers.halved) = (times, times);
+        self.state.offers.halved = times;
+        self.topics.offers.halved = times;
     }
 
     /// The rumors about `subject`.
@@ -191,9 +192,11 @@ impl Rumors {
     pub(crate) fn heat(
         &mut self,
         subject: Subject,
-        (id, mut since): (NodeId, Version),
+        id: NodeId,
+        mut since: Version,
         from: Option<NodeId>,
-        (now, due): (Moment, Moment),
+        now: Moment,
+        due: Moment,
     ) {
         // Whatever is told of an owner is told in the order of its versions. So what it published goes with other news.
         let subject = if self.state.hot.contains_key(&id) { Subject::State } else { subject };
@@ -211,7 +214,8 @@ impl Rumors {
         let new = || Hot { since, born: now, knowers: Vec::new(), pushes: 0, misses: 0 };
         let hot = lane.hot.entry(id).or_insert_with(new);
         hot.since = hot.since.min(since);
-        (hot.pushes, hot.misses) = (0, 0);
+        hot.pushes = 0;
+        hot.misses = 0;
         hot.knowers.clear();
         hot.knowers.extend(from);
     }
@@ -452,7 +456,7 @@ mod tests {
     fn everything_is_bounded() {
         let mut rumors = rumors();
         for id in 0..10_000 {
-            rumors.heat(Subject::State, (NodeId(id), Version(0)), None, (at(0), at(0)));
+            rumors.heat(Subject::State, NodeId(id), Version(0), None, at(0), at(0));
             rumors.want(Subject::State, &DigestEntry { id: NodeId(id), ..line(1) }, offerer(1), at(1));
             rumors.knows(NodeId(1), NodeId(id));
         }

@@ -94,8 +94,10 @@ impl Cluster {
     pub(crate) fn new(me: NodeId, own: EndpointState, limits: Limits, max_nodes: usize) -> Self {
         let summary = own.summand(me);
         let endpoints = Endpoints::new(me, own);
-        let (recent, equals) = (Recent::default(), Vec::new());
-        let (liveness, interner) = (Liveness::default(), None);
+        let recent = Recent::default();
+        let equals = Vec::new();
+        let liveness = Liveness::default();
+        let interner = None;
         let mut cluster = Self {
             me,
             endpoints,
@@ -266,7 +268,8 @@ impl Cluster {
     pub(crate) fn change_own<T>(&mut self, change: impl FnOnce(&mut Replica) -> T) -> T {
         self.contents.take();
         let own = self.endpoints.own_mut();
-        let (before, expiry) = (own.line(self.me), own.replica().next_expiry());
+        let before = own.line(self.me);
+        let expiry = own.replica().next_expiry();
         let result = change(&mut Arc::make_mut(&mut own.record).replica);
         let next = own.replica().next_expiry();
         self.await_expiry(self.me, expiry, next);
@@ -313,7 +316,8 @@ impl Cluster {
             let expiry = other.record.replica.next_expiry();
             expiries.extend((expiry != Moment::NEVER).then_some((expiry, other.id)));
             let seat = liveness.welcome(other.id, pulse.look_at);
-            let (record, heartbeat) = (Arc::clone(&other.record), other.heartbeat);
+            let record = Arc::clone(&other.record);
+            let heartbeat = other.heartbeat;
             (other.id, EndpointState { record, heartbeat, authored: now, pulse: pulse.clone(), seat })
         });
         endpoints.extend(met);
@@ -366,7 +370,8 @@ impl Cluster {
             fit @ (Fit::Replaces | Fit::Extends) => fit,
         };
         self.contents.take();
-        let (before, expiry) = (endpoint.line(id), endpoint.replica().next_expiry());
+        let before = endpoint.line(id);
+        let expiry = endpoint.replica().next_expiry();
         let restart = delta.generation > endpoint.generation();
         let record = Arc::make_mut(&mut endpoint.record);
         // A delta that fits is taken, if there is room for it.
@@ -398,7 +403,8 @@ impl Cluster {
         if *before == after {
             return false;
         }
-        let (taken, added) = (Summary::of_line(before), Summary::of_line(&after));
+        let taken = Summary::of_line(before);
+        let added = Summary::of_line(&after);
         let or_none = Option::unwrap_or_default;
         self.summary = self.summary.minus(or_none(taken)).plus(or_none(added));
         if let Some(sketch) = self.sketch.as_mut().filter(|_| !flaw!(Unsketched)) {

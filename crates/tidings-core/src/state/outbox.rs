@@ -75,6 +75,7 @@ pub(crate) fn message(cluster: &Cluster, exchange: u32, body: Body) -> Message {
 /// What users are told of `id`. `None` if it is not known.
 pub(crate) fn event(cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) -> Option<Event> {
     let endpoint = cluster.endpoint(id)?;
-    let (node, generation) = (endpoint.name().clone(), endpoint.generation());
+    let node = endpoint.name().clone();
+    let generation = endpoint.generation();
     Some(Event { at, node, generation, kind })
 }

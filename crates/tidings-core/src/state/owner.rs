@@ -124,6 +124,13 @@ impl Refutation {
     const LONGEST_WAIT: Duration = Duration::from_secs(600);
 }
 
+/// What this node's state holds before a write.
+pub(crate) struct OwnSize<'a> {
+    pub replica: &'a Replica,
+    /// The part of it that topics take, which has a budget of its own.
+    pub topics: Limits,
+}
+
 impl Owner {
     /// The generation of a life that begins at `wall`, after the one that was saved.
     pub(crate) fn first_generation(saved: &Saved, wall: WallClock) -> Generation {
@@ -152,8 +159,9 @@ impl Owner {
     pub(crate) fn check(
         &self,
         config: &Config,
-        (own, topics): (&Replica, Limits),
-        (write, reserve): (&Write, Reserve),
+        OwnSize { replica: own, topics }: OwnSize<'_>,
+        write: &Write,
+        reserve: Reserve,
         collects: bool,
         wall: WallClock,
     ) -> Result<(), WriteError> {
@@ -337,7 +345,8 @@ mod tests {
     /// accepts.
     #[test]
     fn a_generation_is_given_up_if_two_refuse_it_or_one_does_eight_times() {
-        let (own, now) = (Generation(900), Time { moment: Moment::default(), wall: WallClock(1_000) });
+        let own = Generation(900);
+        let now = Time { moment: Moment::default(), wall: WallClock(1_000) };
         let peer = |last| SocketAddr::from(([10, 0, 0, last], 1));
         let hear = |owner: &mut Owner, last, count| {
             (0..count).find_map(|_| owner.hear_refusal(peer(last), WallClock(500), 2, own, now))

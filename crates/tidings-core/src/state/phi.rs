@@ -58,7 +58,8 @@ pub(crate) struct HeartbeatHistory {
 impl HeartbeatHistory {
     /// The history of a node whose first heartbeat was authored at `authored`. Heartbeats are expected `mean` apart.
     pub(crate) fn new(authored: Moment, mean: Duration) -> Self {
-        let (mean, look_at) = (nanos(mean), Moment::NEVER);
+        let mean = nanos(mean);
+        let look_at = Moment::NEVER;
         Self { last_contact: authored, look_at, mean, lag: UNKNOWN, spread: UNKNOWN, suspicion: None }
     }
 
@@ -186,7 +187,8 @@ impl ProbeLoss {
 /// The logarithm of `x` to base ten, for 0.001 < x < 1,000. It uses the series of the area tangent, and no function of
 /// the platform.
 fn log10(x: f64) -> f64 {
-    let (mut x, mut ln) = (x, 0.0);
+    let mut x = x;
+    let mut ln = 0.0;
     while x < 0.75 {
         x *= 2.0;
         ln -= std::f64::consts::LN_2;
@@ -196,7 +198,8 @@ fn log10(x: f64) -> f64 {
         ln += std::f64::consts::LN_2;
     }
     let t = (x - 1.0) / (x + 1.0);
-    let (mut power, mut k) = (t, 1.0);
+    let mut power = t;
+    let mut k = 1.0;
     while k < 30.0 {
         ln += 2.0 * power / k;
         power *= t * t;

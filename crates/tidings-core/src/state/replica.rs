@@ -151,7 +151,8 @@ impl Replica {
     /// Moves the replica into another life of its owner, with all that it shows. Only the owner itself does this. No
     /// other node has anything of that life yet. So there is nothing for the tombstones to delete, and they go.
     pub(crate) fn begin_life(&mut self, generation: Generation) {
-        (self.generation, self.gc) = (generation, self.max);
+        self.generation = generation;
+        self.gc = self.max;
         self.drop_tombstones();
         self.gc = Version(0);
     }

@@ -301,8 +301,8 @@ impl Config {
         within("the grace of tombstones", &self.grace, &Self::GRACE)?;
         within("the time after which a node is forgotten", &self.forget_after, &Self::FORGET_AFTER)?;
         if !self.mongering.is_possible() {
-            let (least, most) =
-                ("one partner, one to stop".to_owned(), "32 of them, a hundred to stop".to_owned());
+            let least = "one partner, one to stop".to_owned();
+            let most = "32 of them, a hundred to stop".to_owned();
             return Err(ConfigError::Range {
                 what: "the mongering",
                 given: self.mongering.to_string(),

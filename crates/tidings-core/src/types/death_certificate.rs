@@ -53,7 +53,8 @@ impl DeathCertificate {
             Ordering::Equal => self.until.min(other.until),
             Ordering::Greater => self.until,
         };
-        let (head, entered) = (self.head.max(other.head), self.entered.max(other.entered));
+        let head = self.head.max(other.head);
+        let entered = self.entered.max(other.entered);
         Self { head, entered, until, ..self.clone() }
     }
 
@@ -66,14 +67,16 @@ impl DeathCertificate {
     pub(crate) fn told(&self, now: Moment) -> Self {
         let origin = Moment::default();
         let whole = |span: Duration| Duration::from_millis(millis(span));
-        let (age, left) = (whole(now.since(self.entered)), whole(self.until.since(now)));
+        let age = whole(now.since(self.entered));
+        let left = whole(self.until.since(now));
         Self { entered: origin - age, until: origin + left, ..self.clone() }
     }
 
     /// The certificate as this node holds it, if it came in at `now`.
     pub(crate) fn heard(&self, now: Moment) -> Self {
         let origin = Moment::default();
-        let (age, left) = (origin.since(self.entered), self.until.since(origin));
+        let age = origin.since(self.entered);
+        let left = self.until.since(origin);
         Self { entered: now - age, until: now + left, ..self.clone() }
     }
 }
@@ -269,12 +272,16 @@ mod tests {
     fn r31_merging_is_commutative_associative_and_idempotent() {
         let mut rng = crate::types::rng::Rng::new(31);
         let mut some = || {
-            let (generation, heartbeat) = (1 + rng.below(2) as u64, rng.below(3) as u64);
-            let (entered, left) = (rng.below(5).cast_signed() as i64, rng.below(5).cast_signed() as i64);
+            let generation = 1 + rng.below(2) as u64;
+            let heartbeat = rng.below(3) as u64;
+            let entered = rng.below(5).cast_signed() as i64;
+            let left = rng.below(5).cast_signed() as i64;
             certificate(head(generation, heartbeat), entered, 10 + left)
         };
         for _ in 0..2_000 {
-            let (a, b, c) = (some(), some(), some());
+            let a = some();
+            let b = some();
+            let c = some();
             assert_eq!(a.merged(&b), b.merged(&a));
             assert_eq!(a.merged(&b).merged(&c), a.merged(&b.merged(&c)));
             for (told, authored) in [(a.head, b.entered), (b.head, a.entered), (head(1, 9), a.entered)] {
@@ -287,7 +294,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_told_for_half_its_life_and_then_kept_to_its_end() {
-        let (mut all, id) = (DeathCertificates::default(), NodeId(7));
+        let mut all = DeathCertificates::default();
+        let id = NodeId(7);
         all.hold(id, certificate(head(5, 100), 0, 40), false, at(0));
         let line = DigestEntry::certified(id, head(5, 100));
         assert!(all.lines_since(NodeId(0)).eq([line]));

@@ -79,7 +79,9 @@ impl Delta {
     #[must_use]
     pub fn forgotten(owner: NodeId, certificate: DeathCertificate) -> Self {
         let DigestEntry { generation, max, .. } = DigestEntry::certified(owner, certificate.head);
-        let (introduction, span, gc) = (None, Span::Forgotten(certificate), Version(0));
+        let introduction = None;
+        let span = Span::Forgotten(certificate);
+        let gc = Version(0);
         Self { owner, generation, introduction, span, through: max, gc, max, entries: Vec::new() }
     }
 

@@ -34,7 +34,8 @@ impl Rng {
         let unfair = bound.wrapping_neg() % bound;
         loop {
             let product = u128::from(self.word()) * u128::from(bound);
-            let (high, low) = ((product >> 64) as u64, product & u128::from(u64::MAX));
+            let high = (product >> 64) as u64;
+            let low = product & u128::from(u64::MAX);
             if low >= u128::from(unfair) {
                 return usize::try_from(high).expect("below a usize");
             }

@@ -62,7 +62,8 @@ mod tests {
     fn messages_come_out_whole_however_the_bytes_are_cut() {
         let stream = [frame(b"one"), frame(b""), frame(b"three")].concat();
         for cut in 1..stream.len() {
-            let (mut frames, mut messages) = (Frames::new(5), Vec::new());
+            let mut frames = Frames::new(5);
+            let mut messages = Vec::new();
             for part in stream.chunks(cut) {
                 frames.push(part);
                 while let Some(message) = frames.next_message().unwrap() {

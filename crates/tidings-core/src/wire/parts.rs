@@ -94,7 +94,8 @@ pub(super) fn write_beats(out: &mut Writer, runs: &[ShortHeartbeats]) {
 }
 
 pub(super) fn read_beats(bytes: &mut Reader<'_>) -> Result<ShortHeartbeats, WireError> {
-    let (first, count) = (read_half(bytes)?, bytes.count(3)?);
+    let first = read_half(bytes)?;
+    let count = bytes.count(3)?;
     let beats = list(count, || Ok(ShortHeartbeat { round: bytes.quarter()?, age: Age(bytes.byte()?) }))?;
     if beats.is_empty() {
         Err(WireError::Malformed("a run of no beats"))
@@ -125,7 +126,8 @@ pub(super) fn read_evidence(bytes: &mut Reader<'_>) -> Result<Vec<Evidence>, Wir
     let count = bytes.count(14)?;
     let mut read = || {
         let id = NodeId(bytes.word()?);
-        let (generation, heartbeat) = (known_generation(bytes.varint()?)?, Heartbeat(bytes.varint()?));
+        let generation = known_generation(bytes.varint()?)?;
+        let heartbeat = Heartbeat(bytes.varint()?);
         let mut age = || bytes.varint().map(Duration::from_millis);
         let (age, since, until) = (age()?, age()?, age()?);
         let accusers = (0..bytes.count(9)?).map(|_| {
@@ -208,7 +210,9 @@ pub(super) fn write_cells(out: &mut Writer, cells: &[Cell]) {
 pub(super) fn read_cells(bytes: &mut Reader<'_>) -> Result<Vec<Cell>, WireError> {
     let count = bytes.count(size::SMALLEST_CELL)?;
     list(count, || {
-        let (id, generation, max) = (bytes.word()?, bytes.varint()?, bytes.varint()?);
+        let id = bytes.word()?;
+        let generation = bytes.varint()?;
+        let max = bytes.varint()?;
         Ok(Cell { id, generation, max, check: bytes.half()? })
     })
 }
@@ -288,8 +292,11 @@ pub(super) fn write_piece(out: &mut Writer, piece: &Piece) {
 }
 
 pub(super) fn read_piece(bytes: &mut Reader<'_>) -> Result<Piece, WireError> {
-    let (line, total, checksum) = (read_line(bytes)?, read_half(bytes)?, bytes.half()?);
-    let (age, offset) = (Duration::from_millis(bytes.varint()?), read_half(bytes)?);
+    let line = read_line(bytes)?;
+    let total = read_half(bytes)?;
+    let checksum = bytes.half()?;
+    let age = Duration::from_millis(bytes.varint()?);
+    let offset = read_half(bytes)?;
     let bytes = bytes.counted()?.to_vec();
     let end = u64::from(offset) + bytes.len() as u64;
     if bytes.is_empty() || end > total.into() {
@@ -306,7 +313,9 @@ pub(super) fn write_reply(out: &mut Writer, part: &ReplyPart) {
 }
 
 pub(super) fn read_reply(bytes: &mut Reader<'_>) -> Result<ReplyPart, WireError> {
-    let (query, start, offset) = (QueryId(bytes.word()?), bytes.half()?, read_half(bytes)?);
+    let query = QueryId(bytes.word()?);
+    let start = bytes.half()?;
+    let offset = read_half(bytes)?;
     let bytes = bytes.counted()?.to_vec();
     if u64::from(offset) + bytes.len() as u64 >= u32::MAX.into() {
         return Err(WireError::Malformed("a reply that is too long"));
@@ -348,7 +357,8 @@ pub(super) fn read_namesake(bytes: &mut Reader<'_>) -> Result<Namesake, WireErro
 }
 
 pub(super) fn read_window(bytes: &mut Reader<'_>) -> Result<Window, WireError> {
-    let (first, last) = (NodeId(bytes.word()?), NodeId(bytes.word()?));
+    let first = NodeId(bytes.word()?);
+    let last = NodeId(bytes.word()?);
     let window = Window { first, last, lines: read_lines(bytes)? };
     let inside = window.lines.iter().all(|line| (first..=last).contains(&line.id) && line.known().is_some());
     let sorted = window.lines.is_sorted_by(|a, b| a.id < b.id);
@@ -393,9 +403,12 @@ pub(crate) fn read_one_delta(bytes: &[u8]) -> Result<Delta, WireError> {
 /// Reads from the first bytes of a delta how far its sender knows the owner, and the owner's name if it is introduced.
 pub(crate) fn read_delta_owner(bytes: &[u8]) -> Result<(DigestEntry, Option<NodeName>), WireError> {
     let mut bytes = Reader::new(bytes);
-    let (id, flags) = (NodeId(bytes.word()?), bytes.byte()?);
+    let id = NodeId(bytes.word()?);
+    let flags = bytes.byte()?;
     let generation = known_generation(bytes.varint()?)?;
-    let (_after, _gc, _through) = (bytes.varint()?, bytes.varint()?, bytes.varint()?);
+    let _after = bytes.varint()?;
+    let _gc = bytes.varint()?;
+    let _through = bytes.varint()?;
     let max = Version(bytes.varint()?);
     let name = if flags & INTRODUCED == 0 { None } else { Some(read_name(&mut bytes)?) };
     Ok((DigestEntry { id, generation, max }, name))
@@ -449,7 +462,9 @@ fn read_delta(bytes: &mut Reader<'_>, previous: Option<&Delta>) -> Result<Delta,
     let generation = known_generation(bytes.varint()?)?;
     let after = Version(bytes.varint()?);
     let span = if flags & RESET == 0 { Span::After(after) } else { Span::Reset };
-    let (gc, through, max) = (Version(bytes.varint()?), Version(bytes.varint()?), Version(bytes.varint()?));
+    let gc = Version(bytes.varint()?);
+    let through = Version(bytes.varint()?);
+    let max = Version(bytes.varint()?);
     let introduction = if flags & INTRODUCED == 0 { None } else { Some(read_introduction(bytes)?) };
     // Entries after a version must not begin below the `gc_version`. A reset has to go up to the newest version.
     let in_order = match &span {
@@ -551,7 +566,8 @@ fn read_entry_like(
     if value.is_some_and(|value| value.len() > Value::MAX_LEN) {
         return Err(WireError::Malformed("a value out of bounds"));
     }
-    let (value, is_ephemeral) = (value.map(Value::from), flags & EPHEMERAL != 0);
+    let value = value.map(Value::from);
+    let is_ephemeral = flags & EPHEMERAL != 0;
     Ok((key, Entry { value, version, expires, is_ephemeral }))
 }
 
@@ -600,7 +616,8 @@ pub(super) fn read_address(bytes: &mut Reader<'_>) -> Result<SocketAddr, WireErr
     let ip: IpAddr = match bytes.byte()? {
         4 => Ipv4Addr::from(bytes.half()?).into(),
         6 => {
-            let (high, low) = (bytes.word()?, bytes.word()?);
+            let high = bytes.word()?;
+            let low = bytes.word()?;
             // A socket for both IPv4 and IPv6 shows an IPv4 address in this form.
             IpAddr::from(Ipv6Addr::from(u128::from(high) << 64 | u128::from(low))).to_canonical()
         }
@@ -627,12 +644,14 @@ pub(super) fn write_certificate(out: &mut Writer, certificate: &DeathCertificate
 pub(super) fn read_certificate(bytes: &mut Reader<'_>) -> Result<DeathCertificate, WireError> {
     let generation = known_generation(bytes.varint()?)?;
     let heartbeat = Heartbeat(bytes.varint()?);
-    let (age, left) = (Duration::from_millis(bytes.varint()?), Duration::from_millis(bytes.varint()?));
+    let age = Duration::from_millis(bytes.varint()?);
+    let left = Duration::from_millis(bytes.varint()?);
     if heartbeat > DigestEntry::HIGHEST || age > DeathCertificate::LONGEST || left > DeathCertificate::LONGEST
     {
         return Err(WireError::Malformed("a certificate out of bounds"));
     }
     let name = read_name(bytes)?;
-    let (head, origin) = (HeartbeatState { generation, heartbeat }, Moment::default());
+    let head = HeartbeatState { generation, heartbeat };
+    let origin = Moment::default();
     Ok(DeathCertificate { name, head, entered: origin - age, until: origin + left })
 }

@@ -79,7 +79,8 @@ fn sent(node: &mut Gossiper) -> usize {
 
 #[test]
 fn only_another_node_that_is_known_is_asked() {
-    let (mut ann, owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let owner = owner(Vec::new());
     for name in [ann.name().clone(), owner.name().clone()] {
         let refused = ann.request(at(1), &name, green(), MINUTE);
         assert_eq!(refused, Err(RequestError::UnknownOwner { owner: name }));
@@ -95,7 +96,8 @@ fn only_another_node_that_is_known_is_asked() {
 
 #[test]
 fn an_outcome_is_told_until_the_requester_has_seen_it() {
-    let (mut ann, mut owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let mut owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     let ids = [(); 2].map(|()| request(&mut ann, &owner, at(1)));
     tell(&ann, &mut owner, at(1));
@@ -112,7 +114,8 @@ fn an_outcome_is_told_until_the_requester_has_seen_it() {
 /// An owner that begins another life knows nothing of its requesters, and keeps what it had told them until it does.
 #[test]
 fn outcomes_are_kept_while_the_requester_is_known_in_part() {
-    let (mut ann, mut first) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let mut first = owner(Vec::new());
     tell(&first, &mut ann, at(1));
     ann.set(at(1), [(key("other"), Value::from("x"))]).unwrap();
     let large = Request { value: Some(Value::from(vec![7; 1_000])), ..green() };
@@ -137,7 +140,8 @@ fn outcomes_are_kept_while_the_requester_is_known_in_part() {
 
 #[test]
 fn outcomes_are_dropped_when_the_requester_turns_out_to_have_seen_them() {
-    let (mut ann, mut first) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let mut first = owner(Vec::new());
     tell(&first, &mut ann, at(1));
     let id = request(&mut ann, &first, at(1));
     tell(&ann, &mut first, at(1));
@@ -150,7 +154,9 @@ fn outcomes_are_dropped_when_the_requester_turns_out_to_have_seen_them() {
 
 #[test]
 fn what_is_asked_of_another_owner_is_left_to_it() {
-    let (mut ann, other, mut owner) = (ann(), node("other", Vec::new(), Policy::Decided), owner(Vec::new()));
+    let mut ann = ann();
+    let other = node("other", Vec::new(), Policy::Decided);
+    let mut owner = owner(Vec::new());
     tell(&other, &mut ann, at(1));
     request(&mut ann, &other, at(1));
     tell(&ann, &mut owner, at(1));
@@ -161,7 +167,8 @@ fn what_is_asked_of_another_owner_is_left_to_it() {
 /// Another owner answers other requests, and says nothing of this one, whatever it acknowledges.
 #[test]
 fn only_the_owner_that_was_asked_answers() {
-    let (mut ann, mut asked) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let mut asked = owner(Vec::new());
     tell(&asked, &mut ann, at(1));
     let id = request(&mut ann, &asked, at(1));
     let other = node("other", vec![watermark(id)], Policy::Decided);
@@ -175,7 +182,8 @@ fn only_the_owner_that_was_asked_answers() {
 /// What became of it is not known any more: nobody waits in vain.
 #[test]
 fn a_request_that_was_passed_over_is_late_at_once() {
-    let (mut ann, first) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let first = owner(Vec::new());
     tell(&first, &mut ann, at(1));
     let ids = [(); 2].map(|()| request(&mut ann, &first, at(1)));
     let config = Config { requests: Policy::Decided, ..Config::new("test") };
@@ -187,7 +195,8 @@ fn a_request_that_was_passed_over_is_late_at_once() {
 
 #[test]
 fn a_request_is_withdrawn_to_the_moment() {
-    let (mut ann, owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     let wait = Duration::from_micros(7_654_321);
     let id = ann.request(at(1), owner.name(), green(), wait).unwrap();
@@ -207,7 +216,8 @@ fn a_request_is_withdrawn_to_the_moment() {
 
 #[test]
 fn whoever_leaves_waits_for_nothing() {
-    let (mut ann, owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     let id = request(&mut ann, &owner, at(1));
     ann.leave(at(2));
@@ -219,7 +229,8 @@ fn whoever_leaves_waits_for_nothing() {
 
 #[test]
 fn a_requester_that_begins_another_life_still_gets_its_answer() {
-    let (mut first, mut owner) = (ann(), owner(Vec::new()));
+    let mut first = ann();
+    let mut owner = owner(Vec::new());
     tell(&owner, &mut first, at(1));
     let id = request(&mut first, &owner, at(1));
     let mut ann = begin("ann", entries(&first), Config::new("test"), at(2));
@@ -260,7 +271,8 @@ fn what_an_owner_cannot_save_is_answered_later_beginning_after_who_was_served_la
 
 #[test]
 fn a_request_that_cannot_be_saved_was_never_sent() {
-    let (mut ann, owner) = (with_disk("ann"), owner(Vec::new()));
+    let mut ann = with_disk("ann");
+    let owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     let kept = request(&mut ann, &owner, at(1));
     save(&mut ann, at(1));
@@ -275,7 +287,8 @@ fn a_request_that_cannot_be_saved_was_never_sent() {
 /// It was saved, and may have been told: that it is over already does not mean that nobody heard of it.
 #[test]
 fn a_request_that_expires_when_the_disk_fails_is_late() {
-    let (mut ann, owner) = (with_disk("ann"), owner(Vec::new()));
+    let mut ann = with_disk("ann");
+    let owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     let id = ann.request(at(1), owner.name(), green(), MINUTE).unwrap();
     save(&mut ann, at(1));
@@ -289,7 +302,8 @@ fn a_request_that_expires_when_the_disk_fails_is_late() {
 /// Whom it concerns is told at once, though not more often than exchanges may be repeated in a round.
 #[test]
 fn requests_and_answers_are_told_at_once() {
-    let (mut ann, mut owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let mut owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     sent(&mut ann);
     let mut ask = || {
@@ -310,7 +324,8 @@ fn requests_and_answers_are_told_at_once() {
 
 #[test]
 fn the_change_and_what_is_told_of_it_are_one_version() {
-    let (mut ann, mut owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let mut owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     request(&mut ann, &owner, at(1));
     tell(&ann, &mut owner, at(1));
@@ -327,7 +342,8 @@ fn the_change_and_what_is_told_of_it_are_one_version() {
 fn what_an_owner_has_no_room_for_is_refused() {
     let requests = Policy::Keys(vec!["*".to_owned()]);
     let config = Config { requests, max_value: 9, ..Config::new("test") };
-    let (mut ann, mut owner) = (ann(), begin("owner", Vec::new(), config, at(0)));
+    let mut ann = ann();
+    let mut owner = begin("owner", Vec::new(), config, at(0));
     tell(&owner, &mut ann, at(1));
     let request = Request { value: Some(Value::from(vec![7; 10])), ..green() };
     ann.request(at(1), owner.name(), request, MINUTE).unwrap();
@@ -340,7 +356,8 @@ fn what_an_owner_has_no_room_for_is_refused() {
 
 #[test]
 fn the_user_may_say_why_not() {
-    let (mut ann, mut owner) = (ann(), node("owner", Vec::new(), Policy::Decided));
+    let mut ann = ann();
+    let mut owner = node("owner", Vec::new(), Policy::Decided);
     tell(&owner, &mut ann, at(1));
     for _ in 0..2 {
         request(&mut ann, &owner, at(1));
@@ -361,7 +378,8 @@ fn the_user_may_say_why_not() {
 /// Nobody decides what was withdrawn.
 #[test]
 fn a_question_is_over_when_its_request_is_withdrawn() {
-    let (mut ann, mut owner) = (ann(), node("owner", Vec::new(), Policy::Decided));
+    let mut ann = ann();
+    let mut owner = node("owner", Vec::new(), Policy::Decided);
     tell(&owner, &mut ann, at(1));
     let id = request(&mut ann, &owner, at(1));
     tell(&ann, &mut owner, at(1));
@@ -377,7 +395,8 @@ fn a_question_is_over_when_its_request_is_withdrawn() {
 fn whoever_was_forgotten_is_asked_about_anew() {
     let requests = Policy::Decided;
     let config = Config { requests, forget_after: Duration::from_secs(60), ..Config::new("test") };
-    let (mut first, mut owner) = (ann(), begin("owner", Vec::new(), config, at(0)));
+    let mut first = ann();
+    let mut owner = begin("owner", Vec::new(), config, at(0));
     tell(&owner, &mut first, at(1));
     let id = request(&mut first, &owner, at(1));
     tell(&first, &mut owner, at(1));
@@ -395,8 +414,8 @@ fn whoever_was_forgotten_is_asked_about_anew() {
 
 #[test]
 fn answers_and_questions_count_as_queued_until_they_are_polled() {
-    let (mut owner, other) =
-        (node("owner", Vec::new(), Policy::Decided), node("other", Vec::new(), Policy::Decided));
+    let mut owner = node("owner", Vec::new(), Policy::Decided);
+    let other = node("other", Vec::new(), Policy::Decided);
     let mut ann = ann();
     tell(&owner, &mut ann, at(1));
     request(&mut ann, &owner, at(1));

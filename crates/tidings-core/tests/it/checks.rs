@@ -47,12 +47,14 @@ fn an_answer_has_the_address_that_was_seen_and_the_clock() {
 /// The longest question fills the longest datagram; what would need a longer one is cut.
 #[test]
 fn an_answer_is_as_long_as_the_question_and_never_longer_nor_longer_than_a_datagram() {
-    let (mut node, seal) = (ann(), Seal::new("test"));
+    let mut node = ann();
+    let seal = Seal::new("test");
     let mut answered = 0;
     for (second, len) in (1..).zip((50..=300).chain([1_199, 1_200, 1_201, 20_000, 65_507])) {
         match ask(&mut node, at(second), len) {
             Ok(answer) => {
-                let (asked, said) = (seal.encode(&check(len)).len(), seal.encode(&answer).len());
+                let asked = seal.encode(&check(len)).len();
+                let said = seal.encode(&answer).len();
                 let most = asked.min(1_200);
                 assert!((most - 2..=most).contains(&said), "{said} bytes for {asked}");
                 answered += 1;
@@ -102,7 +104,8 @@ fn a_node_whose_life_is_not_on_disk_says_nothing() {
 /// Nobody who sends answers unasked gets anything for it.
 #[test]
 fn an_answer_to_a_node_is_unsolicited() {
-    let (mut node, mut other) = (ann(), begin("bob", Vec::new(), Config::new("test"), at(0)));
+    let mut node = ann();
+    let mut other = begin("bob", Vec::new(), Config::new("test"), at(0));
     let seen = ask(&mut other, at(1), 200).unwrap();
     let heard = node.handle_message(at(1), Peer::Datagram { from: asker(), len: 200 }, seen);
     assert_eq!((heard, node.poll_transmit()), (Err(Rejected::Unsolicited), None));

@@ -63,7 +63,9 @@ fn live_through(deeds: &[Deed]) -> History {
     let mut entries: BTreeMap<Key, Entry> = BTreeMap::new();
     let mut history =
         History { states: vec![Replica::new(LIFE)], newest: BTreeMap::new(), deleted: BTreeSet::new() };
-    let (mut life, mut max, mut gc) = (LIFE, Version(0), Version(0));
+    let mut life = LIFE;
+    let mut max = Version(0);
+    let mut gc = Version(0);
     for deed in deeds {
         max.0 += 1;
         match deed {
@@ -84,7 +86,8 @@ fn live_through(deeds: &[Deed]) -> History {
             Deed::Restart { keeps } => {
                 life.0 += 1;
                 if !keeps {
-                    (max, gc) = (Version(0), Version(0));
+                    max = Version(0);
+                    gc = Version(0);
                     entries.clear();
                 }
                 history.newest.insert(life, entries.clone());
@@ -154,7 +157,8 @@ fn mix(history: &History, steps: &[Step]) -> Vec<Replica> {
         let teller = if from == 3 { &history.states[owner_at] } else { &replicas[from] };
         let Some(delta) = cut(teller, &replicas[meant], 30 + room) else { continue };
         let stand = |replica: &Replica| (replica.generation(), replica.max_version());
-        let (before, (life, promise)) = (stand(&replicas[to]), promised(&replicas[to], history));
+        let before = stand(&replicas[to]);
+        let (life, promise) = promised(&replicas[to], history);
         let shows = |replica: &Replica, key: &Key| {
             replica.entry(key.as_str()).is_some_and(|entry| entry.value.is_some())
         };

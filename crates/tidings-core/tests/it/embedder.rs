@@ -62,8 +62,10 @@ impl Driver {
             node.handle_seeds(now, vec![address(0)]);
             node
         };
-        let (nodes, seal) = ((0..count).map(start).collect(), Seal::new("test"));
-        let (links, waiting) = (BTreeMap::new(), BTreeMap::new());
+        let nodes = (0..count).map(start).collect();
+        let seal = Seal::new("test");
+        let links = BTreeMap::new();
+        let waiting = BTreeMap::new();
         Self { nodes, seal, now, ways: Vec::new(), links, waiting, streams: 0, saved: 0, told: Vec::new() }
     }
 
@@ -156,7 +158,8 @@ impl Driver {
         let open = |seal: &Seal, bytes: &[u8]| -> Message { seal.decode(bytes).unwrap() };
         match way {
             Way::Datagram { from, bytes } => {
-                let (peer, message) = (Peer::Datagram { from, len: bytes.len() }, open(&self.seal, &bytes));
+                let peer = Peer::Datagram { from, len: bytes.len() };
+                let message = open(&self.seal, &bytes);
                 self.nodes[to].handle_message(now, peer, message).unwrap();
             }
             Way::Wish { other } => {
@@ -169,7 +172,8 @@ impl Driver {
                     .for_each(|bytes| self.send_frame(other, bytes));
             }
             Way::Frame { stream, bytes } => {
-                let (peer, message) = (Peer::Stream { stream, len: bytes.len() }, open(&self.seal, &bytes));
+                let peer = Peer::Stream { stream, len: bytes.len() };
+                let message = open(&self.seal, &bytes);
                 self.nodes[to].handle_message(now, peer, message).unwrap();
             }
             Way::Written { stream } => self.nodes[to].handle_stream_written(now, stream),

@@ -69,7 +69,8 @@ fn a_value_is_there_for_its_time_to_live_and_no_longer() {
     assert_eq!(node.own_version(), written.clone().unwrap(), "an end is no write");
     let mut told = std::iter::from_fn(|| node.poll_event()).map(|event| event.kind);
     assert!(matches!(told.next(), Some(EventKind::Set { .. })));
-    let (key, version) = (Key::new("key").unwrap(), written.unwrap());
+    let key = Key::new("key").unwrap();
+    let version = written.unwrap();
     assert_eq!(told.next(), Some(EventKind::Deleted { key, version }));
     assert_eq!(told.next(), None);
 }
@@ -100,7 +101,8 @@ fn a_time_to_live_is_from_a_millisecond_to_ten_years() {
 /// What is left after a restart is what was left when it was saved, or less: whatever became of the wall clock.
 #[test]
 fn r51_a_restart_prolongs_no_life() {
-    let (day, year) = (Duration::from_millis(DAY), 365 * DAY.cast_signed());
+    let day = Duration::from_millis(DAY);
+    let year = 365 * DAY.cast_signed();
     let mut first = node(durable(), None, at(0, 0));
     save(&mut first, at(0, 0));
     first.set_for(at(0, 0), pair("key", "v"), Lifetime::ttl(day)).unwrap();
@@ -171,7 +173,8 @@ fn tombstones_are_collected_once_they_are_older_than_the_grace() {
     assert_eq!(node.own_version(), Version(1), "there is nothing to collect");
     node.delete(at(500_000, 0), Key::new("key").unwrap()).unwrap();
     pass(&mut node, 599_000, 0);
-    let (id, replica) = (name().id(), |node: &Gossiper| node.replica(name().id()).unwrap().clone());
+    let id = name().id();
+    let replica = |node: &Gossiper| node.replica(name().id()).unwrap().clone();
     assert_eq!(node.own_version(), Version(2));
     pass(&mut node, 602_000, 0);
     assert_eq!((replica(&node).max_version(), replica(&node).gc_version()), (Version(3), Version(2)));

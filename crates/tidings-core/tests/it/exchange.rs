@@ -112,7 +112,9 @@ impl Pair {
 
     /// One of the two hears from `owner` what it wrote after version `after`.
     fn tell(&mut self, to: usize, owner: &Gossiper, after: u64) {
-        let (name, address, heartbeat) = (owner.name().clone(), owner.address(), Heartbeat(0));
+        let name = owner.name().clone();
+        let address = owner.address();
+        let heartbeat = Heartbeat(0);
         let id = name.id();
         let introduction =
             Introduction { name, address, heartbeat, age: Duration::ZERO, is_unreachable: false };
@@ -122,7 +124,8 @@ impl Pair {
         let head = HeartbeatState { generation: owner.generation(), heartbeat };
         let sender = Sender { id, head, max: replica.max_version() };
         let message = Message { sender, exchange: 0, body: Body::Ack2(News { deltas, ..News::default() }) };
-        let (now, peer) = (at(self.seconds), Peer::Datagram { from: address, len: 100 });
+        let now = at(self.seconds);
+        let peer = Peer::Datagram { from: address, len: 100 };
         self.nodes[to].handle_message(now, peer, message).unwrap();
     }
 
@@ -231,7 +234,8 @@ fn what_was_lost_of_many_datagrams_comes_with_the_next_exchanges() {
 
 /// The bytes of an exchange in which a node that knows so many others has nothing to tell, nor has the one that answers.
 fn idle(known: usize) -> Vec<usize> {
-    let (mut crowd, seal) = (crowd(known), Seal::new("test"));
+    let mut crowd = crowd(known);
+    let seal = Seal::new("test");
     let all = Gossiper::acquaintances(&crowd);
     let mut sent = Vec::new();
     // Not for long: what the others send goes nowhere, and soon they suspect each other.
@@ -244,7 +248,8 @@ fn idle(known: usize) -> Vec<usize> {
         while let Some(Transmit::Datagram { to, message }) = crowd[0].poll_transmit() {
             sent.push(seal.encode(&message).len());
             let partner = (0..known).find(|&number| address(number) == to).expect("somebody known");
-            let (from, len) = (address(0), sent[0]);
+            let from = address(0);
+            let len = sent[0];
             crowd[partner].acquaint(now, &all);
             crowd[partner].handle_message(now, Peer::Datagram { from, len }, message).unwrap();
             while let Some(Transmit::Datagram { message, .. }) = crowd[partner].poll_transmit() {
@@ -304,7 +309,8 @@ fn d10_no_message_outgrows_a_datagram_among_a_hundred_thousand() {
     let mut crowd = crowd(100_000);
     let first = Gossiper::acquaintances(&crowd);
     crowd[..1_000].iter_mut().for_each(|node| write(node, "new"));
-    let (second, nobody) = (Gossiper::acquaintances(&crowd), Gossiper::acquaintances([]));
+    let second = Gossiper::acquaintances(&crowd);
+    let nobody = Gossiper::acquaintances([]);
     drop(crowd);
     for first in [&first, &nobody] {
         let mut pair = Pair::new(first, &second, &Config::new("test"));

@@ -40,7 +40,8 @@ fn lines() -> Vec<DigestEntry> {
 }
 
 fn head(name: &str, later: u64, heartbeat: u64, age: u64) -> HeartbeatEntry {
-    let (generation, heartbeat) = (Generation(LIFE + later), Heartbeat(heartbeat));
+    let generation = Generation(LIFE + later);
+    let heartbeat = Heartbeat(heartbeat);
     HeartbeatEntry { id: id(name), generation, heartbeat, age: Duration::from_millis(age) }
 }
 
@@ -76,7 +77,8 @@ fn window() -> Window {
 }
 
 fn introduction(name: &str, address: SocketAddr) -> Introduction {
-    let (heartbeat, age) = (Heartbeat(200), Duration::from_millis(1_500));
+    let heartbeat = Heartbeat(200);
+    let age = Duration::from_millis(1_500);
     Introduction { name: NodeName::new(name).unwrap(), address, heartbeat, age, is_unreachable: false }
 }
 
@@ -122,7 +124,8 @@ fn lives() -> Delta {
 /// That a node was forgotten an hour ago, which is remembered for two.
 fn forgotten() -> Delta {
     let head = HeartbeatState { generation: Generation(LIFE), heartbeat: Heartbeat(1_000) };
-    let (entered, until) = (Moment::from_micros(-3_600_000_000), Moment::from_micros(7_200_000_000));
+    let entered = Moment::from_micros(-3_600_000_000);
+    let until = Moment::from_micros(7_200_000_000);
     Delta::forgotten(
         id("bob"),
         DeathCertificate { name: NodeName::new("bob").unwrap(), head, entered, until },
@@ -140,9 +143,14 @@ fn deltas_with_verdicts() -> Vec<Delta> {
 
 #[allow(clippy::too_many_lines)] // One of each kind.
 fn bodies() -> Vec<(&'static str, Body)> {
-    let (summary, cookie) = (Summary(0x0123_4567_89ab_cdef), Some(Cookie(0xfedc_ba98_7654_3210)));
-    let (heads, lines, deltas, large) = (heads(), lines(), deltas(), vec![line("carl", 9)]);
-    let (some, window) = (vec![evidence(), acquittal()], Some(window()));
+    let summary = Summary(0x0123_4567_89ab_cdef);
+    let cookie = Some(Cookie(0xfedc_ba98_7654_3210));
+    let heads = heads();
+    let lines = lines();
+    let deltas = deltas();
+    let large = vec![line("carl", 9)];
+    let some = vec![evidence(), acquittal()];
+    let window = Some(window());
     let share = Some(Share { limit: 900, wants: Share::MOST });
     let syn = |is_pull| Syn {
         is_pull,
@@ -194,10 +202,13 @@ fn bodies() -> Vec<(&'static str, Body)> {
         is_of_topics: false,
     };
     let topics = Rumor { lines: lines.clone(), is_of_topics: true, ..Rumor::default() };
-    let (offset, checksum, bytes) = (900, 0xdead_beef, b"the middle".to_vec());
+    let offset = 900;
+    let checksum = 0xdead_beef;
+    let bytes = b"the middle".to_vec();
     let age = Duration::from_millis(1_500);
     let piece = Piece { line: line("ann", 300), total: 70_000, checksum, age, offset, bytes };
-    let (query, start) = (QueryId(0x0123_4567_89ab_cdef), 0x0011_2233);
+    let query = QueryId(0x0123_4567_89ab_cdef);
+    let start = 0x0011_2233;
     let marks = Some(Marks { is_whole: true, marks: vec![0x1234, 0xfedc] });
     vec![
         ("syn", Body::Syn(syn(false))),
@@ -330,7 +341,8 @@ fn r43_golden_messages_in_a_later_version_are_refused_as_such() {
     let seal = Seal::new("golden");
     for (name, message) in messages() {
         let mut bytes = seal.encode(&message);
-        (bytes[1], bytes[2]) = (PROTOCOL_VERSION + 1, PROTOCOL_VERSION + 1);
+        bytes[1] = PROTOCOL_VERSION + 1;
+        bytes[2] = PROTOCOL_VERSION + 1;
         seal.reseal(&mut bytes);
         let refused = seal.decode(&bytes).unwrap_err();
         assert_eq!(refused, WireError::Version(PROTOCOL_VERSION + 1), "{name}");

@@ -58,7 +58,8 @@ impl Net {
         let last = address(names[names.len() - 1]);
         nodes.iter_mut().for_each(|node| node.handle_seeds(at(0), vec![last]));
         let subscribers = (0..).zip(names).map(|(count, &name)| (self::name(name), (count, 10))).collect();
-        let (ways, rng) = (BTreeMap::new(), Rng::new(seed));
+        let ways = BTreeMap::new();
+        let rng = Rng::new(seed);
         let mut net = Self {
             nodes,
             subscribers,
@@ -212,13 +213,16 @@ fn a_hundred_nodes_answer_soon_and_in_four_datagrams_each() {
     let mut net = Net::new(&names.iter().map(String::as_str).collect::<Vec<_>>(), 1);
     net.run(10_000);
     net.subscribers.values_mut().for_each(|(count, _)| *count = 1);
-    let (id, begun, mut replies) = (net.ask(3_000), net.now, Vec::new());
+    let id = net.ask(3_000);
+    let begun = net.now;
+    let mut replies = Vec::new();
     while replies.last() != Some(&Reply::Over) {
         net.run(1);
         replies.extend(net.replies_to(id));
     }
     are_whole(&replies, &net.subscribers);
-    let (took, sent) = (net.now - begun, net.replies);
+    let took = net.now - begun;
+    let sent = net.replies;
     assert!((80..300).contains(&took) && sent <= 4 * 99, "{took} ms, {sent} datagrams");
 }
 
@@ -329,7 +333,8 @@ fn message(from: &str, exchange: u32, body: Body) -> Message {
 fn introduce(node: &mut Gossiper, now: u64, who: &str, key: &str, value: &[u8]) {
     let expires = Moment::default() + Duration::from_secs(60);
     let entry = Entry { expires, ..Entry::new(Some(Value::from(value)), Version(1)) };
-    let (heartbeat, age) = (Heartbeat(1), Duration::ZERO);
+    let heartbeat = Heartbeat(1);
+    let age = Duration::ZERO;
     let delta = Delta {
         owner: name(who).id(),
         generation: Generation(LIFE),

@@ -52,7 +52,9 @@ pub(crate) fn tell(node: &Gossiper, to: &mut Gossiper, now: Time) {
 
 /// As much of it as `room` bytes hold.
 pub(crate) fn tell_part(node: &Gossiper, to: &mut Gossiper, now: Time, room: usize) {
-    let (name, address, heartbeat) = (node.name().clone(), node.address(), Heartbeat(0));
+    let name = node.name().clone();
+    let address = node.address();
+    let heartbeat = Heartbeat(0);
     let id = name.id();
     let introduction = Introduction { name, address, heartbeat, age: Duration::ZERO, is_unreachable: false };
     let replica = node.replica(id).unwrap();
@@ -75,7 +77,9 @@ pub(crate) fn shown(node: &Gossiper, prefix: &str) -> usize {
 
 /// What an owner remembers of these nodes.
 fn remembered(names: impl Iterator<Item = String>) -> Vec<(Key, Entry)> {
-    let (epoch, sequence, outcomes) = (1, 1, 0);
+    let epoch = 1;
+    let sequence = 1;
+    let outcomes = 0;
     let watermark = Value::from([epoch, sequence, outcomes]);
     names
         .map(|name| (key(&format!("tidings/ack/{name}")), Entry::new(Some(watermark.clone()), Version(1))))
@@ -109,7 +113,8 @@ fn an_owner_that_remembers_too_many_bytes_forgets_one_that_is_not_known_any_more
     for (max_bytes, left) in [(16 * bytes, 11), (16 * bytes - 1, 10)] {
         let requests = Policy::Keys(vec!["*".to_owned()]);
         let config = Config { requests, max_bytes, ..Config::new("test") };
-        let (mut ann, mut owner) = (ann(), begin("owner", old(), config, at(0)));
+        let mut ann = ann();
+        let mut owner = begin("owner", old(), config, at(0));
         ask(&mut ann, &mut owner);
         assert!(matches!(ann.poll_answer(), Some((_, Ok(Outcome::Applied(_))))));
         assert_eq!(shown(&owner, "tidings/ack/"), left, "{max_bytes}");
@@ -134,7 +139,8 @@ fn a_requester_too_many_waits_where_all_the_others_are_known() {
 
 #[test]
 fn a_value_is_that_much_shorter_that_the_request_is_a_value_itself() {
-    let (mut ann, mut owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let mut owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     let mut ask = |len| {
         let request = Request::new(key("color"), Some(Value::from(vec![7; len])));
@@ -191,7 +197,8 @@ fn a_watermark_that_nobody_reaches_stops_nobody() {
         out.varint(0);
         let watermark = Entry::new(Some(Value::from(out.into_bytes())), Version(1));
         let forger = node("forger", vec![(key("tidings/ack/ann"), watermark)], Policy::Keys(Vec::new()));
-        let (mut ann, mut owner) = (ann(), owner(Vec::new()));
+        let mut ann = ann();
+        let mut owner = owner(Vec::new());
         tell(&forger, &mut ann, at(1));
         tell(&owner, &mut ann, at(1));
         let request = || Request::new(key("color"), Some("green".into()));
@@ -204,7 +211,8 @@ fn a_watermark_that_nobody_reaches_stops_nobody() {
 /// A lease: one takes it, and the next one only once it shows nothing any more.
 #[test]
 fn a_key_may_be_expected_to_show_nothing() {
-    let (mut ann, mut owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let mut owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     for (second, is_taken) in [(1, true), (2, false), (12, true)] {
         owner.handle_timeout(at(second));
@@ -224,7 +232,8 @@ fn a_key_may_be_expected_to_show_nothing() {
 
 #[test]
 fn what_nobody_waits_for_is_withdrawn() {
-    let (mut ann, owner) = (ann(), owner(Vec::new()));
+    let mut ann = ann();
+    let owner = owner(Vec::new());
     tell(&owner, &mut ann, at(1));
     let request = Request::new(key("color"), None);
     let id = ann.request(at(1), owner.name(), request, MINUTE).unwrap();
@@ -279,7 +288,8 @@ fn what_expired_while_the_user_decided_is_not_what_was_expected() {
 /// Each request is asked about once, also one after the other.
 #[test]
 fn the_user_decides_each_request_once() {
-    let (mut ann, mut owner) = (ann(), node("owner", Vec::new(), Policy::Decided));
+    let mut ann = ann();
+    let mut owner = node("owner", Vec::new(), Policy::Decided);
     tell(&owner, &mut ann, at(1));
     for value in ["red", "green"] {
         ann.request(at(1), owner.name(), Request::new(key("color"), Some(value.into())), MINUTE).unwrap();

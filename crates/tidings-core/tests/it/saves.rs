@@ -52,16 +52,19 @@ struct UnderWay {
 
 #[test]
 fn changes_lead_to_the_whole_state() {
-    let (mut told_changes, mut told_all) = (0, 0);
+    let mut told_changes = 0;
+    let mut told_all = 0;
     for seed in 0..40 {
         let mut dice = Dice(seed);
         // Both nodes do the same. One disk is told changes, the other one whole states.
-        let (mut one, mut other) = (node(), node());
+        let mut one = node();
+        let mut other = node();
         let mut disk = Saved::default();
         let mut under_way: Option<UnderWay> = None;
         for step in 1..1_500 {
             let now = at(step * 25);
-            let (what, key) = (dice.roll(14), dice.roll(20));
+            let what = dice.roll(14);
+            let key = dice.roll(20);
             for node in [&mut one, &mut other] {
                 node.handle_timeout(now);
                 change(node, now, what, key);
@@ -100,7 +103,8 @@ fn changes_lead_to_the_whole_state() {
                 };
                 told_all += 1;
                 assert_eq!((mark, &saved), (whole.mark, &whole.saved), "seed {seed}, step {step}");
-                let (takes, fails) = (dice.roll(9), dice.roll(30) == 0);
+                let takes = dice.roll(9);
+                let fails = dice.roll(30) == 0;
                 under_way = Some(UnderWay { mark, saved, until: step + takes, fails });
             }
         }

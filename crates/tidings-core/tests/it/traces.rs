@@ -52,7 +52,8 @@ fn a_trace_says_when_each_node_had_the_write() {
         let begun = net.now;
         let id = trace(&mut net, "hello", 20_000);
         net.run(20_000);
-        let (replies, truth) = (net.replies_to(id), truth(&mut net, begun));
+        let replies = net.replies_to(id);
+        let truth = truth(&mut net, begun);
         assert_eq!(replies.last(), Some(&Reply::Over));
         let arrivals = arrivals(replies);
         assert_eq!(arrivals.len(), NAMES.len(), "seed {seed}: {arrivals:?}");

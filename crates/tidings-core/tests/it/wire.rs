@@ -96,7 +96,8 @@ fn forgotten() -> impl Strategy<Value = Delta> {
     ("[A-Za-z0-9._-]{1,64}", numbers).prop_map(|(name, (owner, generation, heartbeat, age, left))| {
         let name = NodeName::new(&name).unwrap();
         let head = HeartbeatState { generation: Generation(generation), heartbeat: Heartbeat(heartbeat) };
-        let (entered, until) = (Moment::from_micros(-1_000 * age), Moment::from_micros(1_000 * left));
+        let entered = Moment::from_micros(-1_000 * age);
+        let until = Moment::from_micros(1_000 * left);
         Delta::forgotten(NodeId(owner), DeathCertificate { name, head, entered, until })
     })
 }
@@ -178,7 +179,8 @@ fn syn() -> impl Strategy<Value = Body> {
         (cookie(), share(), sums(), lines()),
     );
     syn.prop_map(|(is_pull, s, (heads, evidence), (lines, marks), sketch, window, besides)| {
-        let (summary, (cookie, share, unreachable, rejected)) = (Summary(s), besides);
+        let summary = Summary(s);
+        let (cookie, share, unreachable, rejected) = besides;
         Body::Syn(Syn {
             is_pull,
             summary,
@@ -287,7 +289,8 @@ fn message() -> impl Strategy<Value = Message> {
     let rumors = prop_oneof![rumor, vec(line(), 1..9).prop_map(Body::Ask)];
     let refusal = (any::<u64>(), vec(address(), 0..4))
         .prop_map(|(clock, others)| Body::Refusal(Refusal { clock: WallClock(clock), others }));
-    let (help, report) = (evidence().prop_map(Body::Help), evidence().prop_map(Body::Report));
+    let help = evidence().prop_map(Body::Help);
+    let report = evidence().prop_map(Body::Report);
     let others = prop_oneof![ack2, push, refusal, help, report, rumors, check()];
     let bodies = prop_oneof![2 => syn(), 2 => ack(), 7 => others, 5 => parts(), 2 => names()];
     (sender, any::<u32>(), bodies).prop_map(|(sender, exchange, body)| Message { sender, exchange, body })
@@ -315,7 +318,8 @@ proptest! {
 
     #[test]
     fn every_message_survives_the_wire(message in message()) {
-        let (seal, bare) = (Seal::new("test"), encode_bare(&message));
+        let seal = Seal::new("test");
+        let bare = encode_bare(&message);
         prop_assert_eq!(decode_bare(&bare), Ok(message.clone()));
         prop_assert_eq!(seal.complete(&bare), seal.encode(&message));
         prop_assert_eq!(seal.strip(&seal.encode(&message)), Ok(bare));
@@ -385,7 +389,8 @@ proptest! {
         datagram in 512..1_500_usize,
         mode in mode(),
     ) {
-        let (seal, from) = (Seal::new("test"), SocketAddr::from(([10, 0, 0, 9], 9)));
+        let seal = Seal::new("test");
+        let from = SocketAddr::from(([10, 0, 0, 9], 9));
         let peer = Peer::Datagram { from, len: 65_000 };
         let mut node = gossiper(datagram, mode);
         let believable = |mut message: Message| {
@@ -428,7 +433,8 @@ fn messages_of<'a>(
     longest: usize,
     parts: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Vec<Message>, WireError> {
-    let (mut frames, mut messages) = (Frames::new(longest), Vec::new());
+    let mut frames = Frames::new(longest);
+    let mut messages = Vec::new();
     for part in parts {
         frames.push(part);
         while let Some(bytes) = frames.next_message()? {
@@ -463,7 +469,8 @@ proptest! {
         tail in any::<bool>(),
     ) {
         let seal = Seal::new("test");
-        let (first, last) = (seal.encode(&before), seal.encode(&message));
+        let first = seal.encode(&before);
+        let last = seal.encode(&message);
         let longest = first.len().max(last.len());
         // A length alone is enough: nothing of the message has to come in.
         let mut stream = frame(&first);

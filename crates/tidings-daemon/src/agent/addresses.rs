@@ -43,7 +43,8 @@ fn may_be_lost(served: [(&str, Option<SocketAddr>); 2]) -> Vec<(&str, SocketAddr
 
 /// What to say if this machine does not have the `address` of a `setting`.
 fn lost(setting: &str, address: SocketAddr) -> Option<String> {
-    let (ip, is_lost) = (address.ip(), has_address(address) == Some(false));
+    let ip = address.ip();
+    let is_lost = has_address(address) == Some(false);
     let all = if ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
     is_lost.then(|| {
         format!(
@@ -61,7 +62,8 @@ mod tests {
         for kept in ["127.0.0.1:8435", "[::1]:8435", "0.0.0.0:8435", "[::]:8435"] {
             assert_eq!(may_be_lost([("api", kept.parse().ok()), ("dns", None)]), [], "{kept}");
         }
-        let (api, dns) = (([127, 0, 0, 1], 8435).into(), ([192, 0, 2, 1], 53).into());
+        let api = ([127, 0, 0, 1], 8435).into();
+        let dns = ([192, 0, 2, 1], 53).into();
         assert_eq!(may_be_lost([("api", Some(api)), ("dns", Some(dns))]), [("dns", dns)]);
     }
 

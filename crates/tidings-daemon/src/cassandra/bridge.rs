@@ -273,7 +273,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_service_is_pending_until_its_instances_are_registered() {
-        let (here, service) = (local_node().await, Label::new(SERVICE).expect("a label"));
+        let here = local_node().await;
+        let service = Label::new(SERVICE).expect("a label");
         let mut services = here.services().await.expect("it runs");
         let instance = Instances::from([(Label::new("a").expect("a label"), Registration::new(NATIVE_PORT))]);
         for (instances, expected) in [(Instances::new(), Err(Unnamed::Unknown)), (instance, Ok(1))] {

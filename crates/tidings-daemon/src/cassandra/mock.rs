@@ -71,7 +71,7 @@ impl RunningNode {
     }
 
     /// The messages that the node has received so far.
-    pub(super) fn received(&self) -> Vec<Body> {
+    pub fn received(&self) -> Vec<Body> {
         self.received.lock().expect("no panic").clone()
     }
 }

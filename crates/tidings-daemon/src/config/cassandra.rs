@@ -37,7 +37,8 @@ impl Default for Cluster {
     /// That of an agent without one: there is nobody to ask.
     fn default() -> Self {
         let partitioner = "org.apache.cassandra.dht.Murmur3Partitioner".to_owned();
-        let (seeds, name) = (Vec::new(), "Test Cluster".to_owned());
+        let seeds = Vec::new();
+        let name = "Test Cluster".to_owned();
         Self { seeds, name, partitioner, listen: None, advertise: None, is_of_agent: true }
     }
 }

@@ -82,7 +82,8 @@ impl Settings {
         // The API comes last: with a certificate, its address may be https://.
         let (last, first): (Vec<_>, Vec<_>) = SETTINGS.iter().partition(|setting| setting.key == API);
         for setting in first.into_iter().chain(last) {
-            let (above, below) = (flags.given.get(setting.key), file.get(setting.key));
+            let above = flags.given.get(setting.key);
+            let below = file.get(setting.key);
             let above = with_own_variable(setting.key, above);
             let Some(given) = above.as_ref().or(below) else { continue };
             let is_shared = setting.key == API && given.from.is_variable(&setting.variable());

@@ -76,7 +76,9 @@ impl Place {
         let Self::Named { name, port } = self else { return };
         let is_interface = is_interface(&name) || !of_interface(&name, port).is_empty();
         let (every, patience) = if is_interface { (INTERFACE, 12) } else { (HOST, 1) };
-        let (usual, mut missing, mut said) = (node.address().is_ipv4(), 0_u32, Vec::new());
+        let usual = node.address().is_ipv4();
+        let mut missing = 0_u32;
+        let mut said = Vec::new();
         loop {
             sleep(every).await;
             let name = name.clone();

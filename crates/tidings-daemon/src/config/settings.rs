@@ -811,7 +811,8 @@ mod tests {
         let time = |time: &Duration| humantime::format_duration(*time).to_string();
         let times = |range: &RangeInclusive<Duration>| (time(range.start()), time(range.end()));
         let sizes = |range: &RangeInclusive<usize>| (show_size(*range.start()), show_size(*range.end()));
-        let (keys, bytes) = (Config::MAX_KEYS, Config::RUMOR_BYTES);
+        let keys = Config::MAX_KEYS;
+        let bytes = Config::RUMOR_BYTES;
         for (key, (least, most)) in [
             ("interval", times(&Config::INTERVAL)),
             ("fanout", (Config::FANOUT.start().to_string(), Config::FANOUT.end().to_string())),

@@ -69,7 +69,8 @@ impl Consul {
         let mut instance = Instance::read(body)?;
         let address = look_up(instance.host()).await;
         let _turn = self.turn.lock().await;
-        let (names, former) = (instance.labels(), self.names_of(instance.id()).ok());
+        let names = instance.labels();
+        let former = self.names_of(instance.id()).ok();
         let old = match &former {
             Some((service, id)) => self.registry.find(service, id).await.map(|known| known.own),
             None => None,

@@ -143,7 +143,9 @@ impl Consul {
 
     /// Spawns the task of a check. Its first probe or heartbeat is due after `delay`.
     fn task(self: &Arc<Self>, names: &Names, check: &Check, delay: Duration) -> JoinHandle<()> {
-        let (consul, names, check) = (Arc::downgrade(self), names.clone(), check.clone());
+        let consul = Arc::downgrade(self);
+        let names = names.clone();
+        let check = check.clone();
         if check.is_ttl() {
             tokio::spawn(expect(consul, names, check, delay))
         } else {
@@ -165,7 +167,9 @@ impl Consul {
                 return (Effect::Local, None);
             };
             if has_changed {
-                let (service, id, status) = (names.0.as_str(), names.1.as_str(), status.as_str());
+                let service = names.0.as_str();
+                let id = names.1.as_str();
+                let status = status.as_str();
                 tracing::info!(
                     service,
                     id,
@@ -204,7 +208,8 @@ impl Consul {
         if !known.is_some_and(|known| is_over(&known.own)) {
             return;
         }
-        let (service, id) = (names.0.as_str(), names.1.as_str());
+        let service = names.0.as_str();
+        let id = names.1.as_str();
         match self.deregister(&names).await {
             Ok(()) => tracing::warn!(
                 service,

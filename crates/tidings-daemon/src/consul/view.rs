@@ -70,7 +70,8 @@ impl View {
     pub(super) fn new(node: Node, datacenter: &str) -> Self {
         let directory = Directory::new(node.name().as_str(), datacenter, wall());
         let shared = Mutex::new(Shared { directory, waiting: BTreeMap::new() });
-        let (asked, met) = (watch::Sender::new(0), watch::Sender::new(0));
+        let asked = watch::Sender::new(0);
+        let met = watch::Sender::new(0);
         Self { node, shared, heard: watch::Sender::new(()), complete: OnceCell::new(), asked, met }
     }
 
@@ -126,7 +127,8 @@ impl View {
 
     /// Returns once a change that this agent has made to an instance of its own shows here.
     pub(super) async fn catch_up(&self, (service, id): &(Label, Label)) {
-        let (me, key) = (self.node.name().as_str(), Registration::key(service, id));
+        let me = self.node.name().as_str();
+        let key = Registration::key(service, id);
         let mut heard = self.heard.subscribe();
         let Ok(found) = self.node.get(me, key.as_str()).await else { return };
         let written = found.map(|found| found.version.0);
@@ -190,7 +192,8 @@ impl View {
 
     /// Looks which nodes there are, and which of them answer.
     async fn look(&self) -> Result<(), tidings::Error> {
-        let (members, silence) = (self.node.members().await?, self.node.silent().await?);
+        let members = self.node.members().await?;
+        let silence = self.node.silent().await?;
         let there = members.into_iter().filter(|member| member.standing != MemberState::Departed);
         let host = |member: tidings::Member| {
             let is_silent = !member.is_self && silence.excludes(&member.name);
@@ -222,7 +225,9 @@ fn hear(directory: &mut Directory, event: &Event, now: u64) {
 
 /// Reads all that the node knows, and tells `ready` that it is there. Then keeps the view current until the node stops.
 pub(super) async fn follow(consul: Arc<Consul>, ready: oneshot::Sender<()>) {
-    let (view, mut ready, mut asked) = (&consul.view, Some(ready), consul.view.asked.subscribe());
+    let view = &consul.view;
+    let mut ready = Some(ready);
+    let mut asked = consul.view.asked.subscribe();
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

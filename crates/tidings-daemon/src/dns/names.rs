@@ -93,7 +93,8 @@ impl Dns {
         let is_doubtful = named.iter().any(|instance| instance.is_doubtful);
         let mut records: Vec<Record> = Vec::new();
         for instance in named {
-            let (ip, port) = (instance.address.ip(), instance.address.port());
+            let ip = instance.address.ip();
+            let port = instance.address.port();
             let record = if kind == Rtype::SRV {
                 Record::Service { weight: instance.weight, port, ip }
             } else {

@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn reads_need_a_token_only_if_all_do() {
-        let (writes, all) = (access(TokenFor::Writes), access(TokenFor::All));
+        let writes = access(TokenFor::Writes);
+        let all = access(TokenFor::All);
         for (path, for_all) in [
             ("/v1/status", Some(Kind::NoToken)),
             ("/metrics", Some(Kind::NoToken)),

@@ -54,7 +54,8 @@ async fn check(State(desk): State<Arc<Desk>>, mut request: Request, next: Next) 
         request.headers_mut().insert(header::AUTHORIZATION, token);
     }
     let way = request.extensions().get().copied().unwrap_or(Way::Network);
-    let (method, path) = (request.method(), request.uri().path());
+    let method = request.method();
+    let path = request.uri().path();
     if way == Way::Network && desk.access().tls().is_some() {
         let text = "this agent serves HTTPS, and plain HTTP only to its own machine: ask https://";
         return (StatusCode::BAD_REQUEST, text).into_response();

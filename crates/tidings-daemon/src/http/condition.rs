@@ -116,7 +116,8 @@ mod tests {
     #[test]
     fn conditions_hold_as_the_standard_says() {
         let at = |version| (Generation(1), Version(version));
-        let (is, is_not) = (header::IF_MATCH, header::IF_NONE_MATCH);
+        let is = header::IF_MATCH;
+        let is_not = header::IF_NONE_MATCH;
         for (name, value, holds) in [
             (&is, "*", [false, true, true]),
             (&is, "\"1:1\"", [false, true, false]),

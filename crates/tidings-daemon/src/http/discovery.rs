@@ -106,10 +106,12 @@ fn of_instance(instance: &Instance) -> Group {
 
 /// The agents of all nodes that have not left, or only of those that are live.
 async fn agents(desk: &Desk, live: bool) -> Result<Vec<Group>, tidings::Error> {
-    let (members, about) = (desk.node.members().await?, desk.node.about().await?);
+    let members = desk.node.members().await?;
+    let about = desk.node.about().await?;
     let members = members.iter().filter(|member| member.standing != MemberState::Departed);
     let group = |member: &Member| {
-        let (about, is_live) = (about.get(&member.name)?, member.standing == MemberState::Live);
+        let about = about.get(&member.name)?;
+        let is_live = member.standing == MemberState::Live;
         let mut labels = BTreeMap::from([
             ("node".to_owned(), member.name.to_string()),
             ("live".to_owned(), is_live.to_string()),

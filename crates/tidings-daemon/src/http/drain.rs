@@ -44,7 +44,8 @@ pub(super) async fn drain(
     if wait > LONGEST_WAIT {
         return Err(bad("answers are waited for no longer than an hour".to_owned()));
     }
-    let (name, id) = (label(&name)?, label(&id)?);
+    let name = label(&name)?;
+    let id = label(&id)?;
     let begun = Instant::now();
     let Some(drained) = desk.registry.drain(&name, &id, wait).await? else {
         return Err(no_such_instance(&desk, &name, &id).await);

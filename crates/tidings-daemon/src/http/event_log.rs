@@ -19,14 +19,14 @@ use tokio::sync::watch;
 
 use crate::http::budget::Budget;
 use crate::http::event_log::frame::Frame;
-use crate::http::event_log::ring::{Entry, Read, Ring};
+use crate::http::event_log::ring::{Entry, Ring};
 use crate::http::event_log::snapshot::{SharedChunks, Snapshot, key_of};
 use crate::http::event_log::values::Values;
 use crate::http::problem::Problem;
 use crate::timeline::Timeline;
 
 /// The changes that a node notices, kept for readers. A task takes them in, so they can lag behind the node. Whatever
-/// answers from them has to [catch up](Self::catch_up) first.
+/// answers from them has to call `catch_up` first.
 pub struct News {
     pub(super) node: Node,
     /// The beginning of all ids of this run of the agent. The ids of other runs begin differently.

@@ -114,7 +114,9 @@ impl Reader {
         } else if let Some(event) = prelude.snapshot.next() {
             Some(Frame::event(&self.news.begun(), &EventBody::new(seq, &Event { at, ..event })))
         } else {
-            (self.seq, self.known, self.prelude) = (seq, seq, None);
+            self.seq = seq;
+            self.known = seq;
+            self.prelude = None;
             let synced = EventBody::synced(seq, at, self.news.node.name().as_str(), generation);
             Some(Frame::event(&self.news.id(seq), &synced))
         }

@@ -41,7 +41,8 @@ impl ExchangeBody {
 
 /// Answers the route.
 pub(super) async fn last(State(desk): State<Arc<Desk>>) -> Result<Json<Vec<ExchangeBody>>, Problem> {
-    let (exchanges, members) = (desk.node.exchanges().await?, desk.node.members().await?);
+    let exchanges = desk.node.exchanges().await?;
+    let members = desk.node.members().await?;
     let names = members.into_iter().map(|member| (member.address, member.name.to_string())).collect();
     let name = desk.node.name().as_str();
     Ok(Json(exchanges.iter().map(|exchange| ExchangeBody::new(name, exchange, &names)).collect()))

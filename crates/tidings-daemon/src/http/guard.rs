@@ -26,7 +26,8 @@ const NODE: HeaderName = HeaderName::from_static("tidings-node");
 /// Lets a request pass, or answers why it may not.
 pub(crate) async fn check(State(desk): State<Arc<Desk>>, request: Request, next: Next) -> Response {
     let way = request.extensions().get().copied().unwrap_or(Way::Network);
-    let (method, path) = (request.method(), request.uri().path());
+    let method = request.method();
+    let path = request.uri().path();
     let admitted = admit(&request, way, &desk.hosts, method.is_safe())
         .and_then(|()| desk.access().admit(way, method, path, request.headers()));
     let mut response = match admitted {
@@ -51,7 +52,8 @@ pub(super) fn admit<B>(
     if way == Way::Socket {
         return Ok(());
     }
-    let (uri, headers) = (request.uri(), request.headers());
+    let uri = request.uri();
+    let headers = request.headers();
     let host = host(uri, headers, request.version())?;
     let is_open = way == Way::Tls || is_open(uri.path());
     if let Some(host) = host.as_ref().filter(|host| !is_open && !is_ours(host.host(), names)) {

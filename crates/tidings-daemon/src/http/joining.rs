@@ -11,7 +11,9 @@ use crate::http::state::Desk;
 /// Waits until the node has joined its cluster, and logs that. Until then it logs why the node has not: soon after the start,
 /// and then ever more rarely.
 pub(crate) async fn report(desk: Arc<Desk>) {
-    let (begun, mut pause, mut due) = (Instant::now(), Duration::from_millis(50), Duration::from_secs(5));
+    let begun = Instant::now();
+    let mut pause = Duration::from_millis(50);
+    let mut due = Duration::from_secs(5);
     loop {
         let Ok(status) = desk.node.status().await else { return };
         if status.joined {

@@ -81,7 +81,8 @@ pub(super) async fn remove(
 }
 
 async fn holders(desk: &Desk) -> Result<Vec<HolderBody>, Problem> {
-    let (members, mut about) = (desk.node.members().await?, desk.node.about().await?);
+    let members = desk.node.members().await?;
+    let mut about = desk.node.about().await?;
     let since = about.get(desk.node.name()).map(|own| own.keys_since);
     let holder = |Member { name, standing, .. }: Member| {
         let about = about.remove(&name).unwrap_or_default();

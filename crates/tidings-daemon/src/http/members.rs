@@ -64,15 +64,19 @@ pub(super) async fn remove(
 impl Desk {
     /// The nodes that are not forgotten, with all that this agent knows of them.
     async fn known_members(&self) -> Result<Vec<MemberBody>, tidings::Error> {
-        let (known, silence) = (self.node.members().await?, self.node.silent().await?);
-        let (about, contacts) = (self.node.about().await?, self.node.contacts().await?);
+        let known = self.node.members().await?;
+        let silence = self.node.silent().await?;
+        let about = self.node.about().await?;
+        let contacts = self.node.contacts().await?;
         let timeline = self.news.timeline().await;
         let mut ring: Vec<_> = known.iter().map(|member| member.name.id()).collect();
         ring.sort_unstable();
         let body = |member: &tidings::Member| {
-            let (name, about) = (&member.name, about.get(&member.name));
+            let name = &member.name;
+            let about = about.get(&member.name);
             let body = MemberBody::new(member, &silence);
-            let (contact, is_suspected) = (contacts.get(name), body.is_suspected());
+            let contact = contacts.get(name);
+            let is_suspected = body.is_suspected();
             let suspected_for = contact.and_then(|contact| contact.suspected_for);
             let own_api = self.api.address.filter(|_| member.is_self);
             MemberBody {

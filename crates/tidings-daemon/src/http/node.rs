@@ -18,7 +18,8 @@ use crate::http::unanswered;
 pub(super) async fn status(State(desk): State<Arc<Desk>>) -> Result<Json<StatusBody>, Problem> {
     let mut notes = desk.access().notes(&desk.api);
     notes.extend(unread_log());
-    let (mut status, members) = (desk.node.status().await?, desk.node.members().await?);
+    let mut status = desk.node.status().await?;
+    let members = desk.node.members().await?;
     status.disk = desk.registry.disk_health(status.disk);
     let from = desk.seeds_from.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let seeds = desk.node.seeds().await?.into_iter().map(|seed| SeedBody::new(seed, from.as_deref()));

@@ -159,7 +159,8 @@ impl Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let (retry_after, challenge) = (self.retry_after, self.kind.challenge());
+        let retry_after = self.retry_after;
+        let challenge = self.kind.challenge();
         let (status, body) = self.into_body();
         let mut response = (status, Json(body)).into_response();
         let json = HeaderValue::from_static("application/problem+json");

@@ -96,7 +96,8 @@ impl Room {
 
     /// Takes a place. If there is none, the connection that waits longest for a request ends.
     pub(crate) fn enter(self: &Arc<Self>) -> Arc<Place> {
-        let (mut taken, ended) = (self.lock(), Arc::new(Notify::new()));
+        let mut taken = self.lock();
+        let ended = Arc::new(Notify::new());
         if taken.used() >= self.most {
             taken.end_longest_idle();
         }
@@ -221,7 +222,8 @@ mod tests {
     #[test]
     fn the_longest_idle_connection_gives_way() {
         let room = Room::new(2);
-        let (first, second) = (room.enter(), room.enter());
+        let first = room.enter();
+        let second = room.enter();
         drop(first.answer());
         let _third = room.enter();
         assert!(has_ended(&second) && !has_ended(&first), "the first one had a request since");

@@ -73,6 +73,12 @@ pub struct Connections {
     resources: Resources,
 }
 
+impl Default for Connections {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Connections {
     /// None yet.
     pub fn new() -> Self {
@@ -126,8 +132,11 @@ pub(super) async fn take(
         match listeners.accept().await {
             Ok(connection) => {
                 room.make_way().await;
-                let (server, tls) = (server.clone(), tls());
-                let (watcher, ended, place) = (open.watcher(), going_on.subscribe(), room.enter());
+                let server = server.clone();
+                let tls = tls();
+                let watcher = open.watcher();
+                let ended = going_on.subscribe();
+                let place = room.enter();
                 tokio::spawn(async move {
                     let answers = server.answer(connection, tls, watcher, ended, &place);
                     tokio::select! {

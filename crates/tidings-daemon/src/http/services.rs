@@ -243,7 +243,8 @@ pub(super) async fn one(
     if id == PICK {
         return pick(&desk, &label(&name)?, &Asked::read(&uri)?).await;
     }
-    let (name, id) = (label(&name)?, label(&id)?);
+    let name = label(&name)?;
+    let id = label(&id)?;
     let Some(known) = desk.registry.find(&name, &id).await else {
         return Err(no_such_instance(&desk, &name, &id).await);
     };
@@ -271,7 +272,8 @@ pub(super) async fn register(
     Path((name, id)): Path<(String, String)>,
     body: Body,
 ) -> Result<Json<InstanceBody>, Problem> {
-    let (name, id) = (label(&name)?, label(&id)?);
+    let name = label(&name)?;
+    let id = label(&id)?;
     if id.as_str() == PICK {
         let fact = format!("{PICK:?} can't be the ID of an instance: it stands for a choice");
         return Err(Wrong::new(fact, "give the instance another ID").into());
@@ -306,7 +308,8 @@ pub(super) async fn deregister(
     State(desk): State<Arc<Desk>>,
     Path((name, id)): Path<(String, String)>,
 ) -> Result<Json<InstanceName>, Problem> {
-    let (name, id) = (label(&name)?, label(&id)?);
+    let name = label(&name)?;
+    let id = label(&id)?;
     let was_there = desk.registry.deregister(&name, &id).await?;
     if was_there { Ok(desk.name_of(&name, &id)) } else { Err(no_such_instance(&desk, &name, &id).await) }
 }
@@ -317,7 +320,8 @@ pub(super) async fn maintain(
     Path((name, id)): Path<(String, String)>,
     body: Body,
 ) -> Result<Json<InstanceBody>, Problem> {
-    let (name, id) = (label(&name)?, label(&id)?);
+    let name = label(&name)?;
+    let id = label(&id)?;
     let is_on = match read(body).await?.trim().to_ascii_lowercase().as_str() {
         "on" | "true" => true,
         "off" | "false" => false,
@@ -335,7 +339,8 @@ pub(super) async fn load(
     Path((name, id)): Path<(String, String)>,
     body: Body,
 ) -> Result<Json<InstanceName>, Problem> {
-    let (name, id) = (label(&name)?, label(&id)?);
+    let name = label(&name)?;
+    let id = label(&id)?;
     let text = read(body).await?;
     let requests = text.trim().parse().map_err(|_| {
         let fact = format!("a load can't be {:?}", text.trim());
@@ -350,7 +355,8 @@ pub(super) async fn load(
 
 /// `GET /v1/route/{key}`: the owners of a key, the first owner first.
 pub(super) async fn route(State(desk): State<Arc<Desk>>, uri: Uri) -> Result<Json<Vec<PlaceBody>>, Problem> {
-    let (key, asked) = (rest_of(uri.path(), "/v1/route/")?, Asked::read(&uri)?);
+    let key = rest_of(uri.path(), "/v1/route/")?;
+    let asked = Asked::read(&uri)?;
     let most = asked.most.unwrap_or(OWNERS);
     // Before it has joined, a node would name itself for each key.
     let known = desk.directory().await?;
@@ -362,7 +368,8 @@ pub(super) async fn route(State(desk): State<Arc<Desk>>, uri: Uri) -> Result<Jso
         let ring = Ring::of_instances(wanted);
         return Ok(Json(ring.owners(&key, most).into_iter().map(PlaceBody::from).collect()));
     }
-    let (ring, members) = (desk.node.ring().await?, desk.node.members().await?);
+    let ring = desk.node.ring().await?;
+    let members = desk.node.members().await?;
     let place = |name: &tidings::NodeName| {
         let member = members.iter().find(|member| member.name == *name)?;
         Some(PlaceBody { name: name.to_string(), id: None, address: member.address })
@@ -384,7 +391,9 @@ impl Desk {
     }
 
     fn name_of(&self, service: &Label, id: &Label) -> Json<InstanceName> {
-        let (service, id, node) = (service.to_string(), id.to_string(), self.node.name().to_string());
+        let service = service.to_string();
+        let id = id.to_string();
+        let node = self.node.name().to_string();
         Json(InstanceName { service, id, node })
     }
 
@@ -402,13 +411,15 @@ impl Desk {
             body.check = Some(without_passwords(&check.to_string()));
             body.remove_after = remove_after.as_ref().and_then(span);
             if !matches!(check, Check::Heartbeat(_)) {
-                (body.every, body.timeout) = (span(every), span(limit));
+                body.every = span(every);
+                body.timeout = span(limit);
             }
         }
         body.error = known.error.as_deref().map(without_passwords);
         let node = self.node.address().ip();
         if told.address.ip().is_loopback() && !node.is_loopback() {
-            let (ip, port) = (told.address.ip(), told.address.port());
+            let ip = told.address.ip();
+            let port = told.address.port();
             body.warning = Some(format!(
                 "other machines look for it at {ip}, and find themselves: give the address as :{port}, which stands for {node}"
             ));

@@ -87,7 +87,8 @@ impl Desk {
             seeds_from,
             gossip_settings,
         } = service;
-        let (seats, leaving) = (Arc::new(Semaphore::new(readers)), watch::Sender::new(false));
+        let seats = Arc::new(Semaphore::new(readers));
+        let leaving = watch::Sender::new(false);
         let begun = Instant::now();
         if let Some(from) = alone_after.and_then(|span| begun.checked_add(span)) {
             catalog.set_ready_alone(from);

@@ -46,7 +46,8 @@ impl Target {
     /// Reads the part of the path after `/v1/kv/`.
     fn parse(path: &str) -> Result<Self, Problem> {
         let (owner, key) = path.split_once('/').unwrap_or((path, ""));
-        let (owner, key) = (decode(owner)?, decode(key)?);
+        let owner = decode(owner)?;
+        let key = decode(key)?;
         if key.is_empty() {
             let fix = "give a key of 1 to 256 bytes";
             return Err(Problem::new(Kind::BadKey, "the key is empty", fix));

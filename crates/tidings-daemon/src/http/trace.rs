@@ -85,9 +85,11 @@ pub(super) async fn trace(
         Request { lifetime, expected, ..Request::new(name, Some(Value::from(body))) }
     };
     let trace = desk.node.trace(request, wait).await?;
-    let (pace, others) = (desk.pace, trace.silent.len() + trace.older.len());
+    let pace = desk.pace;
+    let others = trace.silent.len() + trace.older.len();
     let errors: Vec<_> = trace.arrivals.iter().skip(1).map(|arrival| arrival.error).collect();
-    let (nodes, link) = (trace.arrivals.len() + others, median(errors));
+    let nodes = trace.arrivals.len() + others;
+    let link = median(errors);
     let reckon = move || expected_of(nodes, link, pace);
     let expected = tokio::task::spawn_blocking(reckon).await.unwrap_or_default();
     Ok(Json(body_of(desk.node.name(), key, &trace, link, expected)))

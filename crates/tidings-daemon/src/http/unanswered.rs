@@ -19,8 +19,10 @@ const KEPT: Duration = Duration::from_secs(30);
 /// The live nodes that others reach, and whose last answers to this one did not arrive. The node notes its exchanges only while
 /// somebody asks for them, as this does.
 pub(super) async fn by(desk: &Desk, members: &[Member]) -> Result<Vec<UnansweredBody>, tidings::Error> {
-    let (exchanges, interval) = (desk.node.exchanges().await?, desk.pace.interval);
-    let (contacts, timeline) = (desk.node.contacts().await?, desk.news.timeline().await);
+    let exchanges = desk.node.exchanges().await?;
+    let interval = desk.pace.interval;
+    let contacts = desk.node.contacts().await?;
+    let timeline = desk.news.timeline().await;
     let is_heard = |member: &&Member| {
         let contact = contacts.get(&member.name);
         member.standing == MemberState::Live

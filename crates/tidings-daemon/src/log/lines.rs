@@ -72,7 +72,8 @@ impl Lines {
             .wait_while(self.lock(), |waiting| waiting.text.is_empty())
             .unwrap_or_else(PoisonError::into_inner);
         waiting.is_writing = true;
-        let (text, untold) = (take(&mut waiting.text), take(&mut waiting.untold));
+        let text = take(&mut waiting.text);
+        let untold = take(&mut waiting.untold);
         drop(waiting);
         if untold > 0 {
             // There is room again. This line comes behind those that were there before the loss.
@@ -137,7 +138,8 @@ mod tests {
 
     /// Lines with their writer, and what is read of them.
     fn piped() -> (Arc<Lines>, Receiver<String>) {
-        let (lines, (sender, reader)) = (Arc::new(Lines::new()), sync_channel(0));
+        let lines = Arc::new(Lines::new());
+        let (sender, reader) = sync_channel(0);
         let writer = Arc::clone(&lines);
         thread::spawn(move || {
             writer.write(Pipe(sender), |lost| writer.add(format!("{lost} lost\n").as_bytes()));

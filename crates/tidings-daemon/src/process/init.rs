@@ -45,7 +45,8 @@ async fn attend(agent: &Child) -> io::Result<ExitCode> {
     let agent = Pid::from_raw(agent.id().cast_signed()).ok_or(Errno::SRCH)?;
     let (pass, mut passed) = mpsc::channel(PASSED.len());
     for (kind, number) in PASSED {
-        let (mut taken, pass) = (signal(kind)?, pass.clone());
+        let mut taken = signal(kind)?;
+        let pass = pass.clone();
         tokio::spawn(async move { while taken.recv().await.is_some() && pass.send(number).await.is_ok() {} });
     }
     let mut ended = signal(SignalKind::child())?;

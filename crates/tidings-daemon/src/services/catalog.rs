@@ -58,8 +58,10 @@ const BALANCERS: usize = 1_000;
 
 impl Catalog {
     pub fn new(node: Node) -> Arc<Self> {
-        let (services, balancers) = (tokio::sync::Mutex::default(), tokio::sync::Mutex::default());
-        let (changes, is_followed) = (watch::Sender::new(()), Mutex::new(false));
+        let services = tokio::sync::Mutex::default();
+        let balancers = tokio::sync::Mutex::default();
+        let changes = watch::Sender::new(());
+        let is_followed = Mutex::new(false);
         let ready_alone = OnceLock::new();
         Arc::new(Self { node, ready_alone, services, changes, is_followed, balancers })
     }

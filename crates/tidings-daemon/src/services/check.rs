@@ -271,12 +271,14 @@ pub(crate) async fn watch_for(span: Duration) {
 
 async fn watch_by(span: Duration, wall: impl Fn() -> SystemTime) {
     let step = (span / 16).clamp(Duration::from_millis(50), Duration::from_secs(1));
-    let (mut last, mut shown) = (Instant::now(), wall());
+    let mut last = Instant::now();
+    let mut shown = wall();
     let mut until = last + span;
     loop {
         let next = until.min(last + step);
         sleep_until(next).await;
-        let (now, shows) = (Instant::now(), wall());
+        let now = Instant::now();
+        let shows = wall();
         // Only the wall clock goes on while the machine sleeps. If somebody sets it, the span begins anew for nothing.
         let slept = shows.duration_since(shown).unwrap_or_default().saturating_sub(now - last);
         if now > next + ASLEEP || slept > ASLEEP {
@@ -284,7 +286,8 @@ async fn watch_by(span: Duration, wall: impl Fn() -> SystemTime) {
         } else if now >= until {
             return;
         }
-        (last, shown) = (now, shows);
+        last = now;
+        shown = shows;
     }
 }
 
@@ -359,7 +362,8 @@ mod tests {
     /// Time passes on its own here, in one leap at the end of each pause, unless the test says how.
     #[tokio::test(start_paused = true)]
     async fn a_span_in_which_the_agent_stood_still_begins_anew() {
-        let (begun, span) = (Instant::now(), Duration::from_secs(15));
+        let begun = Instant::now();
+        let span = Duration::from_secs(15);
         let watched = tokio::spawn(watch_for(span));
         tokio::time::sleep(Duration::from_secs(10)).await;
         tokio::time::advance(Duration::from_secs(25)).await;
@@ -373,7 +377,9 @@ mod tests {
     /// The machine sleeps for an hour after ten seconds, and no clock but that on the wall shows it.
     #[tokio::test(start_paused = true)]
     async fn a_span_in_which_the_machine_slept_begins_anew() {
-        let (begun, span, hour) = (Instant::now(), Duration::from_secs(15), Duration::from_secs(3_600));
+        let begun = Instant::now();
+        let span = Duration::from_secs(15);
+        let hour = Duration::from_secs(3_600);
         let slept = || if begun.elapsed() > Duration::from_secs(10) { hour } else { Duration::ZERO };
         watch_by(span, || SystemTime::UNIX_EPOCH + begun.elapsed() + slept()).await;
         let watched = begun.elapsed();

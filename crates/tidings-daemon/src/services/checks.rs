@@ -102,7 +102,8 @@ impl Checks {
         };
         let own = own(registry, service.as_str()).await;
         let check = |one: &&Instance| {
-            let (name, id) = (one.node.as_str(), one.id.as_str());
+            let name = one.node.as_str();
+            let id = one.id.as_str();
             let of_node = if one.node == *me { Some(&own) } else { asked.checks.get(name) };
             match of_node {
                 _ if one.checked == Some(false) => CheckBody::of_state(NONE),

@@ -85,7 +85,8 @@ fn listeners(table: &str) -> io::Result<Vec<(SocketAddr, u64)>> {
 fn read(line: &str) -> Option<(SocketAddr, u64)> {
     let mut words = line.split_ascii_whitespace().skip(1);
     let (address, port) = words.next()?.split_once(':')?;
-    let (_, state) = (words.next()?, words.next()?);
+    let _ = words.next()?;
+    let state = words.next()?;
     if state != "0A" {
         return None;
     }

@@ -87,7 +87,8 @@ impl Registry {
             results.record(&result, Some(took));
             results.take_word(result);
         }
-        let (service, id) = (own.service.as_str(), own.id.as_str());
+        let service = own.service.as_str();
+        let id = own.id.as_str();
         tracing::info!(service, id, "an instance that was drained has ended, and is back");
         let told = self.tell(service, id, &own.told(&results)).await;
         let delay = (!own.has_heartbeat()).then(|| own.delay_after(&results));
@@ -143,7 +144,8 @@ impl Entry {
         let has_ended = may_end && fails && self.own.drained.take().is_some();
         if has_ended || result.is_ok() && self.own.return_if_restarted() {
             // It is back with the first check that passes, as after a start.
-            (self.drained_since, self.results) = (None, Results::default());
+            self.drained_since = None;
+            self.results = Results::default();
             take(&mut self.results, result);
         }
         (is_news, self.own.drained != before)

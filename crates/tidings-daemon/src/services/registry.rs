@@ -32,9 +32,11 @@ use crate::services::wanted::{Own, Source};
 
 mod of_consul;
 mod restore;
+#[cfg(feature = "consul")]
+mod revise;
 
 #[cfg(feature = "consul")]
-pub(crate) use of_consul::Effect;
+pub(crate) use revise::Effect;
 
 /// The instances of this agent's node.
 #[derive(Debug)]
@@ -116,7 +118,8 @@ impl Own {
         let is_checked_to_fail = self.checked.is_some() && health == Health::Failing;
         let reason = is_checked_to_fail.then(|| results.reason().chars().filter(|c| !c.is_control()));
         let mut told = self.registration.clone();
-        (told.health, told.reason) = (health, reason.map(|reason| reason.take(REASON).collect()));
+        told.health = health;
+        told.reason = reason.map(|reason| reason.take(REASON).collect());
         told.checked = Some(self.checked.is_some());
         told
     }
@@ -329,7 +332,8 @@ impl Registry {
         if !entries.get(&names).is_some_and(Entry::is_over) {
             return;
         }
-        let (service, id) = (names.0.as_str(), names.1.as_str());
+        let service = names.0.as_str();
+        let id = names.1.as_str();
         // If the node can't say it now, the next check is followed by another attempt.
         if self.node.deregister(service, id).await.is_ok() {
             tracing::warn!(service, id, "an instance is deregistered, since it failed for as long as it may");
@@ -357,7 +361,9 @@ impl Registry {
         let mut own = Own { drained: None, ..entry.own.clone() };
         own.set_maintenance(is_on);
         self.tell(&names.0, &names.1, &own.told(&entry.results)).await?;
-        (entry.own, entry.drained_since, entry.untold) = (own, None, None);
+        entry.own = own;
+        entry.drained_since = None;
+        entry.untold = None;
         let known = entry.known();
         let saved = self.save(&entries, &names);
         self.report(&entries).await;
@@ -452,7 +458,8 @@ impl Registry {
         let was_blind = entry.results.blind().is_some();
         let (is_news, has_drain_changed) = entry.take(result, (!is_missed_heartbeat).then_some(took));
         let pause = entry.own.delay_after(&entry.results);
-        let (service, id) = (names.0.as_str(), names.1.as_str());
+        let service = names.0.as_str();
+        let id = names.1.as_str();
         if is_news {
             match entry.results.fault() {
                 None => tracing::info!(service, id, "an instance passes its check"),

@@ -12,7 +12,8 @@ const NAMED: usize = 5;
 impl Entry {
     /// Whether nothing can be wrong. Each registration looks at all instances, so this comes first.
     fn is_well(&self) -> bool {
-        let (own, results) = (&self.own, &self.results);
+        let own = &self.own;
+        let results = &self.results;
         let passes = match &own.consul {
             Some(_) => own.trouble_of_consul().is_none(),
             None if own.checked.is_some() => results.is_passing() && results.fault().is_none(),
@@ -23,7 +24,8 @@ impl Entry {
 
     /// What is wrong with the instance, or with what others know of it.
     fn troubles(&self) -> impl Iterator<Item = String> {
-        let (name, results) = (format!("{} {}", self.own.service, self.own.id), &self.results);
+        let name = format!("{} {}", self.own.service, self.own.id);
+        let results = &self.results;
         let health = self.own.told(results).health;
         let blind = results.blind().map(|fault| {
             format!("{name} can't be checked ({fault}), and stays {health}: check the limits and the network of this machine")

@@ -185,7 +185,8 @@ impl Changes {
 
     /// Keeps a change of a node or an instance that is known. Returns when those happened that there is no more room for.
     fn keep(&mut self, change: Change) -> Vec<WallClock> {
-        let (mut dropped, number) = (Vec::new(), self.next);
+        let mut dropped = Vec::new();
+        let number = self.next;
         self.next += 1;
         let known = self.known.get_mut(&change.subject).expect("it was set just now");
         known.kept.push_back(number);
@@ -227,7 +228,9 @@ impl Changes {
         match self.known.get_mut(subject) {
             Some(known) => {
                 let since = if known.state.goes_on_in(state) { known.since } else { since };
-                (known.state, known.since, known.is_saved) = (state, since, false);
+                known.state = state;
+                known.since = since;
+                known.is_saved = false;
             }
             None => {
                 let known = Known { state, since, is_saved: false, kept: VecDeque::new() };
@@ -361,8 +364,10 @@ impl Change {
     }
 
     pub(super) fn body(&self) -> ChangedBody {
-        let (at, node) = (time_of(self.at), self.subject.node.to_string());
-        let (now, was) = (Some(self.state.as_str().to_owned()), self.was.map(|was| was.as_str().to_owned()));
+        let at = time_of(self.at);
+        let node = self.subject.node.to_string();
+        let now = Some(self.state.as_str().to_owned());
+        let was = self.was.map(|was| was.as_str().to_owned());
         let labels = self.subject.key.as_ref().and_then(|key| Registration::labels(key.as_str()));
         let Some((service, id)) = labels else {
             let evidence = self.evidence.as_deref().cloned().unwrap_or_default();

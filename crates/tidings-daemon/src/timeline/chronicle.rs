@@ -111,7 +111,8 @@ impl Chronicle {
     /// Whether the log takes another line in this second. If not, the change is counted.
     fn has_room(&mut self, now: Instant) -> bool {
         if self.begun.is_none_or(|begun| now - begun >= SECOND) {
-            (self.begun, self.lines) = (Some(now), 0);
+            self.begun = Some(now);
+            self.lines = 0;
         }
         self.lines += 1;
         let has_room = self.lines <= LINES;
@@ -134,7 +135,8 @@ mod tests {
 
     #[test]
     fn ten_changes_a_second_have_a_line_and_the_others_are_counted() {
-        let (mut chronicle, begun) = (Chronicle::default(), Instant::now());
+        let mut chronicle = Chronicle::default();
+        let begun = Instant::now();
         let mut lines = |at: Duration| (0..25).filter(|_| chronicle.has_room(begun + at)).count();
         assert_eq!([lines(Duration::ZERO), lines(SECOND / 2), lines(SECOND)], [10, 0, 10]);
         assert_eq!(chronicle.untold, 55);

@@ -51,7 +51,8 @@ struct Span {
 impl Counts {
     pub(super) fn new() -> Self {
         let row = |every, most| Row { every, most, spans: VecDeque::new() };
-        let (fine, coarse) = (row(FINE, FINE_KEPT), row(COARSE, COARSE_KEPT));
+        let fine = row(FINE, FINE_KEPT);
+        let coarse = row(COARSE, COARSE_KEPT);
         Self { began: Instant::now(), health: Health::default(), fine, coarse }
     }
 

@@ -16,7 +16,8 @@ pub(super) async fn gather(
 ) -> Option<Box<EvidenceBody>> {
     if let EventKind::Unreachable { phi, cause } = kind {
         let against = against(node, name).await;
-        let (cause, phi) = (Some(cause.to_string()), Some(thousandths(*phi)));
+        let cause = Some(cause.to_string());
+        let phi = Some(thousandths(*phi));
         return Some(Box::new(EvidenceBody { cause, phi, ..against }));
     }
     // Of a node that was not gone, the node need not be asked who had contact with it.

@@ -118,7 +118,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nothing_wakes_the_search_while_all_answer() {
         let (ann, timeline, _bob) = cluster(&Network::new()).await;
-        let (mut search, mut polls) = (pin!(timeline.look_for_suspected(ann)), 0);
+        let mut search = pin!(timeline.look_for_suspected(ann));
+        let mut polls = 0;
         let counted = poll_fn(|context| {
             polls += 1;
             search.as_mut().poll(context)

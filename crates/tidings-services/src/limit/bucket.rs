@@ -27,7 +27,8 @@ impl Bucket {
 
     pub(super) fn set(&mut self, rate: f64, depth: f64, now: Moment) {
         self.fill(now);
-        (self.rate, self.depth) = (rate, depth.max(1.0));
+        self.rate = rate;
+        self.depth = depth.max(1.0);
     }
 
     /// Admits a request that counts as `n`, or says when there may be room. A request larger than the bucket needs a full

@@ -36,7 +36,9 @@ const CHANCE: f64 = 3.0;
 
 impl Demand {
     pub(super) fn new(now: Moment) -> Self {
-        let (came, means, estimate) = ([0.0; 2], [Mean::default(); SPANS.len()], [0.0; 2]);
+        let came = [0.0; 2];
+        let means = [Mean::default(); SPANS.len()];
+        let estimate = [0.0; 2];
         Self { came, at: now, means, estimate, last: now }
     }
 
@@ -61,7 +63,8 @@ impl Demand {
             let seconds = passed.as_secs_f64();
             let came = self.came.map(|came| came / seconds);
             self.means.iter_mut().zip(SPANS).for_each(|(mean, span)| mean.add(came, seconds, span));
-            (self.came, self.at) = ([0.0; 2], now);
+            self.came = [0.0; 2];
+            self.at = now;
             if let Some(place) = (0..SPANS.len()).find(|place| self.means[*place].differs(self.estimate)) {
                 self.estimate = self.means[place].came;
                 // The longer means have much of what was before. They begin anew.
@@ -94,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_jump_is_noticed_and_chance_is_not() {
-        let (mut now, mut demand) = (Moment::default(), Demand::new(Moment::default()));
+        let mut now = Moment::default();
+        let mut demand = Demand::new(Moment::default());
         let mut rng = tidings_core::Rng::new(1);
         let mut run = |rate: usize, millis: u64| {
             let mut changes = 0;

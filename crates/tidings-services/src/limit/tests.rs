@@ -85,7 +85,8 @@ impl World {
     /// Takes the news that have arrived. Those that a cut stops arrive after it, if nothing newer has.
     fn deliver(&mut self, is_cut: bool) {
         let is_far = |one: usize, other: usize| is_cut && (one < NODES / 2) != (other < NODES / 2);
-        let (now, all) = (self.now, std::mem::take(&mut self.news));
+        let now = self.now;
+        let all = std::mem::take(&mut self.news);
         for (at, to, of, ledger) in all {
             if at > now || is_far(to, of) {
                 self.news.push((at, to, of, ledger));
@@ -129,7 +130,9 @@ fn is_steady(pattern: Pattern, second: usize) -> bool {
 
 fn run(pattern: Pattern, weather: &Weather, seconds: usize, seed: u64) -> Outcome {
     let mut world = World::new(seed);
-    let (mut admitted, mut possible, mut came) = (Vec::new(), Vec::new(), [0_u32; NODES]);
+    let mut admitted = Vec::new();
+    let mut possible = Vec::new();
+    let mut came = [0_u32; NODES];
     if weather.is_fixed {
         world.quotas = (0..NODES as u64).map(|node| Quota::new(LIMIT / 8.0, node, true, world.now)).collect();
     }
@@ -167,7 +170,9 @@ fn run(pattern: Pattern, weather: &Weather, seconds: usize, seed: u64) -> Outcom
                 nodes.filter(|node| is_up(*node)).map(|node| world.quotas[node].share()).sum()
             };
             let could = |nodes: Range<usize>, most: f64| most.min(came[nodes].iter().sum::<u32>().into());
-            let (left, right, lost) = (0..NODES / 2, NODES / 2..NODES, weather.crash.map(|(node, _)| node));
+            let left = 0..NODES / 2;
+            let right = NODES / 2..NODES;
+            let lost = weather.crash.map(|(node, _)| node);
             let lost = lost.filter(|node| !is_up(*node)).map_or(0.0, |node| world.quotas[node].share());
             possible.push(if weather.cut.contains(&second) {
                 could(left.clone(), holds(left)) + could(right.clone(), holds(right))
@@ -295,7 +300,8 @@ fn new_among(nodes: usize, seed: u64) -> Quota {
 #[test]
 fn a_claim_is_used_only_once_it_is_confirmed_or_a_second_old() {
     for is_confirmed in [true, false] {
-        let (mut quota, mut now) = (new_among(10, 1), Moment::default());
+        let mut quota = new_among(10, 1);
+        let mut now = Moment::default();
         let told = overload(&mut quota, &[], &mut now, 900).unwrap();
         assert_eq!((told.ledger.start, quota.share(), quota.has_unconfirmed_claim()), (LIMIT, 50.0, true));
         if is_confirmed {
@@ -308,8 +314,10 @@ fn a_claim_is_used_only_once_it_is_confirmed_or_a_second_old() {
 
 #[test]
 fn of_two_conflicting_claims_the_later_one_gives_way() {
-    let (mut first, mut second) = (new_among(10, 1), new_among(10, 2));
-    let (mut first_now, mut second_now) = (Moment::default(), Moment::default());
+    let mut first = new_among(10, 1);
+    let mut second = new_among(10, 2);
+    let mut first_now = Moment::default();
+    let mut second_now = Moment::default();
     let first_told = overload(&mut first, &[], &mut first_now, 300).unwrap();
     overload(&mut second, &[], &mut second_now, 300);
     first.confirm_claim();
@@ -343,7 +351,8 @@ fn a_provisional_share_is_not_given_away_before_conflicts_can_show() {
 
 #[test]
 fn a_part_taken_after_a_second_gives_way_to_a_claim_that_was_on_its_way() {
-    let (mut idle, began) = (new_among(10, 1), Moment::default());
+    let mut idle = new_among(10, 1);
+    let began = Moment::default();
     idle.update(&[], None, began);
     idle.update(&[], None, began + FREE);
     assert_eq!(idle.share(), LIMIT);

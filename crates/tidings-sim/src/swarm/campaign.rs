@@ -140,7 +140,8 @@ impl Campaign {
     /// Runs all seeds of this part. `progress` is called with the number of finished seeds, from any thread.
     #[must_use]
     pub fn run(&self, progress: &(dyn Fn(u64) + Sync)) -> Report {
-        let (next, done) = (AtomicU64::new(0), AtomicU64::new(0));
+        let next = AtomicU64::new(0);
+        let done = AtomicU64::new(0);
         let results = Mutex::new(Results::default());
         let work = || {
             while let Some(seed) = self.seed(next.fetch_add(1, Ordering::Relaxed)) {

@@ -181,7 +181,8 @@ impl<'a> Draw<'a> {
     }
 
     pub(super) fn for_a_while(&mut self, action: Action) {
-        let (at, lasts) = (self.moment(), self.intervals(1, 40));
+        let at = self.moment();
+        let lasts = self.intervals(1, 40);
         self.at(at, Some(lasts), action);
     }
 
@@ -189,7 +190,8 @@ impl<'a> Draw<'a> {
         let count = self.number(5, 50);
         let are_large = self.one_in(4);
         for _ in 0..count {
-            let (node, key) = (self.node(), format!("k{}", self.rng.below(6)));
+            let node = self.node();
+            let key = format!("k{}", self.rng.below(6));
             let bytes = match self.rng.below(100) {
                 0..5 if are_large => self.number(10_000, 60_000),
                 0..30 if are_large => self.number(1_000, 4_000),
@@ -224,17 +226,21 @@ impl<'a> Draw<'a> {
             self.scenario.grace = self.intervals(1, 10);
         }
         for _ in 0..self.number(1, 20) {
-            let (node, key) = (self.node(), format!("k{}", self.rng.below(6)));
+            let node = self.node();
+            let key = format!("k{}", self.rng.below(6));
             let ephemeral = self.one_in(3);
             let ttl = Some(self.intervals(0, 10).max(Duration::from_millis(1)))
                 .filter(|_| !ephemeral || self.one_in(2));
             self.sometime(Action::SetFor { node, key, ttl, ephemeral });
             if self.one_in(2) {
-                let (node, key) = (self.node(), format!("k{}", self.rng.below(6)));
+                let node = self.node();
+                let key = format!("k{}", self.rng.below(6));
                 self.sometime(Action::Delete { node, key });
             }
         }
-        let (node, key, at) = (self.node(), "brief".to_owned(), self.moment());
+        let node = self.node();
+        let key = "brief".to_owned();
+        let at = self.moment();
         if node >= self.scenario.seeds {
             let after = self.intervals(2, 10);
             self.at(at, None, Action::SetFor { node, key, ttl: None, ephemeral: true });
@@ -245,7 +251,8 @@ impl<'a> Draw<'a> {
     /// Nodes ask owners to change keys that the owners write, too. At times, all of them ask the same owner. All of
     /// that is over long before the end of the calm.
     fn asks(&mut self) {
-        let (one, is_one) = (self.node(), self.one_in(2));
+        let one = self.node();
+        let is_one = self.one_in(2);
         for _ in 0..self.number(1, 15) {
             let node = self.node();
             let owner = if is_one { one } else { self.node() };
@@ -275,16 +282,21 @@ impl<'a> Draw<'a> {
             self.scenario.retention = self.intervals(3, 8).max(Duration::from_millis(100));
         }
         for _ in 0..self.number(1, 4) {
-            let (node, topic, at) = (self.node(), self.topic(), self.intervals(0, 20));
+            let node = self.node();
+            let topic = self.topic();
+            let at = self.intervals(0, 20);
             let since = Some(self.intervals(1, 10)).filter(|_| self.one_in(4));
             self.at(at, None, Action::Subscribe { node, topic, since });
             if self.one_in(3) {
-                let (to, at) = (self.node(), self.moment());
+                let to = self.node();
+                let at = self.moment();
                 self.at(at, None, Action::MoveSubscribers { node, to });
             }
         }
         for _ in 0..self.number(1, 3) {
-            let (node, topic, at) = (self.node(), self.topic(), self.moment() / 2);
+            let node = self.node();
+            let topic = self.topic();
+            let at = self.moment() / 2;
             let publish = Action::Publish { node, topic, bytes: Some(self.number(1, 200)) };
             if self.one_in(2) {
                 let every = Some(self.intervals(0, 3).max(self.scenario.interval / 5));
@@ -320,11 +332,14 @@ impl<'a> Draw<'a> {
             // The partition lasts so long that each side forgets the other one.
             self.last_long();
             let action = self.some_partition();
-            let (at, lasts) = (self.intervals(2, 10), self.intervals(80, 110));
+            let at = self.intervals(2, 10);
+            let lasts = self.intervals(80, 110);
             self.at(at, Some(lasts), action);
         }
         for _ in 0..self.number(1, 3) {
-            let (node, by, at) = (self.node(), self.node(), self.moment());
+            let node = self.node();
+            let by = self.node();
+            let at = self.moment();
             let after = self.intervals(3, 20);
             match self.rng.below(3) {
                 0 => self.at(at, Some(after * 2), Action::Pause { node, lossy: true }),
@@ -349,9 +364,11 @@ impl<'a> Draw<'a> {
 
     fn some_losses(&mut self) {
         self.last_long();
-        let (share, most) = (self.share(1, 10), self.scenario.interval / 5);
+        let share = self.share(1, 10);
+        let most = self.scenario.interval / 5;
         self.at(Duration::ZERO, None, Action::Loss { share });
-        let (twice, held) = (self.share(0, 10), self.share(0, 10));
+        let twice = self.share(0, 10);
+        let held = self.share(0, 10);
         self.at(Duration::ZERO, None, Action::Duplicates { share: twice });
         self.at(Duration::ZERO, None, Action::Hold { share: held, most });
     }
@@ -405,7 +422,8 @@ impl<'a> Draw<'a> {
     }
 
     fn disorder(&mut self) {
-        let (share, most) = (self.share(5, 30), self.intervals(0, 5));
+        let share = self.share(5, 30);
+        let most = self.intervals(0, 5);
         self.for_a_while(Action::Hold { share, most });
         let share = self.share(2, 15);
         self.for_a_while(Action::Duplicates { share });
@@ -424,7 +442,8 @@ impl<'a> Draw<'a> {
         let fault = pick(self.rng, &[Streams::Refused, Streams::Stalled, Streams::Slow, Streams::Cut]);
         self.for_a_while(Action::Streams { fault });
         // A value that no datagram carries.
-        let (node, bytes) = (self.node(), self.number(2_000, 30_000));
+        let node = self.node();
+        let bytes = self.number(2_000, 30_000);
         self.sometime(Action::Set { node, key: "large".to_owned(), value: None, bytes: Some(bytes) });
     }
 
@@ -451,7 +470,8 @@ impl<'a> Draw<'a> {
 
     fn flapping(&mut self) {
         let action = self.some_partition();
-        let (mut at, span) = (self.moment(), self.intervals(1, 8));
+        let mut at = self.moment();
+        let span = self.intervals(1, 8);
         for _ in 0..4 {
             self.at(at, Some(span), action.clone());
             at += 2 * span;
@@ -459,7 +479,8 @@ impl<'a> Draw<'a> {
     }
 
     fn crashes(&mut self) {
-        let (node, at) = (self.node(), self.moment());
+        let node = self.node();
+        let at = self.moment();
         let stays = self.one_in(3) && node >= self.scenario.seeds;
         self.at(at, None, Action::Crash { node, stays });
         if !stays && self.one_in(2) {
@@ -468,14 +489,17 @@ impl<'a> Draw<'a> {
             self.at(at + after, None, Action::Restart { node, disk });
         }
         if self.one_in(6) {
-            let (disk, within) = (pick(self.rng, &[Disk::Kept, Disk::Lost]), self.intervals(1, 5));
+            let disk = pick(self.rng, &[Disk::Kept, Disk::Lost]);
+            let within = self.intervals(1, 5);
             self.sometime(Action::MassRestart { disk, within });
         }
     }
 
     fn disks(&mut self) {
         self.scenario.disk = true;
-        let (node, at, after) = (self.node(), self.moment(), self.intervals(0, 10));
+        let node = self.node();
+        let at = self.moment();
+        let after = self.intervals(0, 10);
         if self.one_in(4) {
             return self.for_a_while(Action::BreakDisk { node });
         }
@@ -485,11 +509,14 @@ impl<'a> Draw<'a> {
     }
 
     fn pauses(&mut self) {
-        let (node, lossy) = (self.node(), self.one_in(2));
-        let (at, lasts) = (self.moment(), self.intervals(1, 60));
+        let node = self.node();
+        let lossy = self.one_in(2);
+        let at = self.moment();
+        let lasts = self.intervals(1, 60);
         self.at(at, Some(lasts), Action::Pause { node, lossy });
         if self.one_in(2) {
-            let (node, tenths) = (self.node(), u32::try_from(self.number(1, 5)).unwrap_or(1));
+            let node = self.node();
+            let tenths = u32::try_from(self.number(1, 5)).unwrap_or(1);
             let work = self.scenario.interval * tenths / 20;
             self.for_a_while(Action::Slow { node, work });
         }
@@ -497,7 +524,8 @@ impl<'a> Draw<'a> {
 
     fn clocks(&mut self) {
         const YEAR: i64 = 365 * 24 * 3_600;
-        let (node, at) = (self.node(), self.moment());
+        let node = self.node();
+        let at = self.moment();
         // At most one clock is wrong by years. Two such nodes would believe each other.
         let is_wrong = |step: &Step| matches!(step.action, Action::Clock { by, .. } if by.abs() >= YEAR);
         let choices = [10, -10, 3_600, -3_600, -YEAR, YEAR, 10 * YEAR, -10 * YEAR];
@@ -505,7 +533,8 @@ impl<'a> Draw<'a> {
         let by = pick(self.rng, &choices[..few]);
         self.at(at, None, Action::Clock { node, by });
         if self.one_in(2) {
-            let (disk, after) = (pick(self.rng, &[Disk::Kept, Disk::Lost]), self.intervals(1, 5));
+            let disk = pick(self.rng, &[Disk::Kept, Disk::Lost]);
+            let after = self.intervals(1, 5);
             self.at(at, None, Action::Crash { node, stays: false });
             self.at(at + after, None, Action::Restart { node, disk });
         }
@@ -534,7 +563,8 @@ impl<'a> Draw<'a> {
     }
 
     fn addresses(&mut self) {
-        let (one, other) = (self.node(), self.node());
+        let one = self.node();
+        let other = self.node();
         if self.one_in(2) && one >= self.scenario.seeds {
             return self.sometime(Action::Stranger { node: one });
         }
@@ -544,16 +574,19 @@ impl<'a> Draw<'a> {
     /// One node writes much for a while, and other nodes write a little.
     fn load(&mut self) {
         self.scenario.load = self.scenario.interval * 30;
-        let (writer, begin) = (self.node(), self.scenario.chaos);
+        let writer = self.node();
+        let begin = self.scenario.chaos;
         // Less than exchanges carry, about as much, or more than that.
         let each_time = pick(self.rng, &[200, 500, 1_000]);
         for turn in 0..90_u32 {
             let at = begin + self.scenario.load * turn / 90;
-            let (key, bytes) = (format!("load{turn}"), self.number(each_time / 2, each_time));
+            let key = format!("load{turn}");
+            let bytes = self.number(each_time / 2, each_time);
             self.at(at, None, Action::Set { node: writer, key, value: None, bytes: Some(bytes) });
         }
         for turn in 0..4_u32 {
-            let (node, at) = (self.node(), begin + self.scenario.load * (turn + 1) / 12);
+            let node = self.node();
+            let at = begin + self.scenario.load * (turn + 1) / 12;
             self.at(at, None, Action::Set { node, key: "light".to_owned(), value: None, bytes: Some(20) });
         }
     }

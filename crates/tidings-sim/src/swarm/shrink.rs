@@ -60,7 +60,8 @@ impl Smallest<'_> {
 
     fn drop_nodes(&mut self) {
         let fewer = |scenario: &mut Scenario, nodes: usize| {
-            (scenario.nodes, scenario.seeds) = (nodes, scenario.seeds.min(nodes));
+            scenario.nodes = nodes;
+            scenario.seeds = scenario.seeds.min(nodes);
         };
         while self.scenario.nodes > 3 && self.try_to(|scenario| fewer(scenario, scenario.nodes / 2)) {}
         while self.scenario.nodes > 2 && self.try_to(|scenario| fewer(scenario, scenario.nodes - 1)) {}

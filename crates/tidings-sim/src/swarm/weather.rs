@@ -80,7 +80,8 @@ impl Weather {
             }
         };
         let rounds = u32::try_from(scenario.chaos.as_micros() / scenario.interval.as_micros()).unwrap_or(30);
-        (scenario.interval, scenario.chaos) = (interval, interval * rounds);
+        scenario.interval = interval;
+        scenario.chaos = interval * rounds;
         scenario.latency = if self == Self::LongLinks {
             (interval * 3 / 10, interval * 9 / 20)
         } else {
@@ -102,25 +103,29 @@ impl Weather {
                 draw.for_a_while(Action::LossAt { nodes: all[..few].to_vec(), share, way });
             }
             Self::ComingAndGoing => {
-                let (ones, others) = (all[..few].to_vec(), all[few..].to_vec());
+                let ones = all[..few].to_vec();
+                let others = all[few..].to_vec();
                 let action = match draw.rng.below(3) {
                     0 => Action::OneWay { from: ones, to: others },
                     1 => Action::OneWay { from: others, to: ones },
                     _ => Action::Split { sides: vec![ones, others] },
                 };
-                let (at, lasts) = (draw.intervals(5, 15), draw.intervals(3, 20));
+                let at = draw.intervals(5, 15);
+                let lasts = draw.intervals(3, 20);
                 draw.again_and_again(at, lasts, action);
             }
             Self::Departures => {
                 let at = draw.moment();
-                let (stay, seeds) = (draw.number(1, 3), draw.scenario.seeds);
+                let stay = draw.number(1, 3);
+                let seeds = draw.scenario.seeds;
                 // The seeds stay, since newcomers turn to them.
                 for node in all.into_iter().skip(stay).filter(|node| *node >= seeds) {
                     draw.at(at, None, Action::Leave { node });
                 }
             }
             Self::Crashes => {
-                let (at, stays) = (draw.moment(), draw.one_in(2));
+                let at = draw.moment();
+                let stays = draw.one_in(2);
                 let half = all.len().div_ceil(2);
                 for node in all.into_iter().take(half) {
                     let stays = stays && node >= draw.scenario.seeds;
@@ -141,7 +146,8 @@ impl Weather {
                         1 => Action::Pause { node, lossy: true },
                         _ => Action::LossAt { nodes: vec![node], share: 1.0, way: Way::Both },
                     };
-                    let (at, lasts) = (draw.intervals(5, 15), draw.intervals(8, 40));
+                    let at = draw.intervals(5, 15);
+                    let lasts = draw.intervals(8, 40);
                     let after = draw.intervals(5, 40).min(lasts);
                     draw.at(at, Some(lasts), away);
                     draw.at(at + after, None, Action::Namesake { node });

@@ -12,8 +12,10 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
         let mut sim = Simulation::new(seed);
         sim.keep_trace();
         sim.network.latency = (Duration::from_millis(1), Duration::from_millis(90));
-        (sim.network.loss, sim.network.duplicates) = (Share(100), Share(50));
-        (sim.network.held, sim.network.hold) = (Share(50), SECOND);
+        sim.network.loss = Share(100);
+        sim.network.duplicates = Share(50);
+        sim.network.held = Share(50);
+        sim.network.hold = SECOND;
         let first = sim.start("node-0", config(), &[]);
         let nodes: Vec<_> = (1..8).map(|n| sim.start(&format!("node-{n}"), config(), &[first])).collect();
         sim.run(5 * SECOND);
@@ -31,7 +33,8 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
 fn r16_keys_set_together_are_never_seen_apart() {
     let mut sim = Simulation::new(16);
     let nodes = cluster(&mut sim, 6, &config());
-    (sim.network.loss, sim.network.duplicates) = (Share(200), Share(100));
+    sim.network.loss = Share(200);
+    sim.network.duplicates = Share(100);
     sim.network.latency = (Duration::from_millis(1), Duration::from_millis(400));
     let padding = "x".repeat(300);
     for turn in 0..60 {

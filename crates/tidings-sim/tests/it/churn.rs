@@ -148,7 +148,8 @@ fn an_instance_is_no_fallback_once_another_node_has_its_address() {
     register("local", Registration::new(8080));
     register("remote", Registration::new(8080).at([192, 0, 2, 1]));
     let fallbacks = |sim: &Simulation| -> Vec<String> {
-        let (core, now) = (sim.core(nodes[0]), sim.moment());
+        let core = sim.core(nodes[0]);
+        let now = sim.moment();
         let all = instances(&core.snapshot(now).nodes, &core.silent(now));
         all.iter().filter(|one| one.is_doubtful).map(|one: &Instance| one.id.to_string()).collect()
     };

@@ -98,7 +98,8 @@ fn r21_a_reset_in_parts_brings_no_deleted_key_back() {
 fn r22_fifty_nodes_that_come_back_in_turn_prolong_nothing() {
     let mut sim = checked(22);
     let nodes = cluster(&mut sim, 50, &graceful());
-    let (owner, others) = (nodes[0], &nodes[1..]);
+    let owner = nodes[0];
+    let others = &nodes[1..];
     sim.set(owner, "deleted", "v");
     sim.set_for(owner, "expired", "v", Lifetime::ttl(40 * SECOND));
     sim.delete(owner, "deleted");
@@ -153,7 +154,8 @@ fn r24_bystanders_end_a_life_without_a_write_of_theirs() {
     for (seed, disk) in [Disk::Kept, Disk::Lost].into_iter().enumerate() {
         let mut sim = checked(24 + seed as u64);
         let nodes = cluster(&mut sim, 8, &durable());
-        let (owner, others) = (nodes[3], [&nodes[..3], &nodes[4..]].concat());
+        let owner = nodes[3];
+        let others = [&nodes[..3], &nodes[4..]].concat();
         sim.set_for(owner, "session", "old", Lifetime::ephemeral());
         sim.set(owner, "lasting", "v");
         sim.run(5 * SECOND);
@@ -252,7 +254,8 @@ fn a_value_expires_everywhere_within_a_round() {
         at
     });
     let ends: Vec<_> = ends.collect();
-    let (first, last) = (*ends.iter().min().expect("some"), *ends.iter().max().expect("some"));
+    let first = *ends.iter().min().expect("some");
+    let last = *ends.iter().max().expect("some");
     assert!(last.since(first) < SECOND, "{first:?} {last:?}");
 }
 

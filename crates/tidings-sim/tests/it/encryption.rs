@@ -60,8 +60,8 @@ fn what_was_captured_changes_nothing_when_it_is_sent_again() {
             sim.run(10 * SECOND);
         }
         let all = sim.captured().to_vec();
-        let (since, held) =
-            (sim.moment(), places[..5].iter().map(|&place| sim.core(place).digest()).collect::<Vec<_>>());
+        let since = sim.moment();
+        let held = places[..5].iter().map(|&place| sim.core(place).digest()).collect::<Vec<_>>();
         for (number, captured) in all.iter().enumerate() {
             let others = [places[number % 5], places[(number + 1) % 5]];
             for to in others.into_iter().chain(Some(captured.to).filter(|to| *to != places[5])) {

@@ -40,7 +40,8 @@ fn r17_no_older_state_shadows_a_newer_one() {
     for (seed, disk) in [Disk::Kept, Disk::Lost].into_iter().enumerate() {
         let mut sim = checked(1_700 + seed as u64);
         let nodes = cluster(&mut sim, 5, &durable());
-        (sim.network.latency, sim.network.loss) = ((SECOND / 100, 2 * SECOND), Share(150));
+        sim.network.latency = (SECOND / 100, 2 * SECOND);
+        sim.network.loss = Share(150);
         sim.network.duplicates = Share(150);
         for turn in 0..300 {
             sim.set(nodes[1], &format!("key-{}", turn % 3), &format!("{turn:03}"));
@@ -52,7 +53,8 @@ fn r17_no_older_state_shadows_a_newer_one() {
                 sim.restart(down, if down == nodes[1] { Disk::Kept } else { disk });
             }
         }
-        (sim.network.latency, sim.network.loss) = ((SECOND / 1_000, SECOND / 100), Share(0));
+        sim.network.latency = (SECOND / 1_000, SECOND / 100);
+        sim.network.loss = Share(0);
         sim.until(MINUTE, Simulation::is_equal).expect("all is told in the end");
         assert_eq!(sim.broken(), None);
         // These two ran all the time.
@@ -137,7 +139,8 @@ fn r50_r56_lives_and_deaths_are_told_in_turn_and_once() {
         let mut sim = checked(5_000 + seed);
         let nodes = cluster(&mut sim, 6, &config());
         for turn in 0..12_usize {
-            let (one, other) = (nodes[turn % 5], nodes[(turn + 2) % 5]);
+            let one = nodes[turn % 5];
+            let other = nodes[(turn + 2) % 5];
             match (turn + usize::try_from(seed).unwrap()) % 4 {
                 0 => sim.network.part(&[one], &[&nodes[..turn % 5], &nodes[turn % 5 + 1..]].concat()),
                 1 => sim.network.cut(one, other),

@@ -32,7 +32,9 @@ impl Liar<'_> {
     /// Says everything that can be said of `subject` with these numbers.
     fn claim(&mut self, subject: Place, generation: u64, heartbeat: u64, version: u64) {
         let id = self.sim.name(subject).id();
-        let (generation, heartbeat, max) = (Generation(generation), Heartbeat(heartbeat), Version(version));
+        let generation = Generation(generation);
+        let heartbeat = Heartbeat(heartbeat);
+        let max = Version(version);
         let heads = vec![HeartbeatEntry { id, generation, heartbeat, age: Duration::ZERO }];
         let lines = vec![DigestEntry { id, generation, max }];
         self.tell(Body::Syn(Syn { heads, lines, ..empty_syn() }));
@@ -59,13 +61,18 @@ impl Liar<'_> {
         };
         let entry = Entry::new(Some(Value::from("forged")), max);
         let entries = if max == Version(0) { vec![] } else { vec![(Key::new(key).unwrap(), entry)] };
-        let (owner, introduction, span) = (self.sim.name(subject).id(), Some(who), Span::After(Version(0)));
+        let owner = self.sim.name(subject).id();
+        let introduction = Some(who);
+        let span = Span::After(Version(0));
         Delta { owner, generation, introduction, span, through: max, gc: Version(0), max, entries }
     }
 }
 
 pub(crate) fn empty_syn() -> Syn {
-    let (heads, evidence, lines, sketch) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let heads = Vec::new();
+    let evidence = Vec::new();
+    let lines = Vec::new();
+    let sketch = Vec::new();
     Syn {
         is_pull: false,
         summary: Summary(1),
@@ -228,15 +235,18 @@ fn a_forgery_too_large_to_relay_does_not_stick() {
         let nodes = cluster(&mut sim, 4, &config());
         sim.set(nodes[2], "color", "green");
         sim.run(10 * SECOND);
-        let (generation, own) = (sim.core(nodes[2]).generation(), sim.core(nodes[2]).own_version());
+        let generation = sim.core(nodes[2]).generation();
+        let own = sim.core(nodes[2]).own_version();
         let mut liar = Liar { sim: &mut sim, to: nodes[0] };
         let max = Version(own.0 + 1_000);
         let mut forged = liar.delta(nodes[2], generation, Heartbeat(1), max, "forged");
         forged.entries[0].1.value = Some(Value::from(vec![b'x'; 3_000]));
         if reset {
-            (forged.span, forged.gc) = (Span::Reset, max);
+            forged.span = Span::Reset;
+            forged.gc = max;
         } else {
-            (forged.span, forged.introduction) = (Span::After(own), None);
+            forged.span = Span::After(own);
+            forged.introduction = None;
         }
         liar.tell(Body::Ack2(news(forged)));
         assert!(text(&sim, nodes[0], nodes[2], "forged").is_some(), "it is believed at first");
@@ -257,12 +267,15 @@ fn evidence_of_strangers_is_not_heard() {
         let mut convicted = false;
         for &to in nodes.iter().filter(|&&to| to != nodes[2]) {
             let core = sim.core(nodes[2]);
-            let (id, generation, heartbeat) = (core.name().id(), core.generation(), core.heartbeat());
+            let id = core.name().id();
+            let generation = core.generation();
+            let heartbeat = core.heartbeat();
             let accusers: Vec<_> = nodes.iter().map(|&node| (sim.name(node).id(), 90)).collect();
             let head = HeartbeatEntry { id, generation, heartbeat, age: SECOND };
             let evidence = vec![Evidence { head, since: Duration::ZERO, until: Duration::ZERO, accusers }];
             let liar = nodes[if to == nodes[0] { 1 } else { 0 }];
-            let (core, name) = (sim.core(liar), sim.name(liar).id());
+            let core = sim.core(liar);
+            let name = sim.name(liar).id();
             let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
             let member = Sender { id: name, head, max: core.own_version() };
             let syn = Syn { evidence, ..empty_syn() };

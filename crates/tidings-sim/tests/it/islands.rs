@@ -55,7 +55,10 @@ fn r32_a_mass_start_ends_in_one_cluster() {
 #[test]
 fn r33_seed_lists_that_differ_make_one_cluster() {
     let mut sim = Simulation::new(33);
-    let (a, b, c, d) = (Place(0), Place(1), Place(2), Place(3));
+    let a = Place(0);
+    let b = Place(1);
+    let c = Place(2);
+    let d = Place(3);
     for (name, seeds) in [("a", vec![a]), ("b", vec![b, a]), ("c", vec![b]), ("d", vec![d, c])] {
         sim.start(name, config(), &seeds);
     }
@@ -101,7 +104,9 @@ fn r36_a_newcomer_joins_whatever_its_other_seeds_do() {
         let mut sim = Simulation::new(360 + seed);
         sim.network.latency = (SECOND / 1_000, SECOND * u32::try_from(seed % 3).unwrap() + SECOND / 100);
         let nodes = cluster(&mut sim, 5, &config());
-        let (down, blackhole, good) = (nodes[0], nodes[1], nodes[2]);
+        let down = nodes[0];
+        let blackhole = nodes[1];
+        let good = nodes[2];
         sim.crash(down);
         let newcomer = Place(5);
         sim.network.part(&[blackhole], &[newcomer]);

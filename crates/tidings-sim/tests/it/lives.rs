@@ -214,7 +214,8 @@ fn r14_a_life_that_begins_within_an_exchange_loses_nothing() {
         let mut sim = Simulation::new(1_400 + seed);
         let nodes = cluster(&mut sim, 5, &config());
         sim.network.latency = (SECOND / 10, 3 * SECOND);
-        (sim.network.loss, sim.network.duplicates) = (Share(100), Share(100));
+        sim.network.loss = Share(100);
+        sim.network.duplicates = Share(100);
         for life in 0..6 {
             for key in 0..3 {
                 sim.set(nodes[2], &format!("{life}-{key}"), "x");

@@ -52,7 +52,8 @@ fn all_see_a_crash_at_once_at_any_loss() {
             let before = sim.counts();
             sim.crash(victim);
             let times = until_all_take_for(&mut sim, victim, &others, MemberState::Unreachable);
-            let (first, last) = (times[0], times[times.len() - 1]);
+            let first = times[0];
+            let last = times[times.len() - 1];
             assert!(first >= 2.0 && last - first < 0.5, "seed {seed}, loss {loss}: {first} to {last}");
             let counts = sim.counts() - before;
             beside += (counts.syns + counts.help + counts.pushes) as f64 / 128.0 - last;
@@ -91,7 +92,8 @@ fn s14_halves_are_one_again_within_a_few_rounds() {
 fn m14_a_return_is_news_for_all() {
     for (seed, nodes) in [(0, 250), (1, 250), (2, 1_000)] {
         let (mut sim, places) = lan(seed, nodes, &config());
-        let (lost, others) = (places[7], [&places[..7], &places[8..]].concat());
+        let lost = places[7];
+        let others = [&places[..7], &places[8..]].concat();
         sim.network.part(&[lost], &others);
         until_all_take_for(&mut sim, lost, &others, MemberState::Unreachable);
         sim.run(10 * SECOND);

@@ -109,7 +109,8 @@ fn every_mode_converges_and_stays_calm() {
     ];
     for (seed, modes) in mixtures.into_iter().enumerate() {
         let mut sim = Simulation::new(100 + seed as u64);
-        (sim.network.loss, sim.network.latency) = (Share(250), (SECOND / 1_000, SECOND / 50));
+        sim.network.loss = Share(250);
+        sim.network.latency = (SECOND / 1_000, SECOND / 50);
         let first = Place(0);
         let nodes: Vec<_> = (0..24)
             .map(|n| sim.start(&format!("node-{n}"), with(modes[n % modes.len()]), &[first]))

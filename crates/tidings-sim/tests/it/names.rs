@@ -318,7 +318,8 @@ fn strangers_in_a_nodes_name_do_it_no_harm() {
     let mut sim = Simulation::new(600);
     let nodes = cluster(&mut sim, 4, &config());
     let seal = Seal::new("test");
-    let (id, stranger) = (sim.name(nodes[2]).id(), Place(77).address());
+    let id = sim.name(nodes[2]).id();
+    let stranger = Place(77).address();
     let head = HeartbeatState { generation: Generation(u64::MAX), heartbeat: Heartbeat(1) };
     let say = |sim: &mut Simulation,
                head: HeartbeatState,
@@ -358,7 +359,8 @@ fn claims_do_not_wait_for_ever() {
     };
     let claimed = Generation(before.0 + 3_600_000);
     let line = DigestEntry { id, generation: claimed, max: Version(9) };
-    let (heads, evidence) = (Vec::new(), Vec::new());
+    let heads = Vec::new();
+    let evidence = Vec::new();
     let syn = Syn {
         is_pull: false,
         summary: Summary(1),

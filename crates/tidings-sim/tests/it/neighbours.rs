@@ -150,10 +150,8 @@ fn a_crash_is_seen_past_the_neighbours() {
 fn a_forged_sender_is_no_neighbour() {
     let (mut sim, nodes) = start(8, &line(5));
     sim.until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
-    let (id, head) = (
-        sim.name(nodes[4]).id(),
-        HeartbeatState { generation: sim.core(nodes[4]).generation(), heartbeat: Heartbeat(1) },
-    );
+    let id = sim.name(nodes[4]).id();
+    let head = HeartbeatState { generation: sim.core(nodes[4]).generation(), heartbeat: Heartbeat(1) };
     let message = Message {
         sender: Sender { id, head, max: Version(0) },
         exchange: 7,

@@ -52,7 +52,8 @@ fn many_that_join_at_once_send_little() {
     let places: Vec<_> = (0..128).map(start).collect();
     let took = sim.until(10 * SECOND, |sim| knows_all(sim, &places)).expect("they know each other");
     let counts = sim.counts();
-    let (bytes, messages) = ((counts.bytes + counts.stream_bytes) / 128, counts.messages() / 128);
+    let bytes = (counts.bytes + counts.stream_bytes) / 128;
+    let messages = counts.messages() / 128;
     println!("{took:?}, {bytes} bytes and {messages} messages each");
     assert!(bytes <= 11_500, "{bytes} bytes each");
     assert!(messages <= 40, "{messages} messages each");

@@ -26,7 +26,8 @@ fn set_health(sim: &mut Simulation, owner: Place, health: Health) {
 }
 
 fn reports_live(sim: &Simulation, viewer: Place) -> bool {
-    let (core, now) = (sim.core(viewer), sim.moment());
+    let core = sim.core(viewer);
+    let now = sim.moment();
     instances(&core.snapshot(now).nodes, &core.silent(now)).iter().any(|instance| instance.is_live)
 }
 

@@ -47,7 +47,8 @@ fn many_that_join_over_narrow_paths_meet() {
 fn nodes_of_either_family_live_for_each_other_through_one_of_both() {
     for seed in 0..5 {
         let mut sim = Simulation::new(seed);
-        let (seeds, of) = ([Place(0)], |reach| Config { reach, ..config() });
+        let seeds = [Place(0)];
+        let of = |reach| Config { reach, ..config() };
         let both = sim.start("both", of(Reach::All), &[]);
         let [four, other_four, six] = [("four", Reach::V4), ("other-four", Reach::V4), ("six", Reach::V6)]
             .map(|(name, reach)| sim.start(name, of(reach), &seeds));

@@ -87,8 +87,12 @@ fn a_push_of_a_life_that_is_over_is_answered_within_the_allowance() {
     let stranger = sim.start("stranger", Config::new("another"), &[]);
     let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
     let sender = Sender { id: sim.name(nodes[7]).id(), head, max: Version(0) };
-    let (heads, evidence, lines) = (Vec::new(), Vec::new(), Vec::new());
-    let (deltas, large, summary) = (Vec::new(), Vec::new(), Summary(1));
+    let heads = Vec::new();
+    let evidence = Vec::new();
+    let lines = Vec::new();
+    let deltas = Vec::new();
+    let large = Vec::new();
+    let summary = Summary(1);
     let push = Push { summary, heads, evidence, lines, window: None, deltas, large };
     let bytes = Seal::new("test").encode(&Message { sender, exchange: 0, body: Body::Push(push) });
     let before = sim.counts();
@@ -107,8 +111,12 @@ fn questions_in_a_name_of_ones_own_have_a_budget_too() {
     let stranger = sim.start("stranger", Config::new("another"), &[]);
     let head = HeartbeatState { generation: Generation(3_000_000_000_000), heartbeat: Heartbeat(1) };
     let sender = Sender { id: sim.name(nodes[0]).id(), head, max: Version(0) };
-    let (heads, evidence, lines) = (Vec::new(), Vec::new(), Vec::new());
-    let (window, cookie, summary) = (None, None, Summary(1));
+    let heads = Vec::new();
+    let evidence = Vec::new();
+    let lines = Vec::new();
+    let window = None;
+    let cookie = None;
+    let summary = Summary(1);
     let syn = Syn {
         is_pull: false,
         summary,
@@ -136,7 +144,8 @@ fn questions_in_a_name_of_ones_own_have_a_budget_too() {
 fn damaged_bytes_change_nothing() {
     let mut sim = Simulation::new(4);
     let nodes = cluster(&mut sim, 3, &config());
-    let (honest, digest) = (hungry(), sim.core(nodes[0]).digest());
+    let honest = hungry();
+    let digest = sim.core(nodes[0]).digest();
     let before = sim.counts();
     for bit in 0..8 * honest.len() {
         let mut bytes = honest.clone();

@@ -93,7 +93,8 @@ fn a_living_node_refutes_its_removal() {
         let nodes = cluster(&mut sim, 8, &config());
         sim.set(nodes[5], "color", "green");
         sim.run(5 * SECOND);
-        let (paused, others) = (nodes[5], [&nodes[..5], &nodes[6..]].concat());
+        let paused = nodes[5];
+        let others = [&nodes[..5], &nodes[6..]].concat();
         let life = sim.core(paused).generation();
         sim.pause(paused, Arrivals::AreLost);
         until_convicted(&mut sim, &others, paused);
@@ -121,7 +122,8 @@ fn r19_whoever_is_removed_while_a_peer_is_away_never_reappears() {
         let mut sim = Simulation::new(1_900 + seed);
         sim.check();
         let nodes = cluster(&mut sim, 10, &brief());
-        let (dead, peer) = (nodes[4], nodes[7]);
+        let dead = nodes[4];
+        let peer = nodes[7];
         let others: Vec<_> = nodes.iter().copied().filter(|&node| node != dead && node != peer).collect();
         sim.network.part(&[peer], &others);
         // The peer sees more of it than the others do.
@@ -191,7 +193,8 @@ fn i6_what_is_held_under_churn_is_of_the_live_and_the_lately_gone() {
         gone.push(sim.moment());
         let recent = gone.iter().filter(|at| sim.moment().since(**at) <= brief().forget_after + pace).count();
         for &place in &nodes {
-            let (held, load) = (sim.core(place).ids().len(), sim.core(place).load(sim.moment()));
+            let held = sim.core(place).ids().len();
+            let load = sim.core(place).load(sim.moment());
             assert!(held <= 20 + 1 + recent, "{held} nodes are held, {recent} left of late");
             assert!(load.certificates <= 2 * (recent + 1), "{load:?}");
         }
@@ -228,7 +231,9 @@ fn r28_departed_nodes_are_purged() {
 fn the_dead_return_with_a_sleeper() -> bool {
     let mut sim = Simulation::new(30);
     let nodes = cluster(&mut sim, 5, &brief());
-    let (sleeper, dead, others) = (nodes[0], nodes[1], &nodes[2..]);
+    let sleeper = nodes[0];
+    let dead = nodes[1];
+    let others = &nodes[2..];
     sim.pause(sleeper, Arrivals::AreLost);
     sim.crash(dead);
     until_forgotten(&mut sim, others, dead, 4 * MINUTE);
@@ -297,7 +302,8 @@ fn m14_whoever_returns_from_the_dead_is_known_to_all_at_once() {
     for is_removed in [false, true] {
         let mut sim = Simulation::new(14);
         let nodes = sim.start_acquainted(1_000, &config());
-        let (dead, others) = (nodes[777], [&nodes[..777], &nodes[778..]].concat());
+        let dead = nodes[777];
+        let others = [&nodes[..777], &nodes[778..]].concat();
         sim.run(10 * SECOND);
         // How long news takes, by rounds and rumors together.
         sim.set(nodes[3], "key", "value");
@@ -366,7 +372,8 @@ fn a_strangers_certificate_does_not_silence_a_living_node() {
         let core = sim.core(victim);
         let heartbeat = Heartbeat(core.heartbeat().0 + beyond);
         let head = HeartbeatState { generation: core.generation(), heartbeat };
-        let (entered, until) = (Moment::default(), Moment::from_micros(until * 1_000_000));
+        let entered = Moment::default();
+        let until = Moment::from_micros(until * 1_000_000);
         let name = sim.name(victim).clone();
         let delta = Delta::forgotten(name.id(), DeathCertificate { name, head, entered, until });
         nodes.iter().chain([&newcomer]).for_each(|&to| inject(&mut sim, to, vec![delta.clone()]));
@@ -389,7 +396,8 @@ fn strangers_certificates_are_bounded() {
         let name = NodeName::new(&format!("nobody-{number}")).unwrap();
         let head =
             HeartbeatState { generation: sim.core(nodes[0]).generation(), heartbeat: Heartbeat(number) };
-        let (entered, until) = (Moment::default(), Moment::from_micros(Moment::NEVER.as_micros() >> 20));
+        let entered = Moment::default();
+        let until = Moment::from_micros(Moment::NEVER.as_micros() >> 20);
         inject(
             &mut sim,
             nodes[0],

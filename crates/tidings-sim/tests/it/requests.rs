@@ -110,7 +110,8 @@ fn neighbours_that_share_only_one_ask_through_it() {
 #[test]
 fn every_request_is_granted_once_where_much_is_lost_and_doubled() {
     let (mut sim, [requester, between, owner]) = three(4, config());
-    (sim.network.loss, sim.network.duplicates) = (Share(250), Share(250));
+    sim.network.loss = Share(250);
+    sim.network.duplicates = Share(250);
     for turn in 0..200 {
         let asking = if turn % 2 == 0 { requester } else { between };
         ask(&mut sim, asking, owner, &format!("{turn}"));

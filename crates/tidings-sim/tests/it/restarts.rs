@@ -42,7 +42,8 @@ fn t_last(nodes: usize) -> Duration {
 
 /// Holds back what `from` sends to `to`, until so much later.
 fn delay(sim: &mut Simulation, from: &[Place], to: &[Place], by: Duration) -> tidings_sim::RuleId {
-    let (links, until) = (Links::from_to(from.iter().copied(), to.iter().copied()), sim.now() + by);
+    let links = Links::from_to(from.iter().copied(), to.iter().copied());
+    let until = sim.now() + by;
     sim.network.impose(Rule { links, trouble: Trouble::Wait { until } })
 }
 
@@ -94,7 +95,8 @@ fn r09_a_departure_that_comes_after_the_next_life_does_not_end_it() {
         let mut sim = checked(900 + seed);
         let nodes = cluster(&mut sim, 6, &durable());
         settle(&mut sim, &nodes, MINUTE);
-        let (last, others) = (nodes[5], &nodes[..5]);
+        let last = nodes[5];
+        let others = &nodes[..5];
         let late = delay(&mut sim, &[last], others, 20 * SECOND);
         leave(&mut sim, last);
         sim.network.lift(late);
@@ -182,7 +184,8 @@ fn r11_late_words_of_the_old_name_at_an_address_do_not_mix_the_two_up() {
         let nodes = cluster(&mut sim, 5, &config());
         sim.set(nodes[3], "mine", "old");
         settle(&mut sim, &nodes, MINUTE);
-        let (place, rest) = (nodes[3], [0, 1, 2, 4].map(|n| nodes[n]));
+        let place = nodes[3];
+        let rest = [0, 1, 2, 4].map(|n| nodes[n]);
         let late = delay(&mut sim, &[place], &rest, if seed % 2 == 0 { Duration::ZERO } else { 6 * SECOND });
         sim.set(place, "mine", "older");
         sim.run(2 * SECOND);
@@ -258,7 +261,8 @@ fn r35_answers_to_the_life_before_change_nothing_of_the_next() {
 /// R42: a newcomer crashes at every step of its start, and another node comes up at its address at once.
 #[test]
 fn r42_a_crash_at_any_step_of_a_start_does_not_hinder_the_successor() {
-    let (mut unknown, mut known) = (0, 0);
+    let mut unknown = 0;
+    let mut known = 0;
     for step in 0..250 {
         let mut sim = checked(4_200 + step);
         let mut nodes = sim.start_warm(5, &durable());
@@ -325,7 +329,8 @@ fn i2_a_boot_ten_years_ahead_is_over_soon_after_the_clock_is_right() {
     for seed in 0..20 {
         let mut sim = checked(200 + seed);
         let nodes = cluster(&mut sim, 8, &durable());
-        let (last, others) = (nodes[7], &nodes[..7]);
+        let last = nodes[7];
+        let others = &nodes[..7];
         sim.set(last, "before", "1");
         settle(&mut sim, &nodes, MINUTE);
         let right = sim.core(last).generation();
@@ -395,7 +400,8 @@ fn i3_a_rolling_restart_after_four_hundred_days_rejects_nobody() {
 /// each saw each of the others live, in its present life.
 fn restart_storm(count: usize, seed: u64) -> Duration {
     let mut sim = Simulation::new(seed);
-    (sim.network.latency, sim.network.loss) = ((SECOND / 1_000, SECOND / 50), Share(10));
+    sim.network.latency = (SECOND / 1_000, SECOND / 50);
+    sim.network.loss = Share(10);
     let nodes = sim.start_acquainted(count, &Config { max_nodes: 2 * count, ..config() });
     let mut order = nodes.clone();
     Rng::new(seed).shuffle(&mut order);

@@ -23,7 +23,8 @@ fn register(sim: &mut Simulation, place: Place, health: Health) {
 
 /// What `viewer` knows. The nodes of each list in `zones` are in one zone.
 fn directory(sim: &Simulation, viewer: Place, zones: &[&[Place]]) -> Directory {
-    let (core, now) = (sim.core(viewer), sim.moment());
+    let core = sim.core(viewer);
+    let now = sim.moment();
     let mut about = BTreeMap::new();
     for (zone, nodes) in zones.iter().enumerate() {
         for node in *nodes {
@@ -115,7 +116,10 @@ fn requests_stay_in_their_zone_and_none_goes_to_a_zone_that_is_lost() {
     let mut choosers: Vec<_> = (0..12).map(|seed| Chooser::new(By::default(), seed)).collect();
     // How many requests stay in their zone, and how many go to nodes that are gone.
     let mut send = |sim: &mut Simulation, span: Duration, from: &[Place]| {
-        let (mut requests, mut near, mut failed, end) = (0_u32, 0_u32, 0_u32, sim.now() + span);
+        let mut requests = 0_u32;
+        let mut near = 0_u32;
+        let mut failed = 0_u32;
+        let end = sim.now() + span;
         while sim.now() < end {
             sim.run(SECOND / 10);
             for caller in from {

@@ -28,7 +28,8 @@ fn warm(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<Place>) {
 
 /// One write of 64 bytes: when the last had it, and what went over the network by then.
 fn write(sim: &mut Simulation, nodes: &[Place], writer: Place) -> (Duration, Counts) {
-    let (owner, before) = (sim.name(writer).clone(), sim.counts());
+    let owner = sim.name(writer).clone();
+    let before = sim.counts();
     sim.set(writer, "key", &"v".repeat(64));
     let times = sim.until_each(nodes, MINUTE, |core| core.value(&owner, "key").is_some());
     assert_eq!(times.len(), nodes.len());
@@ -39,12 +40,14 @@ fn write(sim: &mut Simulation, nodes: &[Place], writer: Place) -> (Duration, Cou
 #[test]
 fn one_copy_each_reaches_all_at_once() {
     for (count, runs, rumors, limit) in [(128, 30, 4.8, 60), (1_000, 3, 7.2, 70)] {
-        let (mut copies, mut told) = (0, 0);
+        let mut copies = 0;
+        let mut told = 0;
         for seed in 0..runs {
             let (mut sim, nodes) = warm(seed, count, &config());
             let (last, spent) = write(&mut sim, &nodes, nodes[usize::try_from(seed).unwrap() * 7 % count]);
             assert!(last < limit * MILLISECOND, "seed {seed}: {last:?}");
-            (copies, told) = (copies + spent.entries, told + spent.rumors);
+            copies += spent.entries;
+            told += spent.rumors;
         }
         let each = |sum: u64| sum as f64 / (count as u64 * runs) as f64;
         println!("{count} nodes: {:.2} copies, {:.2} rumors each", each(copies), each(told));
@@ -72,7 +75,8 @@ fn a_lossy_network_takes_longer_and_misses_nobody() {
 fn under_load_rumors_keep_to_their_budget_and_nothing_is_lost() {
     let tight = Config { rumor_datagrams: 40, ..config() };
     let (mut sim, nodes) = warm(1, 32, &tight);
-    let (before, seconds) = (sim.counts(), 10);
+    let before = sim.counts();
+    let seconds = 10;
     for step in 0..100 * seconds {
         sim.set(nodes[step % 32], &format!("key-{}", step / 32), &"v".repeat(64));
         sim.run(SECOND / 100);
@@ -88,7 +92,8 @@ fn under_load_rumors_keep_to_their_budget_and_nothing_is_lost() {
 #[test]
 fn what_is_written_together_is_offered_together() {
     let (mut sim, nodes) = warm(2, 32, &config());
-    let (owner, before) = (sim.name(nodes[3]).clone(), sim.counts());
+    let owner = sim.name(nodes[3]).clone();
+    let before = sim.counts();
     for key in 0..20 {
         sim.set(nodes[3], &format!("key-{key}"), "value");
         sim.run(MILLISECOND / 2);
@@ -110,7 +115,8 @@ fn what_anti_entropy_finds_is_offered_again() {
     sim.network.heal();
     let owner = sim.name(nodes[0]).clone();
     let times = sim.until_each(other, MINUTE, |core| core.value(&owner, "key").is_some());
-    let (first, last) = (times[0], times[19]);
+    let first = times[0];
+    let last = times[19];
     assert!(last - first < 100 * MILLISECOND, "{first:?} and {last:?}");
 }
 
@@ -136,7 +142,8 @@ fn joins_and_departures_are_rumors_too() {
 #[test]
 fn a_large_value_is_offered_and_fetched() {
     let (mut sim, nodes) = warm(5, 16, &config());
-    let (owner, before) = (sim.name(nodes[2]).clone(), sim.counts());
+    let owner = sim.name(nodes[2]).clone();
+    let before = sim.counts();
     sim.set(nodes[2], "large", &"v".repeat(20_000));
     let times = sim.until_each(&nodes, MINUTE, |core| core.value(&owner, "large").is_some());
     let spent = sim.counts() - before;
@@ -173,10 +180,12 @@ fn random_rumors_reach_most_and_rounds_the_rest() {
         ("feedback-coin-3", 0.9, 4.0),
         ("blind-counter-2x3", 0.85, 3.2),
     ] {
-        let (mut reached, mut copies) = (0, 0);
+        let mut reached = 0;
+        let mut copies = 0;
         for seed in 0..6 {
             let (mut sim, nodes) = warm(seed, 100, &with(way));
-            let (owner, before) = (sim.name(nodes[9]).clone(), sim.counts());
+            let owner = sim.name(nodes[9]).clone();
+            let before = sim.counts();
             sim.set(nodes[9], "key", "value");
             reached += sim.until_each(&nodes, SECOND / 2, |core| core.value(&owner, "key").is_some()).len();
             copies += (sim.counts() - before).entries;
@@ -254,7 +263,8 @@ fn h5_h6_gossip_glomers_are_passed_with_one_setting() {
         (sim, nodes)
     };
     sim.run(5 * SECOND);
-    let (before, writes) = (sim.counts(), 1_000);
+    let before = sim.counts();
+    let writes = 1_000;
     for write in 0..writes {
         sim.set(nodes[write * 7 % 25], &format!("key-{write}"), "value");
         sim.run(SECOND / 50);

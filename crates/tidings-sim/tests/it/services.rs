@@ -11,7 +11,8 @@ use crate::{MINUTE, SECOND, cluster, config};
 
 /// The nodes whose instances `viewer` lists as live.
 fn live(sim: &Simulation, viewer: Place) -> BTreeSet<NodeName> {
-    let (core, now) = (sim.core(viewer), sim.moment());
+    let core = sim.core(viewer);
+    let now = sim.moment();
     let all = instances(&core.snapshot_under(Registration::PREFIX, now).nodes, &core.silent(now));
     all.into_iter().filter(|instance| instance.is_live).map(|instance| instance.node).collect()
 }
@@ -39,7 +40,8 @@ fn instances_of_nodes_that_are_gone_are_live_nowhere() {
     let (gone, left) = nodes.split_at(4);
     gone[..2].iter().for_each(|node| sim.crash(*node));
     gone[2..].iter().for_each(|node| sim.leave(*node));
-    let (begun, stay) = (sim.now(), names(&sim, left));
+    let begun = sim.now();
+    let stay = names(&sim, left);
     while !left.iter().all(|node| live(&sim, *node) == stay) {
         sim.run(SECOND / 10);
         assert!(sim.now() - begun < 8 * SECOND, "somebody still lists who is gone");
@@ -49,7 +51,8 @@ fn instances_of_nodes_that_are_gone_are_live_nowhere() {
 
 /// Runs for `span`, and counts how often one of the `healthy` nodes leaves another one out of its lookups.
 fn count_omissions(sim: &mut Simulation, healthy: &[Place], viewers: &[Place], span: Duration) -> usize {
-    let (end, healthy) = (sim.now() + span, names(sim, healthy));
+    let end = sim.now() + span;
+    let healthy = names(sim, healthy);
     let mut omissions = 0;
     while sim.now() < end {
         sim.run(SECOND / 10);

@@ -9,7 +9,8 @@ use crate::{MINUTE, SECOND};
 
 /// The mean time to the last of 100 nodes, in intervals, and the mean number of copies of the value for each node.
 fn mean_spread(fanout: usize, runs: u64) -> (f64, f64) {
-    let (mut time, mut copies) = (0.0, 0.0);
+    let mut time = 0.0;
+    let mut copies = 0.0;
     for seed in 0..runs {
         let mut sim = Simulation::new(seed);
         sim.network.latency = (SECOND / 10, SECOND / 10);

@@ -59,7 +59,8 @@ fn pieces_arrive_through_loss() {
     let mut sim = Simulation::new(5);
     let nodes = cluster(&mut sim, 4, &config());
     sim.network.streams = StreamFault::Refused;
-    (sim.network.loss, sim.network.duplicates) = (Share(250), Share(100));
+    sim.network.loss = Share(250);
+    sim.network.duplicates = Share(100);
     sim.network.latency = (SECOND / 1_000, SECOND / 20);
     sim.set(nodes[1], "large", &large("x"));
     for turn in 0..20 {

@@ -236,15 +236,19 @@ fn warm(seed: u64, count: usize, config: &Config, latency: Duration) -> (Simulat
 /// Without loss, each node is sent one copy of a lone message, in a few datagrams, at once.
 #[test]
 fn a_lone_message_is_sent_to_each_node_once() {
-    let (mut copies, mut told, mut last) = (0, 0, Duration::ZERO);
+    let mut copies = 0;
+    let mut told = 0;
+    let mut last = Duration::ZERO;
     for seed in 0..20 {
         let (mut sim, nodes) = warm(seed, 30, &config(), MILLISECOND);
         let readers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
-        let (before, begun) = (sim.counts(), sim.now());
+        let before = sim.counts();
+        let begun = sim.now();
         sim.publish(nodes[usize::try_from(seed).unwrap()], "news", &"v".repeat(100));
         sim.run(SECOND / 4);
         let spent = sim.counts() - before;
-        (copies, told) = (copies + spent.published, told + spent.rumors + spent.asks + spent.ack2s);
+        copies += spent.published;
+        told = told + spent.rumors + spent.asks + spent.ack2s;
         for reader in readers {
             let (at, _) = sim.deliveries(reader)[0];
             last = last.max(at.since(Moment::default()) - begun);
@@ -301,7 +305,8 @@ fn a_busy_topic_delays_no_other_news() {
         let all: Vec<_> = (0..SEEDS).map(|seed| beside(seed.into(), rate)).collect();
         [0, 1, 2].map(|what| all.iter().map(|times| times[what]).sum::<Duration>() / SEEDS)
     };
-    let (calm, busy) = (mean(0), mean(500));
+    let calm = mean(0);
+    let busy = mean(500);
     println!("a write, a crash and a return take {calm:?}, and {busy:?} beside a busy topic");
     assert!(busy[0] <= calm[0] + 10 * MILLISECOND, "{calm:?} {busy:?}");
     assert!(busy[1] <= calm[1] + SECOND, "{calm:?} {busy:?}");
@@ -321,7 +326,8 @@ fn cost(count: usize, rate: u32, latency: Duration) -> Cost {
     let (mut sim, nodes) = warm(50, count, &keeps(5 * SECOND), latency);
     let readers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "busy", Duration::ZERO)).collect();
     let messages = 5 * rate;
-    let (before, begun) = (sim.counts(), sim.now());
+    let before = sim.counts();
+    let begun = sim.now();
     for turn in 0..messages {
         let text = format!("{turn:0100}");
         sim.publish(nodes[turn as usize * 7 % count], "busy", &text);

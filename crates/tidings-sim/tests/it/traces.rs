@@ -48,7 +48,8 @@ fn what_a_trace_says_is_what_happened() {
         let begun = sim.now();
         sim.set_traced(nodes[7], "traced", &"v".repeat(len), 10 * SECOND);
         sim.run(11 * SECOND);
-        let (truth, arrivals) = (truth(&sim, &nodes, "traced", begun), arrivals(&mut sim, nodes[7]));
+        let truth = truth(&sim, &nodes, "traced", begun);
+        let arrivals = arrivals(&mut sim, nodes[7]);
         assert_eq!(arrivals.len(), nodes.len());
         for (node, arrival) in &arrivals {
             let off = arrival.after.abs_diff(truth[node]);

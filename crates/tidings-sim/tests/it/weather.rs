@@ -153,7 +153,8 @@ fn pairs_that_are_parted_give_each_other_up_within_twelve_intervals() {
 fn a_node_whose_own_network_is_gone_says_so_and_waits() {
     for (seed, nodes) in [(0, 3), (1, 5), (2, 12), (3, 40)] {
         let (mut sim, places) = lan(seed, nodes, &config());
-        let (alone, others) = (&places[..1], &places[1..]);
+        let alone = &places[..1];
+        let others = &places[1..];
         let since = sim.moment();
         sim.network.part(alone, others);
         sim.run(SECOND * 31 / 10);
@@ -200,7 +201,9 @@ fn the_dead_never_answer_again() {
         sim.run(4 * SECOND);
         sim.resume(places[1]);
         sim.run(3 * SECOND);
-        let (viewer, dead, since) = (places[0], &places[1..], sim.now());
+        let viewer = places[0];
+        let dead = &places[1..];
+        let since = sim.now();
         dead.iter().for_each(|&place| sim.crash(place));
         let answers = |sim: &Simulation, place: Place| {
             let silent = sim.core(viewer).silent(sim.moment()).nodes;

@@ -57,7 +57,9 @@ const START: u32 = 12;
 pub(crate) fn rounds(nodes: usize) -> u32 {
     let n = f64::from(u32::try_from(nodes.max(2)).unwrap_or(u32::MAX));
     // Both logarithms are rounded up. They are found by multiplication, so that every machine gets the same.
-    let (mut log2, mut ln, mut power) = (0_u32, 0_u32, 1.0);
+    let mut log2 = 0_u32;
+    let mut ln = 0_u32;
+    let mut power = 1.0;
     while power < n {
         power *= 2.0;
         log2 += 1;
@@ -112,7 +114,8 @@ impl Checker {
         self.urgent.retain(|_, urgent| !urgent.missing.is_empty());
         let overdue = self.urgent.iter().find(|(_, urgent)| urgent.deadline < now);
         if let Some((&(owner, version), urgent)) = overdue {
-            let (name, place) = (self.name(owner), urgent.missing.first().copied());
+            let name = self.name(owner);
+            let place = urgent.missing.first().copied();
             let what = format_args!("still lacks version {version} of {name}, which writes little");
             self.break_promise(Promise::L4, now, place, what);
         }
@@ -128,7 +131,8 @@ impl Simulation {
         let config = &self.nodes[first.0].config;
         let interval = config.interval;
         self.look_at_pictures();
-        let (of_streams, of_refutation) = (intervals(STREAMS, interval), intervals(REFUTATION, interval));
+        let of_streams = intervals(STREAMS, interval);
+        let of_refutation = intervals(REFUTATION, interval);
         let start = if running.iter().all(|&place| self.core(place).has_begun()) { 0 } else { START };
         let slowness = slowness * self.misdirected(&running);
         let least = rounds(running.len()) * slowness + 4 + start;
@@ -304,7 +308,8 @@ impl Simulation {
         running.iter().find_map(|&place| {
             let differs = |&&owner: &&Place| self.copy_at(place, owner) != self.copy_at(owner, owner);
             let owner = *running.iter().find(differs)?;
-            let (held, own) = (self.copy_at(place, owner)?, self.copy_at(owner, owner)?);
+            let held = self.copy_at(place, owner)?;
+            let own = self.copy_at(owner, owner)?;
             let name = self.name(owner);
             let what = format!("holds {}/{} of {name}, which is at {}/{}", held.0, held.1, own.0, own.1);
             Some((Promise::L1, place, what))
@@ -376,7 +381,8 @@ impl Simulation {
 
     /// Checks S11 at all running nodes.
     fn look_at_pictures(&mut self) {
-        let (now, running) = (self.now, self.running());
+        let now = self.now;
+        let running = self.running();
         let Some(checker) = &mut self.checker else { return };
         for place in running {
             let node = &self.nodes[place.0];

@@ -57,7 +57,8 @@ impl Checker {
             }
             // A node raises its heartbeat above one that is claimed of it (G2).
             if generation == own.generation && heartbeat > own.heartbeat {
-                (claims.since, claims.from) = (now, claims.from.max(heartbeat));
+                claims.since = now;
+                claims.from = claims.from.max(heartbeat);
             }
         });
     }
@@ -75,7 +76,8 @@ impl Checker {
         if head.generation == before.generation {
             let highest = view.claims.highest(now, view.interval);
             if head.heartbeat < before.heartbeat || head.heartbeat > highest {
-                let (from, to) = (before.heartbeat, head.heartbeat);
+                let from = before.heartbeat;
+                let to = head.heartbeat;
                 let what = format_args!("its heartbeat goes from {from} to {to}: {highest} is the highest");
                 self.break_promise(Promise::S6, now, place, what);
             }
@@ -84,9 +86,11 @@ impl Checker {
         let rises = head.generation > before.generation;
         let is_claimed = view.claims.life >= Some(before.generation);
         let may = if rises { is_claimed } else { view.claims.was_refused };
-        (view.claims.since, view.claims.from) = (now, Heartbeat(0));
+        view.claims.since = now;
+        view.claims.from = Heartbeat(0);
         if !may {
-            let (from, to) = (before.generation, head.generation);
+            let from = before.generation;
+            let to = head.generation;
             let what = format_args!("goes from generation {from} to {to}, and nobody called for that");
             self.break_promise(Promise::S6, now, place, what);
         }

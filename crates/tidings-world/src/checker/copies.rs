@@ -127,10 +127,12 @@ impl Checker {
             seen.published_at = Some(now);
         }
         let untrue = seen.picture.differs(replica);
-        let (said, held) = (seen.picture.standing, core.standing(id));
+        let said = seen.picture.standing;
+        let held = core.standing(id);
         let is_mine = me == Some(id);
         if at < before && !is_mine {
-            let (name, (g, v)) = (self.name(id), before);
+            let name = self.name(id);
+            let (g, v) = before;
             let what = format_args!("what it holds of {name} falls from {g}/{v} to {}/{}", at.0, at.1);
             self.break_promise(Promise::S2, now, place, what);
         }
@@ -159,7 +161,8 @@ impl Checker {
             life.over_for(now, version, key) > late || has_departed && life.is_ephemeral(version, key)
         });
         if let Some((key, version, _)) = undying {
-            let (key, name) = (key.clone(), self.name(id));
+            let key = key.clone();
+            let name = self.name(id);
             let what = format_args!("shows {key} of {name}, whose life as version {version} is over");
             self.break_promise(Promise::S4, now, place, what);
         }

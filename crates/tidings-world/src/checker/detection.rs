@@ -90,7 +90,8 @@ impl Simulation {
         let down: Vec<_> = down.filter_map(|(&id, ghost)| Some((id, ghost, ghost.away_at?))).collect();
         let limit = if down.len() <= FEW { DETECTION_OF_FEW } else { DETECTION_OF_MANY };
         for place in self.places().into_iter().filter(|&place| self.is_up(place)) {
-            let (core, view) = (self.core(place), checker.views.get(place.0)?);
+            let core = self.core(place);
+            let view = checker.views.get(place.0)?;
             for &(id, ghost, crashed_at) in &down {
                 let Some(seen) = view.seen.get(&id) else { continue };
                 // A node that came back lately is given sixty intervals (D7).

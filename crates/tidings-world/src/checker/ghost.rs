@@ -299,11 +299,13 @@ impl Checker {
     /// A node began to run.
     pub(crate) fn booted(&mut self, now: Moment, place: Place, node: &SimNode) {
         let Some(core) = &node.core else { return };
-        let (id, generation) = (node.id, core.generation());
+        let id = node.id;
+        let generation = core.generation();
         self.ids.insert(node.name.clone(), id);
         let Some(replica) = core.replica(id) else { return };
         let old = std::mem::take(self.view(place));
-        let (told, before) = (old.told, old.own);
+        let told = old.told;
+        let before = old.own;
         let is_kept = node.config.durable && node.disk.is_some() && !old.lost_disk && before.is_some();
         let claims = Claims::begin(now);
         *self.view(place) = View { me: Some(id), interval: node.config.interval, claims, ..View::default() };
@@ -317,7 +319,7 @@ impl Checker {
         let has_run = self.ghosts.contains_key(&id);
         let has_left = self.ghost(id).is_some_and(Ghost::has_left);
         if has_run {
-            self.goes_on(place, id, (is_kept, has_left), node.disk.is_some() && old.lost_disk);
+            self.goes_on(place, id, is_kept, has_left, node.disk.is_some() && old.lost_disk);
         }
         let new = || Ghost::new(core.name().clone(), node.config.cluster.clone(), now);
         let ghost = self.ghosts.entry(id).or_insert_with(new);
@@ -329,7 +331,8 @@ impl Checker {
             .entries()
             .find(|(key, entry)| !ghost.explain(replica, entry.version, key, entry.value.as_ref()));
         let unknown = unknown.map(|(key, _)| key.clone());
-        (ghost.up_since, ghost.away_at) = (now, Some(now));
+        ghost.up_since = now;
+        ghost.away_at = Some(now);
         ghost.running.insert(place);
         ghost.processes = ghost.processes.max(u32::try_from(ghost.running.len()).unwrap_or(u32::MAX));
         ghost.lives.insert(generation, Life::from(replica, now, node.moment(now)));
@@ -399,7 +402,8 @@ impl Checker {
         now: Moment,
         place: Place,
         version: Version,
-        (write, is_announced): (Write, bool),
+        write: Write,
+        is_announced: bool,
     ) {
         let (Some(me), Some(own)) = (self.view(place).me, self.view(place).own) else { return };
         self.view(place).own_touched = true;
@@ -470,8 +474,11 @@ impl Checker {
         // Most of what a node is told changes nothing in its own state.
         let is_same = view.own == Some(head) && view.own_max == max && !view.own_touched;
         let Some(id) = view.me.filter(|_| !is_same) else { return };
-        let (before, touched, leaving) = (view.own.replace(head), view.own_touched, view.is_leaving);
-        (view.own_touched, view.own_max) = (false, max);
+        let before = view.own.replace(head);
+        let touched = view.own_touched;
+        let leaving = view.is_leaving;
+        view.own_touched = false;
+        view.own_max = max;
         let before = before.unwrap_or(head);
         self.look_at_life(now, place, before, head);
         let Some(ghost) = self.ghosts.get_mut(&id) else { return };
@@ -516,7 +523,8 @@ impl Checker {
             let key = Key::new(DEPARTED).expect("the protocol's own key is one");
             ghost.ever.insert((max, key.clone(), Some(Value::from(b""))));
             life.put(max, key, Some(Value::from(b"")));
-            (life.max, life.is_over) = (max, true);
+            life.max = max;
+            life.is_over = true;
         }
         let wrong = replica.entries().find(|(key, entry)| {
             let is_left = |written| life.is_left(now, key, entry, written);

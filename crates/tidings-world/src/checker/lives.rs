@@ -103,7 +103,8 @@ impl Checker {
         node: &SimNode,
         core: &Gossiper,
     ) {
-        let (view, shown) = (self.view(place), node.moment(now));
+        let view = self.view(place);
+        let shown = node.moment(now);
         let View { forgotten, seen, .. } = view;
         forgotten.retain(|id| {
             let Some(seen) = seen.get_mut(id).filter(|seen| seen.forgotten.is_some()) else { return false };
@@ -181,10 +182,12 @@ impl Checker {
         let head = core.head(id).unwrap_or_default().min(of_that_life);
         let expectation = self.expectation;
         let view = self.view(place);
-        let (holds, interval) = (view.holds_until.is_some_and(|until| now < until), view.interval);
+        let holds = view.holds_until.is_some_and(|until| now < until);
+        let interval = view.interval;
         let seen = view.seen.entry(id).or_default();
         let before = seen.picture.standing.replace(MemberState::Unreachable);
-        (seen.convicted_at, seen.was_heard) = (Some(head), false);
+        seen.convicted_at = Some(head);
+        seen.was_heard = false;
         let last = seen.conviction.replace((now, event.generation, core.unanswered_since(id)));
         let again = last.filter(|(_, life, _)| *life == event.generation).map(|(at, ..)| now.since(at));
         let was_live = before == Some(MemberState::Live);
@@ -255,7 +258,8 @@ impl Checker {
             life.is_some_and(|life| line.heartbeat > life.heartbeat)
         };
         if let Some(line) = heads.iter().find(is_ahead).copied() {
-            let (name, beat) = (self.name(line.id), line.heartbeat);
+            let name = self.name(line.id);
+            let beat = line.heartbeat;
             self.break_promise(Promise::F5, now, place, format_args!("tells heartbeat {beat} of {name}"));
         }
     }

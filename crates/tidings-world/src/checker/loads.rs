@@ -143,7 +143,8 @@ impl Checker {
     /// B3: RUMORs and ASKs keep to their budgets. A quarter of a second of each may be spent in advance. Some RUMORs are
     /// answers. News of publications alone has budgets of its own.
     fn look_at_rumors(&mut self, now: Moment, place: Place, node: &SimNode, message: &Message) {
-        let (others, topics) = (node.config.rumor_datagrams, node.config.topic_datagrams);
+        let others = node.config.rumor_datagrams;
+        let topics = node.config.topic_datagrams;
         let rate = &mut self.view(place).rate;
         let (window, budget) = if let Body::Rumor(rumor) = &message.body {
             let of_topics = (&mut rate.of_topics, 2 * topics);
@@ -151,7 +152,8 @@ impl Checker {
         } else {
             (&mut rate.asks, others + topics)
         };
-        let (told, most) = (window.add(now, Duration::from_secs(1)), budget * 5 / 4 + TURN);
+        let told = window.add(now, Duration::from_secs(1));
+        let most = budget * 5 / 4 + TURN;
         if told > most {
             let what = format_args!("tells or asks for {told} rumors in a second: {most} are allowed");
             self.break_promise(Promise::B3, now, place, what);

@@ -43,7 +43,8 @@ impl Checker {
         let ends = core.conflict().is_some_and(|conflict| !conflict.at_start) && !view.before.has_ended;
         let Some(id) = view.me.filter(|_| ends) else { return };
         view.before.has_ended = true;
-        let (is_replacement, own) = (view.before.is_replaced(), core.generation());
+        let is_replacement = view.before.is_replaced();
+        let own = core.generation();
         let generation = |other: &Place| self.views.get(other.0)?.own.map(|own| own.generation);
         let others = self.ghost(id).into_iter().flat_map(|ghost| &ghost.running);
         let latest: Option<Generation> = others.filter(|other| **other != place).filter_map(generation).max();

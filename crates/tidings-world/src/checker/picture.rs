@@ -35,7 +35,8 @@ impl Picture {
     /// once, after the one before it, and all other events are of the life that was told last. A node may fall back to
     /// a lower generation of its own (G3).
     pub(super) fn live_on(&mut self, event: &Event, is_mine: bool) -> Option<String> {
-        let (told, now) = (self.life, event.generation);
+        let told = self.life;
+        let now = event.generation;
         match &event.kind {
             EventKind::Joined => {
                 self.life = Some(now);
@@ -77,7 +78,8 @@ impl Picture {
 
     /// Whether `state`, which the core shows its user, is the same as this picture.
     fn is_of(&self, state: &NodeState) -> bool {
-        let (life, standing) = (state.member.generation, state.member.standing);
+        let life = state.member.generation;
+        let standing = state.member.standing;
         let keys = state.entries.iter().map(|(key, shown)| (key, shown.version, &shown.value));
         let told = self.shown.iter().map(|(key, (_, version, value))| (key, *version, value));
         (self.life, self.standing) == (Some(life), Some(standing)) && keys.eq(told)

@@ -76,7 +76,8 @@ impl Ghost {
 impl Checker {
     /// A node asks `owner` for a change.
     pub(crate) fn asked(&mut self, place: Place, owner: NodeId, id: RequestId, request: Request) {
-        let (key, value) = (request.key, request.value);
+        let key = request.key;
+        let value = request.value;
         if let Some(ghost) = self.ghosts.get_mut(&owner) {
             ghost.asked.entry((key.clone(), value.clone())).or_default().times += 1;
         }
@@ -120,7 +121,8 @@ impl Checker {
             Err(_) => "requests unanswered",
         });
         let asked = &mut self.view(place).asked;
-        let (is_first, request) = (asked.answered.insert(*id), asked.waiting.remove(id));
+        let is_first = asked.answered.insert(*id);
+        let request = asked.waiting.remove(id);
         if !is_first {
             let what = format_args!("is told twice what became of its request {id}");
             return self.break_promise(Promise::S11, now, place, what);
@@ -135,7 +137,8 @@ impl Checker {
             .iter()
             .any(|view| view.me == Some(owner) && view.own.is_some_and(|own| own.generation < stamp.0));
         if !is_so || held < Some(*stamp) && !fell_back {
-            let ((generation, version), name) = (stamp, self.name(owner));
+            let (generation, version) = stamp;
+            let name = self.name(owner);
             let what =
                 format_args!("is told that {name} set {key} as {generation}:{version}, and holds {held:?}");
             self.break_promise(Promise::S11, now, place, what);

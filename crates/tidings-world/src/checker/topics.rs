@@ -136,7 +136,8 @@ impl Topics {
         let is_exact = read.is_placed && !read.is_forgotten && read.lost_at.is_none_or(is_past);
         let untold = due > read.missed;
         if untold || read.missed > skipped.len() || is_exact && read.missed != skipped.len() {
-            let (missed, lacks) = (read.missed, skipped.len());
+            let missed = read.missed;
+            let lacks = skipped.len();
             return Some(format!("lacks {due} to {lacks} messages, and was told of {missed}"));
         }
         let breaks = self.breaks.get(&id).copied().unwrap_or_default();
@@ -190,13 +191,7 @@ impl Checker {
     }
 
     /// A node begins to run. If its life before had not left, it does not know all that it published.
-    pub(super) fn goes_on(
-        &mut self,
-        place: Place,
-        id: NodeId,
-        (is_kept, has_left): (bool, bool),
-        is_old: bool,
-    ) {
+    pub(super) fn goes_on(&mut self, place: Place, id: NodeId, is_kept: bool, has_left: bool, is_old: bool) {
         *self.topics.starts.entry(id).or_default() += 1;
         if !(is_kept && has_left) || self.topics.failed.contains(&place) {
             self.topics.break_off(id);
@@ -246,7 +241,8 @@ impl Checker {
                 None => {
                     self.count("gaps of an unknown number");
                     let is_blank = self.is_blank(place, publisher);
-                    (read.lost_at, read.losses) = (Some(now), read.losses + u32::from(!is_blank));
+                    read.lost_at = Some(now);
+                    read.losses += u32::from(!is_blank);
                     let wrong = !is_blank && !self.may_be_lost(now, number, publisher, read);
                     wrong.then(|| "is told of a gap, and nothing was lost".to_owned())
                 }

@@ -168,7 +168,8 @@ impl Owner {
             entries.push((key, Entry { expires, ..Entry::new(value, Version(version.into())) }));
         }
         life.together |= u16::from(changes.iter().all(Option::is_some)) << version;
-        let (generation, gc) = (own.generation(), own.gc_version());
+        let generation = own.generation();
+        let gc = own.gc_version();
         next.replica = real.keep(Replica::restored(generation, Version(version.into()), gc, entries));
         Some(next)
     }
@@ -186,7 +187,8 @@ impl Owner {
     fn go_on(&self, real: &mut Real) -> Self {
         let mut next = *self;
         next.generation += 1;
-        let (own, mut life) = (real.view(self.replica), self.lives[usize::from(self.generation) - 1]);
+        let own = real.view(self.replica);
+        let mut life = self.lives[usize::from(self.generation) - 1];
         // An expired value counts as deleted, since no replica of the new life ever had it.
         for (held, written) in own.keys.iter().zip(&mut life.keys) {
             written.deletes |= u16::from(held.shown().is_none() && written.newest > 0) << written.newest;

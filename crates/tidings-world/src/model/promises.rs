@@ -72,7 +72,8 @@ fn was_written(life: &Life, place: usize, view: &View) -> Result<(), &'static st
 }
 
 fn is_newest(life: &Life, place: usize, view: &View) -> Result<(), (Promise, &'static str)> {
-    let (held, written) = (view.keys[place], life.keys[place]);
+    let held = view.keys[place];
+    let written = life.keys[place];
     if held.version().is_some_and(|version| version > view.max) {
         return Err((Promise::Kept, "is of a version that is not known yet"));
     }
@@ -97,7 +98,8 @@ fn is_newest(life: &Life, place: usize, view: &View) -> Result<(), (Promise, &'s
 fn is_together(life: &Life, view: &View) -> Result<(), Fault> {
     for (place, held) in view.keys.iter().enumerate() {
         let Some(version) = held.version().filter(|version| life.wrote_together(*version)) else { continue };
-        let (written, other) = (life.keys[1 - place], view.keys[1 - place]);
+        let written = life.keys[1 - place];
+        let other = view.keys[1 - place];
         let may_go = written.was_deleted_at(version) || written.is_mortal_at(version);
         let is_gone = may_go && other == Held::Nothing;
         if written.newest == version && other.version() != Some(version) && !is_gone {
@@ -114,7 +116,8 @@ pub(super) fn check_pair(one: &View, other: &View) -> Result<(), Fault> {
         return Ok(());
     }
     for (place, name) in KEYS.iter().enumerate() {
-        let (one, other) = (one.keys[place], other.keys[place]);
+        let one = one.keys[place];
+        let other = other.keys[place];
         let is_mortal = |held: Held| matches!(held, Held::Write(_, mark) if mark.is_mortal);
         let has_expired =
             one.shown().is_none() && is_mortal(other) || other.shown().is_none() && is_mortal(one);

@@ -309,7 +309,8 @@ impl Real {
     }
 
     fn judge(&self, before: ReplicaId, outcome: Outcome, then: ReplicaId, told: &[Told]) -> Option<Promise> {
-        let (old, new) = (self.view(before), self.view(then));
+        let old = self.view(before);
+        let new = self.view(then);
         let moved = outcome == Outcome::Taken;
         if (new.generation, new.max) < (old.generation, old.max) || (!moved && before != then) {
             return Some(Promise::Growth);

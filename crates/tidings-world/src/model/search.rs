@@ -231,7 +231,8 @@ impl Search {
 
     /// What is wrong with a replica of this owner after it heard something.
     fn judge(&self, owner: &Owner, hearer: ReplicaId, heard: Heard) -> Option<Fault> {
-        let (old, new) = (self.real.view(hearer), self.real.view(heard.then));
+        let old = self.real.view(hearer);
+        let new = self.real.view(heard.then);
         let of_owner = || check_step(owner, &old, &new, self.bounds.may_hide).err();
         heard.broken.map(Fault::of_code).or_else(of_owner)
     }
@@ -336,7 +337,8 @@ impl Search {
             Happening::Expires { .. } => return self.tally.expiries += 1,
             Happening::Sends { .. } | Happening::Lost { .. } | Happening::Forgets { .. } => return,
         };
-        let (old, new) = (self.real.view(state.others[to]), self.real.view(heard.then));
+        let old = self.real.view(state.others[to]);
+        let new = self.real.view(heard.then);
         self.tally.count_delta(self.real.delta(delta), is_late, heard.outcome, old, new);
     }
 }

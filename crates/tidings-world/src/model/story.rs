@@ -44,14 +44,16 @@ impl Happening {
         match *self {
             Self::Deed(deed) => format!("the owner {}", deed.tell()),
             Self::Tells { from, to, delta, heard } => {
-                let (told, outcome) = (tell_delta(real.delta(delta)), heard.outcome.tell());
+                let told = tell_delta(real.delta(delta));
+                let outcome = heard.outcome.tell();
                 format!("{} tells {} {told}: {outcome}", name(from), names[to])
             }
             Self::Sends { from, delta } => {
                 format!("{} sends {}; it takes a while", name(from), tell_delta(real.delta(delta)))
             }
             Self::Arrives { to, delta, heard } => {
-                let (told, outcome) = (tell_delta(real.delta(delta)), heard.outcome.tell());
+                let told = tell_delta(real.delta(delta));
+                let outcome = heard.outcome.tell();
                 format!("{} gets, late, {told}: {outcome}", names[to])
             }
             Self::Lost { delta } => format!("on its way no more: {}", tell_delta(real.delta(delta))),

@@ -153,7 +153,8 @@ impl Stage<'_> {
         let Action::Request { node, owner, key, delete, expected, ttl, ephemeral, wait } = action else {
             return None;
         };
-        let (place, owner) = (self.awake(*node)?, Place(*owner));
+        let place = self.awake(*node)?;
+        let owner = Place(*owner);
         let seen = || {
             let (generation, shown) = self.sim.core(place).value(self.sim.name(owner), key)?;
             Some((generation, shown.version))
@@ -178,7 +179,8 @@ impl Stage<'_> {
     }
 
     fn move_subscribers(&mut self, node: usize, to: usize) -> Option<()> {
-        let (to, all) = (self.awake(to)?, self.sim.subscribers(Place(node)));
+        let to = self.awake(to)?;
+        let all = self.sim.subscribers(Place(node));
         all.iter().for_each(|&subscriber| self.sim.resubscribe(subscriber, to));
         (!all.is_empty()).then_some(())
     }
@@ -222,7 +224,8 @@ impl Stage<'_> {
 
     fn join(&mut self, max_bytes: usize) -> Option<()> {
         let name = format!("node-{}", self.sim.nodes.len());
-        let (config, seeds) = (Config { max_bytes, ..self.config() }, self.seeds());
+        let config = Config { max_bytes, ..self.config() };
+        let seeds = self.seeds();
         self.sim.start(&name, config, &seeds);
         Some(())
     }
@@ -241,7 +244,8 @@ impl Stage<'_> {
         self.crash(node, true)?;
         self.succeeded.insert(place);
         let name = format!("node-{}", self.sim.nodes.len());
-        let (config, seeds) = (self.config(), self.seeds());
+        let config = self.config();
+        let seeds = self.seeds();
         self.sim.occupy(place, &name, config, &seeds);
         Some(())
     }
@@ -253,7 +257,8 @@ impl Stage<'_> {
 
     fn start_namesake(&mut self, node: usize) -> Option<()> {
         let name = self.sim.name(self.up(node)?).to_string();
-        let (config, seeds) = (self.config(), self.seeds());
+        let config = self.config();
+        let seeds = self.seeds();
         let namesake = self.sim.add(&name, config, &seeds);
         // No two machines show the same time. If two processes of one name began in the same millisecond, other nodes
         // would take them for one.

@@ -27,7 +27,8 @@ impl Scenario {
         self.check_numbers().map_err(range)?;
         for (number, step) in (1..).zip(&self.steps) {
             self.check_step(step).map_err(|(what, given, bound)| {
-                let (name, at) = (step.action.name(), humantime::format_duration(step.at).to_string());
+                let name = step.action.name();
+                let at = humantime::format_duration(step.at).to_string();
                 ScenarioError::Step { number, name, at, what, given, bound }
             })?;
         }

@@ -111,7 +111,8 @@ const STARTS: Duration = Duration::from_millis(500);
 impl<'a> Stage<'a> {
     fn new(scenario: &'a Scenario, setup: Setup) -> Self {
         let mut sim = Simulation::new(scenario.seed);
-        (sim.network.latency, sim.network.tail) = (scenario.latency, scenario.tail);
+        sim.network.latency = scenario.latency;
+        sim.network.tail = scenario.tail;
         sim.checker = Some(Box::new(Checker::new(expectation(scenario))));
         // After the chaos, steps only write.
         let in_time = |step: &Step| step.at < scenario.chaos || step.action.is_write();
@@ -121,7 +122,8 @@ impl<'a> Stage<'a> {
             step.times(end).map(move |at| ((at, number), Turn::Step(number)))
         });
         let agenda = turns.collect();
-        let (staying, strangers) = (BTreeSet::new(), BTreeMap::new());
+        let staying = BTreeSet::new();
+        let strangers = BTreeMap::new();
         Self {
             scenario,
             setup,
@@ -183,7 +185,8 @@ impl<'a> Stage<'a> {
     }
 
     fn outcome(&self, broken: Option<Broken>) -> Outcome {
-        let (sim, counts) = (&self.sim, self.sim.counts());
+        let sim = &self.sim;
+        let counts = self.sim.counts();
         let mut coverage = self.done.clone();
         let counted = [
             ("lost datagrams", counts.lost),
@@ -202,7 +205,8 @@ impl<'a> Stage<'a> {
             coverage.extend(checker.coverage());
         }
         let idle = self.idle.difference(&self.acted).copied().collect();
-        let (simulated, trace_hash) = (sim.now(), sim.trace_hash());
+        let simulated = sim.now();
+        let trace_hash = sim.trace_hash();
         Outcome { broken, counts, coverage, idle, simulated, trace_hash }
     }
 
@@ -500,8 +504,10 @@ fn slowness(scenario: &Scenario) -> u32 {
 fn only_hinders_transfers(scenario: &Scenario) -> bool {
     /// The time for convergence, apart from the time that the bytes take on a slow link.
     const QUIET: Duration = Duration::from_secs(120);
-    let (mut is_hindered, mut bandwidth) = (false, usize::MAX);
-    let (mut written, mut last_change) = (0, Duration::ZERO);
+    let mut is_hindered = false;
+    let mut bandwidth = usize::MAX;
+    let mut written = 0;
+    let mut last_change = Duration::ZERO;
     for Step { at, every, action, .. } in &scenario.steps {
         if every.is_some() {
             return false;

@@ -339,7 +339,8 @@ impl Action {
         match self {
             Self::Loss { share: lost } => on_all(Trouble::Loss(share(*lost))),
             Self::LossAt { nodes: lossy, share: lost, way } => {
-                let (lossy, trouble) = (places(lossy), Trouble::Loss(share(*lost)));
+                let lossy = places(lossy);
+                let trouble = Trouble::Loss(share(*lost));
                 let out = Rule { links: Links::FromAny(lossy.iter().copied().collect()), trouble };
                 let back = Rule { links: Links::ToAny(lossy.into_iter().collect()), trouble };
                 match way {
@@ -349,7 +350,9 @@ impl Action {
                 }
             }
             Self::Bursts { begins, ends, loss } => {
-                let (begins, ends, loss) = (share(*begins), share(*ends), share(*loss));
+                let begins = share(*begins);
+                let ends = share(*ends);
+                let loss = share(*loss);
                 on_all(Trouble::Bursts { begins, ends, loss })
             }
             Self::Duplicates { share: twice } => on_all(Trouble::Duplicates(share(*twice))),

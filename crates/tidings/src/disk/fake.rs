@@ -155,7 +155,8 @@ impl Files for Fake {
             inner.done.push(Deed::Make(file.to_owned(), inner.contents.len() - 1));
             inner.contents.len() - 1
         });
-        let (used, has) = (inner.used(), inner.contents[number].len());
+        let used = inner.used();
+        let has = inner.contents[number].len();
         let fits =
             inner.room.map_or(bytes.len(), |room| bytes.len().min((room + has - used).saturating_sub(at)));
         overwrite(&mut inner.contents[number], at, &bytes[..fits]);

@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn a_new_directory_is_safe_with_all_that_is_above_it() {
         let top = tempfile::tempdir().unwrap();
-        let (top, synced) = (top.path(), RefCell::new(Vec::new()));
+        let top = top.path();
+        let synced = RefCell::new(Vec::new());
         for _ in 0..2 {
             let note = |dir: &Path| fsync::sync_dir(dir).map(|()| synced.borrow_mut().push(dir.to_owned()));
             create(&top.join("a/b"), note).unwrap();

@@ -97,8 +97,10 @@ pub(crate) fn write_state(name: &NodeName, saved: &Saved) -> Vec<u8> {
 pub(crate) fn read_state(bytes: &[u8]) -> Option<(NodeName, Saved)> {
     let mut bytes = Reader::new(bytes);
     let name = NodeName::new(std::str::from_utf8(bytes.counted().ok()?).ok()?).ok()?;
-    let (generation, accepted) = (Generation(bytes.varint().ok()?), Generation(bytes.varint().ok()?));
-    let (max, gc) = (Version(bytes.varint().ok()?), Version(bytes.varint().ok()?));
+    let generation = Generation(bytes.varint().ok()?);
+    let accepted = Generation(bytes.varint().ok()?);
+    let max = Version(bytes.varint().ok()?);
+    let gc = Version(bytes.varint().ok()?);
     if max >= BEYOND {
         return None;
     }
@@ -187,7 +189,8 @@ pub(super) mod tests {
 
     /// The same state, with a value that has three seconds to live.
     fn with_a_life() -> Saved {
-        let (mut saved, wall) = (saved(), WallClock(1_800_000_000_001));
+        let mut saved = saved();
+        let wall = WallClock(1_800_000_000_001);
         saved.entries[0].1.expires = Moment::from_micros(3_000_000);
         saved.wall = wall;
         saved

@@ -77,7 +77,8 @@ impl Journal {
             return Err(io::ErrorKind::StorageFull.into());
         }
         files.write(JOURNAL, self.next, &record)?;
-        (self.next, self.records) = (self.next + record.len(), self.records + 1);
+        self.next += record.len();
+        self.records += 1;
         self.save_count(files);
         Ok(())
     }

@@ -10,7 +10,7 @@ use super::journal::COUNT;
 use super::*;
 
 fn open(fake: &Fake) -> (Disk, Found) {
-    Disk::over(Box::new(fake.clone()), Path::new(""), (&name(), None), None)
+    Disk::over(Box::new(fake.clone()), Path::new(""), &name(), None, None)
         .expect("it opens, whatever is there")
 }
 
@@ -66,7 +66,8 @@ fn another_nodes_directory_is_refused() {
 #[test]
 fn r69_after_a_power_cut_the_state_of_before_or_the_new_one_is_found() {
     let peers = |n: u16| -> Vec<SocketAddr> { (1..=n).map(|port| ([10, 0, 0, 7], port).into()).collect() };
-    let (mut cuts, mut halves) = (0, 0);
+    let mut cuts = 0;
+    let mut halves = 0;
     for len in [300, 9_000] {
         let fake = Fake::default();
         let begins = fake.moment();
@@ -157,7 +158,7 @@ fn r69_a_slot_that_cannot_be_read_is_done_without() {
             found.damage.recoveries == [Recovery::Slot] && lives(40)[..2].contains(&found.saved.unwrap())
         );
         fake.break_file(SLOTS[1 - slot]);
-        let refused = Disk::over(Box::new(fake), Path::new(""), (&name(), None), None);
+        let refused = Disk::over(Box::new(fake), Path::new(""), &name(), None, None);
         assert!(matches!(refused, Err(Error::DataDir { .. })));
     }
 }
@@ -343,7 +344,7 @@ fn a_journal_that_a_full_disk_kept_short_is_not_damaged() {
 fn a_journal_that_this_process_may_not_read_stops_the_start() {
     let fake = Fake::holding(&three_records());
     fake.fail_reads(JOURNAL, io::ErrorKind::PermissionDenied);
-    let refused = Disk::over(Box::new(fake.clone()), Path::new("data"), (&name(), None), None).unwrap_err();
+    let refused = Disk::over(Box::new(fake.clone()), Path::new("data"), &name(), None, None).unwrap_err();
     assert_eq!(refused.to_string(), "cannot use the data directory data: journal: permission denied");
     assert_eq!(fake.after_power_cut(fake.moment()), [three_records()]);
 }

@@ -145,7 +145,8 @@ impl Relocator<'_> {
                     *self.socket = socket;
                     *self.listener = listener;
                     *self.other_port = OtherPort::default();
-                    (here, is_lost) = (new, false);
+                    here = new;
+                    is_lost = false;
                     self.core.handle_reach(self.clock.now(), reach_of(new));
                     self.tell_seeds();
                     if let Err(error) = self.tell_address() {
@@ -250,7 +251,8 @@ impl Relocator<'_> {
         if address == self.core.address() {
             return Ok(());
         }
-        let (now, name) = (self.clock.now(), self.core.name().clone());
+        let now = self.clock.now();
+        let name = self.core.name().clone();
         self.core.handle_moved(now, &name, address);
         self.home.address.set(address);
         self.home.was_here = Some(address.ip()).filter(|ip| has_address(*ip) == Some(true));

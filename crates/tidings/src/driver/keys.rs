@@ -81,7 +81,7 @@ impl KeyManager<'_> {
     /// some, nothing has changed.
     pub(super) fn demand_encryption(&mut self, demands: bool) -> Vec<NodeName> {
         let now = self.clock.now();
-        let view = View { core: &self.core, now, books: &self.books, events: &self.events };
+        let view = View { core: self.core, now, books: self.books, events: self.events };
         let without = if demands { view.without_key() } else { Vec::new() };
         if without.is_empty() {
             self.accept_plain(!demands);
@@ -110,7 +110,8 @@ impl KeyManager<'_> {
             self.books.key_in_use = encryption.key_in_use(self.clock.now().moment);
             self.about.keys.clone_from(&self.books.keys);
             let (keyring, since) = encryption.keyring();
-            (self.about.keyring, self.about.keys_since) = (keyring, since);
+            self.about.keyring = keyring;
+            self.about.keys_since = since;
             describe(self.core, self.clock.now(), self.about);
         }
     }
@@ -184,7 +185,8 @@ impl KeyManager<'_> {
     /// Saves the keys. If they change meanwhile, they are saved again.
     fn save_keys(&mut self) {
         self.books.keys_changed = true;
-        (self.about.keys_unsaved, self.about.keys_save_failed) = (true, false);
+        self.about.keys_unsaved = true;
+        self.about.keys_save_failed = false;
         if let (Some(encryption), None) = (&self.encryption, &self.saving_keys) {
             self.books.keys_changed = false;
             *self.saving_keys = Some(tokio::task::spawn_blocking(encryption.saving()));
@@ -201,7 +203,8 @@ impl KeyManager<'_> {
         }
         let is_unsaved = self.books.keys_unsaved.is_some();
         if self.about.keys_unsaved != is_unsaved || self.about.keys_save_failed != is_unsaved {
-            (self.about.keys_unsaved, self.about.keys_save_failed) = (is_unsaved, is_unsaved);
+            self.about.keys_unsaved = is_unsaved;
+            self.about.keys_save_failed = is_unsaved;
             describe(self.core, self.clock.now(), self.about);
         }
     }
@@ -225,7 +228,8 @@ mod tests {
 
     async fn driver(keys: &Keyring) -> Driver {
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, mut config) = (dir.path().join("keys"), Config::new("test"));
+        let path = dir.path().join("keys");
+        let mut config = Config::new("test");
         std::fs::write(&path, keys.file(0)).expect("it is written");
         let sealer = encryption::open(Some(&path), &mut config).await.expect("a key");
         let listen = (Ipv4Addr::LOCALHOST, 0);
@@ -254,7 +258,8 @@ mod tests {
 
     /// Sends `content` from `other` to `driver`, and carries greetings. Returns why datagrams were refused.
     fn send(other: &mut Datagrams, driver: &mut Driver, content: &[u8]) -> Vec<&'static str> {
-        let (here, there) = (driver.core.address(), SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
+        let here = driver.core.address();
+        let there = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let now = sealing_time(&mut driver.clock, &mut driver.encryption);
         other.send(now, here, content.to_vec());
         while let Some((_, bytes)) = other.poll_datagram() {

@@ -28,7 +28,7 @@ impl Driver {
         request: Request,
         wait: Duration,
     ) -> Result<(Asked, Written), Error> {
-        let (asked, version) = self.queries.trace(&mut self.core, now, (request, wait))?;
+        let (asked, version) = self.queries.trace(&mut self.core, now, request, wait)?;
         let (reply, written) = oneshot::channel();
         self.writers.push((version, reply));
         Ok((asked, written))
@@ -36,7 +36,8 @@ impl Driver {
 
     /// Answers the callers whose writes show by now.
     pub(super) fn answer_writers(&mut self) {
-        let (generation, shown) = (self.core.generation(), self.core.own_version());
+        let generation = self.core.generation();
+        let shown = self.core.own_version();
         for (version, reply) in self.writers.extract_if(.., |(version, _)| *version <= shown) {
             let _ = reply.send(Ok((generation, version)));
         }

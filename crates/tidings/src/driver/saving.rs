@@ -51,7 +51,9 @@ impl Default for Awaited {
 impl Awaited {
     fn ask(&mut self, mark: PersistMark) {
         let now = Instant::now();
-        (self.mark, self.since, self.late_at) = (mark, now, now + LATE);
+        self.mark = mark;
+        self.since = now;
+        self.late_at = now + LATE;
     }
 
     /// Returns when the disk is late.
@@ -149,7 +151,8 @@ impl Persistence<'_> {
 
     /// Lets what needs no disk go on, since the disk is late.
     pub(super) fn wait_for_disk(&mut self) {
-        let (now, asked) = (self.clock.now(), self.disk_answers.since);
+        let now = self.clock.now();
+        let asked = self.disk_answers.since;
         self.disk_answers.late_at = Instant::now() + LATE;
         let moved = self.core.handle_persist_late(now, self.disk_answers.mark);
         for (version, _) in self.writers.iter_mut() {

@@ -116,7 +116,7 @@ impl Transmitter<'_> {
     }
 
     async fn send_at_once(&mut self, to: SocketAddr, bytes: &[u8]) {
-        let socket = self.other_port.towards(to).unwrap_or(&self.socket);
+        let socket = self.other_port.towards(to).unwrap_or(self.socket);
         match socket.send_to(bytes, as_sent(to, self.core.config().reach)).await {
             Ok(_) => self.books.sent.datagram(bytes.len()),
             Err(error) => {

@@ -62,7 +62,8 @@ pub(crate) struct Ciphers {
 /// each datagram.
 pub(crate) async fn open(path: Option<&Path>, config: &mut Config) -> Result<Option<Sealer>, Error> {
     let Some(path) = path else { return Ok(None) };
-    let (least, most) = (Config::DATAGRAM.start() + MORE, *Config::DATAGRAM.end());
+    let least = Config::DATAGRAM.start() + MORE;
+    let most = *Config::DATAGRAM.end();
     if !(least..=most).contains(&config.datagram) {
         return Err(Error::Config(ConfigError::Range {
             what: "the datagram size with encryption",
@@ -154,12 +155,14 @@ impl Sealer {
 
     fn take_keys(&mut self, keys: Keyring, since: u64) {
         self.datagrams.change_keys(&keys);
-        (self.ciphers.keys, self.since) = (keys, since);
+        self.ciphers.keys = keys;
+        self.since = since;
     }
 
     /// What saves the present keys in the key file. It may take a while.
     pub(crate) fn saving(&self) -> impl FnOnce() -> std::io::Result<()> + Send + 'static {
-        let (path, text) = (self.file.path().to_owned(), self.ciphers.keys.file(self.since));
+        let path = self.file.path().to_owned();
+        let text = self.ciphers.keys.file(self.since);
         move || key_file::save(&path, &text)
     }
 

@@ -63,8 +63,11 @@ pub(super) async fn run(node: WeakNode, limits: Limits, follower: Arc<Follower>)
 impl Known {
     async fn new(node: WeakNode) -> Result<Self, Error> {
         let running = node.upgrade().ok_or(Error::Stopped)?;
-        let (own, watch) = (running.name().clone(), running.watch(Ledger::PREFIX).await?);
-        let (others, lost, news) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let own = running.name().clone();
+        let watch = running.watch(Ledger::PREFIX).await?;
+        let others = BTreeMap::new();
+        let lost = BTreeMap::new();
+        let news = BTreeMap::new();
         Ok(Self {
             node,
             own,
@@ -204,7 +207,8 @@ impl Known {
         size: ClusterSize,
         now: Moment,
     ) -> Result<bool, Error> {
-        let (mut is_busy, mut warnings) = (false, Vec::new());
+        let mut is_busy = false;
+        let mut warnings = Vec::new();
         let all = limits.in_use().all.clone();
         for (name, limit) in all {
             let key = format!("{}{name}", Ledger::PREFIX);
@@ -233,7 +237,8 @@ impl Known {
             }
             let is_idle = quota.is_idle(now);
             part.is_new = false;
-            (part.is_idle, is_busy) = (is_idle, is_busy || !is_idle);
+            part.is_idle = is_idle;
+            is_busy = is_busy || !is_idle;
         }
         if warnings != self.warnings {
             self.running()?.warn(SUBJECT, warnings.clone()).await?;

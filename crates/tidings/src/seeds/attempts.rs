@@ -38,14 +38,16 @@ impl Attempts {
             self.0.retain(|address, _| is_seed(address));
         }
         let known = self.0.entry(to).or_default();
-        (known.count, known.exchange) = (known.count + 1, message.exchange);
+        known.count += 1;
+        known.exchange = message.exchange;
     }
 
     /// Notes that the exchange with this number was answered.
     pub(crate) fn hear(&mut self, exchange: u32) {
         let known = self.0.values_mut().find(|known| known.count > 0 && known.exchange == exchange);
         if let Some(known) = known {
-            (known.count, known.answered) = (0, Some(Instant::now()));
+            known.count = 0;
+            known.answered = Some(Instant::now());
         }
     }
 }

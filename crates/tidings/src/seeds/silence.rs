@@ -106,7 +106,8 @@ impl View<'_> {
             let names = seeds.seeds.iter().filter(|(_, addresses)| is_so(addresses));
             names.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
         };
-        let (reach, now) = (self.core.config().reach, self.now.moment);
+        let reach = self.core.config().reach;
+        let now = self.now.moment;
         // The status tells of these in another way.
         let known: BTreeSet<_> = self.core.members(now).into_iter().map(|member| member.address).collect();
         let tried = |all: &[SocketAddr]| -> Vec<SocketAddr> {

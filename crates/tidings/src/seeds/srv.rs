@@ -43,7 +43,8 @@ async fn look_up_by<R>(
 where
     R: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
 {
-    let (mut found, mut failed) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut failed = None;
     let mut hosts = JoinSet::new();
     for (host, port) in hosts_of(resolver, name).await?.into_iter().take(MOST) {
         // A target is an absolute name: without its final dot, the C library may try the search domains first. With the

@@ -156,7 +156,8 @@ async fn the_largest_value_goes_by_stream_and_many_keys_to_a_newcomer_too() {
         events.next().await;
     }
     assert_eq!(bob.get("ann", "large").await.unwrap().unwrap().value.as_bytes(), large);
-    let (sent, received) = (ann.status().await.unwrap().received, bob.status().await.unwrap().sent);
+    let sent = ann.status().await.unwrap().received;
+    let received = bob.status().await.unwrap().sent;
     assert!(sent.streams >= 1 && received.streams >= 1, "{sent:?} {received:?}");
 }
 

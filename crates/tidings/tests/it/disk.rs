@@ -96,8 +96,8 @@ async fn r70_a_node_does_not_start_on_a_disk_that_takes_nothing() {
 #[tokio::test]
 async fn r69_a_node_goes_on_from_a_damaged_disk_and_says_so() {
     let dir = tempfile::tempdir().unwrap();
-    let (start, slots) =
-        (async || builder("ann", &[]).data_dir(dir.path()).start().await.unwrap(), ["state-0", "state-1"]);
+    let start = async || builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
+    let slots = ["state-0", "state-1"];
     let damage = |slot: &str| fs::write(dir.path().join(slot), "damage").unwrap();
     let ann = start().await;
     ann.set("color", "green").await.unwrap();
@@ -128,7 +128,8 @@ async fn r69_a_node_goes_on_from_a_damaged_disk_and_says_so() {
 /// Lets all that is to be saved in `dir` take no end: a pipe is where each file was, and nobody reads it.
 fn hang(dir: &Path) {
     for file in FILES {
-        let (file, pipe) = (dir.join(file), dir.join("pipe"));
+        let file = dir.join(file);
+        let pipe = dir.join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         fs::hard_link(&file, file.with_extension("kept")).unwrap();
         // There is always something at that place, or the node would begin a new file there.
@@ -239,7 +240,8 @@ async fn the_directory_of_a_dropped_node_is_free_once_it_has_ended() {
     let dir = tempfile::tempdir().expect("a directory");
     let network = tidings::Network::new();
     let ann = Node::builder("ann").network(&network).start().await.expect("it starts");
-    let (mut live, bob_dir) = (ann.live().await.expect("it runs"), dir.path().join("bob"));
+    let mut live = ann.live().await.expect("it runs");
+    let bob_dir = dir.path().join("bob");
     let bob = Node::builder("bob").network(&network).seeds(["ann"]).data_dir(&bob_dir);
     let bob = bob.start().await.expect("it starts");
     live.wait_for(|nodes| nodes.len() == 2).await.expect("it runs");
@@ -247,7 +249,8 @@ async fn the_directory_of_a_dropped_node_is_free_once_it_has_ended() {
         let entries = fs::read_dir(&bob_dir).expect("it is there");
         entries.map(|entry| entry.expect("it can be read").file_name()).collect::<BTreeSet<_>>()
     };
-    let (ended, before) = (bob.ended(), files());
+    let ended = bob.ended();
+    let before = files();
     drop(bob);
     ended.await;
     assert_eq!(files(), before, "nothing new is written for a node that was dropped");
@@ -259,7 +262,8 @@ async fn the_directory_of_a_dropped_node_is_free_once_it_has_ended() {
 /// Whoever holds a lease renews it after any number of restarts of the node that has the key.
 #[tokio::test(start_paused = true)]
 async fn a_lease_outlives_restarts_of_its_owner() {
-    let (dir, network) = (tempfile::tempdir().expect("a directory"), tidings::Network::new());
+    let dir = tempfile::tempdir().expect("a directory");
+    let network = tidings::Network::new();
     let start = || Node::builder("owner").network(&network).data_dir(dir.path()).start();
     let renew = |lease| Request::set("lease", "ann").map(|request| request.expecting(lease)).expect("a key");
     let mut lease = NOTHING;

@@ -200,7 +200,8 @@ async fn a_cluster_begins_to_encrypt() {
 /// A whole rotation by command, at different nodes, while all of them write. Each saves the keys.
 #[tokio::test(start_paused = true)]
 async fn the_keys_of_a_cluster_are_rotated_by_command() {
-    let (dir, builder) = (tempfile::tempdir().expect("a directory"), in_memory());
+    let dir = tempfile::tempdir().expect("a directory");
+    let builder = in_memory();
     let nodes = three(dir.path(), &builder).await;
     until_status(&nodes[0], |status| status.live == 3).await;
     let mut heard: Vec<_> = nodes.iter().map(Node::events).collect();

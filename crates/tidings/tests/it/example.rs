@@ -43,7 +43,8 @@ impl Process {
         BufReader::new(out).read_line(&mut line).expect("a line");
         let words: Vec<_> =
             line.split_whitespace().map(|word| word.trim_end_matches(',').to_owned()).collect();
-        (process.gossip, process.http) = (words[3].clone(), words[7].clone());
+        process.gossip = words[3].clone();
+        process.http = words[7].clone();
         process
     }
 

@@ -27,7 +27,8 @@ async fn send<const N: usize>(
     demand: [u32; N],
     seconds: usize,
 ) -> ([usize; N], usize) {
-    let (mut admitted, mut steps) = ([0; N], Vec::new());
+    let mut admitted = [0; N];
+    let mut steps = Vec::new();
     for step in 0..1_000 * u32::try_from(seconds).unwrap() {
         sleep(Duration::from_millis(1)).await;
         let before: usize = admitted.iter().sum();

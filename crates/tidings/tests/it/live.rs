@@ -82,7 +82,8 @@ impl Wake for ReadsEvents {
 async fn whoever_sees_a_change_of_the_live_nodes_finds_its_event_told() {
     let network = Network::new();
     let [ann, bob] = cluster(&network, ["ann", "bob"]).await;
-    let (mut live, mut other) = (ann.live().await.unwrap(), ann.live().await.unwrap());
+    let mut live = ann.live().await.unwrap();
+    let mut other = ann.live().await.unwrap();
     live.changed().await.unwrap();
     let reader = Arc::new(ReadsEvents(Mutex::new((ann.events(), Vec::new()))));
     let mut changed = pin!(live.changed());

@@ -57,7 +57,8 @@ async fn requests_stay_in_the_zone_of_their_node_unless_it_has_no_room() {
 async fn the_requests_of_all_callers_count() {
     let network = Network::new();
     let [ann, bob] = [web(&network, "ann"), web(&network, "bob")];
-    let (ann, bob) = (ann.start().await.unwrap(), bob.start().await.unwrap());
+    let ann = ann.start().await.unwrap();
+    let bob = bob.start().await.unwrap();
     ann.live_service("web").await.unwrap().wait_for(|all| all.len() == 2).await.unwrap();
     let balancer = ann.balancer("web", By::LeastLoad).await.unwrap();
     for (busy, idle, name) in [(&ann, &bob, "bob"), (&bob, &ann, "ann")] {

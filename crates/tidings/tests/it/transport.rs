@@ -43,7 +43,8 @@ struct Place {
 impl Place {
     fn new(hub: &Arc<Mutex<Hub>>, last: u8, has_streams: bool) -> Self {
         let address = ([10, 0, 0, last], 1).into();
-        let ((datagrams, inbox), (streams, opened)) = (unbounded_channel(), unbounded_channel());
+        let (datagrams, inbox) = unbounded_channel();
+        let (streams, opened) = unbounded_channel();
         hub.lock().unwrap().doors.insert(address, (datagrams, streams));
         Self { hub: Arc::clone(hub), address, has_streams, datagrams: inbox.into(), streams: opened.into() }
     }
@@ -171,7 +172,8 @@ impl Transport for Stuck {
 }
 
 async fn beside_ann(still: Still) -> (Node, Node, Arc<()>) {
-    let (hub, there) = (Arc::default(), Arc::new(()));
+    let hub = Arc::default();
+    let there = Arc::new(());
     let ann = Node::builder("ann").transport(Place::new(&hub, 1, true)).start().await.unwrap();
     ann.set("large", vec![7; 64 << 10]).await.unwrap();
     let stuck = Stuck { place: Place::new(&hub, 2, true), still, _there: Arc::clone(&there) };
@@ -247,10 +249,12 @@ impl Transport for Throttled {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<ByteStream> {
-        let ((here, near), (far, there)) = (duplex(1_000), duplex(1_000));
+        let (here, near) = duplex(1_000);
+        let (far, there) = duplex(1_000);
         let opened = self.0.hub.lock().unwrap().doors[&to].1.send((ByteStream::new(there), self.0.address));
         opened.map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        let ((mut requests, mut to_here), (mut answers, mut to_there)) = (split(near), split(far));
+        let (mut requests, mut to_here) = split(near);
+        let (mut answers, mut to_there) = split(far);
         let pause = self.1;
         tokio::spawn(async move { copy(&mut requests, &mut to_there).await });
         tokio::spawn(async move {

@@ -52,7 +52,8 @@ fn balancing(rows: &[Row]) -> Option<Vec<String>> {
         rows.iter().find(|row| row.is("by", by) && row.number("age_s") == age).map(|row| row.measured)
     };
     let fresh_and_stale = |by: &str| {
-        let (fresh, stale) = (wait(by, 0.0)?, wait(by, 1.0)?);
+        let fresh = wait(by, 0.0)?;
+        let stale = wait(by, 1.0)?;
         Some(format!("{fresh:.2} with fresh load figures and {stale:.2} with figures 1 s old"))
     };
     Some(vec![

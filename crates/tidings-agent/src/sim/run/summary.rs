@@ -156,7 +156,9 @@ fn describe_write(write: &WriteSpread, interval: Duration) -> String {
 fn requests(requests: &[RequestResult]) -> Vec<String> {
     if requests.len() <= MAX_LISTED {
         let describe = |request: &RequestResult| {
-            let (requester, owner, key) = (request.requester.0, request.owner.0, visible(&request.key));
+            let requester = request.requester.0;
+            let owner = request.owner.0;
+            let key = visible(&request.key);
             format!(
                 "Node {requester}'s request to change \"{key}\" on node {owner} {}.",
                 request_result(request)

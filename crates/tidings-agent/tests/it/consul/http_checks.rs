@@ -48,7 +48,8 @@ impl Server {
         });
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (tls, handle) = (tls.clone(), Arc::clone(&handle));
+                let tls = tls.clone();
+                let handle = Arc::clone(&handle);
                 thread::spawn(move || match tls {
                     Some(tls) => {
                         let session = ServerConnection::new(tls).expect("valid settings");
@@ -206,7 +207,8 @@ fn the_status_decides_although_the_body_stays_open() {
 
 #[test]
 fn checks_ignore_proxy_variables_and_reuse_no_connection() {
-    let (proxy, server) = (Server::start(|_| OK.to_owned()), Server::start(|_| OK.to_owned()));
+    let proxy = Server::start(|_| OK.to_owned());
+    let server = Server::start(|_| OK.to_owned());
     let names = "http_proxy HTTP_PROXY all_proxy ALL_PROXY";
     let script = format!(
         "unset no_proxy NO_PROXY; for name in {names}; do export $name=http://{}; done",
@@ -236,7 +238,8 @@ fn self_signed_server() -> Server {
 
 #[test]
 fn certificates_are_verified_unless_the_check_says_otherwise() {
-    let (agent, server) = (Agent::start("a", &CONSUL), self_signed_server());
+    let agent = Agent::start("a", &CONSUL);
+    let server = self_signed_server();
     let url = format!("https://{}/", server.address);
     check_once(&agent, "skipped", json!({"HTTP": url, "TLSSkipVerify": true}), "passing");
     let output = check_once(&agent, "verified", json!({"HTTP": url}), "critical");
@@ -247,7 +250,8 @@ fn certificates_are_verified_unless_the_check_says_otherwise() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_lack_of_file_descriptors_does_not_count_against_an_instance() {
-    let (plain, tls) = (Server::start(|_| OK.to_owned()), self_signed_server());
+    let plain = Server::start(|_| OK.to_owned());
+    let tls = self_signed_server();
     let dir = tempfile::tempdir().expect("a directory");
     let log = dir.path().join("log");
     for (location, later_output) in [

@@ -48,7 +48,8 @@ fn an_instance_whose_heartbeat_was_missed_before_its_drain_is_back_with_the_next
 #[test]
 fn another_address_ends_a_drain_but_not_maintenance() {
     let agent = Agent::start("a", &[]);
-    let (first, second) = (([192, 0, 2, 5], 9000).into(), ([192, 0, 2, 6], 9000).into());
+    let first = ([192, 0, 2, 5], 9000).into();
+    let second = ([192, 0, 2, 6], 9000).into();
     register(&agent, first, &[]);
     agent.ok(&["service", "drain", "web"]);
     register(&agent, second, &[]);

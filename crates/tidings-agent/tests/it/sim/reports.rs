@@ -68,7 +68,8 @@ fn of_two_requests_based_on_one_version_only_one_is_granted() {
 #[test]
 fn rumors_deliver_a_write_much_sooner_than_anti_entropy() {
     let [slow, fast] = ["anti-entropy", "rumors"].map(|name| report(name, 1)["measured"].clone());
-    let (slow_write, fast_write) = (&slow["writes"][0], &fast["writes"][0]);
+    let slow_write = &slow["writes"][0];
+    let fast_write = &fast["writes"][0];
     assert_eq!((&slow_write["by_rumor"], &slow_write["by_anti_entropy"]), (&json!(0), &json!(99)));
     assert!(number(&fast_write["by_rumor"]) >= 90, "{fast_write}");
     assert!(10 * number(&fast_write["took_ms"]) < number(&slow_write["took_ms"]));

@@ -134,7 +134,8 @@ impl Way {
 
 /// Sends requests until `is_over`. Returns how many there were, and how many of them failed.
 async fn call(way: Way, is_over: Arc<AtomicBool>) -> (&'static str, usize, usize) {
-    let (mut all, mut failed) = (0, 0);
+    let mut all = 0;
+    let mut failed = 0;
     while !is_over.load(Ordering::Relaxed) {
         failed += usize::from(!way.serves(all).await);
         all += 1;
@@ -200,7 +201,8 @@ fn restarts_fail_no_request_of_those_who_drain() {
         let mut instances = BTreeMap::new();
         for (nth, agent) in agents.iter().enumerate() {
             let instance = Instance::start((Ipv4Addr::LOCALHOST, 0).into()).await;
-            let (address, agent) = (instance.address.to_string(), Arc::clone(agent));
+            let address = instance.address.to_string();
+            let agent = Arc::clone(agent);
             instances.insert(nth, instance);
             let register = move || {
                 let check = format!("http://{address}/");
@@ -221,7 +223,8 @@ fn restarts_fail_no_request_of_those_who_drain() {
         ];
         while !ways[0].serves(0).await {}
         for wait in waits {
-            let (mut callers, is_over) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+            let mut callers = JoinSet::new();
+            let is_over = Arc::new(AtomicBool::new(false));
             for way in ways.iter().flat_map(|way| std::iter::repeat_n(way, CALLERS)) {
                 callers.spawn(call(way.clone(), Arc::clone(&is_over)));
             }

@@ -39,7 +39,7 @@ impl Gossiper {
             return Err(PublishError::TooLong { len, most });
         }
         let content = Content::Topic(topic.clone(), value);
-        self.call::<Queries, _>(now, |kernel| kernel.ask_all((&content, Purpose::Topic), wait))
+        self.call::<Queries, _>(now, |kernel| kernel.ask_all(&content, Purpose::Topic, wait))
     }
 
     /// Asks all nodes how they see the others, this one included, and waits for their answers for `wait`.
@@ -50,7 +50,7 @@ impl Gossiper {
     pub fn ask_views(&mut self, now: Time, wait: Duration) -> Result<QueryId, PublishError> {
         self.call::<Queries, _>(now, |kernel| {
             let known = Baseline::of(kernel.parts().cluster);
-            kernel.ask_all((&Content::Views(known.clone()), Purpose::Views(known)), wait)
+            kernel.ask_all(&Content::Views(known.clone()), Purpose::Views(known), wait)
         })
     }
 
@@ -73,7 +73,7 @@ impl Gossiper {
             if key.is_reserved() {
                 return Err(WriteError::Reserved { key }.into());
             }
-            let (id, question) = kernel.open_query((&Content::Trace, Purpose::Trace(Moment::NEVER)), wait)?;
+            let (id, question) = kernel.open_query(&Content::Trace, Purpose::Trace(Moment::NEVER), wait)?;
             let written = kernel.put(vec![(key, Entry::write(value, lifetime, now.moment)), question]);
             if written.is_err() {
                 kernel.parts().data.own.withdraw(id);
@@ -95,8 +95,13 @@ impl Gossiper {
 }
 
 impl Kernel<'_, Queries> {
-    fn ask_all(&mut self, what: (&Content, Purpose), wait: Duration) -> Result<QueryId, PublishError> {
-        let (id, question) = self.open_query(what, wait)?;
+    fn ask_all(
+        &mut self,
+        content: &Content,
+        purpose: Purpose,
+        wait: Duration,
+    ) -> Result<QueryId, PublishError> {
+        let (id, question) = self.open_query(content, purpose, wait)?;
         let len = question.1.value.as_ref().map_or(0, |value| value.as_bytes().len());
         let write = vec![question];
         if let Err(refused) = self.make_room(&write).and_then(|()| self.admit(len)) {
@@ -110,13 +115,14 @@ impl Kernel<'_, Queries> {
     /// Begins a query of this node. Returns the entry with the question, which has to be written next.
     fn open_query(
         &mut self,
-        what: (&Content, Purpose),
+        content: &Content,
+        purpose: Purpose,
         wait: Duration,
     ) -> Result<(QueryId, (Key, Entry)), PublishError> {
         self.may_write()?;
         let now = self.now.moment;
         let Parts { cluster, rng, data: queries, .. } = self.parts();
-        queries.own.open(cluster.me(), what, wait, rng, now)
+        queries.own.open(cluster.me(), content, purpose, wait, rng, now)
     }
 
     /// A node answers a query of this one.
@@ -197,7 +203,8 @@ impl Gossiper {
     /// # Errors
     /// The answer is longer than any value may be.
     pub fn answer(&mut self, now: Time, id: QueryId, nth: u32, value: Value) -> Result<bool, PublishError> {
-        let (len, most) = (value.as_bytes().len(), Value::MAX_LEN);
+        let len = value.as_bytes().len();
+        let most = Value::MAX_LEN;
         if len > most {
             return Err(PublishError::TooLong { len, most });
         }
@@ -218,7 +225,7 @@ impl Kernel<'_, Queries> {
     pub(crate) fn hear_question(&mut self, asker: NodeId, slot: u8) {
         let now = self.now.moment;
         let Parts { cluster, rng, data: queries, .. } = self.parts();
-        let (fresh, dropped) = queries.heard.hear(cluster, (asker, slot), rng, now);
+        let (fresh, dropped) = queries.heard.hear(cluster, asker, slot, rng, now);
         if let Some(NewQuestion { id, is_own: true, is_trace: true }) = fresh {
             queries.own.note_traced(id, now);
             queries.heard.say(id, Report::OWN, now);
@@ -246,7 +253,8 @@ impl Kernel<'_, Queries> {
             self.take_reply(asker, &part);
             return;
         }
-        let (wait, route) = (self.wait_for_receipt(), self.route(asker));
+        let wait = self.wait_for_receipt();
+        let route = self.route(asker);
         let Some(asked) = self.parts().data.heard.asked.get_mut(&id) else { return };
         let Some(route) = route else { return asked.reply.put_off(now, wait) };
         let link = Link { room: route.room - size::REPLY, wait, is_proved: route.is_proved };

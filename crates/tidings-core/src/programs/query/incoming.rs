@@ -130,7 +130,8 @@ impl Incoming {
     /// Takes nothing more.
     fn close(&mut self) {
         self.is_closed = true;
-        (self.part, self.answered) = (Vec::new(), BTreeSet::new());
+        self.part = Vec::new();
+        self.answered = BTreeSet::new();
     }
 
     /// The bytes of `part` that come next. There are none if others have to come first.
@@ -144,7 +145,8 @@ impl Incoming {
         self.taken = self.taken.saturating_add(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
         let mut part = std::mem::take(&mut self.part);
         part.extend_from_slice(bytes);
-        let (mut said, mut rest) = (Vec::new(), Reader::new(&part));
+        let mut said = Vec::new();
+        let mut rest = Reader::new(&part);
         while !rest.is_empty() && !self.is_closed {
             let mut ahead = rest;
             match self.read(&mut ahead) {

@@ -113,7 +113,9 @@ impl Outgoing {
 
     fn push(&mut self, bytes: &[u8], now: Moment) {
         if self.rest.is_empty() {
-            (self.next, self.wait, self.tries) = (now.max(self.begins), Duration::ZERO, 0);
+            self.next = now.max(self.begins);
+            self.wait = Duration::ZERO;
+            self.tries = 0;
         }
         self.rest.extend(bytes);
     }
@@ -139,7 +141,8 @@ impl Outgoing {
 
     /// All that is not confirmed, as one part. It counts as confirmed.
     pub(crate) fn take(&mut self, query: QueryId) -> ReplyPart {
-        let (offset, bytes) = (self.confirmed, self.rest.iter().copied().collect());
+        let offset = self.confirmed;
+        let bytes = self.rest.iter().copied().collect();
         self.confirm(u32::MAX, Moment::default(), Duration::ZERO);
         ReplyPart { query, start: self.start, offset, bytes }
     }
@@ -199,8 +202,10 @@ impl Outgoing {
         }
         self.first_confirmed.get_or_insert(now);
         self.rest.drain(..(through - self.confirmed) as usize);
-        (self.confirmed, self.sent) = (through, self.sent.max(through));
-        (self.wait, self.tries) = (wait, 0);
+        self.confirmed = through;
+        self.sent = self.sent.max(through);
+        self.wait = wait;
+        self.tries = 0;
         self.next = if self.rest.is_empty() { Moment::NEVER } else { now + wait };
     }
 }

@@ -45,7 +45,8 @@ impl OwnQueries {
     pub(crate) fn open(
         &mut self,
         me: NodeId,
-        (content, purpose): (&Content, Purpose),
+        content: &Content,
+        purpose: Purpose,
         wait: Duration,
         rng: &mut Rng,
         now: Moment,
@@ -101,7 +102,7 @@ impl OwnQueries {
         let heard = asking.heard(id).unwrap_or(now);
         let mut dropped = Vec::new();
         for said in said {
-            let reply = reply(cluster, node, said, (&asking.purpose, heard)).unwrap_or_else(|reason| {
+            let reply = reply(cluster, node, said, &asking.purpose, heard).unwrap_or_else(|reason| {
                 dropped.push(reason);
                 Some(Reply::Dropped { node: node.clone() })
             });
@@ -140,7 +141,8 @@ pub(super) fn reply(
     cluster: &Cluster,
     node: &NodeName,
     said: Statement,
-    (purpose, heard): (&Purpose, Moment),
+    purpose: &Purpose,
+    heard: Moment,
 ) -> Result<Option<Reply>, &'static str> {
     let node = node.clone();
     let reply = match (said, purpose) {

@@ -87,7 +87,8 @@ impl Questions {
             let entry = endpoint.replica().entry(Question::key(asked.slot).as_str());
             let question = entry.and_then(|entry| Question::decode(entry.value.as_ref()?).ok());
             if let Some(Question { content: Some(Content::Topic(topic, value)), .. }) = question {
-                let (node, left) = (endpoint.name().clone(), asked.until.since(now));
+                let node = endpoint.name().clone();
+                let left = asked.until.since(now);
                 return Some(Query { node, id, topic, value, left });
             }
         }
@@ -127,7 +128,8 @@ impl Questions {
     pub(crate) fn hear(
         &mut self,
         cluster: &Cluster,
-        (asker, slot): (NodeId, u8),
+        asker: NodeId,
+        slot: u8,
         rng: &mut Rng,
         now: Moment,
     ) -> (Option<NewQuestion>, Option<&'static str>) {
@@ -222,7 +224,8 @@ impl Questions {
             let of_version = delta.entries.iter().filter(|(_, entry)| entry.version == traced.version);
             let before = Version(traced.version.0.saturating_sub(1));
             let lens = of_version.map(|(key, entry)| (Question::slot(key), size::entry(before, key, entry)));
-            let (mut is_copy, mut len) = (false, 0);
+            let mut is_copy = false;
+            let mut len = 0;
             for (slot, more) in lens {
                 is_copy = true;
                 len += if slot.is_none() { more } else { 0 };

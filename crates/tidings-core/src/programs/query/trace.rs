@@ -103,7 +103,8 @@ impl Report {
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(value.as_bytes());
         let way = WAYS.get(usize::from(bytes.byte()?)).ok_or(WireError::Malformed("an unknown way"))?;
-        let (age, error) = (Duration::from_micros(bytes.varint()?), Duration::from_micros(bytes.varint()?));
+        let age = Duration::from_micros(bytes.varint()?);
+        let error = Duration::from_micros(bytes.varint()?);
         let copies =
             u32::try_from(bytes.varint()?).map_err(|_| WireError::Malformed("a number above 32 bits"))?;
         Ok(Self { way: *way, age, error, copies, bytes: bytes.varint()? })
@@ -122,7 +123,8 @@ mod tests {
 
     #[test]
     fn a_report_is_read_as_it_was_written_or_refused() {
-        let (age, error) = (Duration::from_micros(70_001), Duration::from_micros(250));
+        let age = Duration::from_micros(70_001);
+        let error = Duration::from_micros(250);
         for way in WAYS {
             let report = Report { way, age, error, copies: 3, bytes: 900 };
             let value = report.encode();

@@ -86,7 +86,8 @@ impl Opinion {
 
     fn decode(value: &Value) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(value.as_bytes());
-        let (summary, lacks) = (Summary(bytes.word()?), read_lines(bytes)?);
+        let summary = Summary(bytes.word()?);
+        let lacks = read_lines(bytes)?;
         let mut not_live = Vec::new();
         while !bytes.is_empty() {
             let state = match bytes.byte()? {

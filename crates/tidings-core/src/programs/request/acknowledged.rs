@@ -116,7 +116,8 @@ impl Acknowledgement {
 
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(value.as_bytes());
-        let (through, count) = (RequestId::read(bytes)?, bytes.count(3)?);
+        let through = RequestId::read(bytes)?;
+        let count = bytes.count(3)?;
         let mut outcomes = BTreeMap::new();
         for _ in 0..count {
             let id = RequestId::read(bytes)?;
@@ -223,7 +224,8 @@ mod tests {
 
     #[test]
     fn outcomes_are_read_in_order_and_within_their_bounds() {
-        let (many, longest) = ((1..=OUTSTANDING as u64 + 1).collect::<Vec<_>>(), "x".repeat(REASON));
+        let many = (1..=OUTSTANDING as u64 + 1).collect::<Vec<_>>();
+        let longest = "x".repeat(REASON);
         for (through, of, reason, is_one) in [
             (3, &[][..], "no", true),
             (3, &[1, 3], "no", true),

@@ -73,8 +73,8 @@ impl OwnRequests {
         let highest = bounds::highest_generation(now.wall);
         let heard = heard.filter(|id| id.is_believable(highest)).unwrap_or_default();
         let id = self.last.max(heard).next(cluster.own().generation());
-        let (key, len) =
-            (request.key.clone(), request.value.as_ref().map_or(0, |value| value.as_bytes().len()));
+        let key = request.key.clone();
+        let len = request.value.as_ref().map_or(0, |value| value.as_bytes().len());
         let value = RequestEntry { owner: to, id, request }.encode();
         let besides = value.as_bytes().len() - len;
         if len + besides > Value::MAX_LEN {

@@ -102,7 +102,8 @@ impl Kernel<'_, Requests> {
     /// In each round: answers requests that had to wait, and drops outcomes that requesters have seen.
     pub(crate) fn go_on_answering(&mut self) {
         let grants = self.grants();
-        let (due, served) = (take_all(&mut grants.due), grants.served);
+        let due = take_all(&mut grants.due);
+        let served = grants.served;
         // If writes are limited, requesters take turns.
         let (before, after): (Vec<_>, Vec<_>) = due.into_iter().partition(|id| Some(*id) <= served);
         for id in after.into_iter().chain(before) {
@@ -123,7 +124,7 @@ impl Kernel<'_, Requests> {
         let is_shown = |id| is_partial || asked.contains_key(&id);
         for (&request_id, value) in asked.range(new) {
             known.keep(is_shown);
-            if !self.answer_request(&requester, (request_id, value), &mut known) {
+            if !self.answer_request(&requester, request_id, value, &mut known) {
                 self.grants().due.insert(id);
                 break;
             }
@@ -158,7 +159,8 @@ impl Kernel<'_, Requests> {
     fn answer_request(
         &mut self,
         requester: &NodeName,
-        (id, value): (RequestId, &Value),
+        id: RequestId,
+        value: &Value,
         known: &mut Acknowledgement,
     ) -> bool {
         let now = self.now.moment;

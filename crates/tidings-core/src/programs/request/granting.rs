@@ -46,7 +46,7 @@ impl Grants {
 
     /// `id` became known, or is in a new life, and had state up to version `max` then. Outcomes that it has seen
     /// meanwhile are to be dropped.
-    pub(super) fn meet(&mut self, cluster: &Cluster, own: &Replica, (id, max): (NodeId, Version)) {
+    pub(super) fn meet(&mut self, cluster: &Cluster, own: &Replica, id: NodeId, max: Version) {
         if cluster.endpoint(id).is_some_and(|endpoint| endpoint.max_version() < max) {
             self.partial.insert(id, max);
         } else {
@@ -100,7 +100,8 @@ impl Grants {
         }
         let (asked, decided) = self.decisions.entry(requester.id()).or_default();
         if *asked != id {
-            (*asked, *decided) = (id, None);
+            *asked = id;
+            *decided = None;
             let question = Question { requester: requester.clone(), id, request: request.clone() };
             self.questions.push_back(question);
         }
@@ -125,7 +126,8 @@ pub(super) fn asked_by(
     wall: WallClock,
 ) -> Option<(NodeName, BTreeMap<RequestId, Value>)> {
     let endpoint = cluster.endpoint(id)?;
-    let (me, highest) = (cluster.me(), bounds::highest_generation(wall));
+    let me = cluster.me();
+    let highest = bounds::highest_generation(wall);
     let to_me = RequestEntry::places(endpoint.replica())
         .filter(|place| place.owner == me && place.id.epoch <= highest)
         .map(|place| (place.id, place.value.clone()));

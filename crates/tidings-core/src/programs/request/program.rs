@@ -26,8 +26,8 @@ impl Requests {
     }
 
     /// `id` became known, or is in a new life, and had state up to version `max` then.
-    pub(crate) fn meet(&mut self, cluster: &Cluster, own: &Replica, (id, max): (NodeId, Version)) {
-        self.grants.meet(cluster, own, (id, max));
+    pub(crate) fn meet(&mut self, cluster: &Cluster, own: &Replica, id: NodeId, max: Version) {
+        self.grants.meet(cluster, own, id, max);
     }
 
     /// `id` is forgotten.

@@ -22,10 +22,10 @@ impl Gossiper {
         self.call::<Topics, _>(now, |kernel| {
             kernel.may_write()?;
             let Parts { config, own, data: topics, .. } = kernel.parts();
-            topics.make_room(config, own, (topic, &value), now)?;
+            topics.make_room(config, own, topic, &value, now)?;
             kernel.admit(value.as_bytes().len())?;
             let Parts { config, own, data: topics, .. } = kernel.parts();
-            let (write, seq) = topics.publish(config, own, (topic, value), now);
+            let (write, seq) = topics.publish(config, own, topic, value, now);
             kernel.show(write);
             Ok(seq)
         })

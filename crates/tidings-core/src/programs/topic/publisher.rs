@@ -209,7 +209,8 @@ impl Publisher {
             self.slots - 1
         });
         let kept = PublicationEntry { topic: topic.clone(), first, seq, ttl, at: now.wall, value };
-        let (key, value) = (PublicationEntry::key(number), kept.encode());
+        let key = PublicationEntry::key(number);
+        let value = kept.encode();
         let bytes = weight(&key, Some(&value));
         self.kept.push_back(Slot { number, at: now.moment, bytes });
         let numbers = numbers.encode();

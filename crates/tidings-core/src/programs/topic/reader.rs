@@ -74,7 +74,8 @@ fn time_since(then: WallClock, now: WallClock, retention: Duration) -> Duration 
 impl TopicReader {
     /// A reader of `topic` that gets what is published after `now`, and what was published in the last `since` before.
     pub(crate) fn new(topic: Topic, since: Duration, retention: Duration, now: Time) -> Self {
-        let (places, silent) = (BTreeMap::new(), Arc::default());
+        let places = BTreeMap::new();
+        let silent = Arc::default();
         Self { topic, began: now, from: now.moment - since, retention, places, silent }
     }
 
@@ -130,11 +131,14 @@ impl TopicReader {
     ) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(position);
         let then = WallClock(bytes.varint()?);
-        let (age, wanted) = (bytes.varint()?, Duration::from_millis(bytes.varint()?));
-        let (count, lowest) = (bytes.count(size_of::<u64>() + Place::LEAST)?, bytes.varint()?);
+        let age = bytes.varint()?;
+        let wanted = Duration::from_millis(bytes.varint()?);
+        let count = bytes.count(size_of::<u64>() + Place::LEAST)?;
+        let lowest = bytes.varint()?;
         let mut places = BTreeMap::new();
         for _ in 0..count {
-            let (id, place) = (NodeId(bytes.word()?), Place::decode(lowest, bytes)?);
+            let id = NodeId(bytes.word()?);
+            let place = Place::decode(lowest, bytes)?;
             places.insert(id, Reached { place, ..Reached::default() });
         }
         if !bytes.is_empty() {
@@ -169,7 +173,8 @@ impl TopicReader {
         now: Time,
         is_own: bool,
     ) -> Vec<Delivery> {
-        let (id, life) = (name.id(), replica.generation());
+        let id = name.id();
+        let life = replica.generation();
         let known = self.places.get(&id).copied();
         let numbers = self.numbers(replica);
         // This node may know less than the one where the reader was before. Numbers only rise, also if the publisher took
@@ -202,7 +207,8 @@ impl TopicReader {
             // This node lost its memory, and its clock went back. So it gives lower numbers than those that were read.
             reading.begin_life(life);
             let before = given.first - 1;
-            (reading.place.first, reading.place.last) = (before, before);
+            reading.place.first = before;
+            reading.place.last = before;
         }
         let may_be_gone = now.moment.since(self.began.moment) > self.retention;
         for (post, at) in posts {
@@ -273,7 +279,8 @@ impl Reading<'_> {
             return;
         }
         if self.is_new && !is_wanted {
-            (self.place.first, self.place.last) = (post.first, post.seq);
+            self.place.first = post.first;
+            self.place.last = post.seq;
             return;
         }
         if self.is_new {
@@ -281,9 +288,12 @@ impl Reading<'_> {
         }
         self.enter(post.first);
         self.miss(post.seq - self.place.last - 1);
-        (self.place.last, self.place.is_told, self.place.read_at) = (post.seq, false, self.now.wall);
+        self.place.last = post.seq;
+        self.place.is_told = false;
+        self.place.read_at = self.now.wall;
         let PublicationEntry { seq, at, value, .. } = post;
-        let (node, mark) = (self.name.clone(), Mark(self.place));
+        let node = self.name.clone();
+        let mark = Mark(self.place);
         self.all.push(Delivery::Message(Publication { node, seq, at, value, mark }));
     }
 
@@ -304,7 +314,9 @@ impl Reading<'_> {
         if self.place.last == 0 && last >= first && may_be_gone {
             self.lose();
         }
-        (self.place.first, self.place.last, self.is_new) = (first, last, false);
+        self.place.first = first;
+        self.place.last = last;
+        self.is_new = false;
         self.place.begin(&self.lives, self.place.life);
     }
 
@@ -320,7 +332,9 @@ impl Reading<'_> {
         if has_begun {
             self.end();
         }
-        (self.place.first, self.place.last, self.place.is_told) = (first, first - 1, false);
+        self.place.first = first;
+        self.place.last = first - 1;
+        self.place.is_told = false;
         if !has_begun {
             self.place.begin(&self.lives, self.place.life);
         }

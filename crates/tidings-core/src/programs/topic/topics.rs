@@ -41,7 +41,9 @@ impl Topics {
         generation: Generation,
     ) -> (Self, Vec<(Key, Entry)>) {
         let (publisher, entries) = Publisher::restored(saved, entries, generation);
-        let (published, begun, partial) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        let published = BTreeSet::new();
+        let begun = BTreeSet::new();
+        let partial = BTreeMap::new();
         (Self { publisher, published, begun, partial }, entries)
     }
 
@@ -63,7 +65,8 @@ impl Topics {
         &mut self,
         config: &Config,
         own: &Replica,
-        (topic, value): (&Topic, &Value),
+        topic: &Topic,
+        value: &Value,
         now: Time,
     ) -> Result<(), PublishError> {
         let len = value.as_bytes().len();
@@ -83,7 +86,8 @@ impl Topics {
         &mut self,
         config: &Config,
         own: &Replica,
-        (topic, value): (&Topic, Value),
+        topic: &Topic,
+        value: Value,
         now: Time,
     ) -> (Write, u64) {
         self.publisher.publish(own, topic, value, config.keeps_for(), now)

@@ -24,7 +24,9 @@ pub(crate) fn lacks(
     window: Option<&Window>,
     rng: &mut Rng,
 ) -> Vec<DigestEntry> {
-    let (mut wants, mut lacks, mut far) = (Vec::new(), Vec::new(), Vec::new());
+    let mut wants = Vec::new();
+    let mut lacks = Vec::new();
+    let mut far = Vec::new();
     let mut named = Named::new();
     for theirs in lines {
         if name(&mut named, *theirs) {
@@ -90,7 +92,8 @@ fn run_that_explains(
     left: Summary,
     lines: impl Iterator<Item = DigestEntry>,
 ) -> Option<Vec<DigestEntry>> {
-    let (mut sum, mut run) = (Summary::default(), Vec::new());
+    let mut sum = Summary::default();
+    let mut run = Vec::new();
     // The sum over the first entries, and how many these are.
     let mut sums = BTreeMap::from([(sum, 0)]);
     let mut lines = lines.take(LONGEST_RUN);
@@ -127,7 +130,9 @@ pub(super) struct Found {
 }
 
 pub(super) fn examine(cluster: &Cluster, sender: &DigestEntry, syn: &Syn, rng: &mut Rng) -> Found {
-    let (mut wants, mut lacks, mut far) = (Vec::new(), Vec::new(), Vec::new());
+    let mut wants = Vec::new();
+    let mut lacks = Vec::new();
+    let mut far = Vec::new();
     let mut named = Named::new();
     for theirs in std::iter::once(sender).chain(&syn.lines) {
         if name(&mut named, *theirs) {

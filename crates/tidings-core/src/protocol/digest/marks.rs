@@ -49,7 +49,8 @@ fn mark(line: &DigestEntry, summary: Summary) -> u16 {
 /// The marks of the owners that changed here lately: the newest first, and `most` at most. `None` if digest entries are
 /// better.
 pub(super) fn of_recent(cluster: &Cluster, most: usize) -> Option<Marks> {
-    let (summary, recent) = (cluster.summary(), cluster.recent());
+    let summary = cluster.summary();
+    let recent = cluster.recent();
     let marks = recent
         .newest_first()
         .take(most)

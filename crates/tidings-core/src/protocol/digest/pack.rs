@@ -83,10 +83,12 @@ impl<'a> Queue<'a> {
         cluster: &'a Cluster,
         lacks: &[DigestEntry],
         now: Moment,
-        (room, datagram): (usize, usize),
+        room: usize,
+        datagram: usize,
     ) -> Self {
         let mut slice = room / 2;
-        let (mut waiting, mut others) = (VecDeque::new(), Vec::new());
+        let mut waiting = VecDeque::new();
+        let mut others = Vec::new();
         for (place, line) in lacks.iter().enumerate() {
             let is_room = slice > SMALLEST_DELTA;
             let left = if is_room { cluster.left(line, SMALL) } else { usize::MAX };
@@ -120,7 +122,8 @@ impl<'a> Queue<'a> {
     /// others.
     pub(super) fn fill(&mut self, room: usize, portion: Portion) -> Packed {
         let mut packed = Packed::default();
-        let (mut missed, mut cut) = (Vec::new(), Vec::new());
+        let mut missed = Vec::new();
+        let mut cut = Vec::new();
         while missed.len() < MISSES && room - packed.spent >= SMALLEST_DELTA {
             let Some(theirs) = self.waiting.pop_front() else { break };
             match self.next(&theirs, room - packed.spent, portion) {

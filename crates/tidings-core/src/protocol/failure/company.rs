@@ -33,7 +33,8 @@ impl Company {
     /// The company of a node that begins at `now`, and hears no other one yet.
     pub(crate) fn new(now: Moment) -> Self {
         let nobody = (NodeId(0), Moment::from_micros(i64::MIN));
-        let (returned, unanswered) = (BTreeMap::new(), BTreeMap::new());
+        let returned = BTreeMap::new();
+        let unanswered = BTreeMap::new();
         Self {
             latest: [nobody; OTHERS + 1],
             heard_at: now,

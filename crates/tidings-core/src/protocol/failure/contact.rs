@@ -60,7 +60,8 @@ impl Detection<'_> {
         }
         let authored = authored.max(endpoint.authored);
         endpoint.pulse.beat(authored.since(endpoint.authored), now.since(authored));
-        (endpoint.heartbeat, endpoint.authored) = (head.heartbeat, authored);
+        endpoint.heartbeat = head.heartbeat;
+        endpoint.authored = authored;
         let refuted = endpoint.pulse.refresh(authored);
         self.sign_of_life(id, authored, refuted);
         Some(true)
@@ -128,7 +129,8 @@ impl Detection<'_> {
     /// heartbeat that is older than usual counts only if it was authored after the first such heartbeat arrived. A running
     /// node gets there however long its heartbeats travel, and a dead one never does.
     fn shows_life_now(&mut self, id: NodeId, at: Moment) -> bool {
-        let (now, floor) = (self.now.moment, self.rules().floor());
+        let now = self.now.moment;
+        let floor = self.rules().floor();
         let spacing = self.cluster.endpoint(id).map_or(floor, |endpoint| endpoint.pulse.mean(floor));
         now.since(at) <= SILENT * spacing || at >= self.detector.company.record_old_heartbeat(id, now)
     }
@@ -224,7 +226,8 @@ impl Detection<'_> {
     /// Another node sent a message. If this node heard from none before, the evidence that it gathered was its own
     /// fault.
     pub(crate) fn hear_any(&mut self) {
-        let (now, interval) = (self.now.moment, self.config.interval);
+        let now = self.now.moment;
+        let interval = self.config.interval;
         let alone_for = self.rules().alone_for();
         self.detector.company.hear_message(now);
         if alone_for < SILENT * interval {
@@ -234,8 +237,8 @@ impl Detection<'_> {
         if alone_for > self.config.patience() + SILENT * interval {
             self.outbox.returned.extend_from_slice(self.cluster.live());
         }
-        (self.detector.hold_until, self.detector.resumed) =
-            (self.detector.hold_until.max(now + 2 * interval), now);
+        self.detector.hold_until = self.detector.hold_until.max(now + 2 * interval);
+        self.detector.resumed = now;
         for id in std::mem::take(&mut self.detector.suspected) {
             if let Some(pulse) = self.pulse_mut(id) {
                 pulse.suspicion = None;

@@ -46,11 +46,14 @@ impl Detection<'_> {
     /// Plans when to look at `id` next.
     pub(super) fn look_again(&mut self, id: NodeId) {
         let rules = self.rules();
-        let (floor, threshold, hold) = (rules.floor(), self.config.threshold, self.detector.hold_until);
+        let floor = rules.floor();
+        let threshold = self.config.threshold;
+        let hold = self.detector.hold_until;
         // If more heartbeats come in by then, the look must not come too late. This is their spacing if as many come in
         // as can.
         let least = rules.least_spacing();
-        let (after, soon) = (self.now.moment + self.config.interval / 4, self.now.moment + 3 * least);
+        let after = self.now.moment + self.config.interval / 4;
+        let soon = self.now.moment + 3 * least;
         // The supply may change until then. A look in three spacings costs the same at any number of nodes.
         self.cluster.look(id, |pulse| pulse.silent_until(threshold, floor).min(soon).max(hold).max(after));
     }

@@ -74,7 +74,9 @@ impl Detection<'_> {
     /// The node `asker` asks for help with a node. If this node knows the answer already, it says so. Returns whether no probe
     /// is needed.
     pub(crate) fn answers_at_once(&mut self, asker: NodeId, evidence: &Evidence) -> bool {
-        let (now, resumed, id) = (self.now.moment, self.detector.resumed, evidence.head.id);
+        let now = self.now.moment;
+        let resumed = self.detector.resumed;
+        let id = evidence.head.id;
         if self.cluster.standing(id) == Some(MemberState::Unreachable) {
             // This node has tried it, and knows nothing newer. Its decision stands.
             let reports = vec![(self.cluster.me(), FULL_REPORT)];
@@ -96,11 +98,13 @@ impl Detection<'_> {
         if self.cluster.standing(id) != Some(MemberState::Live) || self.detector.retries == 0 {
             return false;
         }
-        let (now, wait) = (self.now.moment, self.config.interval / 10);
+        let now = self.now.moment;
+        let wait = self.config.interval / 10;
         let Some(pulse) = self.pulse_mut(id) else { return false };
         let suspicion = pulse.suspicion.get_or_insert_with(|| Box::new(Suspicion::new(now - since, wait)));
         let is_new = suspicion.askers.len() < HELPERS && suspicion.askers.insert(asker);
-        let (failed, is_waiting) = (suspicion.failed, suspicion.next.is_some());
+        let failed = suspicion.failed;
+        let is_waiting = suspicion.next.is_some();
         self.detector.suspected.insert(id);
         if failed > 0 {
             let reports = vec![(self.cluster.me(), failed)];
@@ -155,7 +159,8 @@ impl Detection<'_> {
     /// Takes what others report of a node. The heartbeat in the `evidence` is known already.
     pub(crate) fn hear_reports(&mut self, evidence: &Evidence) {
         let Evidence { head, since, until, accusers: reports } = evidence;
-        let (now, id) = (self.now.moment, head.id);
+        let now = self.now.moment;
+        let id = head.id;
         if id == self.cluster.me() {
             return self.refute_for_myself();
         }
@@ -173,7 +178,8 @@ impl Detection<'_> {
         // hop. Over long links it would then be passed on for ever, even if the node runs.
         let travelled = self.round_trip.unwrap_or_default() / 2;
         let told = now - travelled;
-        let (first, latest) = (told - *since, told - (*until).min(*since));
+        let first = told - *since;
+        let latest = told - (*until).min(*since);
         let Some(first) = self.counts_from(id, first, latest) else { return };
         let Some(pulse) = self.pulse_mut(id) else { return };
         let mut suspicion = pulse.suspicion.take().unwrap_or_else(|| Box::new(Suspicion::new(first, wait)));
@@ -197,7 +203,9 @@ impl Detection<'_> {
     /// Plans a probe of this node's own, half an interval before the patience is over, if the evidence of others is
     /// strong. So a node that misses the decision of others comes to its own.
     fn plan_own_probe(&mut self, id: NodeId) {
-        let (now, patience, interval) = (self.now.moment, self.config.patience(), self.config.interval);
+        let now = self.now.moment;
+        let patience = self.config.patience();
+        let interval = self.config.interval;
         // Here all reporting nodes count. By then, this node asks the ones that count for a decision.
         let all =
             |suspicion: &Suspicion| suspicion.sum(self.detector.probe_loss.weight(), f64::INFINITY, |_| true);
@@ -209,7 +217,8 @@ impl Detection<'_> {
         let Some(suspicion) = self.pulse_mut(id).and_then(|pulse| pulse.suspicion.as_mut()) else { return };
         if is_strong && allowed && are_few && suspicion.failed == 0 && suspicion.check_at.is_none() {
             let due = now.max((suspicion.first + patience) - interval / 2);
-            (suspicion.check_at, suspicion.next) = (Some(due), Some(due));
+            suspicion.check_at = Some(due);
+            suspicion.next = Some(due);
         }
     }
 
@@ -270,7 +279,8 @@ impl Detection<'_> {
 
     /// Forgets refutations that all nodes know by now, and returns of long ago.
     pub(crate) fn forget_refutations(&mut self) {
-        let (round, young) = (self.cluster.round(), recent::young_for(self.cluster.endpoints().len()));
+        let round = self.cluster.round();
+        let young = recent::young_for(self.cluster.endpoints().len());
         self.detector.refuted.retain(|_, (_, since)| *since + young > round);
         // Evidence that begins soon enough after a return may have to last as long again.
         self.detector.company.forget_returns(self.now.moment - 2 * DAMPED * self.config.interval);
@@ -279,7 +289,8 @@ impl Detection<'_> {
     /// Drops the evidence against `id` if it was refuted, or if nothing was added to it for ten rounds. Returns whether
     /// to probe the node now.
     pub(crate) fn forget_evidence(&mut self, id: NodeId) -> bool {
-        let (now, kept) = (self.now.moment, KEPT * self.config.interval);
+        let now = self.now.moment;
+        let kept = KEPT * self.config.interval;
         let Some(pulse) = self.pulse_mut(id) else { return false };
         pulse.suspicion.as_mut().and_then(|suspicion| suspicion.around.take());
         let stale = pulse.suspicion.take_if(|s| now.since(s.fresh) > kept).is_some();
@@ -311,7 +322,8 @@ impl Rules<'_> {
             reports.sort_by_key(|(reporter, failed)| (!helpers.contains(reporter), Reverse(*failed)));
             reports.truncate(HELPERS);
         }
-        let (since, until) = (self.now.since(suspicion.first), self.now.since(suspicion.latest));
+        let since = self.now.since(suspicion.first);
+        let until = self.now.since(suspicion.latest);
         Some(Evidence { head: endpoint.head_line(id, self.now), since, until, accusers: reports })
     }
 
@@ -329,13 +341,15 @@ impl Rules<'_> {
     fn verdict_on(&self, id: NodeId) -> Option<Evidence> {
         // By then, its failed probes were spread over the patience.
         let at = self.detector.company.unanswered_since(id)? + self.config.patience();
-        let (head, since) = (self.cluster.endpoint(id)?.head_line(id, self.now), self.now.since(at));
+        let head = self.cluster.endpoint(id)?.head_line(id, self.now);
+        let since = self.now.since(at);
         Some(Evidence { head, since, until: since, accusers: vec![(self.cluster.me(), 2)] })
     }
 
     /// The news that `id` ran at `at`, after it was suspected.
     pub(super) fn answer_of(&self, id: NodeId, at: Moment) -> Option<Evidence> {
-        let (head, since) = (self.cluster.endpoint(id)?.head_line(id, self.now), self.now.since(at));
+        let head = self.cluster.endpoint(id)?.head_line(id, self.now);
+        let since = self.now.since(at);
         Some(Evidence { head, since, until: since, accusers: Vec::new() })
     }
 }

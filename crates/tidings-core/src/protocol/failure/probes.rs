@@ -26,14 +26,15 @@ impl Detection<'_> {
         }
         let now = self.now.moment;
         let apart = self.round_trip.unwrap_or(LEAST_APART).max(LEAST_APART);
-        let (interval, most) =
-            (self.config.interval, if flaw!(Obstinate) { u32::MAX } else { self.rules().often(id) });
+        let interval = self.config.interval;
+        let most = if flaw!(Obstinate) { u32::MAX } else { self.rules().often(id) };
         let patience = self.config.patience();
         let Some(pulse) = self.pulse_mut(id).filter(|pulse| pulse.last_contact <= sent) else { return };
         let suspicion = pulse.suspicion.get_or_insert_with(|| Box::new(Suspicion::new(sent, interval / 10)));
         if suspicion.failed == 0 || sent.since(suspicion.last) >= apart {
             suspicion.failed += 1;
-            (suspicion.last, suspicion.fresh) = (sent, now);
+            suspicion.last = sent;
+            suspicion.fresh = now;
             suspicion.first = suspicion.first.min(sent);
             suspicion.latest = suspicion.latest.max(sent);
         }
@@ -107,14 +108,15 @@ impl Detection<'_> {
     /// Nodes without recent contact, to probe them if several others do not answer. The nodes that are left have to find
     /// each other.
     pub(crate) fn search(&mut self) -> Vec<NodeId> {
-        let (failed, answers) =
-            (self.detector.suspected_here.len(), std::mem::take(&mut self.detector.answers));
+        let failed = self.detector.suspected_here.len();
+        let answers = std::mem::take(&mut self.detector.answers);
         let hears_of_all = self.rules().hears_of_all();
         let some = if hears_of_all { SOME - 1 } else { SOME };
         if failed < some || 3 * failed < answers as usize {
             return Vec::new();
         }
-        let (now, interval) = (self.now.moment, self.config.interval);
+        let now = self.now.moment;
+        let interval = self.config.interval;
         let lacks_contact = |id: &NodeId| {
             let heard = self.cluster.endpoint(*id).map(|endpoint| endpoint.pulse.last_contact);
             !self.detector.suspected.contains(id) && heard.is_some_and(|at| at + interval < now)

@@ -55,7 +55,9 @@ impl Strain {
             true => (self.halved + 2).min(MOST),
             false => self.halved.saturating_sub(1),
         };
-        (self.timely, self.late, self.missed) = (0, 0, 0);
+        self.timely = 0;
+        self.late = 0;
+        self.missed = 0;
     }
 
     /// What is left of `usual`.

@@ -166,7 +166,12 @@ impl Rules<'_> {
     /// The failed probes of `id`, if there are any.
     fn failed_probes(&self, id: NodeId) -> Option<FailedProbes> {
         let suspicion = self.suspicion(id)?;
-        let is_enough = flaw!(Hasty) && suspicion.failed > 0 || flaw!(LoneAccuser) && suspicion.failed > 1;
+        let is_enough = match suspicion.failed {
+            0 => false,
+            1 => flaw!(Hasty),
+            _ if flaw!(Hasty) => true,
+            _ => flaw!(LoneAccuser),
+        };
         let are_spread = suspicion.is_ripe(self.config.patience()) || is_enough;
         let weight = match are_spread {
             true if is_enough => Weight { all: f64::INFINITY, counted: f64::INFINITY, lacks_helpers: false },
@@ -196,7 +201,8 @@ impl Rules<'_> {
     /// about `id`. Any other reporting node may hear only from nodes that report, too. If all together are below `least`,
     /// it does not matter whose they are.
     fn weigh(&self, id: NodeId, suspicion: &Suspicion, least: f64) -> Weight {
-        let (weight, cap) = (self.detector.probe_loss.weight(), self.cap(id, suspicion.first));
+        let weight = self.detector.probe_loss.weight();
+        let cap = self.cap(id, suspicion.first);
         let all = suspicion.sum(weight, cap, |_| true);
         if !reaches(all, least) || self.all_count() {
             return Weight { all, counted: all, lacks_helpers: false };
@@ -329,7 +335,8 @@ mod tests {
         assert_eq!(awaited, (Verdict::AwaitsOwnProbe, 4.0));
         let hearsay = |lacks_helpers, has_own| {
             after(|_, probes| {
-                (probes.others_suspect_many, probes.has_own) = (true, has_own);
+                probes.others_suspect_many = true;
+                probes.has_own = has_own;
                 probes.weight.lacks_helpers = lacks_helpers;
             })
         };
@@ -338,8 +345,10 @@ mod tests {
             assert_eq!(decides, after(|_, _| {}));
         }
         let neighbours = after(|_, probes| {
-            (probes.all_count, probes.awaits_own) = (true, true);
-            (probes.has_own, probes.others_suspect_many) = (false, true);
+            probes.all_count = true;
+            probes.awaits_own = true;
+            probes.has_own = false;
+            probes.others_suspect_many = true;
         });
         assert_eq!(neighbours, after(|_, _| {}), "no neighbour is only a helper");
         assert_eq!(after(|case, _| case.probes = None), (Verdict::TooLittleEvidence, 0.0));

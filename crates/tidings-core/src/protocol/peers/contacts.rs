@@ -231,17 +231,12 @@ impl Contacts {
     /// The known address of `id`, if anything can be sent there.
     pub(crate) fn address_of(&self, cluster: &Cluster, reach: Reach, id: NodeId) -> Option<SocketAddr> {
         let address = cluster.endpoint(id)?.address();
-        self.reaches(cluster, reach, (id, address)).then_some(address)
+        self.reaches(cluster, reach, id, address).then_some(address)
     }
 
     /// Whether datagrams to this address can get to this node. They cannot if the socket does not `reach` such addresses.
     /// They cannot either if it is a loopback address, which every machine has, and the node is on another machine.
-    pub(crate) fn reaches(
-        &self,
-        cluster: &Cluster,
-        reach: Reach,
-        (id, address): (NodeId, SocketAddr),
-    ) -> bool {
+    pub(crate) fn reaches(&self, cluster: &Cluster, reach: Reach, id: NodeId, address: SocketAddr) -> bool {
         let is_of_each_machine = address.ip().is_loopback() && !cluster.own().address().ip().is_loopback();
         reach.covers(address) && (!is_of_each_machine || self.is_here(id))
     }

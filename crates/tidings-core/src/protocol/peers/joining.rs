@@ -107,8 +107,10 @@ impl Joining {
     /// because the search among `seeds` addresses is over.
     pub(crate) fn on_newcomer_answer(
         &mut self,
-        (source, newcomer): (Source, Newcomer),
-        (sent, now): (Moment, Moment),
+        source: Source,
+        newcomer: Newcomer,
+        sent: Moment,
+        now: Moment,
         seeds: usize,
         config: &Config,
     ) -> bool {

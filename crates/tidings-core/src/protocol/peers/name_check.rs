@@ -82,6 +82,13 @@ const MOST: usize = 8;
 /// For how many rounds a process gives way to one that has had its name for longer.
 const YOUNG: Heartbeat = Heartbeat(60);
 
+/// This process, as it compares with another one of the same name.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnProcess {
+    pub head: HeartbeatState,
+    pub address: SocketAddr,
+}
+
 impl NameCheck {
     pub(crate) fn new(interval: Duration, rng: &mut Rng, now: Moment) -> Self {
         Self {
@@ -238,10 +245,12 @@ impl NameCheck {
         &mut self,
         rng: &mut Rng,
         number: u32,
-        (own, here): (HeartbeatState, SocketAddr),
-        (from, answer): (Answerer, Namesake),
+        own: OwnProcess,
+        from: Answerer,
+        answer: Namesake,
         now: Moment,
     ) -> Option<Option<Question>> {
+        let OwnProcess { head: own, address: here } = own;
         self.asked.remove(&number)?;
         // A process does not answer its own questions. So this answer shows that there is another one.
         self.is_met |= from.is_namesake;
@@ -303,7 +312,8 @@ impl NameCheck {
     /// Whether this process has just begun, and the `other` one of its name began before. Then the other one has the
     /// name, unless this one replaced it. Of two that began in the same round, the higher one has it.
     fn is_younger(&self, own: HeartbeatState, (other, process): (HeartbeatState, ProcessId)) -> bool {
-        let (rank, others) = (self.rank(own), (other.generation, process));
+        let rank = self.rank(own);
+        let others = (other.generation, process);
         let replaced_it = rank > others && self.is_replacement() && !flaw!(Ousted);
         own.heartbeat < YOUNG && !replaced_it && (other.heartbeat, others) > (own.heartbeat, rank)
     }

@@ -37,7 +37,9 @@ impl Proofs {
         let mut secret = [0; 32];
         secret.chunks_mut(8).for_each(|part| part.copy_from_slice(&rng.word().to_be_bytes()));
         let window = window.min(Duration::from_secs(1));
-        let (proved, spent, since) = (BTreeMap::new(), BTreeMap::new(), Moment::default());
+        let proved = BTreeMap::new();
+        let spent = BTreeMap::new();
+        let since = Moment::default();
         Self { secret, proved, spent, since, window, most }
     }
 

@@ -12,7 +12,8 @@ use crate::types::name::NodeId;
 /// does not `serve`, the next one that does takes its place. The nearest nodes come first, no node comes twice, and
 /// `id` does not come at all.
 pub(crate) fn around(ids: &[NodeId], id: NodeId, serve: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-    let (place, count) = (ids.partition_point(|other| *other < id), ids.len());
+    let place = ids.partition_point(|other| *other < id);
+    let count = ids.len();
     let after = |step: usize| ids[(place + step) % count];
     let before = |step: usize| ids[(place + count - step) % count];
     let serves = |other: &NodeId| *other != id && serve(*other);
@@ -38,7 +39,8 @@ pub(crate) fn some_around(
     most: usize,
 ) -> Vec<NodeId> {
     let mut found = around(ids, id, &serve);
-    let (place, count) = (ids.partition_point(|other| *other < id), ids.len());
+    let place = ids.partition_point(|other| *other < id);
+    let count = ids.len();
     for next in (1..count).map(|step| ids[(place + step) % count]) {
         if found.len() >= most {
             break;

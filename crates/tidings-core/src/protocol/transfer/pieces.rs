@@ -99,7 +99,8 @@ impl Assembly {
             self.bytes.clear();
             self.ahead.clear();
         }
-        let (start, assembled) = (piece.offset as usize, self.bytes.len());
+        let start = piece.offset as usize;
+        let assembled = self.bytes.len();
         let has_room = start <= assembled || self.ahead.len() < BURST as usize;
         if start + piece.bytes.len() <= assembled || self.ahead.contains_key(&piece.offset) || !has_room {
             return false;
@@ -280,7 +281,9 @@ impl Cuts {
         let parts = rest.chunks(room).take(fetch.count.min(BURST) as usize);
         let offsets = (0..).map(|part| fetch.offset + part * u32::try_from(room).unwrap_or(u32::MAX));
         let piece = |(offset, bytes): (u32, &[u8])| {
-            let (line, checksum, age) = (cut.line, cut.checksum, now.since(cut.made));
+            let line = cut.line;
+            let checksum = cut.checksum;
+            let age = now.since(cut.made);
             Piece { line, total, checksum, age, offset, bytes: bytes.to_vec() }
         };
         offsets.zip(parts).map(piece).collect()

@@ -252,7 +252,8 @@ impl Streams {
             self.blocked.pop_first();
         }
         let blocked = self.blocked.entry(address).or_insert(Blocked { until, strikes: 0, end });
-        (blocked.until, blocked.end) = (until, end);
+        blocked.until = until;
+        blocked.end = end;
         blocked.strikes += match end {
             StreamEnd::Refused | StreamEnd::Stalled => Self::STRIKES,
             StreamEnd::Broken => 1,
@@ -292,7 +293,8 @@ mod tests {
     #[test]
     fn what_is_fetched_in_vain_is_left_alone_for_ten_seconds_and_then_for_twenty() {
         let at = |seconds: i64| Moment::from_micros(seconds * 1_000_000);
-        let (mut streams, what) = (Streams::new(&Config::new("test")), (NodeId(1), Scope::Owner));
+        let mut streams = Streams::new(&Config::new("test"));
+        let what = (NodeId(1), Scope::Owner);
         for _ in 0..4 {
             streams.give_up(what, at(0));
         }

@@ -40,7 +40,8 @@ impl EndpointState {
         authored: Moment,
         pulse: HeartbeatHistory,
     ) -> Self {
-        let (record, seat) = (Arc::new(record), Seat::default());
+        let record = Arc::new(record);
+        let seat = Seat::default();
         Self { record, heartbeat, authored, pulse, seat }
     }
 
@@ -98,7 +99,9 @@ impl EndpointState {
 
     /// Its introduction, for a node that does not know it.
     pub(crate) fn introduction(&self, now: Moment) -> Introduction {
-        let (name, address, heartbeat) = (self.name().clone(), self.address(), self.heartbeat);
+        let name = self.name().clone();
+        let address = self.address();
+        let heartbeat = self.heartbeat;
         let is_unreachable = match self.seat.standing() {
             Some(MemberState::Unreachable) => true,
             // The verdict can be pending for a minute (D7), and the receiver has none of the evidence.

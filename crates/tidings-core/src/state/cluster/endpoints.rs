@@ -56,7 +56,8 @@ impl Endpoints {
 
     /// Adds nodes that are not known yet, many at a time.
     pub(crate) fn extend(&mut self, nodes: impl ExactSizeIterator<Item = (NodeId, EndpointState)>) {
-        let (known, count) = (self.states.len(), nodes.len());
+        let known = self.states.len();
+        let count = nodes.len();
         self.ids.reserve_exact(count);
         self.states.reserve_exact(count);
         for (id, state) in nodes {
@@ -218,7 +219,8 @@ pub(crate) mod tests {
 
     /// A node that is told from others by its heartbeat.
     fn state(number: u64) -> EndpointState {
-        let (name, address) = (NodeName::new("ann").unwrap(), ([10, 0, 0, 1], 1).into());
+        let name = NodeName::new("ann").unwrap();
+        let address = ([10, 0, 0, 1], 1).into();
         let record = Record { replica: Replica::new(Generation(1)), address, name };
         let pulse = HeartbeatHistory::new(Moment::default(), std::time::Duration::from_secs(1));
         EndpointState::new(record, Heartbeat(number), Moment::default(), pulse)
@@ -251,7 +253,8 @@ pub(crate) mod tests {
                 assert!(tree.iter().all(|(&id, &n)| all.get(id).unwrap().heartbeat == Heartbeat(n)));
                 let stranger = NodeId(spread(rng.word()));
                 assert_eq!(all.contains(stranger), tree.contains_key(&stranger));
-                let (first, last) = (stranger.min(ids[0]), stranger.max(ids[0]));
+                let first = stranger.min(ids[0]);
+                let last = stranger.max(ids[0]);
                 assert!(all.between(first..=last).iter().eq(tree.range(first..=last).map(|(id, _)| id)));
                 assert!(all.since(first).map(|(id, _)| id).eq(tree.range(first..).map(|(&id, _)| id)));
             }

@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn what_expires_goes_in_the_order_of_time_whosever_it_is() {
-        let (mut ann, [bob, cid]) = (alone("ann", 9), ["bob", "cid"].map(id));
+        let mut ann = alone("ann", 9);
+        let [bob, cid] = ["bob", "cid"].map(id);
         assert_eq!(ann.next_expiry(), Moment::NEVER);
         ann.apply(&lasting("bob", &[("a", 5), ("b", 9)]), at(0), SECOND);
         ann.apply(&lasting("cid", &[("c", 3)]), at(0), SECOND);
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn what_is_ephemeral_ends_with_a_life_and_the_rest_stays() {
-        let (mut ann, bob) = (alone("ann", 9), id("bob"));
+        let mut ann = alone("ann", 9);
+        let bob = id("bob");
         let mut first = lasting("bob", &[("a", 5), ("b", 9)]);
         first.entries[0].1.is_ephemeral = true;
         ann.apply(&first, at(0), SECOND);

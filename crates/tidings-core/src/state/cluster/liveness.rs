@@ -67,7 +67,8 @@ impl Liveness {
         };
         self.vacate(endpoints, left, place);
         if let Some(endpoint) = endpoints.get_mut(id) {
-            (endpoint.seat, endpoint.pulse.look_at) = (Seat::default(), Moment::NEVER);
+            endpoint.seat = Seat::default();
+            endpoint.pulse.look_at = Moment::NEVER;
         }
     }
 
@@ -145,7 +146,8 @@ mod tests {
 
     fn endpoints(count: u64) -> Endpoints {
         let endpoint = |id| {
-            let (name, address) = (NodeName::new("ann").unwrap(), ([10, 0, 0, 1], 1).into());
+            let name = NodeName::new("ann").unwrap();
+            let address = ([10, 0, 0, 1], 1).into();
             let record = Record { replica: Replica::new(Generation(1)), address, name };
             let pulse = HeartbeatHistory::new(Moment::default(), Duration::from_secs(1));
             (NodeId(id), EndpointState::new(record, Heartbeat(0), Moment::default(), pulse))
@@ -158,7 +160,8 @@ mod tests {
 
     #[test]
     fn a_node_stands_in_one_place() {
-        let (mut liveness, mut all) = (Liveness::default(), endpoints(4));
+        let mut liveness = Liveness::default();
+        let mut all = endpoints(4);
         let mut enter = |id, standing| liveness.enter(&mut all, NodeId(id), standing);
         assert!((1..=4).all(|id| enter(id, MemberState::Live)));
         assert!(enter(2, MemberState::Unreachable));
@@ -175,7 +178,8 @@ mod tests {
 
     #[test]
     fn whoever_is_removed_stands_nowhere() {
-        let (mut liveness, mut all) = (Liveness::default(), endpoints(3));
+        let mut liveness = Liveness::default();
+        let mut all = endpoints(3);
         assert!((1..=3).all(|id| liveness.enter(&mut all, NodeId(id), MemberState::Live)));
         liveness.look(&mut all, NodeId(1), |_| Moment::from_micros(5));
         liveness.remove(&mut all, NodeId(1));
@@ -186,7 +190,8 @@ mod tests {
 
     #[test]
     fn looks_come_by_time_and_only_the_latest_of_a_node_counts() {
-        let (mut liveness, mut all) = (Liveness::default(), endpoints(3));
+        let mut liveness = Liveness::default();
+        let mut all = endpoints(3);
         let at = Moment::from_micros;
         for (id, micros) in [(1, 30), (2, 20), (3, 10), (2, 40), (3, i64::MAX)] {
             liveness.look(&mut all, NodeId(id), |_| at(micros));
@@ -204,7 +209,8 @@ mod tests {
 
     #[test]
     fn void_looks_do_not_pile_up() {
-        let (mut liveness, mut all) = (Liveness::default(), endpoints(3));
+        let mut liveness = Liveness::default();
+        let mut all = endpoints(3);
         assert!((1..=3).all(|id| liveness.enter(&mut all, NodeId(id), MemberState::Live)));
         let mut kept = |micros| {
             liveness.look(&mut all, NodeId(1), |_| Moment::from_micros(micros));

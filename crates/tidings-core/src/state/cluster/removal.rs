@@ -48,7 +48,8 @@ impl Cluster {
             if merged == held.certificate {
                 return Learned::Nothing;
             }
-            let (before, grows) = (self.line(id), merged.head > held.certificate.head);
+            let before = self.line(id);
+            let grows = merged.head > held.certificate.head;
             self.certificates.hold(id, merged, is_refuted, now);
             self.count_again(&before);
             if grows {
@@ -130,7 +131,8 @@ impl Cluster {
     pub(super) fn compare_forgotten(&self, theirs: &DigestEntry) -> Option<Ordering> {
         let end = theirs.certificate();
         let Some(Held { certificate, is_refuted, is_told }) = self.certificates.get(theirs.id) else {
-            let (end, known) = (end?, self.endpoint(theirs.id)?);
+            let end = end?;
+            let known = self.endpoint(theirs.id)?;
             // A certificate of a node that is live here is not taken, and not asked for. There are two exceptions: the
             // node departed, or the certificate is of a later life, of which the node has to hear.
             let is_live = known.seat.standing() == Some(MemberState::Live)
@@ -196,7 +198,8 @@ mod tests {
 
     #[test]
     fn whoever_is_believed_to_run_is_not_forgotten_for_a_word() {
-        let (bob, word) = (id("bob"), forgotten("bob", head(1, 1), 0, 100));
+        let bob = id("bob");
+        let word = forgotten("bob", head(1, 1), 0, 100);
         let mut ann = knowing_bob(MemberState::Live);
         assert!(matches!(hear(&mut ann, &word), Learned::Nothing));
         for standing in [MemberState::Unreachable, MemberState::Departed] {
@@ -214,7 +217,8 @@ mod tests {
 
     #[test]
     fn whoever_is_forgotten_leaves_a_certificate_while_there_is_room_for_one() {
-        let (bob, mut ann) = (id("bob"), alone("ann", 2));
+        let bob = id("bob");
+        let mut ann = alone("ann", 2);
         hear(&mut ann, &write("bob", 1));
         ann.enter(bob, MemberState::Unreachable);
         for name in ["cid", "dan"] {
@@ -255,7 +259,8 @@ mod tests {
     /// the certificate, until one with a greater heartbeat comes.
     #[test]
     fn a_node_that_is_heard_of_again_refutes_its_certificate() {
-        let (mut ann, bob) = (without_bob(), id("bob"));
+        let mut ann = without_bob();
+        let bob = id("bob");
         for (covered, authored) in [(head(2, 5), 9), (head(2, 6), 0)] {
             assert!(!ann.hear_of_forgotten(bob, covered, at(authored)));
             assert_eq!(ann.line(bob), DigestEntry::certified(bob, head(2, 5)));
@@ -286,7 +291,8 @@ mod tests {
             (head(2, 5), 0, true, false),
             (head(2, 6), 9, true, true),
         ] {
-            let (mut ann, bob) = (without_bob(), id("bob"));
+            let mut ann = without_bob();
+            let bob = id("bob");
             if is_refuted {
                 ann.hear_of_forgotten(bob, head(2, 6), at(1));
             }
@@ -303,7 +309,8 @@ mod tests {
 
     #[test]
     fn a_certificate_stands_in_the_sums_for_half_its_life() {
-        let (mut ann, bob) = (without_bob(), id("bob"));
+        let mut ann = without_bob();
+        let bob = id("bob");
         ann.expire_certificates(at(49));
         assert_eq!(ann.line(bob), DigestEntry::certified(bob, head(2, 5)));
         ann.expire_certificates(at(50));

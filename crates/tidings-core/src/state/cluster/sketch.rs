@@ -196,7 +196,8 @@ mod tests {
     fn cells_for(lines: usize, rng: &mut Rng) -> usize {
         let lines: Vec<DigestEntry> = (0..lines).map(|_| line(rng)).collect();
         let (ours, theirs) = lines.split_at(lines.len() / 2);
-        let (ours, theirs) = (of(Sketch::MOST, ours), of(Sketch::MOST, theirs));
+        let ours = of(Sketch::MOST, ours);
+        let theirs = of(Sketch::MOST, theirs);
         let tells = |cells: &usize| ours.difference(&theirs.cells()[..*cells]).is_whole;
         (1..=Sketch::MOST).find(tells).expect("so many tell of any such difference")
     }

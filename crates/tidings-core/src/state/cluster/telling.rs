@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_told_where_it_fits_until_it_is_refuted() {
-        let (mut ann, bob) = (alone("ann", 9), id("bob"));
+        let mut ann = alone("ann", 9);
+        let bob = id("bob");
         ann.apply(&forgotten("bob", head(1, 5), 0, 100), at(0), SECOND);
         let theirs = DigestEntry::unknown(bob);
         let told = ann.delta(&theirs, at(10), ROOM).unwrap();
@@ -113,11 +114,13 @@ mod tests {
     #[test]
     fn what_no_datagram_carries_needs_a_stream() {
         const DATAGRAM: usize = 1_200;
-        let (room, bob) = (size::room_for_a_version(DATAGRAM), id("bob"));
+        let room = size::room_for_a_version(DATAGRAM);
+        let bob = id("bob");
         let behind = line(bob, 2, 2);
         let fits = |len: &usize| knowing_bob(*len).next_room(&behind) <= room + size::LARGEST_DELTA;
         let most = (1..DATAGRAM).take_while(fits).last().unwrap();
-        let (ann, more) = (knowing_bob(most), knowing_bob(most + 1));
+        let ann = knowing_bob(most);
+        let more = knowing_bob(most + 1);
         assert_eq!(ann.next_room(&behind), room + size::LARGEST_DELTA);
         assert!(!ann.needs_stream(&behind, DATAGRAM));
         assert!(more.needs_stream(&behind, DATAGRAM));
@@ -129,7 +132,8 @@ mod tests {
 
     #[test]
     fn what_is_left_to_tell_is_counted_to_a_little_above_what_is_enough() {
-        let (ann, bob) = (knowing_bob(100), id("bob"));
+        let ann = knowing_bob(100);
+        let bob = id("bob");
         assert_eq!(ann.left(&line(bob, 2, 3), ROOM), 0);
         assert_eq!(ann.left(&DigestEntry::unknown(id("stranger")), ROOM), 0);
         let left = ann.left(&line(bob, 2, 2), ROOM);
@@ -138,7 +142,8 @@ mod tests {
 
     #[test]
     fn the_depth_of_one_who_is_behind_is_in_versions_of_this_life() {
-        let (ann, bob) = (knowing_bob(1), id("bob"));
+        let ann = knowing_bob(1);
+        let bob = id("bob");
         for (theirs, depth) in [
             (line(bob, 2, 3), 0),
             (line(bob, 2, 1), 2),

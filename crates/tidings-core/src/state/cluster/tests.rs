@@ -20,7 +20,8 @@ pub(super) fn head(generation: u64, heartbeat: u64) -> HeartbeatState {
 /// A node that knows no other one, and has room for `max_nodes` nodes.
 pub(super) fn alone(name: &str, max_nodes: usize) -> Cluster {
     let name = NodeName::new(name).unwrap();
-    let (id, now) = (name.id(), Moment::default());
+    let id = name.id();
+    let now = Moment::default();
     let record = Record { replica: Replica::new(Generation(1)), address: ([10, 0, 0, 1], 1).into(), name };
     let own = EndpointState::new(record, Heartbeat(0), now, HeartbeatHistory::new(now, SECOND));
     Cluster::new(id, own, Limits { keys: 9, bytes: 9_999 }, max_nodes)
@@ -70,7 +71,8 @@ pub(super) fn forgotten(name: &str, head: HeartbeatState, ago: i64, left: i64) -
 
 /// Checks that the sums are those over all digest entries that are told, added up just now.
 pub(super) fn check_sums(cluster: &Cluster) {
-    let (mut summary, mut sketch) = (Summary::default(), Sketch::new(CELLS));
+    let mut summary = Summary::default();
+    let mut sketch = Sketch::new(CELLS);
     for line in cluster.lines_since(NodeId(0)) {
         let summand = Summary::of_line(&line).unwrap();
         summary = summary.plus(summand);
@@ -90,7 +92,8 @@ pub(super) fn newest(cluster: &Cluster) -> Option<NodeId> {
 #[test]
 fn two_views_have_one_record_while_they_are_equal_and_neither_changes_the_other() {
     let interner = Interner::default();
-    let (mut ann, mut bob) = (alone("ann", 9), alone("bob", 9));
+    let mut ann = alone("ann", 9);
+    let mut bob = alone("bob", 9);
     ann.share(interner.clone());
     bob.share(interner);
     let cid = id("cid");
@@ -127,7 +130,8 @@ fn what_was_known_before_is_shared() {
 
 #[test]
 fn the_sums_are_over_all_lines_whatever_becomes_of_them() {
-    let (mut ann, bob) = (alone("ann", 9), id("bob"));
+    let mut ann = alone("ann", 9);
+    let bob = id("bob");
     ann.keep_sketch(CELLS);
     check_sums(&ann);
     let certificate = || DeathCertificate {
@@ -157,7 +161,8 @@ fn the_sums_are_over_all_lines_whatever_becomes_of_them() {
 /// A delta that changes nothing is no news, and nodes stay equal.
 #[test]
 fn nodes_are_equal_until_a_difference_or_a_change() {
-    let (mut ann, bob) = (alone("ann", 9), id("bob"));
+    let mut ann = alone("ann", 9);
+    let bob = id("bob");
     ann.apply(&write("bob", 1), at(0), SECOND);
     let equal = [bob];
     ann.compared(bob, true);
@@ -189,7 +194,8 @@ fn contents_are_hashed_again_after_each_change() {
         &|ann| drop(ann.expire(at(5))),
         &|ann| ann.change_own(|own| own.write(own.next_version(), [])),
         &|ann| {
-            let (name, until) = (NodeName::new("bob").unwrap(), at(99));
+            let name = NodeName::new("bob").unwrap();
+            let until = at(99);
             let certificate = DeathCertificate { name, head: head(1, 5), entered: at(5), until };
             assert!(ann.forget(id("bob"), certificate, at(5)));
         },
@@ -205,7 +211,8 @@ fn contents_are_hashed_again_after_each_change() {
 /// Heartbeats rise all the time, and do not change what two nodes hold.
 #[test]
 fn a_beat_is_no_change() {
-    let (mut ann, bob) = (alone("ann", 9), id("bob"));
+    let mut ann = alone("ann", 9);
+    let bob = id("bob");
     ann.apply(&write("bob", 1), at(0), SECOND);
     ann.compared(bob, true);
     let summary = ann.summary();
@@ -218,7 +225,8 @@ fn a_beat_is_no_change() {
 
 #[test]
 fn a_stranger_more_of_a_life_and_a_new_life_are_told_apart() {
-    let (mut ann, cid) = (alone("ann", 9), id("cid"));
+    let mut ann = alone("ann", 9);
+    let cid = id("cid");
     let met = ann.apply(&begin("cid", head(1, 4), 3), at(10), SECOND);
     assert!(matches!(met, Learned::Newcomer(changes) if changes.len() == 1));
     assert!(
@@ -256,7 +264,8 @@ fn a_node_that_never_wrote_is_known_all_the_same() {
 
 #[test]
 fn nobody_is_introduced_by_the_name_of_another() {
-    let (mut ann, eve) = (alone("ann", 9), id("eve"));
+    let mut ann = alone("ann", 9);
+    let eve = id("eve");
     let introduced = Delta { owner: eve, ..write("cid", 1) };
     let buried = Delta { owner: eve, ..forgotten("cid", head(1, 1), 0, 9) };
     for forged in [introduced, buried] {
@@ -276,7 +285,8 @@ fn no_more_nodes_are_known_than_may_be() {
 
 #[test]
 fn a_known_node_stands_on_one_roll_and_is_looked_at_when_it_is_time() {
-    let (mut ann, bob) = (alone("ann", 9), id("bob"));
+    let mut ann = alone("ann", 9);
+    let bob = id("bob");
     ann.apply(&write("bob", 1), at(0), SECOND);
     assert_eq!(ann.standing(bob), None);
     assert!(ann.enter(bob, MemberState::Live));

@@ -89,7 +89,9 @@ mod tests {
     fn equal_records_become_one_and_others_do_not() {
         let interner = Interner::default();
         let share = |generation| interner.share(NodeId(1), record(generation));
-        let (one, same, other) = (share(1), share(1), share(2));
+        let one = share(1);
+        let same = share(1);
+        let other = share(2);
         assert!(Arc::ptr_eq(&one, &same));
         assert!(!Arc::ptr_eq(&one, &other));
     }

@@ -376,7 +376,8 @@ mod tests {
                 flow.meet(share(theirs));
                 rate_of(&flow).unwrap()
             };
-            let (one, other) = (after(mine, theirs), after(theirs, mine));
+            let one = after(mine, theirs);
+            let other = after(theirs, mine);
             assert!((one + other - f64::from(mine.0 + theirs.0)).abs() < 1e-6, "{one} {other}");
             assert!(one >= f64::from(mine.1.min((mine.0 + theirs.0) / 2)) - 1e-6, "{one}");
         }

@@ -238,7 +238,8 @@ impl Saving {
         let own = cluster.own().replica();
         let drafted = self.drafted(own);
         let generation = self.coming.unwrap_or(own.generation());
-        let (max, gc) = (drafted.max_version(), drafted.gc_version());
+        let max = drafted.max_version();
+        let gc = drafted.gc_version();
         let state = Saved { generation, accepted, max, gc, entries: Vec::new(), wall: now.wall };
         let known = self.known.filter(|known| known.life == generation && room > 0);
         let changes = known.map(|known| self.changes(drafted, known.shown, state.clone(), now.moment));
@@ -255,7 +256,8 @@ impl Saving {
         // A new life is saved before it begins. How the one before it ended is saved with the next state.
         let then = self.coming.is_none().then_some(Known { life: generation, shown: own.max_version() });
         self.under_way = Some(UnderWay { mark, generation: self.coming, is_late: false, then });
-        (self.dirty, self.retry_at) = (false, None);
+        self.dirty = false;
+        self.retry_at = None;
         self.expired.clear();
         Some(Save { mark, what })
     }
@@ -280,7 +282,8 @@ impl Saving {
     /// if it is not under way.
     pub(crate) fn done(&mut self, mark: PersistMark) -> Option<(Option<Generation>, Safe)> {
         let UnderWay { generation, is_late, then, .. } = self.under_way.take_if(|one| one.mark == mark)?;
-        (self.is_slow, self.known) = (is_late, then);
+        self.is_slow = is_late;
+        self.known = then;
         let safe = self.waiting.iter().take_while(|one| one.mark <= mark).count();
         let steps = self.waiting.drain(..safe).map(|one| (one.version, one.step)).collect();
         self.coming.take_if(|coming| Some(*coming) == generation);
@@ -293,8 +296,11 @@ impl Saving {
         if self.under_way.take_if(|one| one.mark == mark).is_none() {
             return Vec::new();
         }
-        (self.draft, self.known) = (None, None);
-        (self.dirty, self.retry_at, self.is_slow) = (true, Some(again), true);
+        self.draft = None;
+        self.known = None;
+        self.dirty = true;
+        self.retry_at = Some(again);
+        self.is_slow = true;
         let steps = self.waiting.drain(..).map(|one| (one.version, one.step));
         steps.filter(|(_, step)| matches!(step, Step::Present(_))).collect()
     }
@@ -312,7 +318,8 @@ impl Saving {
         let Some(under_way) = self.under_way.as_mut().filter(|one| one.mark == mark) else {
             return Freed::default();
         };
-        (under_way.is_late, self.is_slow) = (true, true);
+        under_way.is_late = true;
+        self.is_slow = true;
         let Some(first) = self.waiting.front().map(|first| first.version) else { return Freed::default() };
         let last = self.drafted(own).max_version();
         let highest = Version(last.0.saturating_add(ROOM + self.waiting.len() as u64));
@@ -325,7 +332,8 @@ impl Saving {
         let moved: BTreeMap<_, _> =
             kept.iter().zip(last.0 + ROOM + 1..).map(|(one, to)| (one.version, Version(to))).collect();
         for one in &mut kept {
-            (one.version, one.mark) = (moved[&one.version], PersistMark(self.next_mark));
+            one.version = moved[&one.version];
+            one.mark = PersistMark(self.next_mark);
             if let Step::Write(write) = &mut one.step {
                 correct(write, own.generation(), &moved);
             }
@@ -374,7 +382,8 @@ impl Saving {
     /// Drops all steps that wait for the disk. It may have them already, or get them with what is being saved.
     pub(crate) fn give_up(&mut self) {
         self.waiting.clear();
-        (self.draft, self.known) = (None, None);
+        self.draft = None;
+        self.known = None;
         if let Some(under_way) = &mut self.under_way {
             under_way.then = None;
         }

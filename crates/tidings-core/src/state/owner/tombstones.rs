@@ -30,7 +30,8 @@ impl Collector {
 
     /// Notes that the tombstones are collected at `now`.
     pub(crate) fn collects(&mut self, now: Moment) {
-        (self.since, self.collected) = (None, Some(now));
+        self.since = None;
+        self.collected = Some(now);
     }
 
     /// Whether the oldest tombstone is older than `grace`, and the last write had the time to `spread`. Otherwise many

@@ -257,7 +257,8 @@ mod tests {
     #[test]
     fn few_and_many_answer_alike() {
         let mut rng = Rng::new(7);
-        let (mut entries, mut model) = (Entries::default(), BTreeMap::new());
+        let mut entries = Entries::default();
+        let mut model = BTreeMap::new();
         let version = |rng: &mut Rng| Version(rng.below(1_000) as u64);
         for step in 1..4_000 {
             let key = Key::new(&format!("k{}", rng.below(1 + step / 100))).unwrap();

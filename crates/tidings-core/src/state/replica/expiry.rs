@@ -74,7 +74,8 @@ impl Replica {
 
     /// Puts `entry` under `key`. Returns whether the key had a value.
     pub(super) fn put(&mut self, key: Key, entry: Entry) -> bool {
-        let (len, added) = (key.as_str().len(), weight(&key, entry.value.as_ref()));
+        let len = key.as_str().len();
+        let added = weight(&key, entry.value.as_ref());
         self.bytes += added;
         let Some(old) = self.entries.insert(key, entry) else { return false };
         self.bytes -= len + old.value.as_ref().map_or(0, |value| value.as_bytes().len());

@@ -96,14 +96,17 @@ fn read(text: &str) -> Option<RumorSpread> {
         return Some(RumorSpread::Ring { eager: eager.parse().ok()? });
     }
     let mut parts = text.split('-');
-    let (counts, rule, number) = (parts.next()?, parts.next()?, parts.next()?);
+    let counts = parts.next()?;
+    let rule = parts.next()?;
+    let number = parts.next()?;
     let feedback = match counts {
         "feedback" => true,
         "blind" => false,
         _ => return None,
     };
     let (k, partners) = number.split_once('x').unwrap_or((number, "1"));
-    let (k, partners) = (k.parse().ok()?, partners.parse().ok()?);
+    let k = k.parse().ok()?;
+    let partners = partners.parse().ok()?;
     let stop = match rule {
         "counter" => Stop::Counter(k),
         "coin" => Stop::Coin(k),

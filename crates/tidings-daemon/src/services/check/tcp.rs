@@ -62,7 +62,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_counts_although_another_address_is_unusable() {
-        let (refused, unusable) = (Errno::CONNREFUSED, Errno::ADDRNOTAVAIL);
+        let refused = Errno::CONNREFUSED;
+        let unusable = Errno::ADDRNOTAVAIL;
         for (errors, expected) in
             [([refused, unusable], refused), ([unusable, refused], refused), ([unusable, unusable], unusable)]
         {

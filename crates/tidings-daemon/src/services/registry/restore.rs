@@ -82,7 +82,8 @@ impl Registry {
             let Some(names) = Registration::labels(key.as_str()) else { continue };
             let claims_check = Registration::read(&shown.value).is_some_and(|key| key.checked == Some(true));
             if claims_check && shown.lifetime == Lifetime::default() && !entries.contains_key(&names) {
-                let (service, id) = (names.0.as_str(), names.1.as_str());
+                let service = names.0.as_str();
+                let id = names.1.as_str();
                 tracing::error!(
                     service,
                     id,

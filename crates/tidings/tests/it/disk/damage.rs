@@ -27,7 +27,8 @@ async fn start_and_write(dir: &Path) -> Node {
 
 /// The data directory that `kill -9` leaves behind: a copy taken while the node runs.
 async fn after_crash() -> TempDir {
-    let (original, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let original = TempDir::new().unwrap();
+    let copy = TempDir::new().unwrap();
     let node = start_and_write(original.path()).await;
     for entry in fs::read_dir(original.path()).unwrap() {
         let entry = entry.unwrap();

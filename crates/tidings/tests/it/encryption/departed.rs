@@ -31,7 +31,8 @@ fn has_only_the_new_key(file: &Path) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_key_is_not_used_until_a_node_that_left_has_it() {
-    let (dir, builder) = (tempfile::tempdir().unwrap(), in_memory());
+    let dir = tempfile::tempdir().unwrap();
+    let builder = in_memory();
     let mut nodes = three(dir.path(), &builder).await;
     cyd_leaves(&mut nodes).await;
     assert_locks_out_cyd(nodes[0].rotate_keys(OTHER, WAIT).await);
@@ -66,7 +67,8 @@ async fn a_node_that_left_with_the_new_key_only_keeps_the_old_one_from_being_rem
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_never_saw_the_keys_of_one_that_left_does_not_assume_them() {
-    let (dir, builder) = (tempfile::tempdir().unwrap(), in_memory());
+    let dir = tempfile::tempdir().unwrap();
+    let builder = in_memory();
     let mut nodes = three(dir.path(), &builder).await;
     cyd_leaves(&mut nodes).await;
     let dan = builder("dan", &[nodes[0].address()]).keys(key_file(dir.path(), "dan", &[ONE]));

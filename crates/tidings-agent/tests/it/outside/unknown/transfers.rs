@@ -118,9 +118,11 @@ fn the_instances_of_a_rejected_owner_are_doubtful_until_its_updates_are_accepted
 fn the_doctor_advises_a_datagram_size_that_the_agent_accepts() {
     let seed = Agent::start("seed", &[]);
     let outside = UdpSocket::bind(reserved()).expect("a free port");
-    let (address, inside) = (outside.local_addr().expect("an address").to_string(), seed.gossip);
+    let address = outside.local_addr().expect("an address").to_string();
+    let inside = seed.gossip;
     thread::spawn(move || {
-        let (mut buffer, mut doctor) = ([0; 2_000], inside);
+        let mut buffer = [0; 2_000];
+        let mut doctor = inside;
         while let Ok((len, from)) = outside.recv_from(&mut buffer) {
             let to = if from == inside { doctor } else { inside };
             if from != inside {

@@ -14,7 +14,7 @@ async fn main() -> anyhow::Result<()> {
     let address: SocketAddr = args.next().unwrap_or_default().parse()?;
     let name = format!("node-{}", address.port());
     let node = Node::builder(name).listen(address).seeds(args).start().await?;
-    let mut live = node.live().await?;
+    let mut live = node.live_nodes().await?;
     loop {
         changed(live.changed().await?.iter().map(|node| node.address).collect());
     }

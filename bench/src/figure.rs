@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use tidings_sim::lab::{Axis, Figure, Marks, Series};
+use tidings_sim::lab::{Axis, Figure, Series, SeriesStyle};
 
 use crate::row::Row;
 use crate::work::Work;
@@ -47,7 +47,7 @@ pub(crate) fn of(done: &[(Work, Vec<Row>)]) -> Option<Figure> {
     }
     let mut series = Vec::new();
     for (colour, ((who, patience), points)) in points.into_iter().enumerate() {
-        series.push(Series::new(format!("{who}, patience {patience}"), colour, Marks::Points, points));
+        series.push(Series::new(format!("{who}, patience {patience}"), colour, SeriesStyle::Points, points));
     }
     let figure = Figure {
         title: "False positives and the time to detect a crash".to_owned(),

@@ -70,7 +70,7 @@ fn write(file: &Path, done: &[(Work, Vec<Row>)]) -> std::io::Result<()> {
     let mut picture = None;
     if let Some(figure) = figure::of(done) {
         std::fs::create_dir_all(&folder)?;
-        std::fs::write(folder.join(figure::NAME), figure.svg())?;
+        std::fs::write(folder.join(figure::NAME), figure.to_svg())?;
         let name = folder.file_name().unwrap_or_default().to_string_lossy();
         picture = Some(format!("![{}]({name}/{})", figure.title, figure::NAME));
     }

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_cassandra::{
-    Body, Frames, Framing, Identity, Initiate, Invalid, MEMBERS, Message, Observer, frame,
+    Body, DecodeError, FrameDecoder, Framing, Identity, Initiate, MAX_MEMBERS, Message, Observer,
+    encode_frame,
 };
 
 /// What real nodes sent.
@@ -32,12 +33,12 @@ pub fn cassandra(bytes: &[u8]) -> bool {
     for framing in [Framing::Lz4, Framing::Crc, Framing::Unprotected] {
         let _ = read(framing, bytes, 1 + bytes.len() / 3);
     }
-    let framed = frame(&bytes[..bytes.len().min(LAST - 1)]);
+    let framed = encode_frame(&bytes[..bytes.len().min(LAST - 1)]);
     let whole = read(Framing::Crc, &framed, framed.len());
     assert_eq!(whole, read(Framing::Crc, &framed, 1 + crc32fast::hash(bytes) as usize % 13));
     let messages = whole.0;
     for message in &messages {
-        let again = frame(&message.encode(13));
+        let again = encode_frame(&message.encode(13));
         assert_eq!(&read(Framing::Crc, &again, again.len()).0[..], std::slice::from_ref(message));
     }
     for from in [1, 77] {
@@ -52,7 +53,7 @@ pub fn cassandra(bytes: &[u8]) -> bool {
             drain_syns(&mut observer);
         }
         while observer.poll_event().is_some() {}
-        assert!(observer.members().len() <= MEMBERS);
+        assert!(observer.members().len() <= MAX_MEMBERS);
     }
     !messages.is_empty()
 }
@@ -81,7 +82,7 @@ fn connected() -> Observer {
     let identity = Identity::new(node(9), "Test Cluster".to_owned(), partitioner, 1_795_420_000);
     let mut observer = Observer::new(identity, vec![node(1)], Duration::ZERO);
     observer.handle_timeout(Duration::ZERO);
-    let state = frame(&captured("node_ack_full_state"));
+    let state = encode_frame(&captured("node_ack_full_state"));
     for message in read(Framing::Crc, &state, state.len()).0 {
         observer.handle_message(Duration::ZERO, node(1), message);
     }
@@ -95,14 +96,14 @@ fn drain_syns(observer: &mut Observer) -> usize {
     let mut bytes = 0;
     while let Some((_, message)) = observer.poll_send() {
         assert!(matches!(message.body, Body::Syn { .. }), "{message:?}");
-        bytes += frame(&message.encode(13)).len();
+        bytes += encode_frame(&message.encode(13)).len();
     }
     bytes
 }
 
 /// The messages that come out if the bytes come in parts, and what ends them.
-fn read(framing: Framing, bytes: &[u8], part: usize) -> (Vec<Message>, Option<Invalid>) {
-    let mut frames = Frames::new(framing);
+fn read(framing: Framing, bytes: &[u8], part: usize) -> (Vec<Message>, Option<DecodeError>) {
+    let mut frames = FrameDecoder::new(framing);
     let mut all = Vec::new();
     for part in bytes.chunks(part) {
         frames.push(part);

@@ -1,15 +1,15 @@
 //! Datagrams, from a stranger and from somebody who was asked.
 
-use tidings_core::{Mode, Seal};
+use tidings_core::{MessageCodec, Mode};
 
 use crate::world::{CLUSTER, FRIEND, STRANGER, World};
 
 /// `bytes` are a datagram, but for the checksum, which is made to fit. Whoever sends it, the node stands, keeps what is
 /// its own, says nothing too large, and sends nobody whom it does not know more than three times as much.
 pub fn datagram(bytes: &[u8]) -> bool {
-    let seal = Seal::new(CLUSTER);
+    let seal = MessageCodec::new(CLUSTER);
     let mut bytes = bytes.to_vec();
-    seal.reseal(&mut bytes);
+    seal.update_checksum(&mut bytes);
     let Ok(message) = seal.decode(&bytes) else { return false };
     let again = seal.encode(&message);
     assert!(again.len() <= bytes.len(), "grows when it is written again: {message:?}");

@@ -11,17 +11,20 @@ const SINCE: u64 = 1_799_999_000_000;
 /// written anew, and these can be told. Nothing is believed but what was sealed with a key of the cluster.
 pub fn keys(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
-    let _ = Keyring::time_of_file(&text);
+    let _ = Keyring::parse_file_timestamp(&text);
     let told = ring().open(CLUSTER, &text);
     if let Some((keys, since)) = &told {
         assert_eq!((keys, *since), (&other_ring(), SINCE), "nobody told that");
         assert_eq!(text, sealed_keys(), "it is told in another form");
     }
-    let read = Keyring::read(&text);
+    let read = Keyring::parse(&text);
     if let Ok(keys) = &read {
-        assert!((1..=Keyring::MOST).contains(&keys.keys().len()));
-        let file = keys.file(SINCE);
-        assert_eq!((Keyring::read(&file).as_ref(), Keyring::time_of_file(&file)), (Ok(keys), Some(SINCE)));
+        assert!((1..=Keyring::MAX_KEYS).contains(&keys.keys().len()));
+        let file = keys.to_key_file(SINCE);
+        assert_eq!(
+            (Keyring::parse(&file).as_ref(), Keyring::parse_file_timestamp(&file)),
+            (Ok(keys), Some(SINCE))
+        );
         let sealed = keys.seal(&ring().keys()[0], CLUSTER, SINCE);
         assert_eq!(ring().open(CLUSTER, &sealed).as_ref(), Some(&(keys.clone(), SINCE)));
     }

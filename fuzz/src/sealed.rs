@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::wire::encode_bare;
-use tidings_core::{Body, Moment, News, Seal};
-use tidings_encryption::{Datagrams, Key, Keyring, MAGIC};
+use tidings_core::{Body, DeltaBatch, MessageCodec, Moment};
+use tidings_encryption::{DatagramCipher, Key, Keyring, MAGIC};
 
 use crate::world::{CLUSTER, from_friend, v4};
 
@@ -45,9 +45,9 @@ struct Sent {
 }
 
 struct Story {
-    nodes: [Datagrams; 2],
+    nodes: [DatagramCipher; 2],
     accept_plain: [bool; 2],
-    seal: Seal,
+    seal: MessageCodec,
     now: Moment,
     on_their_way: Vec<Sent>,
     past: Vec<Sent>,
@@ -80,14 +80,14 @@ impl Story {
     fn new(accept_plain: [bool; 2]) -> Self {
         let keys = Keyring::new([Key::new([7; 32])]).expect("a key");
         let node = |index: u8| {
-            let mut node = Datagrams::new(CLUSTER, &keys, [index; 32], MOST);
-            node.accept_plain(accept_plain[usize::from(index)]);
+            let mut node = DatagramCipher::new(CLUSTER, &keys, [index; 32], MOST);
+            node.set_accept_plaintext(accept_plain[usize::from(index)]);
             node
         };
         Self {
             nodes: [node(0), node(1)],
             accept_plain,
-            seal: Seal::new(CLUSTER),
+            seal: MessageCodec::new(CLUSTER),
             now: Moment::default(),
             on_their_way: Vec::new(),
             past: Vec::new(),
@@ -123,13 +123,13 @@ impl Story {
                 self.sent += 1;
                 let mut entropy = [more; 32];
                 entropy[..4].copy_from_slice(&self.sent.to_be_bytes());
-                self.nodes[node].renew(entropy);
+                self.nodes[node].renew_session(entropy);
             }
             step::INVENT => {
                 let len = next();
                 let mut bytes: Vec<u8> = bytes.take(len).collect();
                 if bytes.first() != Some(&MAGIC) {
-                    self.seal.reseal(&mut bytes);
+                    self.seal.update_checksum(&mut bytes);
                 }
                 let is_forged = more & 2 > 0;
                 let from = if is_forged { place(1 - node) } else { elsewhere };
@@ -158,7 +158,7 @@ impl Story {
     /// A node sends something new to the other one.
     fn send(&mut self, node: usize) {
         self.sent += 1;
-        let content = encode_bare(&from_friend(self.sent, Body::Ack2(News::default())));
+        let content = encode_bare(&from_friend(self.sent, Body::Ack2(DeltaBatch::default())));
         self.expected[1 - node].insert(content.clone());
         self.nodes[node].send(self.now, place(1 - node), content);
         self.collect(node);
@@ -181,7 +181,7 @@ impl Story {
     }
 
     fn take(&mut self, Sent { from, to, bytes }: Sent) {
-        let taken = self.nodes[to].take(self.now, from, &bytes);
+        let taken = self.nodes[to].receive(self.now, from, &bytes);
         let answered = self.collect(to);
         assert!(answered <= bytes.len(), "{answered} bytes for {}", bytes.len());
         let Ok(Some(content)) = taken else { return };
@@ -193,7 +193,7 @@ impl Story {
             );
         } else {
             assert!(self.accept_plain[to], "it was not encrypted: {content:?}");
-            assert_eq!(self.seal.complete(&content), bytes);
+            assert_eq!(self.seal.add_frame_header(&content), bytes);
             self.expected[to].remove(&content);
         }
     }

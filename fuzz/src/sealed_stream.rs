@@ -1,6 +1,6 @@
 //! Streams that are encrypted.
 
-use tidings_encryption::{Key, Keyring, Refused, StreamCipher};
+use tidings_encryption::{DecryptError, Key, Keyring, StreamCipher};
 
 use crate::world::CLUSTER;
 
@@ -27,7 +27,7 @@ pub fn sealed_stream(bytes: &[u8]) -> bool {
 
     let mut opener = side(true);
     let mut accepter = side(false);
-    opener.take(&accepter.hello()).expect("a hello");
+    opener.receive(&accepter.hello()).expect("a hello");
     let sent = [opener.hello(), opener.seal(bytes)].concat();
     assert_eq!(take(&mut accepter, &sent, size), (bytes.to_vec(), None));
     cut.is_ready()
@@ -36,7 +36,7 @@ pub fn sealed_stream(bytes: &[u8]) -> bool {
 /// All that the opener says, as it sends it.
 pub(crate) fn sent() -> Vec<u8> {
     let mut opener = side(true);
-    opener.take(&side(false).hello()).expect("a hello");
+    opener.receive(&side(false).hello()).expect("a hello");
     let records: Vec<_> = RECORDS.iter().flat_map(|record| opener.seal(record)).collect();
     [opener.hello(), records].concat()
 }
@@ -47,10 +47,10 @@ fn side(is_opener: bool) -> StreamCipher {
 }
 
 /// What comes out of `bytes` in parts of `size`, and why there is no more.
-fn take(side: &mut StreamCipher, bytes: &[u8], size: usize) -> (Vec<u8>, Option<Refused>) {
+fn take(side: &mut StreamCipher, bytes: &[u8], size: usize) -> (Vec<u8>, Option<DecryptError>) {
     let mut content = Vec::new();
     for part in bytes.chunks(size.max(1)) {
-        match side.take(part) {
+        match side.receive(part) {
             Ok(more) => content.extend(more),
             Err(refused) => return (content, Some(refused)),
         }

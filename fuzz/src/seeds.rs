@@ -5,7 +5,8 @@ use std::path::Path;
 
 use tidings_core::wire::frame;
 use tidings_core::{
-    Body, Entry, Generation, Key, News, NodeName, Saved, SavedChanges, Seal, Value, Version, WallClock,
+    Body, DeltaBatch, Entry, Generation, Key, MessageCodec, NodeName, SavedChanges, SavedState, Value,
+    Version, WallClock,
 };
 
 use crate::keys::{other_ring, ring, sealed_keys};
@@ -52,7 +53,7 @@ fn streams() -> io::Result<Vec<(String, Vec<u8>)>> {
         let message = golden.iter().find(|(other, _)| other == name);
         message.map_or_else(Vec::new, |(_, bytes)| frame(bytes))
     };
-    let end = frame(&Seal::new(CLUSTER).encode(&from_friend(0, Body::Ack2(News::default()))));
+    let end = frame(&MessageCodec::new(CLUSTER).encode(&from_friend(0, Body::Ack2(DeltaBatch::default()))));
     Ok(vec![
         ("ask".to_owned(), framed("fetch")),
         ("answer".to_owned(), [framed("ack2"), framed("ack2"), end].concat()),
@@ -67,7 +68,7 @@ fn files() -> Vec<(String, Vec<u8>)> {
         let entry = Entry::new(value.map(Value::from), Version(version));
         (Key::new(key).expect("a proper key"), entry)
     };
-    let full = Saved {
+    let full = SavedState {
         generation: Generation(1_799_999_000_000),
         accepted: Generation(1_799_998_000_000),
         max: Version(300),
@@ -76,15 +77,15 @@ fn files() -> Vec<(String, Vec<u8>)> {
         wall: WallClock(0),
     };
     let addresses = [([10, 0, 0, 7], 8_434).into(), ([0xfd00, 0, 0, 0, 0, 0, 1, 7], 8_435).into()];
-    let state = |saved| format::sealed(&format::write_state(&name, saved));
+    let state = |saved| format::add_checksum(&format::encode_state(&name, saved));
     let dropped = vec![Key::new("d").expect("a proper key")];
     let changes =
-        SavedChanges { state: Saved { wall: WallClock(1_799_999_000_000), ..full.clone() }, dropped };
+        SavedChanges { state: SavedState { wall: WallClock(1_799_999_000_000), ..full.clone() }, dropped };
     vec![
-        ("changes".to_owned(), format::sealed(&format::write_changes(&name, &changes))),
+        ("changes".to_owned(), format::add_checksum(&format::encode_changes(&name, &changes))),
         ("full".to_owned(), state(&full)),
-        ("fresh".to_owned(), state(&Saved::default())),
-        ("peers".to_owned(), format::sealed(&format::write_peers(&addresses))),
+        ("fresh".to_owned(), state(&SavedState::default())),
+        ("peers".to_owned(), format::add_checksum(&format::encode_peers(&addresses))),
     ]
 }
 
@@ -100,7 +101,8 @@ fn stories() -> Vec<(String, Vec<u8>)> {
     let greeting = invented(&[&[b'E', 2], &print[..], &[1; 48]].concat());
     let message = invented(&[&[b'E', 1], &print[..], &[1; 60]].concat());
     let note = invented(&[b'E', 3, 1, 2, 3, 4]);
-    let plain = invented(&Seal::new(CLUSTER).encode(&from_friend(0, Body::Ack2(News::default()))));
+    let plain =
+        invented(&MessageCodec::new(CLUSTER).encode(&from_friend(0, Body::Ack2(DeltaBatch::default()))));
     let disturbed = [
         &[step::LOSE, step::REPEAT, 0, more(step::REPEAT, 2), 3, step::CHANGE, 3, 30, 1, more(step::WAIT, 3)],
         &[more(step::RENEW, 1), step::SEND, step::ARRIVE, step::ARRIVE, step::SEND, step::ARRIVE][..],
@@ -114,6 +116,6 @@ fn stories() -> Vec<(String, Vec<u8>)> {
 
 /// A key file, and keys as nodes tell them.
 fn keyrings() -> Vec<(String, Vec<u8>)> {
-    let file = other_ring().file(7).into_bytes();
+    let file = other_ring().to_key_file(7).into_bytes();
     vec![("file".to_owned(), file), ("told".to_owned(), sealed_keys().into_bytes())]
 }

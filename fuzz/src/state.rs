@@ -1,7 +1,7 @@
 //! The files of the data directory.
 
 use tidings_core::{
-    Config, Generation, Gossiper, Identity, Key, Moment, NodeName, Saved, Time, Value, WallClock,
+    Config, Generation, Gossiper, Identity, Key, Moment, NodeName, SavedState, Time, Value, WallClock,
 };
 
 use crate::format;
@@ -14,37 +14,37 @@ const AFTER: usize = 4;
 /// `bytes` are a file, but for its mark and its checksum, which are made to fit. If it is a state, it is the one that
 /// would be written, and a node can go on from it; if it is a list of addresses, or changes of a state, likewise.
 pub fn state(bytes: &[u8]) -> bool {
-    let _ = (format::opened(bytes), format::open_slot(bytes));
+    let _ = (format::verify_checksum(bytes), format::decode_slot(bytes));
     let Some(content) = bytes.len().checked_sub(AFTER).and_then(|end| bytes.get(BEFORE..end)) else {
         return false;
     };
-    let file = format::sealed(content);
-    let content = format::opened(&file).expect("it was just sealed");
-    let peers = format::read_peers(content);
+    let file = format::add_checksum(content);
+    let content = format::verify_checksum(&file).expect("it was just sealed");
+    let peers = format::decode_peers(content);
     if let Some(peers) = &peers {
-        assert_eq!(format::write_peers(peers), content, "addresses have one form");
+        assert_eq!(format::encode_peers(peers), content, "addresses have one form");
     }
-    if let Some((sequence, records)) = format::read_count(content) {
-        assert_eq!(format::write_count(sequence, records), content, "a count has one form");
+    if let Some((sequence, records)) = format::decode_record_count(content) {
+        assert_eq!(format::encode_record_count(sequence, records), content, "a count has one form");
     }
-    let state = format::read_state(content);
+    let state = format::decode_state(content);
     if let Some((name, saved)) = &state {
-        assert_eq!(format::write_state(name, saved), content, "a state has one form");
+        assert_eq!(format::encode_state(name, saved), content, "a state has one form");
         go_on(name, saved);
     }
-    let changes = format::read_changes(content);
+    let changes = format::decode_changes(content);
     if let Some(changes) = &changes {
         let name = NodeName::new("me").expect("a proper name");
-        let record = format::record(7, 2, &format::write_changes(&name, changes));
-        let found = format::open_record(&record, 7, 2).and_then(format::read_changes);
+        let record = format::encode_record(7, 2, &format::encode_changes(&name, changes));
+        let found = format::decode_record(&record, 7, 2).and_then(format::decode_changes);
         assert_eq!(found.as_ref(), Some(changes), "changes that were written are not found");
-        go_on(&name, &Saved::default().after([changes.clone()]));
+        go_on(&name, &SavedState::default().with_changes([changes.clone()]));
     }
     peers.is_some() || state.is_some() || changes.is_some()
 }
 
 /// A node of this name begins its next life with what was saved.
-fn go_on(name: &NodeName, saved: &Saved) {
+fn go_on(name: &NodeName, saved: &SavedState) {
     let now = Time { moment: Moment::from_micros(5_000_000), wall: WallClock(1_799_999_100_000) };
     let me = Identity { name: name.clone(), address: ME, saved: Some(saved.clone()) };
     let config = Config { durable: true, ..Config::new(CLUSTER) };
@@ -72,12 +72,12 @@ fn go_on(name: &NodeName, saved: &Saved) {
 /// Saves all that the node wants to be saved, and finds it again.
 fn save(node: &mut Gossiper, now: Time, name: &NodeName) {
     while let Some(persist) = node.poll_persist() {
-        let slot = format::slot(7, &format::write_state(name, &persist.saved));
-        let found = format::open_slot(&slot).and_then(|(_, content)| format::read_state(content));
+        let slot = format::encode_slot(7, &format::encode_state(name, &persist.saved));
+        let found = format::decode_slot(&slot).and_then(|(_, content)| format::decode_state(content));
         // When it was saved does not matter where nothing ends by itself.
         let ends = persist.saved.entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);
         let wall = if ends { persist.saved.wall } else { WallClock::default() };
-        let saved = Saved { wall, ..persist.saved };
+        let saved = SavedState { wall, ..persist.saved };
         assert_eq!(found, Some((name.clone(), saved)), "what was saved is not found");
         node.handle_persisted(now, persist.mark);
     }

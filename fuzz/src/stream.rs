@@ -1,7 +1,7 @@
 //! Streams: one that a stranger opened, and one that the node opened to fetch what it lacks.
 
-use tidings_core::wire::{Frames, WireError};
-use tidings_core::{Message, Mode, Seal, StreamEnd, StreamId};
+use tidings_core::wire::{FrameDecoder, WireError};
+use tidings_core::{Message, MessageCodec, Mode, StreamEnd, StreamId};
 
 use crate::world::{CLUSTER, World, far};
 
@@ -18,10 +18,10 @@ pub fn stream(bytes: &[u8]) -> bool {
     if frames.is_empty() {
         return false;
     }
-    let seal = Seal::new(CLUSTER);
+    let seal = MessageCodec::new(CLUSTER);
     let mut messages = Vec::new();
     for mut frame in frames {
-        seal.reseal(&mut frame);
+        seal.update_checksum(&mut frame);
         match seal.decode(&frame) {
             Ok(message) => messages.push((frame.len(), message)),
             Err(_) => break,
@@ -51,7 +51,7 @@ fn hear(world: &mut World, stream: StreamId, messages: &[(usize, Message)], brea
 
 /// The frames that come out, and what ends them.
 fn cut<'a>(parts: impl Iterator<Item = &'a [u8]>) -> (Vec<Vec<u8>>, Option<WireError>) {
-    let mut frames = Frames::new(LONGEST);
+    let mut frames = FrameDecoder::new(LONGEST);
     let mut out = Vec::new();
     for part in parts {
         frames.push(part);

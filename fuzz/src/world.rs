@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::{
-    Ack, Body, Config, DeathCertificate, Delta, DigestEntry, Generation, Gossiper, Heartbeat, HeartbeatState,
-    Identity, Introduction, Key, Lifetime, Message, Mode, Moment, Namesake, NodeName, Peer, Policy, Request,
-    Seal, Sender, Span, StreamId, Summary, Time, Transmit, Value, Version, WallClock,
+    Ack, Body, Config, DeathCertificate, Delta, DeltaSpan, DigestEntry, Generation, Gossiper, Heartbeat,
+    HeartbeatState, Identity, Introduction, Key, Lifetime, Message, MessageCodec, MessageSource, Mode,
+    Moment, NameHolder, NodeName, Request, RequestPolicy, Sender, StreamId, Summary, Time, Transmit, Value,
+    Version, WallClock,
 };
 
 /// The cluster of the golden messages.
@@ -34,7 +35,7 @@ pub(crate) const fn v4(last: u8) -> SocketAddr {
 pub(crate) struct World {
     pub(crate) node: Gossiper,
     pub(crate) now: Time,
-    seal: Seal,
+    seal: MessageCodec,
     /// The number of the latest exchange that was begun with each address.
     begun: BTreeMap<SocketAddr, u32>,
     /// The latest stream that the node opened.
@@ -55,23 +56,30 @@ impl World {
         let now = Time { moment: Moment::from_micros(5_000_000), wall: WALL };
         let me = Identity { name: name("me"), address: ME, saved: None };
         let config = Config { mode, max_keys: 64, max_bytes: 1 << 16, max_nodes: 64, ..Config::new(CLUSTER) };
-        let config = Config { requests: Policy::Keys(vec!["asked/*".to_owned()]), ..config };
+        let config = Config { requests: RequestPolicy::Keys(vec!["asked/*".to_owned()]), ..config };
         let node = Gossiper::new(config, me, 1, now).expect("this configuration works");
-        let mut world = Self { node, now, seal: Seal::new(CLUSTER), begun: BTreeMap::new(), opened: None };
+        let mut world =
+            Self { node, now, seal: MessageCodec::new(CLUSTER), begun: BTreeMap::new(), opened: None };
         world.node.set(now, [(key("own"), Value::from("mine"))]).expect("one small key");
         // Enough that an answer is as long as it may be, in parts small enough to fill it.
         for number in 0..40 {
             let pair = (key(&format!("some/{number}")), Value::from("twenty bytes of news"));
             world.node.set(now, [pair]).expect("some small keys");
         }
-        world.node.set_for(now, [(key("brief"), Value::from("30 s"))], BRIEF).expect("one small key");
+        world
+            .node
+            .set_with_lifetime(now, [(key("brief"), Value::from("30 s"))], BRIEF)
+            .expect("one small key");
         world.node.handle_seeds(now, vec![FRIEND]);
         world.wake();
-        world.answer(Body::Namesake(Namesake::Nobody));
-        assert!(world.node.has_begun());
+        world.answer(Body::Namesake(NameHolder::Nobody));
+        assert!(world.node.has_started());
         world.greet();
         assert_eq!(
-            (world.node.forgotten(world.now.moment).len(), world.node.load(world.now.moment).requests),
+            (
+                world.node.forgotten_nodes(world.now.moment).len(),
+                world.node.bookkeeping_stats(world.now.moment).requests
+            ),
             (1, 1)
         );
         world
@@ -81,7 +89,7 @@ impl World {
     fn greet(&mut self) {
         let deltas: Vec<Delta> = [("carl", FRIEND), ("ann", v4(7)), ("bob", v4(8))].map(introduced).into();
         let deltas = [deltas, vec![forgotten("dora")]].concat();
-        let news = tidings_core::News { deltas, ..tidings_core::News::default() };
+        let news = tidings_core::DeltaBatch { deltas, ..tidings_core::DeltaBatch::default() };
         self.tell(FRIEND, 1_200, from_friend(0, Body::Ack2(news)));
         for _ in 0..8 {
             self.wake();
@@ -127,13 +135,13 @@ impl World {
 
     /// `message`, of `len` bytes, comes from `from`.
     pub(crate) fn tell(&mut self, from: SocketAddr, len: usize, message: Message) -> Said {
-        let _ = self.node.handle_message(self.now, Peer::Datagram { from, len }, message);
+        let _ = self.node.handle_message(self.now, MessageSource::Datagram { from, len }, message);
         self.drain()
     }
 
     /// `message`, of `len` bytes, comes on `stream`.
     pub(crate) fn tell_on(&mut self, stream: StreamId, len: usize, message: Message) {
-        let _ = self.node.handle_message(self.now, Peer::Stream { stream, len }, message);
+        let _ = self.node.handle_message(self.now, MessageSource::Stream { stream, len }, message);
         let mut said = self.drain();
         // What is answered on a stream comes to an end.
         for _ in 0..1_000 {
@@ -178,7 +186,7 @@ impl World {
                 }
                 Transmit::Open { stream, .. } => self.opened = Some(stream),
                 Transmit::Frame { stream, message } => {
-                    self.readable(&message, self.node.config().longest_message());
+                    self.readable(&message, self.node.config().max_stream_message_len());
                     said.streams.push(stream);
                 }
                 Transmit::Close { stream } => said.streams.retain(|other| *other != stream),
@@ -234,7 +242,7 @@ fn introduced((owner, address): (&str, SocketAddr)) -> Delta {
             age: Duration::from_millis(10),
             is_unreachable: false,
         }),
-        span: Span::Reset,
+        span: DeltaSpan::Reset,
         through: version,
         gc: Version(0),
         max: version,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, MemberState, Moment, NodeName};
-use tidings_sim::{Arrivals, Place, Share, Simulation};
+use tidings_sim::{NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::cluster::{Cluster, Conviction, Heard, LATENCY, ROUND, Setup, Traffic};
 use crate::data;
@@ -12,14 +12,14 @@ use crate::data;
 /// A cluster of ours.
 pub(crate) struct Ours {
     sim: Simulation,
-    places: Vec<Place>,
+    places: Vec<NodeIndex>,
     numbers: BTreeMap<NodeName, usize>,
     /// How many events of each node were looked at.
     seen: Vec<usize>,
     heard: Vec<Heard>,
     convictions: Vec<Conviction>,
     /// Who stands still, and until when.
-    stalled: Vec<(Duration, Place)>,
+    stalled: Vec<(Duration, NodeIndex)>,
 }
 
 /// The key of all updates.
@@ -67,16 +67,16 @@ impl Cluster for Ours {
         let (least, most) = LATENCY;
         sim.network.latency = (Duration::from_micros(least.into()), Duration::from_micros(most.into()));
         let places = if setup.is_warm {
-            sim.start_acquainted(setup.nodes, &config)
+            sim.start_with_known_members(setup.nodes, &config)
         } else {
             let start = |number: usize| {
-                let seeds = [Place(0)];
+                let seeds = [NodeIndex(0)];
                 let seeds = if number == 0 { &[][..] } else { &seeds[..] };
                 sim.start(&data::node(number), config.clone(), seeds)
             };
             (0..setup.nodes).map(start).collect::<Vec<_>>()
         };
-        sim.network.loss = Share(setup.loss);
+        sim.network.loss = PerMille(setup.loss);
         let numbers = places.iter().enumerate().map(|(at, &place)| (sim.name(place).clone(), at)).collect();
         let seen = vec![0; places.len()];
         let heard = Vec::new();
@@ -118,7 +118,7 @@ impl Cluster for Ours {
     }
 
     fn stall(&mut self, node: usize, span: Duration) {
-        self.sim.pause(self.places[node], Arrivals::Wait);
+        self.sim.pause(self.places[node], PausedDelivery::Wait);
         self.stalled.push((self.sim.now() + span, self.places[node]));
     }
 
@@ -133,8 +133,8 @@ impl Cluster for Ours {
     }
 
     fn is_complete(&mut self) -> bool {
-        let live = |place: &Place| {
-            let [(standing, live), ..] = self.sim.core(*place).counts();
+        let live = |place: &NodeIndex| {
+            let [(standing, live), ..] = self.sim.core(*place).member_counts();
             standing == MemberState::Live && live >= self.places.len()
         };
         self.places.iter().all(live)

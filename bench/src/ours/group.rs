@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Body, Gossiper, Message, Moment, Peer, Seal, StreamEnd, StreamId, Time, Transmit};
+use tidings_core::{
+    Body, Gossiper, Message, MessageCodec, MessageSource, Moment, StreamEnd, StreamId, Time, Transmit,
+};
 
 use crate::data;
 use crate::ours::parts::Parts;
@@ -17,7 +19,7 @@ pub(crate) struct Group {
     /// The nodes.
     pub(crate) cores: BTreeMap<usize, Gossiper>,
     now: Time,
-    seal: Seal,
+    seal: MessageCodec,
     /// Whose parts they play to each other, if they play any.
     parts: Option<Parts>,
     /// The other end of each end of a stream.
@@ -33,7 +35,7 @@ impl Group {
     pub(crate) fn new(cores: impl IntoIterator<Item = (usize, Gossiper)>) -> Self {
         let cores = cores.into_iter().collect();
         let now = world::begin();
-        let seal = Seal::new("bench");
+        let seal = MessageCodec::new("bench");
         let streams = BTreeMap::new();
         Self { cores, now, seal, parts: None, streams, exchanges: 0, bytes: 0 }
     }
@@ -87,14 +89,14 @@ impl Group {
 
     /// Whether all hold the same.
     pub(crate) fn is_equal(&self) -> bool {
-        let mut digests = self.cores.values().map(Gossiper::digest);
+        let mut digests = self.cores.values().map(Gossiper::state_hash);
         let first = digests.next();
         digests.all(|digest| Some(digest) == first)
     }
 
     /// Whether anybody believes that somebody crashed.
     pub(crate) fn convicts(&self) -> bool {
-        self.cores.values().any(|core| core.counts()[1].1 > 0)
+        self.cores.values().any(|core| core.member_counts()[1].1 > 0)
     }
 
     /// Lets a node gossip with another one alone.
@@ -119,7 +121,7 @@ impl Group {
         let mut waiting = VecDeque::new();
         loop {
             for (&number, core) in &mut self.cores {
-                while core.poll_event().is_some() || core.poll_published().is_some() {}
+                while core.poll_event().is_some() || core.poll_topic_update().is_some() {}
                 while let Some(sent) = core.poll_transmit() {
                     waiting.push_back((number, sent));
                 }
@@ -147,7 +149,7 @@ impl Group {
                 let Some(&(to, there)) = self.streams.get(&(from, stream)) else { return };
                 let bytes = self.seal.encode(&message);
                 self.bytes += bytes.len() as u64;
-                self.hear(to, &bytes, Peer::Stream { stream: there, len: bytes.len() });
+                self.hear(to, &bytes, MessageSource::Stream { stream: there, len: bytes.len() });
                 self.core(from).handle_stream_written(now, stream);
             }
             Transmit::Close { stream } => {
@@ -171,10 +173,10 @@ impl Group {
         let bytes = self.seal.encode(&message);
         self.exchanges += u64::from(is_syn);
         self.bytes += bytes.len() as u64;
-        self.hear(to, &bytes, Peer::Datagram { from: data::address(heard_from), len: bytes.len() });
+        self.hear(to, &bytes, MessageSource::Datagram { from: data::address(heard_from), len: bytes.len() });
     }
 
-    fn hear(&mut self, to: usize, bytes: &[u8], peer: Peer) {
+    fn hear(&mut self, to: usize, bytes: &[u8], peer: MessageSource) {
         let now = self.now;
         let message = self.seal.decode(bytes).expect("what was encoded can be decoded");
         // Whoever refuses a message counts that.
@@ -217,7 +219,9 @@ mod tests {
         let mut group = Group::new([(0, world.node(0, 50)), (50, world.stranger(50))]);
         group.join(50, 0);
         assert!(
-            group.until(1_000, |group| group.is_equal() && group.cores[&50].counts()[0].1 == 51).is_some()
+            group
+                .until(1_000, |group| group.is_equal() && group.cores[&50].member_counts()[0].1 == 51)
+                .is_some()
         );
     }
 }

@@ -35,7 +35,7 @@ impl Parts {
         let other = 1 - from;
         if is_syn {
             self.speaks_as[other] = to;
-            self.speaks_as[from] = 2 + self.rng.below(self.ids.len() - 2);
+            self.speaks_as[from] = 2 + self.rng.random_below(self.ids.len() - 2);
         }
         let name = self.speaks_as[from];
         message.sender.id = self.ids[name];

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Acquaintances, Body, Config, Delta, Entry, Generation, Gossiper, Heartbeat, HeartbeatState, Identity,
-    Introduction, Key, Message, Moment, News, NodeId, NodeName, Seal, Sender, Shown, Span, Time, Value,
-    Version, WallClock,
+    Body, Config, Delta, DeltaBatch, DeltaSpan, Entry, Generation, Gossiper, Heartbeat, HeartbeatState,
+    Identity, Introduction, Key, Message, MessageCodec, Moment, NodeId, NodeName, PreloadedMembers, Sender,
+    Time, Value, Version, VersionedValue, WallClock,
 };
 
 use crate::data;
@@ -17,7 +17,7 @@ pub(crate) struct World {
     pub(crate) nodes: usize,
     keys: usize,
     config: Config,
-    all: Acquaintances,
+    all: PreloadedMembers,
 }
 
 impl World {
@@ -25,7 +25,7 @@ impl World {
     pub(crate) fn new(nodes: usize, keys: usize) -> Self {
         let config = Config { max_nodes: (2 * nodes).max(65_536), ..Config::new("bench") };
         let cores: Vec<_> = (0..nodes).map(|number| alone(&config, number, keys)).collect();
-        let all = Gossiper::acquaintances(&cores);
+        let all = Gossiper::warm_start_nodes(&cores);
         Self { nodes, keys, config, all }
     }
 
@@ -37,7 +37,7 @@ impl World {
     /// Node `number`, which knows everybody.
     pub(crate) fn member(&self, number: usize) -> Gossiper {
         let mut core = self.stranger(number);
-        core.acquaint(begin(), &self.all);
+        core.warm_start(begin(), &self.all);
         core
     }
 
@@ -51,10 +51,10 @@ impl World {
     /// How many bytes everything that a node knows takes in one message: who all are, and all that they wrote.
     pub(crate) fn encoded(&self) -> usize {
         let deltas = (0..self.nodes).map(|number| whole(&self.stranger(number))).collect();
-        let body = Body::Ack2(News { deltas, ..News::default() });
+        let body = Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() });
         let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
         let sender = Sender { id: NodeId(0), head, max: Version(0) };
-        Seal::new("bench").encode(&Message { sender, exchange: 0, body }).len()
+        MessageCodec::new("bench").encode(&Message { sender, exchange: 0, body }).len()
     }
 }
 
@@ -63,7 +63,7 @@ fn whole(core: &Gossiper) -> Delta {
     let state = core.state(core.name(), begin().moment).expect("it knows itself");
     let mut entries: Vec<_> = state.entries.into_iter().collect();
     entries.sort_by_key(|(_, shown)| shown.version);
-    let entry = |(key, shown): (Key, Shown)| (key, Entry::new(Some(shown.value), shown.version));
+    let entry = |(key, shown): (Key, VersionedValue)| (key, Entry::new(Some(shown.value), shown.version));
     let introduction = Introduction {
         name: core.name().clone(),
         address: core.address(),
@@ -75,7 +75,7 @@ fn whole(core: &Gossiper) -> Delta {
         owner: core.name().id(),
         generation: core.generation(),
         introduction: Some(introduction),
-        span: Span::After(Version(0)),
+        span: DeltaSpan::After(Version(0)),
         through: core.own_version(),
         gc: Version(0),
         max: core.own_version(),
@@ -93,7 +93,7 @@ fn alone(config: &Config, number: usize, keys: usize) -> Gossiper {
         core.handle_timeout(at(moment * 100_000));
         while core.poll_event().is_some() || core.poll_transmit().is_some() {}
     }
-    assert!(core.has_begun(), "a node that nobody answers begins");
+    assert!(core.has_started(), "a node that nobody answers begins");
     for key in 0..keys {
         write(&mut core, begin(), number, key, 0);
     }

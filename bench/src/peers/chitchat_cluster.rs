@@ -70,7 +70,8 @@ impl ChitchatCluster {
     fn start(&mut self, wire: ProtocolVersion, setup: &Setup) {
         let mut rng = Rng::new(setup.seed);
         let micros = usize::try_from(ROUND.as_micros()).expect("a short span");
-        let mut starts: Vec<_> = (0..setup.nodes).map(|number| (rng.below(micros) as u64, number)).collect();
+        let mut starts: Vec<_> =
+            (0..setup.nodes).map(|number| (rng.random_below(micros) as u64, number)).collect();
         if !setup.is_warm {
             starts.iter_mut().for_each(|start| start.0 = 0);
         }

@@ -63,7 +63,7 @@ impl FocaCluster {
 
     fn up_to(&mut self, span: Duration) -> Duration {
         let micros = usize::try_from(span.as_micros()).expect("a short span");
-        Duration::from_micros(self.rng.below(micros + 1) as u64)
+        Duration::from_micros(self.rng.random_below(micros + 1) as u64)
     }
 
     fn happen(&mut self, Happening { to, what, .. }: Happening) {
@@ -124,7 +124,7 @@ impl FocaCluster {
             let marker = marker.as_bytes();
             self.traffic.copies += bytes.windows(marker.len()).filter(|part| *part == marker).count() as u64;
         }
-        if self.loss > 0 && self.rng.chance(self.loss.into(), 1_000) {
+        if self.loss > 0 && self.rng.random_ratio(self.loss.into(), 1_000) {
             return;
         }
         let (least, most) = LATENCY;

@@ -49,11 +49,11 @@ impl Weather {
 
     /// When what arrives now is let through; `None` if it is lost.
     fn judge(&mut self) -> Option<Instant> {
-        if self.loss > 0 && self.rng.chance(self.loss.into(), 1_000) {
+        if self.loss > 0 && self.rng.random_ratio(self.loss.into(), 1_000) {
             return None;
         }
         let (least, most) = self.latency;
-        let more = self.rng.below((most - least) as usize + 1) as u64;
+        let more = self.rng.random_below((most - least) as usize + 1) as u64;
         Some(Instant::now() + Duration::from_micros(u64::from(least) + more))
     }
 

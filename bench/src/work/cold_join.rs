@@ -67,7 +67,7 @@ fn ours_once(world: &World) -> Joined {
     let mut group =
         Group::new([(member, world.node(member, newcomer)), (newcomer, world.stranger(newcomer))]);
     group.join(newcomer, member);
-    let is_done = |group: &Group| group.is_equal() && group.cores[&newcomer].ids().len() >= all;
+    let is_done = |group: &Group| group.is_equal() && group.cores[&newcomer].node_ids().len() >= all;
     let cpu = group.until(1_000, is_done).expect("it comes to know everything");
     Joined { bytes: group.bytes as f64, cpu: micros(cpu), exchanges: group.exchanges as f64 }
 }

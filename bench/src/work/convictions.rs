@@ -96,7 +96,7 @@ fn watch<C: Cluster>(setup: &Setup, stalls: bool, seconds: u32) -> Watched {
     let mut convictions = 0;
     for _ in 0..seconds {
         if stalls {
-            let node = rng.below(setup.nodes);
+            let node = rng.random_below(setup.nodes);
             // One that has just stood still is given time to breathe.
             if stalled[node] + 2 * STALL < cluster.now() {
                 stalled[node] = cluster.now();

@@ -127,9 +127,9 @@ fn crashes<C: Cluster>(setup: &Setup, crashes: u32, warm: u32) -> Seen {
     let mut seen = Seen { crashes, ..Seen::default() };
     let mut up: Vec<usize> = (0..setup.nodes).collect();
     for _ in 0..crashes {
-        cluster.run(Duration::from_millis(1_000 + rng.below(1_000) as u64));
+        cluster.run(Duration::from_millis(1_000 + rng.random_below(1_000) as u64));
         // The first is everybody's seed.
-        let victim = up.remove(1 + rng.below(up.len() - 1));
+        let victim = up.remove(1 + rng.random_below(up.len() - 1));
         cluster.convictions();
         let start = cluster.now();
         cluster.crash(victim);

@@ -53,7 +53,7 @@ fn grown(each: usize, work: impl FnOnce()) -> f64 {
 
 fn ours(nodes: usize, keys: usize) -> f64 {
     let mut group = Group::newcomer_among(&World::new(nodes, keys));
-    let knows_all = |group: &Group| group.is_equal() && group.cores[&1].ids().len() >= nodes;
+    let knows_all = |group: &Group| group.is_equal() && group.cores[&1].node_ids().len() >= nodes;
     group.until(4_000, knows_all).expect("it comes to know everything");
     group.exchange(3_600);
     let before = ALLOCATOR.allocated();

@@ -4,7 +4,7 @@ use std::hint::black_box;
 
 use hashring::HashRing;
 use hrw_hash::{HrwNode, HrwNodes};
-use tidings_services::{Ring, Share};
+use tidings_services::{Ring, RingMemberSpec};
 
 use crate::data;
 use crate::row::{Better, Row};
@@ -39,7 +39,8 @@ fn run(bench: &Bench<'_>) -> Vec<Row> {
 fn of(bench: &Bench<'_>, nodes: usize) -> Vec<Row> {
     bench.tell(&format!("ring of {nodes}"));
     let names: Vec<String> = (0..nodes).map(data::node).collect();
-    let ours = Ring::new(names.iter().enumerate().map(|(number, name)| (number, Share::named(name))));
+    let ours =
+        Ring::new(names.iter().enumerate().map(|(number, name)| (number, RingMemberSpec::from_name(name))));
     let scores = HrwNodes::new(names.iter().enumerate().map(|(number, name)| Named(number, name.clone())));
     let mut places = HashRing::new();
     places.batch_add(

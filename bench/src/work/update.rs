@@ -113,8 +113,8 @@ fn spread<C: Cluster>(setup: &Setup, runs: u32) -> Spread {
     let mut cluster = C::begin(setup);
     let mut rng = Rng::new(setup.seed);
     for run in 0..runs {
-        cluster.run(Duration::from_millis(rng.below(1_000) as u64));
-        let writer = rng.below(setup.nodes);
+        cluster.run(Duration::from_millis(rng.random_below(1_000) as u64));
+        let writer = rng.random_below(setup.nodes);
         once(&mut cluster, setup, update(writer, run + 1), writer, &mut spread);
     }
     spread

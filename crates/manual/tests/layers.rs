@@ -12,7 +12,7 @@ use syn::visit::{self, Visit};
 const MAX_CYCLE: usize = 10;
 
 /// The top-level modules of the core, from the lowest layer up.
-const CORE: &[&str] = &["flaw", "types", "wire", "state", "protocol", "programs gossiper", "serialized"];
+const CORE: &[&str] = &["planted", "types", "wire", "state", "protocol", "programs gossiper", "serde_impls"];
 
 /// The top-level modules of the daemon, from the lowest layer up.
 const DAEMON: &[&str] = &[

@@ -6,11 +6,11 @@ mod watch;
 use std::io::{self, Write as _};
 
 use clap::Subcommand;
-use tidings_api::failure::Failure;
-use tidings_api::text::visible;
+use tidings_api::error::CliError;
+use tidings_api::text::escape_for_terminal;
 use tidings_cassandra::Member;
-use tidings_daemon::cassandra::driver::Driver;
-use tidings_daemon::config::cassandra::Cluster;
+use tidings_daemon::cassandra::driver::ObserverDriver;
+use tidings_daemon::config::cassandra::CassandraConfig;
 use tidings_daemon::{limits, runtime};
 
 /// What there is to do with a Cassandra cluster.
@@ -27,10 +27,10 @@ pub(crate) enum CassandraCommand {
 }
 
 /// `tidings cassandra`.
-pub(crate) fn run(command: &CassandraCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &CassandraCommand) -> Result<(), CliError> {
     // `status` holds two connections for each node.
-    limits::raise_open_files();
-    let runtime = runtime::runtime(1)?;
+    limits::raise_open_file_limit();
+    let runtime = runtime::build_runtime(1)?;
     let result = match command {
         CassandraCommand::Status(args) => runtime.block_on(status::run(args)),
         CassandraCommand::Watch(args) => runtime.block_on(watch::run(args)),
@@ -41,16 +41,16 @@ pub(crate) fn run(command: &CassandraCommand) -> Result<(), Failure> {
 }
 
 /// Connects a command to the cluster, and warns on stderr about seeds that do not resolve.
-async fn connect(cluster: &Cluster) -> Result<Driver, Failure> {
-    let driver = Driver::connect(cluster).await?;
+async fn connect(cluster: &CassandraConfig) -> Result<ObserverDriver, CliError> {
+    let driver = ObserverDriver::connect(cluster).await?;
     for error in driver.lookup_errors() {
         // With stderr closed there is nobody to warn.
-        let _ = writeln!(io::stderr(), "warning: {}", visible(error));
+        let _ = writeln!(io::stderr(), "warning: {}", escape_for_terminal(error));
     }
     Ok(driver)
 }
 
 /// What a member told, made safe for a terminal.
-fn told(member: &Member, number: i32) -> Option<String> {
-    member.value(number).map(|text| visible(&text))
+fn escaped_application_state(member: &Member, number: i32) -> Option<String> {
+    member.value(number).map(|text| escape_for_terminal(&text))
 }

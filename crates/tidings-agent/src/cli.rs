@@ -3,17 +3,17 @@
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand, value_parser};
 use clap_complete::Shell;
-use tidings::By;
-use tidings_cli::client::To;
-use tidings_cli::commands::{Lasts, Terms};
-use tidings_cli::find::{ServiceCommand, ServicesArgs, label};
+use tidings::BalancingStrategy;
+use tidings_cli::client::ClientArgs;
+use tidings_cli::commands::{KeyLifetimeArgs, WriteArgs};
 use tidings_cli::keyring::KeyringCommand;
-use tidings_cli::output::Print;
+use tidings_cli::output::OutputArgs;
+use tidings_cli::services::{ServiceCommand, ServicesArgs, parse_label};
 use tidings_cli::timeline::TimelineArgs;
 use tidings_cli::topics::{PublishArgs, QueryArgs, SubscribeArgs};
 use tidings_cli::trace::TraceArgs;
 use tidings_cli::wait::WaitArgs;
-use tidings_daemon::config::Flags;
+use tidings_daemon::config::AgentFlags;
 
 use crate::config::ConfigCommand;
 use crate::demo::DemoArgs;
@@ -54,16 +54,16 @@ pub(crate) enum Command {
     ///
     /// Flags take precedence over TIDINGS_* variables, these over the file of --config, and the file over the defaults. An
     /// empty variable is ignored. `tidings config show` prints the values in use.
-    Agent(Flags),
+    Agent(AgentFlags),
     /// Find out why the node of this machine can't connect to the others
     ///
     /// Takes the flags of `agent`, and starts nothing. It probes the seeds by UDP and TCP, and says what is wrong and how to
     /// fix it. It works before the agent runs and while it does. Exit code 1 if anything is wrong.
     Doctor {
         #[command(flatten)]
-        flags: Flags,
+        flags: AgentFlags,
         #[command(flatten)]
-        print: Print,
+        print: OutputArgs,
     },
     /// List the nodes of the cluster
     Members {
@@ -71,14 +71,14 @@ pub(crate) enum Command {
         #[arg(long)]
         all: bool,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Explain the state of a node: its changes in the last day, and the evidence
     Why {
         /// The node
         node: String,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Show what changed lately: nodes, and the health of instances
     Timeline(TimelineArgs),
@@ -87,7 +87,7 @@ pub(crate) enum Command {
         /// Show how this node sees all others
         node: Option<String>,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Write a key, and measure when each node has it
     Trace(TraceArgs),
@@ -99,7 +99,7 @@ pub(crate) enum Command {
         #[arg(long)]
         live: bool,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Print the value of a key
     #[command(allow_missing_positional = true)]
@@ -109,7 +109,7 @@ pub(crate) enum Command {
         /// The key
         key: String,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Write a key of the agent's node, or ask another node to write its own
     Set {
@@ -119,20 +119,20 @@ pub(crate) enum Command {
         #[arg(allow_negative_numbers = true)]
         value: String,
         #[command(flatten)]
-        lasts: Lasts,
+        lasts: KeyLifetimeArgs,
         #[command(flatten)]
-        terms: Terms,
+        terms: WriteArgs,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Delete a key of the agent's node, or ask another node to delete its own
     Delete {
         /// The key
         key: String,
         #[command(flatten)]
-        terms: Terms,
+        terms: WriteArgs,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Print the present state, and then each change until interrupted
     Watch {
@@ -143,12 +143,12 @@ pub(crate) enum Command {
         #[arg(long)]
         changes: bool,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// List the topics on which nodes have published
     Topics {
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Publish a message on a topic
     Publish(PublishArgs),
@@ -167,7 +167,7 @@ pub(crate) enum Command {
         #[arg(long)]
         verbose: bool,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Manage the encryption keys of the cluster
     #[command(subcommand)]
@@ -180,11 +180,11 @@ pub(crate) enum Command {
     /// Print the address of a live instance of a service
     Pick {
         /// The service
-        #[arg(value_parser = label)]
+        #[arg(value_parser = parse_label)]
         service: String,
         /// How to choose; adaptive considers the load of each instance
-        #[arg(long, default_value = "adaptive", ignore_case = true, value_parser = by())]
-        by: By,
+        #[arg(long, default_value = "adaptive", ignore_case = true, value_parser = balancing_strategy_parser())]
+        by: BalancingStrategy,
         /// Only instances with this tag. May be given several times
         #[arg(long, value_name = "KEY=VALUE")]
         tag: Vec<String>,
@@ -192,7 +192,7 @@ pub(crate) enum Command {
         #[arg(long, value_parser = NonEmptyStringValueParser::new())]
         zone: Option<String>,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// List the nodes that a text is assigned to, by consistent hashing
     ///
@@ -206,10 +206,10 @@ pub(crate) enum Command {
         #[arg(short = 'n', long = "owners", value_name = "NUMBER", default_value = "3", value_parser = value_parser!(u16).range(1..))]
         owners: u16,
         /// Assign live instances of this service instead of live nodes
-        #[arg(long, value_name = "NAME", value_parser = label)]
+        #[arg(long, value_name = "NAME", value_parser = parse_label)]
         service: Option<String>,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Remove a node that is gone for good
     ///
@@ -219,12 +219,12 @@ pub(crate) enum Command {
         /// The whole name of the node
         node: String,
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Leave the cluster gracefully, and stop the agent
     Leave {
         #[command(flatten)]
-        to: To,
+        to: ClientArgs,
     },
     /// Wait until all given conditions hold
     Wait(WaitArgs),
@@ -257,7 +257,7 @@ pub(crate) enum Command {
 }
 
 /// Reads how to choose an instance. Completions offer the ways.
-fn by() -> impl TypedValueParser<Value = By> {
+fn balancing_strategy_parser() -> impl TypedValueParser<Value = BalancingStrategy> {
     let names = ["adaptive", "two-choices", "least-load", "round-robin", "random"];
     PossibleValuesParser::new(names).try_map(|name| name.parse())
 }

@@ -3,9 +3,9 @@
 mod show;
 
 use clap::Subcommand;
-use tidings_api::failure::Failure;
-use tidings_cli::output::Print;
-use tidings_daemon::config::layers::{Flags, Settings};
+use tidings_api::error::CliError;
+use tidings_cli::output::OutputArgs;
+use tidings_daemon::config::layers::{AgentFlags, ResolvedConfig};
 
 /// What there is to do with a configuration.
 #[derive(Debug, Subcommand)]
@@ -15,18 +15,18 @@ pub(crate) enum ConfigCommand {
     /// Takes the flags of `agent`, and starts nothing. Exit code 2 if `agent` would refuse the configuration.
     Show {
         #[command(flatten)]
-        flags: Flags,
+        flags: AgentFlags,
         #[command(flatten)]
-        print: Print,
+        print: OutputArgs,
     },
 }
 
 /// `tidings config`.
-pub(crate) fn run(command: &ConfigCommand) -> Result<(), Failure> {
-    let ConfigCommand::Show { flags, print: Print { output: format } } = command;
-    let settings = Settings::resolve(flags)?;
-    settings.warn();
-    show::print(&settings, *format)?;
+pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
+    let ConfigCommand::Show { flags, print: OutputArgs { output: format } } = command;
+    let settings = ResolvedConfig::resolve(flags)?;
+    settings.print_warnings();
+    show::print_settings(&settings, *format)?;
     // The check comes last, so that the table is shown even if something is wrong.
-    settings.config.check().map(drop)
+    settings.config.validate().map(drop)
 }

@@ -5,32 +5,32 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use tidings::{AddressDiagnosis, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 use tidings_api::body::{LoopbackNotice, StatusBody};
-use tidings_api::failure::{Exit, Failure};
-use tidings_api::text::{count, visible};
-use tidings_api::time::millis;
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::text::{escape_for_terminal, format_count};
+use tidings_api::time::saturating_millis;
 use tidings_cli::loopback;
-use tidings_cli::output::{self, Print};
-use tidings_daemon::config::{Flags, Settings};
-use tidings_daemon::loopback::GossipSettings;
+use tidings_cli::output::{self, OutputArgs};
+use tidings_daemon::config::{AgentFlags, ResolvedConfig};
+use tidings_daemon::loopback::GossipAddressSettings;
 use tidings_daemon::{agent, limits, runtime};
 
-use machine::Machine;
+use host_checks::HostChecks;
 
-mod advice;
+mod host_checks;
 mod key_file;
-mod machine;
+mod seed_checks;
 
 /// What is wrong, and what is worth knowing: a sentence each.
 #[derive(Debug, Default)]
-struct Findings {
+struct DoctorFindings {
     /// What is wrong, and after a colon what to do about it.
-    reasons: Vec<String>,
+    problems: Vec<String>,
     notes: Vec<String>,
 }
 
 /// What the command prints as JSON.
 #[derive(Debug, Serialize, Deserialize)]
-struct Report {
+struct DoctorReport {
     ok: bool,
     reasons: Vec<String>,
     notes: Vec<String>,
@@ -76,49 +76,50 @@ struct AddressReport {
 }
 
 /// Prints what is wrong, and fails if anything is.
-pub(crate) fn run(flags: &Flags, print: &Print) -> Result<(), Failure> {
-    let settings = Settings::resolve(flags)?;
-    settings.warn();
-    limits::raise_open_files();
+pub(crate) fn run(flags: &AgentFlags, print: &OutputArgs) -> Result<(), CliError> {
+    let settings = ResolvedConfig::resolve(flags)?;
+    settings.print_warnings();
+    limits::raise_open_file_limit();
     let config = &settings.config;
-    let builder = agent::builder(config)?;
-    let runtime = runtime::runtime(1)?;
+    let builder = agent::node_builder(config)?;
+    let runtime = runtime::build_runtime(1)?;
     let (diagnosis, machine) =
-        runtime.block_on(async { tokio::join!(builder.diagnose(), Machine::examine(config)) });
+        runtime.block_on(async { tokio::join!(builder.diagnose(), HostChecks::run(config)) });
     // A name server that does not answer keeps nobody.
     runtime.shutdown_background();
-    let diagnosis = diagnosis.map_err(|error| agent::not_started(&error))?;
-    let mut findings = Findings::default();
-    machine.tell(config, &diagnosis, &mut findings);
-    let status = machine.own(&diagnosis);
+    let diagnosis = diagnosis.map_err(|error| agent::node_error_to_cli_error(&error))?;
+    let mut findings = DoctorFindings::default();
+    machine.add_findings(config, &diagnosis, &mut findings);
+    let status = machine.running_agent_status(&diagnosis);
     let loopback = loopback_notice(&settings, &diagnosis, status);
-    findings.notes.extend(advice::loneliness(&diagnosis, status, loopback.is_some()));
-    advice::tell(config, &diagnosis, &mut findings);
-    let report = Report {
+    findings.notes.extend(seed_checks::no_peers_note(&diagnosis, status, loopback.is_some()));
+    seed_checks::add_seed_findings(config, &diagnosis, &mut findings);
+    let report = DoctorReport {
         // The running agent may have other flags than this command.
         gossip: status.map_or(diagnosis.advertised, |status| status.gossip),
         loopback,
-        ..Report::new(&diagnosis, config.cluster.clone(), machine.runs(&diagnosis), findings)
+        ..DoctorReport::new(&diagnosis, config.cluster.clone(), machine.is_node_running(&diagnosis), findings)
     };
     let body = serde_json::to_string(&report).expect("text and numbers are JSON");
-    output::one(print.output, &body, |report: Report| Ok(report.table()))?;
+    output::print_object(print.output, &body, |report: DoctorReport| Ok(report.format_table()))?;
     if report.ok {
         return Ok(());
     }
-    let fact = format!("{} found", count(report.reasons.len(), "problem"));
-    Err(Failure::new(Exit::Refused, fact, "see the end of each line above"))
+    let fact = format!("{} found", format_count(report.reasons.len(), "problem"));
+    Err(CliError::new(ExitKind::Failed, fact, "see the end of each line above"))
 }
 
 /// Returns the loopback notice of the running agent, which has `status`, or else the one that `settings` would lead to.
 fn loopback_notice(
-    settings: &Settings,
+    settings: &ResolvedConfig,
     diagnosis: &Diagnosis,
     status: Option<&StatusBody>,
 ) -> Option<LoopbackNotice> {
-    let gossip_settings = GossipSettings::new(settings);
+    let gossip_settings = GossipAddressSettings::new(settings);
     if let Some(status) = status {
         // Agents of earlier releases send no notice.
-        let derive = || gossip_settings.notice(status.gossip).filter(|_| status.gossip.ip().is_loopback());
+        let derive =
+            || gossip_settings.loopback_notice(status.gossip).filter(|_| status.gossip.ip().is_loopback());
         return status.loopback.clone().or_else(derive);
     }
     // An agent waits for the name of a seed, or a route to it, where the diagnosis falls back to loopback.
@@ -128,12 +129,12 @@ fn loopback_notice(
     if settings.config.listen.is_none() && diagnosis.seeds.iter().any(is_remote) {
         return None;
     }
-    gossip_settings.notice_before_start(diagnosis.advertised)
+    gossip_settings.loopback_notice_before_start(diagnosis.advertised)
 }
 
-impl Report {
-    fn new(diagnosis: &Diagnosis, cluster: String, running: bool, findings: Findings) -> Self {
-        let Findings { reasons, notes } = findings;
+impl DoctorReport {
+    fn new(diagnosis: &Diagnosis, cluster: String, running: bool, findings: DoctorFindings) -> Self {
+        let DoctorFindings { problems: reasons, notes } = findings;
         Self {
             ok: reasons.is_empty(),
             reasons,
@@ -149,14 +150,19 @@ impl Report {
         }
     }
 
-    fn table(&self) -> String {
-        let mut lines = loopback::verdict(&self.reasons, &self.notes, self.loopback.as_ref());
+    fn format_table(&self) -> String {
+        let mut lines = loopback::format_health_summary(&self.reasons, &self.notes, self.loopback.as_ref());
         let runs = if self.running { "runs" } else { "does not run" };
-        lines.push(format!("{:<10}  {} in cluster {}, {runs}", "node", self.name, visible(&self.cluster)));
+        lines.push(format!(
+            "{:<10}  {} in cluster {}, {runs}",
+            "node",
+            self.name,
+            escape_for_terminal(&self.cluster)
+        ));
         lines.push(format!(
             "{:<10}  {}",
             "gossip",
-            loopback::describe_gossip(self.gossip, self.loopback.as_ref())
+            loopback::describe_gossip_address(self.gossip, self.loopback.as_ref())
         ));
         lines.join("\n")
     }
@@ -185,7 +191,7 @@ impl From<&AddressDiagnosis> for AddressReport {
             longest_datagram: found.longest,
             seen: found.seen,
             clock_ahead_ms: found.clock.map(|clock| clock.ahead),
-            clock_error_ms: found.clock.map(|clock| millis(clock.error)),
+            clock_error_ms: found.clock.map(|clock| saturating_millis(clock.error)),
         }
     }
 }

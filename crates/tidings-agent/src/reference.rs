@@ -11,15 +11,15 @@ use clap::{Arg, Command, CommandFactory as _};
 use crate::cli::Cli;
 
 /// Where the list begins in `docs/command-line.md`. It goes on to the end of the page.
-const BEGIN: &str = "## All commands\n";
+const COMMAND_LIST_HEADING: &str = "## All commands\n";
 
 /// The options that `members` has, and with it nearly every command. They stand once.
-fn usual(all: &Command) -> BTreeSet<String> {
+fn common_option_ids(all: &Command) -> BTreeSet<String> {
     let members = all.find_subcommand("members").expect("there is one");
     members.get_arguments().map(|arg| arg.get_id().to_string()).filter(|id| id != "all").collect()
 }
 
-fn shown(arg: &Arg) -> String {
+fn format_argument(arg: &Arg) -> String {
     let names = arg.get_value_names().unwrap_or_default();
     let values: Vec<_> = names.iter().map(|name| name.as_str().to_owned()).collect();
     let takes = arg.get_num_args().is_some_and(|number| number.takes_values());
@@ -35,13 +35,13 @@ fn shown(arg: &Arg) -> String {
 }
 
 /// A cell of a table.
-fn cell(text: &str) -> String {
+fn escape_table_cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ").replace('<', "&lt;")
 }
 
-fn describe(command: &Command, path: &str, usual: &BTreeSet<String>, page: &mut String) {
+fn write_command_reference(command: &Command, path: &str, usual: &BTreeSet<String>, page: &mut String) {
     let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-    writeln!(page, "\n### `{path}`\n\n{}.", cell(&about)).unwrap();
+    writeln!(page, "\n### `{path}`\n\n{}.", escape_table_cell(&about)).unwrap();
     // The settings of an agent have a page of their own.
     let settings = path == "tidings agent" || path == "tidings doctor" || path == "tidings config show";
     let is_listed = |arg: &&Arg| {
@@ -63,15 +63,21 @@ fn describe(command: &Command, path: &str, usual: &BTreeSet<String>, page: &mut 
             let default =
                 if takes && !default.is_empty() { format!("`{}`", default.join(" ")) } else { String::new() };
             let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
-            writeln!(page, "| `{}` | {default} | {} |", shown(arg).replace('|', "\\|"), cell(&help)).unwrap();
+            writeln!(
+                page,
+                "| `{}` | {default} | {} |",
+                format_argument(arg).replace('|', "\\|"),
+                escape_table_cell(&help)
+            )
+            .unwrap();
         }
     }
     for one in command.get_subcommands().filter(|one| one.get_name() != "help") {
-        describe(one, &format!("{path} {}", one.get_name()), usual, page);
+        write_command_reference(one, &format!("{path} {}", one.get_name()), usual, page);
     }
 }
 
-fn root() -> PathBuf {
+fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
@@ -80,17 +86,17 @@ fn root() -> PathBuf {
 fn the_documentation_lists_all_commands() {
     let mut command = Cli::command();
     command.build();
-    let usual = usual(&command);
+    let usual = common_option_ids(&command);
     let mut list = format!(
-        "{BEGIN}\nCommands that ask an agent also have {}, as above. Every command has `--help`.\n",
+        "{COMMAND_LIST_HEADING}\nCommands that ask an agent also have {}, as above. Every command has `--help`.\n",
         ["`--api`", "`--api-token-file`", "`--api-ca` and `-o`"].join(", ")
     );
     for one in command.get_subcommands().filter(|one| one.get_name() != "help") {
-        describe(one, &format!("tidings {}", one.get_name()), &usual, &mut list);
+        write_command_reference(one, &format!("tidings {}", one.get_name()), &usual, &mut list);
     }
-    let file = root().join("docs/command-line.md");
+    let file = workspace_root().join("docs/command-line.md");
     let page = fs::read_to_string(&file).unwrap();
-    let start = page.find(BEGIN).unwrap_or(page.len());
+    let start = page.find(COMMAND_LIST_HEADING).unwrap_or(page.len());
     if std::env::var_os("UPDATE_DOCS").is_some() {
         return fs::write(&file, format!("{}{list}", &page[..start])).unwrap();
     }
@@ -101,7 +107,7 @@ fn the_documentation_lists_all_commands() {
 }
 
 /// The words of a line for a shell, as far as documentation has them, up to a comment.
-fn words(line: &str) -> Vec<String> {
+fn split_shell_words(line: &str) -> Vec<String> {
     let mut all = Vec::new();
     let mut word = String::new();
     let mut quote = None;
@@ -129,11 +135,13 @@ fn words(line: &str) -> Vec<String> {
 }
 
 /// The commands of `tidings` in a line, each as the words that the program gets.
-fn commands(line: &str) -> Vec<Vec<String>> {
+fn extract_tidings_commands(line: &str) -> Vec<Vec<String>> {
     let mut all = Vec::new();
     // A command inside a string counts, too.
     let line = line.replace("$(", " ( ").replace("\"http://", "http://").replace(")/\"", ") /");
-    for part in words(&line).split(|word| ["|", "&", ";", "(", ")", ">", "<"].contains(&word.as_str())) {
+    for part in
+        split_shell_words(&line).split(|word| ["|", "&", ";", "(", ")", ">", "<"].contains(&word.as_str()))
+    {
         if part.first().is_some_and(|word| word == "tidings") {
             all.push(part.to_vec());
         }
@@ -144,8 +152,8 @@ fn commands(line: &str) -> Vec<Vec<String>> {
 #[test]
 fn each_command_in_the_documentation_can_be_typed() {
     let mut pages: Vec<_> =
-        fs::read_dir(root().join("docs")).unwrap().map(|file| file.unwrap().path()).collect();
-    pages.extend(["README.md", "README.zh-CN.md", "CONTRIBUTING.md"].map(|page| root().join(page)));
+        fs::read_dir(workspace_root().join("docs")).unwrap().map(|file| file.unwrap().path()).collect();
+    pages.extend(["README.md", "README.zh-CN.md", "CONTRIBUTING.md"].map(|page| workspace_root().join(page)));
     let mut number = 0;
     for page in pages.iter().filter(|page| page.extension().is_some_and(|kind| kind == "md")) {
         let text = fs::read_to_string(page).unwrap();
@@ -154,7 +162,12 @@ fn each_command_in_the_documentation_can_be_typed() {
             if line.starts_with("```") {
                 is_console = line == "```console";
             }
-            for words in line.strip_prefix("$ ").filter(|_| is_console).map(commands).unwrap_or_default() {
+            for words in line
+                .strip_prefix("$ ")
+                .filter(|_| is_console)
+                .map(extract_tidings_commands)
+                .unwrap_or_default()
+            {
                 number += 1;
                 if let Err(error) = Cli::command().try_get_matches_from(&words) {
                     panic!("{}: {words:?}\n{error}", page.display());
@@ -170,7 +183,7 @@ fn words_are_found_as_a_shell_finds_them() {
     let typed =
         "curl \"http://$(tidings pick web)/\" >x; tidings set a 'b c' | tidings get @self \"a\"   # shows it";
     assert_eq!(
-        commands(typed),
+        extract_tidings_commands(typed),
         [
             vec!["tidings", "pick", "web"],
             vec!["tidings", "set", "a", "b c"],
@@ -180,7 +193,7 @@ fn words_are_found_as_a_shell_finds_them() {
 }
 
 /// What two translations of a page have in common: headings by level, code, rows of tables, and where links lead.
-fn skeleton(page: &str) -> Vec<String> {
+fn markdown_structure(page: &str) -> Vec<String> {
     let mut all = Vec::new();
     let mut is_code = false;
     for line in page.lines() {
@@ -206,8 +219,9 @@ fn skeleton(page: &str) -> Vec<String> {
 #[test]
 fn chinese_pages_have_the_same_sections_examples_and_links() {
     for page in ["README", "docs/how-gossip-works"] {
-        let [english, chinese] = [".md", ".zh-CN.md"]
-            .map(|suffix| skeleton(&fs::read_to_string(root().join(format!("{page}{suffix}"))).unwrap()));
+        let [english, chinese] = [".md", ".zh-CN.md"].map(|suffix| {
+            markdown_structure(&fs::read_to_string(workspace_root().join(format!("{page}{suffix}"))).unwrap())
+        });
         let difference = english.iter().zip(&chinese).find(|(english, chinese)| english != chinese);
         assert_eq!(difference, None, "{page}");
         assert_eq!(english.len(), chinese.len(), "{page}");

@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use tidings_api::failure::Failure;
-use tidings_api::text::visible;
-use tidings_sim::checker::Broken;
+use tidings_api::error::CliError;
+use tidings_api::text::escape_for_terminal;
+use tidings_sim::checker::Violation;
 
 mod compare;
 mod fuzz;
@@ -36,10 +36,10 @@ pub(crate) enum SimCommand {
 }
 
 /// The folder for files, if the user gives none.
-const FOLDER: &str = "tidings-lab";
+const DEFAULT_OUTPUT_DIR: &str = "tidings-lab";
 
 /// `tidings sim`.
-pub(crate) fn run(command: &SimCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &SimCommand) -> Result<(), CliError> {
     match command {
         SimCommand::Run(args) => run::run(args),
         SimCommand::Replay(args) => run::replay(args),
@@ -50,12 +50,12 @@ pub(crate) fn run(command: &SimCommand) -> Result<(), Failure> {
 }
 
 /// The hash of a trace as text.
-fn hash(trace: u64) -> String {
+fn format_trace_hash(trace: u64) -> String {
     format!("{trace:016x}")
 }
 
 /// A broken promise as JSON.
-fn broken_body(broken: &Broken) -> Value {
+fn violation_json(broken: &Violation) -> Value {
     json!({
         "promise": broken.promise.to_string(),
         "at_ms": u64::try_from(broken.at.as_millis()).unwrap_or(u64::MAX),
@@ -65,14 +65,14 @@ fn broken_body(broken: &Broken) -> Value {
 }
 
 /// A broken promise as a line for people.
-fn tell(broken: &Broken) -> String {
+fn format_violation(broken: &Violation) -> String {
     let node = broken.place.map_or_else(String::new, |place| format!(", node {}", place.0));
     let at = broken.at.as_secs_f64();
-    format!("{} after {at:.3} s{node}: {}", broken.promise, visible(&broken.what))
+    format!("{} after {at:.3} s{node}: {}", broken.promise, escape_for_terminal(&broken.what))
 }
 
 /// Joins `items` as in a sentence: `a, b and c`.
-fn list(items: &[String]) -> String {
+fn join_with_and(items: &[String]) -> String {
     match items {
         [] => String::new(),
         [only] => only.clone(),

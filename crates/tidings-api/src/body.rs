@@ -10,13 +10,13 @@ use base64::prelude::BASE64_STANDARD;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use tidings::{
-    BlockedStream, Forgotten, Found, Instance, Member, MemberState, NodeState, Removed, SeedContact, Shown,
-    Silence, Status, Suspected, Traffic, Value,
+    BlockedStream, ForgottenNode, Instance, KeyRecord, Member, MemberState, NodeState, PhiBreakdown,
+    RemovedNode, SeedContact, Status, Traffic, UnresponsiveNodes, Value, VersionedValue,
 };
 
-use crate::address::Served;
-use crate::text::{count, some};
-use crate::time::{before, millis};
+use crate::address::ApiAddress;
+use crate::text::{format_count, format_truncated_list};
+use crate::time::{saturating_millis, timestamp_ago};
 
 /// A node, as the agent sees it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -28,7 +28,7 @@ pub struct MemberBody {
     pub generation: u64,
     /// The newest round of the node that is known.
     pub heartbeat: u64,
-    pub state: State,
+    pub state: MemberStateBody,
     /// The suspicion that it crashed.
     pub phi: f64,
     /// How many keys it has.
@@ -71,13 +71,14 @@ pub struct MemberBody {
 
 /// A node that was forgotten.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ForgottenBody {
+#[schemars(rename = "ForgottenBody")]
+pub struct ForgottenMemberBody {
     pub name: String,
     pub generation: u64,
     /// The newest heartbeat that is known. Absent if the node had departed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat: Option<u64>,
-    pub state: State,
+    pub state: MemberStateBody,
     /// How many milliseconds ago the node was forgotten.
     pub forgotten_for_ms: u64,
     /// For how many more milliseconds this is remembered.
@@ -87,14 +88,15 @@ pub struct ForgottenBody {
 /// A node, also one that was forgotten.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-pub enum AnyMember {
+#[schemars(rename = "AnyMember")]
+pub enum KnownOrForgottenMember {
     Known(MemberBody),
-    Forgotten(ForgottenBody),
+    Forgotten(ForgottenMemberBody),
 }
 
-impl AnyMember {
+impl KnownOrForgottenMember {
     /// Returns the node, unless it was forgotten.
-    pub fn known(&self) -> Option<&MemberBody> {
+    pub fn as_known(&self) -> Option<&MemberBody> {
         match self {
             Self::Known(known) => Some(known),
             Self::Forgotten(_) => None,
@@ -172,7 +174,8 @@ impl fmt::Display for InstanceName {
 
 /// An owner of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PlaceBody {
+#[schemars(rename = "PlaceBody")]
+pub struct AssignedNodeBody {
     /// The node.
     pub name: String,
     /// The ID of the instance, if the owners are instances of a service.
@@ -209,7 +212,7 @@ impl From<&Instance> for InstanceBody {
     }
 }
 
-impl From<&Instance> for PlaceBody {
+impl From<&Instance> for AssignedNodeBody {
     fn from(instance: &Instance) -> Self {
         let name = instance.node.to_string();
         let id = Some(instance.id.to_string());
@@ -219,10 +222,11 @@ impl From<&Instance> for PlaceBody {
 
 /// What a removal did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RemovedBody {
+#[schemars(rename = "RemovedBody")]
+pub struct RemovedNodeBody {
     pub name: String,
     /// The state of the node before: `unreachable`, `departed`, or `forgotten`.
-    pub was: State,
+    pub was: MemberStateBody,
     /// How many milliseconds ago the last contact with the node was. If it was forgotten before, how many
     /// milliseconds ago that was.
     pub quiet_ms: u64,
@@ -235,7 +239,8 @@ pub struct RemovedBody {
 /// The state of a node, as the agent sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+#[schemars(rename = "State")]
+pub enum MemberStateBody {
     Live,
     Unreachable,
     Departed,
@@ -244,7 +249,8 @@ pub enum State {
 
 /// A key of an owner, and its value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct EntryBody {
+#[schemars(rename = "EntryBody")]
+pub struct KeyEntryBody {
     pub owner: String,
     pub key: String,
     #[serde(flatten)]
@@ -293,7 +299,8 @@ impl JsonSchema for ValueBody {
 
 /// A write that the owner of the key made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct WrittenBody {
+#[schemars(rename = "WrittenBody")]
+pub struct WriteReceiptBody {
     pub owner: String,
     pub key: String,
     pub version: u64,
@@ -302,21 +309,23 @@ pub struct WrittenBody {
 
 /// A node and its keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct StateBody {
+#[schemars(rename = "StateBody")]
+pub struct NodeStateBody {
     pub name: String,
     /// The state of the node, as the agent sees it. Absent from agents of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub state: Option<State>,
+    pub state: Option<MemberStateBody>,
     pub generation: u64,
     pub max_version: u64,
     /// Null for the agent's own node, and for a node that departed.
-    pub suspected: Option<SuspectedBody>,
-    pub entries: Vec<EntryBody>,
+    pub suspected: Option<SuspicionBody>,
+    pub entries: Vec<KeyEntryBody>,
 }
 
 /// The suspicion against a node: its phi, the two parts of phi, and the threshold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct SuspectedBody {
+#[schemars(rename = "SuspectedBody")]
+pub struct SuspicionBody {
     /// The larger of the two parts.
     pub phi: f64,
     /// The phi that the silence of the node gives.
@@ -401,7 +410,7 @@ pub struct StatusBody {
     /// The live nodes whose last answers did not arrive here, although others reach them. It is known only while somebody asks
     /// for the status at least every ten seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unanswered: Vec<UnansweredBody>,
+    pub unanswered: Vec<OneWayNodeBody>,
     /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not affect `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loopback: Option<LoopbackNotice>,
@@ -409,7 +418,8 @@ pub struct StatusBody {
 
 /// A node that runs, and whose last answers did not arrive at the agent's node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UnansweredBody {
+#[schemars(rename = "UnansweredBody")]
+pub struct OneWayNodeBody {
     pub name: String,
     /// How many answers in a row did not arrive: 3 or more.
     pub answers: usize,
@@ -442,7 +452,7 @@ impl SeedBody {
             address: seed.seed,
             found: seed.addresses,
             attempts: seed.attempts,
-            answered_at: seed.answered.map(before),
+            answered_at: seed.answered.map(timestamp_ago),
             source: source.map(str::to_owned),
         }
     }
@@ -450,9 +460,10 @@ impl SeedBody {
 
 /// The encryption keys of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct HolderBody {
+#[schemars(rename = "HolderBody")]
+pub struct KeyringBody {
     pub node: String,
-    pub state: State,
+    pub state: MemberStateBody,
     /// The fingerprints of its keys. It encrypts with the first one. Empty if it has none, or is of an earlier release.
     pub keys: Vec<String>,
     /// Whether it has saved them.
@@ -499,9 +510,10 @@ pub struct ReadyBody {
 
 /// Says that the agent's node has left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LeftBody {
+#[schemars(rename = "LeftBody")]
+pub struct LeaveResponseBody {
     pub name: String,
-    pub state: State,
+    pub state: MemberStateBody,
 }
 
 /// Why the agent refused a request, in the format of RFC 9457, and what to do about it.
@@ -519,7 +531,7 @@ pub struct ProblemBody {
     pub fix: String,
 }
 
-impl State {
+impl MemberStateBody {
     /// The state as a word.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -531,10 +543,10 @@ impl State {
     }
 }
 
-impl EntryBody {
+impl KeyEntryBody {
     /// The body for what `owner` shows under `key`.
-    pub fn new(owner: &str, key: &str, found: &Found) -> Self {
-        let Found { generation, version, value, lifetime } = found;
+    pub fn new(owner: &str, key: &str, found: &KeyRecord) -> Self {
+        let KeyRecord { generation, version, value, lifetime } = found;
         Self {
             owner: owner.to_owned(),
             key: key.to_owned(),
@@ -542,25 +554,25 @@ impl EntryBody {
             version: version.0,
             generation: generation.0,
             at: None,
-            ttl_ms: lifetime.ttl.map(millis),
+            ttl_ms: lifetime.ttl.map(saturating_millis),
             ephemeral: lifetime.is_ephemeral,
         }
     }
 }
 
-impl From<&NodeState> for StateBody {
+impl From<&NodeState> for NodeStateBody {
     fn from(state: &NodeState) -> Self {
         let NodeState { member, entries, suspected } = state;
         let name = member.name.to_string();
         let generation = member.generation.0;
-        let entries = entries.iter().map(|(key, Shown { value, version, lifetime })| EntryBody {
+        let entries = entries.iter().map(|(key, VersionedValue { value, version, lifetime })| KeyEntryBody {
             owner: name.clone(),
             key: key.to_string(),
             value: value.into(),
             version: version.0,
             generation,
             at: None,
-            ttl_ms: lifetime.ttl.map(millis),
+            ttl_ms: lifetime.ttl.map(saturating_millis),
             ephemeral: lifetime.is_ephemeral,
         });
         Self {
@@ -569,7 +581,7 @@ impl From<&NodeState> for StateBody {
             state: Some(member.standing.into()),
             generation,
             max_version: member.max_version.0,
-            suspected: suspected.as_ref().map(SuspectedBody::from),
+            suspected: suspected.as_ref().map(SuspicionBody::from),
         }
     }
 }
@@ -579,13 +591,13 @@ impl StatusBody {
     pub fn new(
         status: Status,
         members: &[Member],
-        api: &Served,
+        api: &ApiAddress,
         seeds: Vec<SeedBody>,
         notes: Vec<String>,
     ) -> Self {
         let gone = members.iter().filter(|member| member.standing == MemberState::Unreachable);
         let gone: Vec<_> = gone.map(|member| member.name.to_string()).collect();
-        let reasons = reasons(&status.warnings, status.unreachable, &gone);
+        let reasons = unhealthy_reasons(&status.warnings, status.unreachable, &gone);
         Self {
             name: status.name.to_string(),
             cluster: status.cluster,
@@ -623,13 +635,16 @@ impl StatusBody {
 }
 
 /// Why not all is well. Older agents don't say which nodes are `gone`.
-pub fn reasons(warnings: &[String], unreachable: usize, gone: &[String]) -> Vec<String> {
+pub fn unhealthy_reasons(warnings: &[String], unreachable: usize, gone: &[String]) -> Vec<String> {
     let mut reasons = warnings.to_vec();
     if unreachable > 0 {
-        let nodes = count(unreachable, "node");
+        let nodes = format_count(unreachable, "node");
         reasons.push(match gone.first() {
             Some(first) => {
-                format!("{nodes} unreachable: {}; see why with `tidings why {first}`", some(gone, NAMED))
+                format!(
+                    "{nodes} unreachable: {}; see why with `tidings why {first}`",
+                    format_truncated_list(gone, MAX_LISTED_UNREACHABLE_NODES)
+                )
             }
             None => format!("{nodes} unreachable: see which with `tidings members`"),
         });
@@ -638,7 +653,7 @@ pub fn reasons(warnings: &[String], unreachable: usize, gone: &[String]) -> Vec<
 }
 
 /// How many unreachable nodes a reason names.
-const NAMED: usize = 3;
+const MAX_LISTED_UNREACHABLE_NODES: usize = 3;
 
 impl ValueBody {
     /// The bytes that it stands for.
@@ -661,19 +676,19 @@ impl From<&Value> for ValueBody {
 
 impl MemberBody {
     /// The body for `member`. The nodes in `silence` do not answer.
-    pub fn new(member: &Member, silence: &Silence) -> Self {
+    pub fn new(member: &Member, silence: &UnresponsiveNodes) -> Self {
         Self {
             name: member.name.to_string(),
             address: member.address,
             generation: member.generation.0,
             heartbeat: member.heartbeat.0,
             state: member.standing.into(),
-            phi: thousandths(member.phi),
+            phi: round_phi(member.phi),
             keys: member.keys,
             max_version: member.max_version.0,
             is_self: member.is_self,
             answers: Some(member.standing == MemberState::Live && !silence.nodes.contains(&member.name)),
-            forgotten_in_ms: member.forgotten_in.map(millis),
+            forgotten_in_ms: member.forgotten_in.map(saturating_millis),
             release: None,
             zone: None,
             since: None,
@@ -686,42 +701,42 @@ impl MemberBody {
 
     /// Whether the node is live, and answers no node.
     pub fn is_suspected(&self) -> bool {
-        self.state == State::Live && self.answers == Some(false)
+        self.state == MemberStateBody::Live && self.answers == Some(false)
     }
 }
 
-impl From<&Forgotten> for ForgottenBody {
-    fn from(forgotten: &Forgotten) -> Self {
+impl From<&ForgottenNode> for ForgottenMemberBody {
+    fn from(forgotten: &ForgottenNode) -> Self {
         Self {
             name: forgotten.name.to_string(),
             generation: forgotten.generation.0,
             heartbeat: forgotten.heartbeat.map(|heartbeat| heartbeat.0),
-            state: State::Forgotten,
-            forgotten_for_ms: millis(forgotten.forgotten_for),
-            remembered_for_ms: millis(forgotten.remembered_for),
+            state: MemberStateBody::Forgotten,
+            forgotten_for_ms: saturating_millis(forgotten.forgotten_for),
+            remembered_for_ms: saturating_millis(forgotten.remembered_for),
         }
     }
 }
 
-impl RemovedBody {
+impl RemovedNodeBody {
     /// The body for the removal of the node `name`.
-    pub fn new(name: String, removed: &Removed) -> Self {
+    pub fn new(name: String, removed: &RemovedNode) -> Self {
         Self {
             name,
-            was: removed.was.map_or(State::Forgotten, State::from),
-            quiet_ms: millis(removed.quiet),
+            was: removed.was.map_or(MemberStateBody::Forgotten, MemberStateBody::from),
+            quiet_ms: saturating_millis(removed.quiet),
             keys: removed.keys,
-            remembered_for_ms: millis(removed.remembered_for),
+            remembered_for_ms: saturating_millis(removed.remembered_for),
         }
     }
 }
 
 /// A phi as JSON can have it. JSON has no infinity, and three decimal places are enough.
-pub fn thousandths(phi: f64) -> f64 {
+pub fn round_phi(phi: f64) -> f64 {
     (phi.clamp(0.0, 1e6) * 1e3).round() / 1e3
 }
 
-impl From<MemberState> for State {
+impl From<MemberState> for MemberStateBody {
     fn from(standing: MemberState) -> Self {
         match standing {
             MemberState::Live => Self::Live,
@@ -744,22 +759,22 @@ impl From<Traffic> for TrafficBody {
     }
 }
 
-impl From<&Suspected> for SuspectedBody {
-    fn from(suspected: &Suspected) -> Self {
-        let Suspected { silence, attempts, threshold, quiet, accusers } = suspected;
+impl From<&PhiBreakdown> for SuspicionBody {
+    fn from(suspected: &PhiBreakdown) -> Self {
+        let PhiBreakdown { silence, attempts, threshold, quiet, accusers } = suspected;
         let accuser = |(name, failed): (&String, &u32)| AccuserBody { name: name.clone(), failed: *failed };
         Self {
-            phi: thousandths(silence.max(*attempts)),
-            silence: thousandths(*silence),
-            attempts: thousandths(*attempts),
-            threshold: thousandths(*threshold),
+            phi: round_phi(silence.max(*attempts)),
+            silence: round_phi(*silence),
+            attempts: round_phi(*attempts),
+            threshold: round_phi(*threshold),
             quiet_ms: u64::try_from(quiet.as_millis()).unwrap_or(u64::MAX),
             accusers: accusers.iter().map(accuser).collect(),
         }
     }
 }
 
-impl SuspectedBody {
+impl SuspicionBody {
     /// Whether to show the suspicion if the user did not ask for the node. By chance alone, one node in ten is silent
     /// enough for a phi of 1.
     pub fn is_notable(&self) -> bool {
@@ -790,14 +805,18 @@ mod tests {
 
     use super::*;
 
-    fn entry(value: &[u8]) -> EntryBody {
+    fn entry(value: &[u8]) -> KeyEntryBody {
         lasting(value, Lifetime::default())
     }
 
-    fn lasting(value: &[u8], lifetime: Lifetime) -> EntryBody {
+    fn lasting(value: &[u8], lifetime: Lifetime) -> KeyEntryBody {
         let generation = Generation(9);
         let version = Version(7);
-        EntryBody::new("api-1", "a/b", &Found { generation, version, value: Value::from(value), lifetime })
+        KeyEntryBody::new(
+            "api-1",
+            "a/b",
+            &KeyRecord { generation, version, value: Value::from(value), lifetime },
+        )
     }
 
     #[test]
@@ -821,7 +840,7 @@ mod tests {
     fn a_value_survives_its_body() {
         for value in [&b"text"[..], b"", b"\xff\0"] {
             let json = serde_json::to_string(&entry(value)).expect("plain data");
-            let read: EntryBody = serde_json::from_str(&json).expect("our own body");
+            let read: KeyEntryBody = serde_json::from_str(&json).expect("our own body");
             assert_eq!(read.value.to_bytes().expect("our own base64"), value);
         }
     }

@@ -9,7 +9,8 @@ use crate::body::InstanceBody;
 
 /// The last check of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct CheckBody {
+#[schemars(rename = "CheckBody")]
+pub struct CheckResultBody {
     /// `answered`; `none` if the instance has no check; `silent` if its node did not answer; or `older` if its node answers no
     /// such questions, since it runs an earlier release or another program.
     pub state: String,
@@ -42,7 +43,7 @@ pub struct InstanceWithCheck {
     #[serde(flatten)]
     pub instance: InstanceBody,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub check: Option<CheckBody>,
+    pub check: Option<CheckResultBody>,
 }
 
 impl JsonSchema for InstanceWithCheck {
@@ -52,7 +53,7 @@ impl JsonSchema for InstanceWithCheck {
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let mut schema = InstanceBody::json_schema(generator);
-        let check = generator.subschema_for::<CheckBody>();
+        let check = generator.subschema_for::<CheckResultBody>();
         if let Some(fields) = schema.get_mut("properties").and_then(serde_json::Value::as_object_mut) {
             // In an instance alone, this is the text of the check.
             fields.insert("check".to_owned(), check.to_value());
@@ -61,8 +62,8 @@ impl JsonSchema for InstanceWithCheck {
     }
 }
 
-impl CheckBody {
-    pub fn of_state(state: &str) -> Self {
+impl CheckResultBody {
+    pub fn with_state(state: &str) -> Self {
         Self { state: state.to_owned(), ..Self::default() }
     }
 }

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 /// An instance that is out of service, and who knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DrainedBody {
+#[schemars(rename = "DrainedBody")]
+pub struct DrainResultBody {
     pub service: String,
     pub id: String,
     pub node: String,

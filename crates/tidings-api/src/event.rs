@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidings::{Event, EventKind, WallClock};
 
 use crate::body::ValueBody;
-use crate::time::time_of;
+use crate::time::format_timestamp;
 
 /// A change, or a part of the state that a reader gets first. The type says which of the fields below `generation` are
 /// there.
@@ -50,17 +50,19 @@ pub struct EventBody {
 impl EventBody {
     /// The body for `event`, the change number `seq`.
     pub fn new(seq: u64, event: &Event) -> Self {
-        let body = |kind| Self::bare(seq, event.at, kind, event.node.as_str(), event.generation.0);
+        let body =
+            |kind| Self::with_common_fields(seq, event.at, kind, event.node.as_str(), event.generation.0);
         match &event.kind {
             EventKind::Joined => body("joined"),
             EventKind::Live => body("live"),
             EventKind::Departed => body("departed"),
             EventKind::Restarted => body("restarted"),
-            EventKind::Forgotten { remembered_for } => {
-                Self { remembered_for_ms: Some(crate::time::millis(*remembered_for)), ..body("forgotten") }
-            }
+            EventKind::Forgotten { remembered_for } => Self {
+                remembered_for_ms: Some(crate::time::saturating_millis(*remembered_for)),
+                ..body("forgotten")
+            },
             EventKind::Unreachable { phi, cause } => Self {
-                phi: Some(crate::body::thousandths(*phi)),
+                phi: Some(crate::body::round_phi(*phi)),
                 cause: Some(cause.to_string()),
                 ..body("unreachable")
             },
@@ -81,18 +83,18 @@ impl EventBody {
 
     /// The event that says that changes up to the number `seq` were missed. `node` is the node of the agent.
     pub fn gap(seq: u64, at: WallClock, node: &str, generation: u64, missed: Option<u64>) -> Self {
-        Self { missed, ..Self::bare(seq, at, "gap", node, generation) }
+        Self { missed, ..Self::with_common_fields(seq, at, "gap", node, generation) }
     }
 
     /// The event that ends the state. The state includes all changes up to the number `seq`.
     pub fn synced(seq: u64, at: WallClock, node: &str, generation: u64) -> Self {
-        Self::bare(seq, at, "synced", node, generation)
+        Self::with_common_fields(seq, at, "synced", node, generation)
     }
 
-    fn bare(seq: u64, at: WallClock, kind: &str, node: &str, generation: u64) -> Self {
+    fn with_common_fields(seq: u64, at: WallClock, kind: &str, node: &str, generation: u64) -> Self {
         Self {
             seq,
-            at: time_of(at),
+            at: format_timestamp(at),
             kind: kind.to_owned(),
             node: node.to_owned(),
             generation,

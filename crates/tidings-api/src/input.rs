@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 /// The same for a text.
-pub fn clean_text(text: &str) -> &str {
+pub fn trim_and_unquote(text: &str) -> &str {
     let is_around = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
     let text = text.trim_matches(is_around);
     let quoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
@@ -13,7 +13,7 @@ pub fn clean_text(text: &str) -> &str {
 }
 
 /// The text of a file, in UTF-8 or, as some editors and shells save it, in UTF-16.
-pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
+pub fn decode_text_file(bytes: Vec<u8>) -> Result<String, String> {
     let units = |order: fn([u8; 2]) -> u16| {
         let units =
             bytes[2..].chunks(2).map(|pair| order([pair[0], pair.get(1).copied().unwrap_or_default()]));
@@ -37,7 +37,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
 }
 
 /// A path. `~` stands for the home directory, as in a shell.
-pub fn path(text: &str) -> Option<PathBuf> {
+pub fn parse_path(text: &str) -> Option<PathBuf> {
     let home = || std::env::home_dir().filter(|home| !home.as_os_str().is_empty());
     match text.strip_prefix('~') {
         Some("") => home(),
@@ -47,7 +47,7 @@ pub fn path(text: &str) -> Option<PathBuf> {
 }
 
 /// Reads a list. In a text, commas separate the items. Empty items are left out.
-pub fn list(given: &Value) -> Option<Vec<&str>> {
+pub fn parse_list(given: &Value) -> Option<Vec<&str>> {
     let items: Option<Vec<_>> = match given.as_str() {
         Some(list) => Some(list.split(',').collect()),
         None => given.as_array()?.iter().map(Value::as_str).collect(),

@@ -5,28 +5,28 @@ use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs as _};
 
 use tidings::{InvalidRegistration, LabelError};
 
-use crate::address::with_brackets;
+use crate::address::add_missing_ipv6_brackets;
 
 /// What is wrong with an instance that a user gives: the fact, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wrong {
-    pub fact: String,
+pub struct DefinitionError {
+    pub message: String,
     pub fix: String,
 }
 
-impl Wrong {
+impl DefinitionError {
     pub fn new(fact: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { fact: fact.into(), fix: fix.into() }
+        Self { message: fact.into(), fix: fix.into() }
     }
 }
 
-impl fmt::Display for Wrong {
+impl fmt::Display for DefinitionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.fact, self.fix)
+        write!(f, "{}: {}", self.message, self.fix)
     }
 }
 
-impl From<LabelError> for Wrong {
+impl From<LabelError> for DefinitionError {
     fn from(error: LabelError) -> Self {
         let what = "the name of a service, or the ID of an instance, can't";
         let fact = match error {
@@ -38,7 +38,7 @@ impl From<LabelError> for Wrong {
     }
 }
 
-impl From<InvalidRegistration> for Wrong {
+impl From<InvalidRegistration> for DefinitionError {
     fn from(error: InvalidRegistration) -> Self {
         match error {
             InvalidRegistration::NoPort => Self::new("0 is no port", "give 1 to 65535"),
@@ -63,23 +63,27 @@ impl From<InvalidRegistration> for Wrong {
 /// Where an instance serves.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Host {
-    At(IpAddr),
-    Named(String),
+    Ip(IpAddr),
+    Hostname(String),
 }
 
-/// Reads `HOST:PORT`, `HOST`, `:PORT`, `PORT` or nothing.
-pub fn place(text: &str) -> Result<(Option<Host>, Option<u16>), Wrong> {
+/// Reads `HOST:PORT`, `HOST_LOOKUP_INTERVAL`, `:PORT`, `PORT` or nothing.
+pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), DefinitionError> {
     let text = text.trim();
     if let Some((_, rest)) = text.split_once("://") {
         let rest = rest.split('/').next().unwrap_or_default();
-        let fix = if place(rest).is_ok_and(|(_, port)| port.is_some()) { rest } else { ADDRESS };
-        return Err(Wrong::new(
+        let fix = if parse_host_and_port(rest).is_ok_and(|(_, port)| port.is_some()) {
+            rest
+        } else {
+            ADDRESS_EXAMPLES
+        };
+        return Err(DefinitionError::new(
             format!("{text:?} is a URL, and an address has no scheme"),
             format!("give {fix}"),
         ));
     }
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
-        return Ok((Some(Host::At(ip.into())), None));
+        return Ok((Some(Host::Ip(ip.into())), None));
     }
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, port),
@@ -87,66 +91,70 @@ pub fn place(text: &str) -> Result<(Option<Host>, Option<u16>), Wrong> {
         _ => (text, ""),
     };
     if host.parse::<Ipv6Addr>().is_ok() {
-        return Err(Wrong::new(
+        return Err(DefinitionError::new(
             format!("{text:?} has an IPv6 address without brackets"),
-            fix_of_address(text),
+            address_syntax_hint(text),
         ));
     }
-    let port = if port.is_empty() { None } else { Some(port_of(port)?) };
+    let port = if port.is_empty() { None } else { Some(parse_port(port)?) };
     if host.is_empty() {
         return Ok((None, port));
     }
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     match bare.parse() {
-        Ok(ip) => Ok((Some(Host::At(ip)), port)),
+        Ok(ip) => Ok((Some(Host::Ip(ip)), port)),
         // Numbers and dots alone are an IP address with a mistake.
         Err(_) if host.chars().all(plain) && host.contains(|c: char| !c.is_ascii_digit() && c != '.') => {
-            Ok((Some(Host::Named(host.to_owned())), port))
+            Ok((Some(Host::Hostname(host.to_owned())), port))
         }
-        Err(_) => Err(Wrong::new(format!("{host:?} is no host"), format!("give {ADDRESS}"))),
+        Err(_) => {
+            Err(DefinitionError::new(format!("{host:?} is no host"), format!("give {ADDRESS_EXAMPLES}")))
+        }
     }
 }
 
 /// The port in an address, which needs one. No host is looked up.
-pub fn port_in(address: &str) -> Result<u16, Wrong> {
-    place(address)?.1.ok_or_else(|| no_port(address))
+pub fn parse_required_port(address: &str) -> Result<u16, DefinitionError> {
+    parse_host_and_port(address)?.1.ok_or_else(|| missing_port_error(address))
 }
 
-pub fn no_port(address: &str) -> Wrong {
+pub fn missing_port_error(address: &str) -> DefinitionError {
     let address = address.trim();
     if address.is_empty() {
-        return Wrong::new("the port is missing", format!("give {ADDRESS}"));
+        return DefinitionError::new("the port is missing", format!("give {ADDRESS_EXAMPLES}"));
     }
-    Wrong::new(format!("the address {address} has no port"), fix_of_address(address))
+    DefinitionError::new(format!("the address {address} has no port"), address_syntax_hint(address))
 }
 
 /// How to write an address that lacks its port, or the brackets before it.
-fn fix_of_address(text: &str) -> String {
-    with_brackets(text)
-        .map_or_else(|| format!("give {ADDRESS}"), |address| format!("give {address}, with brackets"))
+fn address_syntax_hint(text: &str) -> String {
+    add_missing_ipv6_brackets(text).map_or_else(
+        || format!("give {ADDRESS_EXAMPLES}"),
+        |address| format!("give {address}, with brackets"),
+    )
 }
 
 /// How addresses are written.
-const ADDRESS: &str = "10.0.0.7:8080, [::1]:8080, or :8080 for the node's own address";
+const ADDRESS_EXAMPLES: &str = "10.0.0.7:8080, [::1]:8080, or :8080 for the node's own address";
 
-pub fn port_of(text: &str) -> Result<u16, Wrong> {
+pub fn parse_port(text: &str) -> Result<u16, DefinitionError> {
     let port = text.parse().ok().filter(|port| *port != 0);
-    port.ok_or_else(|| Wrong::new(format!("{text:?} is no port"), "give 1 to 65535"))
+    port.ok_or_else(|| DefinitionError::new(format!("{text:?} is no port"), "give 1 to 65535"))
 }
 
 impl Host {
     /// Its IP address. An IPv4 address is preferred, since more clients can use it.
-    pub fn look_up(self) -> Result<IpAddr, Wrong> {
+    pub fn resolve(self) -> Result<IpAddr, DefinitionError> {
         let name = match self {
-            Self::At(ip) => return Ok(ip),
-            Self::Named(name) => name,
+            Self::Ip(ip) => return Ok(ip),
+            Self::Hostname(name) => name,
         };
         let fix = "give a name that this machine finds, or an IP address";
         let found = (name.as_str(), 0).to_socket_addrs();
-        let found =
-            found.map_err(|error| Wrong::new(format!("the host {name} is not found ({error})"), fix))?;
+        let found = found
+            .map_err(|error| DefinitionError::new(format!("the host {name} is not found ({error})"), fix))?;
         let found = found.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
-        found.ok_or_else(|| Wrong::new(format!("the host {name} has no address"), fix))
+        found.ok_or_else(|| DefinitionError::new(format!("the host {name} has no address"), fix))
     }
 }

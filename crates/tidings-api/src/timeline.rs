@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::Cause;
+use tidings::UnreachableCause;
 
 use crate::body::AccuserBody;
-use crate::text::{some, visible};
+use crate::text::{escape_for_terminal, format_truncated_list};
 
 /// What changed lately, and how many writes there were.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -16,15 +16,16 @@ pub struct TimelineBody {
     /// Since when this agent keeps it: its start.
     pub began: String,
     /// The changes of nodes and instances, the oldest first.
-    pub changes: Vec<ChangedBody>,
+    pub changes: Vec<TimelineChangeBody>,
     /// How many more changes there were, which are no longer kept.
     pub omitted: u64,
-    pub counts: CountsBody,
+    pub counts: CountSeriesBody,
 }
 
 /// A change of a node or of an instance.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct ChangedBody {
+#[schemars(rename = "ChangedBody")]
+pub struct TimelineChangeBody {
     pub at: String,
     pub node: String,
     /// What the node became: `joined`, `live`, `suspected`, `unreachable`, `departed`, `restarted` or `forgotten`. Absent if
@@ -59,14 +60,16 @@ pub struct ChangedBody {
 
 /// Counts of spans of equal length, the oldest first. Spans in which the agent stood still are missing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct CountsBody {
+#[schemars(rename = "CountsBody")]
+pub struct CountSeriesBody {
     pub every_ms: u64,
-    pub values: Vec<CountBody>,
+    pub values: Vec<CountBucketBody>,
 }
 
 /// The counts of a span of time. The last span is not over yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct CountBody {
+#[schemars(rename = "CountBody")]
+pub struct CountBucketBody {
     /// When the span began.
     pub at: String,
     /// How many writes this agent learned of, of all nodes.
@@ -80,7 +83,8 @@ pub struct CountBody {
 
 /// A change of a node, as this agent noticed it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct ChangeBody {
+#[schemars(rename = "ChangeBody")]
+pub struct NodeChangeBody {
     /// When this agent noticed it.
     pub at: String,
     /// What the node became: `joined`, `live`, `suspected`, `unreachable`, `departed`, `restarted` or `forgotten`.
@@ -115,24 +119,24 @@ pub struct EvidenceBody {
 }
 
 /// How many nodes with failed probes are named.
-const NAMED: usize = 8;
+const MAX_LISTED_ACCUSERS: usize = 8;
 
 impl EvidenceBody {
     /// How much memory it takes, about.
-    pub fn bytes(&self) -> usize {
+    pub fn estimated_size(&self) -> usize {
         let texts = self.cause.iter().chain(&self.heard_through).map(String::len).sum::<usize>();
         let accuser = |one: &AccuserBody| size_of::<AccuserBody>() + one.name.len();
         size_of::<Self>() + texts + self.accusers.iter().map(accuser).sum::<usize>()
     }
 
     /// The evidence about `node` in words. If it is to be `whole`, the measures of the protocol are in it.
-    pub fn in_words(&self, node: &str, whole: bool) -> Vec<String> {
+    pub fn describe(&self, node: &str, whole: bool) -> Vec<String> {
         let mut said = Vec::new();
         if !self.accusers.is_empty() {
             let by = |one: &AccuserBody| format!("{} by {}", one.failed, one.name);
             said.push(format!(
                 "failed probes: {}",
-                some(&self.accusers.iter().map(by).collect::<Vec<_>>(), NAMED)
+                format_truncated_list(&self.accusers.iter().map(by).collect::<Vec<_>>(), MAX_LISTED_ACCUSERS)
             ));
         }
         said.extend(self.quiet_ms.map(|ms| format!("last contact {:.1} s earlier", ms as f64 / 1_000.0)));
@@ -140,11 +144,11 @@ impl EvidenceBody {
             if through == node {
                 "it answered".to_owned()
             } else {
-                format!("{} had contact with it", visible(through))
+                format!("{} had contact with it", escape_for_terminal(through))
             }
         }));
         if whole || said.is_empty() {
-            said.extend(self.cause.as_deref().map(|cause| format!("decided by {}", cause_in_words(cause))));
+            said.extend(self.cause.as_deref().map(|cause| format!("decided by {}", describe_cause(cause))));
             said.extend(self.phi.map(|phi| format!("phi {phi:.1}")));
         }
         said
@@ -152,6 +156,10 @@ impl EvidenceBody {
 }
 
 /// The name of a cause in the words of the manual. The one in JSON and in metrics is older.
-pub fn cause_in_words(cause: &str) -> String {
-    if cause == Cause::Attempts.to_string() { "failed probes".to_owned() } else { visible(cause) }
+pub fn describe_cause(cause: &str) -> String {
+    if cause == UnreachableCause::Attempts.to_string() {
+        "failed probes".to_owned()
+    } else {
+        escape_for_terminal(cause)
+    }
 }

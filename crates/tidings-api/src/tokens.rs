@@ -3,18 +3,18 @@
 use std::path::Path;
 use std::{fmt, fs};
 
-use crate::failure::{Exit, Failure};
-use crate::input::decode;
+use crate::error::{CliError, ExitKind};
+use crate::input::decode_text_file;
 
 /// A token of the API. `{:?}` does not show it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token(String);
 
 /// How many tokens a file may have: the new one, and the old one until nobody sends it any more.
-const MOST: usize = 2;
+const MAX_TOKENS: usize = 2;
 /// The length of a token in characters. The longest one fits into the head of a request.
-const SHORTEST: usize = 16;
-const LONGEST: usize = 4_096;
+const MIN_TOKEN_LEN: usize = 16;
+const MAX_TOKEN_LEN: usize = 4_096;
 
 impl Token {
     /// The token itself, to send or to compare.
@@ -30,24 +30,25 @@ impl fmt::Debug for Token {
 }
 
 /// Reads the tokens in the file `path`: at least one, and two at most.
-pub fn read(path: &Path) -> Result<Vec<Token>, Failure> {
+pub fn read_token_file(path: &Path) -> Result<Vec<Token>, CliError> {
     let refuse = |fact: String, fix: &str| {
-        Failure::new(Exit::Refused, format!("the token file {} {fact}", path.display()), fix)
+        CliError::new(ExitKind::Failed, format!("the token file {} {fact}", path.display()), fix)
     };
     let bytes = fs::read(path).map_err(|error| {
         refuse(format!("can't be read: {error}"), "name a file with a token that this user may read")
     })?;
-    let text = decode(bytes).map_err(|why| refuse(format!("is not text: {why}"), FIX))?;
-    parse(&text).map_err(|fault| refuse(fault, FIX))
+    let text = decode_text_file(bytes)
+        .map_err(|why| refuse(format!("is not text: {why}"), INVALID_TOKEN_FILE_HINT))?;
+    parse_tokens(&text).map_err(|fault| refuse(fault, INVALID_TOKEN_FILE_HINT))
 }
 
 /// What to do about a file that has no proper token.
-const FIX: &str =
+const INVALID_TOKEN_FILE_HINT: &str =
     "write a line of 16 or more random characters into it, as by: (umask 077; openssl rand -hex 32 >FILE)";
 
 /// Reads the tokens in a text: one a line, beside empty lines and comments. The error says what is wrong with the file,
 /// and shows nothing of a token.
-fn parse(text: &str) -> Result<Vec<Token>, String> {
+fn parse_tokens(text: &str) -> Result<Vec<Token>, String> {
     let is_around = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
     let mut tokens = Vec::new();
     for (number, line) in text.split('\n').enumerate() {
@@ -63,17 +64,19 @@ fn parse(text: &str) -> Result<Vec<Token>, String> {
         if !token.chars().all(|c| c.is_ascii_graphic()) {
             return refuse("a token has only visible ASCII characters");
         }
-        if !(SHORTEST..=LONGEST).contains(&token.len()) {
+        if !(MIN_TOKEN_LEN..=MAX_TOKEN_LEN).contains(&token.len()) {
             let len = token.len();
             return refuse(&format!(
-                "the token has {len} characters, and has to have {SHORTEST} to {LONGEST}"
+                "the token has {len} characters, and has to have {MIN_TOKEN_LEN} to {MAX_TOKEN_LEN}"
             ));
         }
         tokens.push(Token(token.to_owned()));
     }
     match tokens.len() {
         0 => Err("has no token".to_owned()),
-        number if number > MOST => Err(format!("has {number} tokens, and at most {MOST} are allowed")),
+        number if number > MAX_TOKENS => {
+            Err(format!("has {number} tokens, and at most {MAX_TOKENS} are allowed"))
+        }
         _ => Ok(tokens),
     }
 }
@@ -86,7 +89,7 @@ mod tests {
     const TWO: &str = "fedcba9876543210#=/+";
 
     fn tokens(text: &str) -> Result<Vec<String>, String> {
-        parse(text).map(|tokens| tokens.iter().map(|token| token.secret().to_owned()).collect())
+        parse_tokens(text).map(|tokens| tokens.iter().map(|token| token.secret().to_owned()).collect())
     }
 
     #[test]
@@ -123,6 +126,6 @@ mod tests {
 
     #[test]
     fn a_token_is_not_shown() {
-        assert_eq!(format!("{:?}", parse(ONE)), "Ok([Token(…)])");
+        assert_eq!(format!("{:?}", parse_tokens(ONE)), "Ok([Token(…)])");
     }
 }

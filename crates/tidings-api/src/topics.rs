@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::{Answer, Answers, Delivery, NodeName, Published, Topic};
+use tidings::{Answer, Answers, Delivery, NodeName, PublisherSummary, Topic};
 
 use crate::body::ValueBody;
-use crate::time::{millis, time_of};
+use crate::time::{format_timestamp, saturating_millis};
 
 /// A topic on which nodes have published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -33,10 +33,15 @@ pub struct PublisherBody {
 
 impl TopicBody {
     /// The topics in what nodes have published, by name.
-    pub fn all(published: &[Published]) -> Vec<Self> {
+    pub fn group_by_topic(published: &[PublisherSummary]) -> Vec<Self> {
         let mut topics = BTreeMap::<&str, Vec<PublisherBody>>::new();
-        for Published { topic, node, seq, at, kept, .. } in published {
-            let own = PublisherBody { node: node.to_string(), seq: *seq, at: at.map(time_of), kept: *kept };
+        for PublisherSummary { topic, node, seq, at, kept, .. } in published {
+            let own = PublisherBody {
+                node: node.to_string(),
+                seq: *seq,
+                at: at.map(format_timestamp),
+                kept: *kept,
+            };
             topics.entry(topic.as_str()).or_default().push(own);
         }
         let body = |(topic, mut publishers): (&str, Vec<PublisherBody>)| {
@@ -50,7 +55,8 @@ impl TopicBody {
 
 /// What was published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PublishedBody {
+#[schemars(rename = "PublishedBody")]
+pub struct PublishReceiptBody {
     pub topic: String,
     pub node: String,
     /// The number of the message among those of this node and topic.
@@ -93,7 +99,7 @@ impl DeliveryBody {
                 topic,
                 node: message.node.to_string(),
                 seq: message.seq,
-                at: time_of(message.at),
+                at: format_timestamp(message.at),
                 value: (&message.value).into(),
             },
             Delivery::Gap(gap) => Self::Gap { topic, node: gap.node.to_string(), missed: gap.missed },
@@ -101,7 +107,7 @@ impl DeliveryBody {
                 topic,
                 node: query.node.to_string(),
                 query: query.id.clone(),
-                wait_ms: millis(query.until.saturating_duration_since(Instant::now())),
+                wait_ms: saturating_millis(query.until.saturating_duration_since(Instant::now())),
                 value: (&query.value).into(),
             },
             // The library has no others today.
@@ -112,9 +118,10 @@ impl DeliveryBody {
 
 /// What the subscribers of a topic answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AnswersBody {
+#[schemars(rename = "AnswersBody")]
+pub struct QueryResultBody {
     pub topic: String,
-    pub answers: Vec<AnswerBody>,
+    pub answers: Vec<QueryAnswerBody>,
     /// How many subscribers did not answer, by their nodes.
     pub missing: BTreeMap<String, u32>,
     /// Live nodes that did not say whether they have subscribers.
@@ -125,17 +132,20 @@ pub struct AnswersBody {
 
 /// What one subscriber answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AnswerBody {
+#[schemars(rename = "AnswerBody")]
+pub struct QueryAnswerBody {
     pub node: String,
     #[serde(flatten)]
     pub value: ValueBody,
 }
 
-impl AnswersBody {
+impl QueryResultBody {
     pub fn new(topic: String, all: &Answers) -> Self {
         let names = |names: &[NodeName]| names.iter().map(ToString::to_string).collect();
-        let answer =
-            |answer: &Answer| AnswerBody { node: answer.node.to_string(), value: (&answer.value).into() };
+        let answer = |answer: &Answer| QueryAnswerBody {
+            node: answer.node.to_string(),
+            value: (&answer.value).into(),
+        };
         Self {
             topic,
             answers: all.answers.iter().map(answer).collect(),

@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::Way;
+use tidings::ArrivalPath;
 
 /// One write, and when each node had it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -19,7 +19,7 @@ pub struct TraceBody {
     /// The nodes in the order in which they had it, and then those of which nothing is known.
     pub nodes: Vec<TracedNode>,
     /// What theory expects, by rising numbers of nodes.
-    pub expected: Vec<ExpectedBody>,
+    pub expected: Vec<ExpectedSpreadBody>,
 }
 
 /// When one node had the write.
@@ -44,7 +44,8 @@ pub struct TracedNode {
 
 /// When this many nodes should have a write.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct ExpectedBody {
+#[schemars(rename = "ExpectedBody")]
+pub struct ExpectedSpreadBody {
     pub nodes: usize,
     pub after_ms: f64,
     /// Nearly always it is within these two.
@@ -53,12 +54,12 @@ pub struct ExpectedBody {
 }
 
 /// The word for a way in JSON and in tables.
-pub fn word(way: Way) -> &'static str {
+pub fn delivery_path_label(way: ArrivalPath) -> &'static str {
     match way {
-        Way::Own => "own",
-        Way::Rumor => "rumor",
-        Way::Round => "round",
-        Way::Stream => "stream",
+        ArrivalPath::Own => "own",
+        ArrivalPath::Rumor => "rumor",
+        ArrivalPath::Round => "round",
+        ArrivalPath::Stream => "stream",
         _ => "another way",
     }
 }

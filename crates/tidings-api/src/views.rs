@@ -5,20 +5,22 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::body::State;
+use crate::body::MemberStateBody;
 
 /// How each node sees the others.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct ViewsBody {
+#[schemars(rename = "ViewsBody")]
+pub struct ClusterViewsBody {
     pub at: String,
     /// The node that asked the others.
     pub asker: String,
-    pub nodes: Vec<NodeView>,
+    pub nodes: Vec<NodeViewBody>,
 }
 
 /// How one node sees the others.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct NodeView {
+#[schemars(rename = "NodeView")]
+pub struct NodeViewBody {
     pub name: String,
     /// `answered`, `silent`, or `older` if its release can't be asked.
     pub state: String,
@@ -30,5 +32,5 @@ pub struct NodeView {
     pub behind: BTreeMap<String, u64>,
     /// The nodes that it does not consider live.
     #[serde(default)]
-    pub not_live: BTreeMap<String, State>,
+    pub not_live: BTreeMap<String, MemberStateBody>,
 }

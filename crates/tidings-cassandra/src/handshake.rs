@@ -2,15 +2,15 @@
 
 use std::net::SocketAddr;
 
-use crate::Invalid;
-use crate::bytes::{Reader, Writer, crc32};
+use crate::DecodeError;
+use crate::codec::{Reader, Writer, crc32};
 
 /// The lowest messaging version that an observer speaks: that of Cassandra 4.0.
-pub const LOWEST: u8 = 12;
+pub const MIN_MESSAGING_VERSION: u8 = 12;
 /// The highest: that of Cassandra 5.0, unless it is compatible with 4.
-pub const HIGHEST: u8 = 13;
+pub const MAX_MESSAGING_VERSION: u8 = 13;
 
-const MAGIC: [u8; 4] = [0xca, 0x55, 0x2d, 0xfa];
+const PROTOCOL_MAGIC: [u8; 4] = [0xca, 0x55, 0x2d, 0xfa];
 
 /// How messages are cut into frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,26 +42,33 @@ pub struct Initiate {
 
 impl Initiate {
     /// How many bytes say how long it is.
-    pub const HEAD: usize = 9;
+    pub const PREFIX_LEN: usize = 9;
 
     /// What an observer at `from` begins with.
     #[must_use]
     pub fn new(from: SocketAddr) -> Self {
         let kind = 1;
         let framing = Framing::Crc;
-        Self { kind, framing, requested: LOWEST, lowest: LOWEST, highest: HIGHEST, from }
+        Self {
+            kind,
+            framing,
+            requested: MIN_MESSAGING_VERSION,
+            lowest: MIN_MESSAGING_VERSION,
+            highest: MAX_MESSAGING_VERSION,
+            from,
+        }
     }
 
     /// How many bytes follow the first ones.
     ///
     /// # Errors
     /// This is no handshake of Cassandra.
-    pub fn rest(head: &[u8; Self::HEAD]) -> Result<usize, Invalid> {
-        if !head.starts_with(&MAGIC) {
-            return Err(Invalid::Malformed("no handshake"));
+    pub fn remaining_len(head: &[u8; Self::PREFIX_LEN]) -> Result<usize, DecodeError> {
+        if !head.starts_with(&PROTOCOL_MAGIC) {
+            return Err(DecodeError::Malformed("no handshake"));
         }
         if ![6, 18].contains(&head[8]) {
-            return Err(Invalid::Malformed("an address of that length"));
+            return Err(DecodeError::Malformed("an address of that length"));
         }
         Ok(usize::from(head[8]) + 4)
     }
@@ -71,12 +78,12 @@ impl Initiate {
     pub fn encode(&self) -> Vec<u8> {
         let framing = self.framing as u8;
         let mut out = Writer::default();
-        out.raw(&MAGIC);
-        out.raw(&[self.highest, self.lowest, self.requested]);
-        out.raw(&[self.kind | (framing & 1) << 2 | (framing & 2) << 3]);
-        out.address(&self.from);
+        out.write_bytes(&PROTOCOL_MAGIC);
+        out.write_bytes(&[self.highest, self.lowest, self.requested]);
+        out.write_bytes(&[self.kind | (framing & 1) << 2 | (framing & 2) << 3]);
+        out.write_address(&self.from);
         let sum = crc32(&out.0);
-        out.raw(&sum.to_be_bytes());
+        out.write_bytes(&sum.to_be_bytes());
         out.0
     }
 
@@ -84,25 +91,25 @@ impl Initiate {
     ///
     /// # Errors
     /// It is damaged, or no handshake for messages.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
-        let (content, sum) = bytes.split_last_chunk().ok_or(Invalid::Truncated)?;
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (content, sum) = bytes.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let mut from = Reader(content);
-        if from.array()? != MAGIC {
-            return Err(Invalid::Malformed("no handshake"));
+        if from.read_array()? != PROTOCOL_MAGIC {
+            return Err(DecodeError::Malformed("no handshake"));
         }
-        let [highest, lowest, requested, flags] = from.array()?;
+        let [highest, lowest, requested, flags] = from.read_array()?;
         let framing = match flags & 0b1_0100 {
             0 => Framing::Unprotected,
             0b0_0100 => Framing::Lz4,
             0b1_0000 => Framing::Crc,
-            _ => return Err(Invalid::Malformed("an unknown framing")),
+            _ => return Err(DecodeError::Malformed("an unknown framing")),
         };
         if flags & 0b1110_1000 != 0 {
-            return Err(Invalid::Malformed("a connection for a stream of data"));
+            return Err(DecodeError::Malformed("a connection for a stream of data"));
         }
-        let from = from.address()?;
+        let from = from.read_address()?;
         if crc32(content) != u32::from_be_bytes(*sum) {
-            return Err(Invalid::Checksum);
+            return Err(DecodeError::Checksum);
         }
         Ok(Self { kind: flags & 3, framing, requested, lowest, highest, from })
     }
@@ -125,11 +132,11 @@ impl Accept {
     ///
     /// # Errors
     /// There is no version that both speak.
-    pub fn to(initiate: &Initiate) -> Result<Self, Invalid> {
-        if initiate.lowest > HIGHEST || initiate.highest < LOWEST {
-            return Err(Invalid::Version { lowest: initiate.lowest, highest: initiate.highest });
+    pub fn negotiate(initiate: &Initiate) -> Result<Self, DecodeError> {
+        if initiate.lowest > MAX_MESSAGING_VERSION || initiate.highest < MIN_MESSAGING_VERSION {
+            return Err(DecodeError::Version { lowest: initiate.lowest, highest: initiate.highest });
         }
-        Ok(Self { highest: HIGHEST, version: initiate.highest.min(HIGHEST) })
+        Ok(Self { highest: MAX_MESSAGING_VERSION, version: initiate.highest.min(MAX_MESSAGING_VERSION) })
     }
 
     /// The answer as bytes.
@@ -147,15 +154,15 @@ impl Accept {
     ///
     /// # Errors
     /// It is damaged, or there is no version that both speak.
-    pub fn decode(bytes: &[u8; Self::LEN]) -> Result<Self, Invalid> {
+    pub fn decode(bytes: &[u8; Self::LEN]) -> Result<Self, DecodeError> {
         let [0, 0, 0, highest, 0, 0, 0, version, sum @ ..] = *bytes else {
-            return Err(Invalid::Malformed("no answer to a handshake"));
+            return Err(DecodeError::Malformed("no answer to a handshake"));
         };
         if crc32(&bytes[..8]) != u32::from_be_bytes(sum) {
-            return Err(Invalid::Checksum);
+            return Err(DecodeError::Checksum);
         }
-        if !(LOWEST..=HIGHEST).contains(&version) {
-            return Err(Invalid::Version { lowest: version, highest });
+        if !(MIN_MESSAGING_VERSION..=MAX_MESSAGING_VERSION).contains(&version) {
+            return Err(DecodeError::Version { lowest: version, highest });
         }
         Ok(Self { highest, version })
     }

@@ -1,13 +1,14 @@
 //! An observer for the gossip protocol of Apache Cassandra 4.0 to 5.0.
 //!
 //! The crate performs no I/O and reads no clock. [`Observer`] decides what to send, [`Initiate`] and [`Accept`] are the
-//! connection handshake, and [`Frames`] and [`frame`] carry [`Message`]s. Cassandra's connections are unidirectional: a node
+//! connection handshake, and [`FrameDecoder`] and [`encode_frame`] carry [`Message`]s. Cassandra's connections are unidirectional: a node
 //! replies by connecting to the address that the sender gave in its handshake.
 //!
 //! The observer never joins the cluster. It sends only the first message of a gossip exchange, the SYN, and reads the ACK.
 //! A SYN carries no state, so the nodes never add the observer to their gossip endpoints or their peers tables.
 
-mod bytes;
+mod codec;
+mod compat;
 mod frames;
 mod handshake;
 mod member;
@@ -15,16 +16,16 @@ mod message;
 mod observer;
 mod schedule;
 
-pub use bytes::Text;
-pub use frames::{Frames, frame};
-pub use handshake::{Accept, Framing, HIGHEST, Initiate, LOWEST};
-pub use member::{Behind, Member, Status, value};
+pub use codec::JavaString;
+pub use frames::{FrameDecoder, encode_frame};
+pub use handshake::{Accept, Framing, Initiate, MAX_MESSAGING_VERSION, MIN_MESSAGING_VERSION};
+pub use member::{Member, ReplicaLag, Status, value};
 pub use message::{Body, Digest, Message, State};
-pub use observer::{Change, DISCONNECT_AFTER, Event, Identity, MEMBERS, Observer, SILENCE};
+pub use observer::{Change, DISCONNECT_AFTER, Event, Identity, MAX_MEMBERS, Observer, SILENCE_TIMEOUT};
 
 /// Why bytes are not what they should be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
+pub enum DecodeError {
     /// They end too early.
     #[error("the bytes end too early")]
     Truncated,
@@ -46,3 +47,11 @@ pub enum Invalid {
         highest: u8,
     },
 }
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    DecodeError as Invalid, FrameDecoder as Frames, JavaString as Text, MAX_MEMBERS as MEMBERS,
+    MAX_MESSAGING_VERSION as HIGHEST, MIN_MESSAGING_VERSION as LOWEST, ReplicaLag as Behind,
+    SILENCE_TIMEOUT as SILENCE, encode_frame as frame,
+};

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::bytes::{Reader, Text};
+use crate::codec::{JavaString, Reader};
 use crate::message::State;
 
 /// The numbers of the values that members tell of themselves. An observer keeps these, and counts the tokens.
@@ -40,7 +40,7 @@ use value::{DC, HOST_ID, LOAD, NATIVE_ADDRESS, NET_VERSION, RACK, RELEASE, RPC_R
 use value::{STATUS, STATUS_WITH_PORT, TOKENS};
 
 /// The values that are kept.
-const KEPT: [i32; 11] = [
+const STORED_APPLICATION_STATES: [i32; 11] = [
     STATUS,
     LOAD,
     SCHEMA,
@@ -54,9 +54,9 @@ const KEPT: [i32; 11] = [
     STATUS_WITH_PORT,
 ];
 /// Longer ones are left out. No node tells such.
-const LONGEST: usize = 256;
+const MAX_VALUE_BYTES: usize = 256;
 /// How many members that it is behind on are kept for each.
-const BEHIND: usize = 64;
+const MAX_LAG_ENTRIES: usize = 64;
 /// The heartbeat that peers record for a node that announced its shutdown.
 const SHUTDOWN_HEARTBEAT: i32 = i32::MAX;
 /// The version of a placeholder state. See [`Member::generation`].
@@ -88,7 +88,7 @@ pub enum Status {
 }
 
 impl Status {
-    fn read(text: &str) -> Self {
+    fn from_gossip_value(text: &str) -> Self {
         match text.split(',').next().unwrap_or_default() {
             "BOOT" | "BOOT_REPLACE" => Self::Joining,
             "LEAVING" => Self::Leaving,
@@ -135,7 +135,7 @@ impl fmt::Display for Status {
 
 /// A member that another one is behind on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Behind {
+pub struct ReplicaLag {
     /// The member that it has old news of.
     pub on: SocketAddr,
     /// How many versions it lacks, which is about as many seconds. `None` if it does not know this run of the member.
@@ -147,21 +147,21 @@ pub struct Behind {
 pub struct Member {
     state: EndpointState,
     /// When the member last showed that it runs.
-    heard: Option<Duration>,
+    last_contact_at: Option<Duration>,
     /// Since when the observer has followed the member without interruption. `None` while the observer is disconnected.
     observed_since: Option<Duration>,
     /// Whether the observer has a heartbeat to compare the next one with. The first heartbeat that it receives, initially
     /// or after a disconnection, may be arbitrarily old and is therefore no sign of life.
-    has_baseline: bool,
+    has_baseline_heartbeat: bool,
     /// Whether the member was reported as [silent](crate::Change::Silent).
     pub(crate) is_silent: bool,
     /// When a reply last showed that some node knows the member.
-    pub(crate) last_listed: Duration,
+    pub(crate) last_listed_at: Duration,
     /// Whether the latest full fetch lacked the member.
-    pub(crate) is_unlisted: bool,
-    pub(crate) last_polled: Option<Duration>,
+    pub(crate) is_missing_from_full_fetch: bool,
+    pub(crate) last_polled_at: Option<Duration>,
     has_answered: bool,
-    pub(crate) behind: Vec<Behind>,
+    pub(crate) replica_lags: Vec<ReplicaLag>,
 }
 
 /// What is known about one generation of a member.
@@ -171,7 +171,7 @@ struct EndpointState {
     heartbeat: i32,
     /// The highest version of the heartbeat and all values, including the values that are not kept.
     max_version: i32,
-    values: BTreeMap<i32, (Text, i32)>,
+    application_states: BTreeMap<i32, (JavaString, i32)>,
     /// The status in `values`, parsed once because every reply looks at the status of every member.
     gossiped_status: Option<Status>,
     token_count: usize,
@@ -198,12 +198,16 @@ impl Member {
     /// One of its application states. See [`value`].
     #[must_use]
     pub fn value(&self, number: i32) -> Option<String> {
-        self.state.values.get(&number).map(|(text, _)| text.to_string()).filter(|text| !text.is_empty())
+        self.state
+            .application_states
+            .get(&number)
+            .map(|(text, _)| text.to_string())
+            .filter(|text| !text.is_empty())
     }
 
     /// How many tokens it has.
     #[must_use]
-    pub fn tokens(&self) -> usize {
+    pub fn token_count(&self) -> usize {
         self.state.token_count
     }
 
@@ -222,7 +226,7 @@ impl Member {
             // In messaging version 12, each peer writes the shutdown status itself, with a version from its own counter.
             // That version can be too low for the status to appear in a delta, but the heartbeat always does.
             Status::Shutdown
-        } else if gossiped == Status::Outside && self.tokens() > 0 {
+        } else if gossiped == Status::Outside && self.token_count() > 0 {
             Status::Normal
         } else {
             gossiped
@@ -234,7 +238,7 @@ impl Member {
     pub fn is_in_ring(&self) -> bool {
         match self.status() {
             Status::Normal | Status::Joining | Status::Leaving | Status::Moving => true,
-            Status::Shutdown | Status::Hibernating => self.tokens() > 0,
+            Status::Shutdown | Status::Hibernating => self.token_count() > 0,
             Status::Left | Status::Removing | Status::Removed | Status::Outside => false,
         }
     }
@@ -247,8 +251,8 @@ impl Member {
 
     /// When it last showed that it runs, by a new heartbeat or by a reply. `None` if it has not done so yet.
     #[must_use]
-    pub fn heard(&self) -> Option<Duration> {
-        self.heard
+    pub fn last_contact_at(&self) -> Option<Duration> {
+        self.last_contact_at
     }
 
     /// Whether it runs. It counts as down after `silence` without a sign of life.
@@ -263,7 +267,7 @@ impl Member {
         let Some(observed_since) = self.observed_since else {
             return self.is_silent.then_some(false);
         };
-        match self.heard.filter(|heard| *heard >= observed_since) {
+        match self.last_contact_at.filter(|heard| *heard >= observed_since) {
             Some(heard) => Some(now.saturating_sub(heard) < silence),
             None if self.is_silent || now.saturating_sub(observed_since) >= silence => Some(false),
             None => None,
@@ -278,14 +282,14 @@ impl Member {
 
     /// The members that it had outdated state of when it was last polled.
     #[must_use]
-    pub fn behind(&self) -> &[Behind] {
-        &self.behind
+    pub fn replica_lags(&self) -> &[ReplicaLag] {
+        &self.replica_lags
     }
 
-    pub(crate) fn set_behind(&mut self, mut behind: Vec<Behind>) {
-        behind.truncate(BEHIND);
+    pub(crate) fn set_replica_lags(&mut self, mut behind: Vec<ReplicaLag>) {
+        behind.truncate(MAX_LAG_ENTRIES);
         behind.shrink_to_fit();
-        self.behind = behind;
+        self.replica_lags = behind;
     }
 
     /// The version that a digest gives for this member.
@@ -307,18 +311,18 @@ impl Member {
     /// Records a reply from the member itself.
     pub(crate) fn on_reply(&mut self, now: Duration) {
         self.has_answered = true;
-        self.heard = Some(now);
+        self.last_contact_at = Some(now);
     }
 
     pub(crate) fn on_disconnect(&mut self) {
         self.observed_since = None;
-        self.has_baseline = false;
-        self.behind.clear();
+        self.has_baseline_heartbeat = false;
+        self.replica_lags.clear();
     }
 
     pub(crate) fn on_reconnect(&mut self, now: Duration) {
         self.observed_since = Some(now);
-        self.last_listed = now;
+        self.last_listed_at = now;
     }
 
     /// Applies the parts of `state` that are newer than what is known.
@@ -331,22 +335,22 @@ impl Member {
         }
         if state.heartbeat > self.state.heartbeat {
             self.state.heartbeat = state.heartbeat;
-            if self.has_baseline && state.heartbeat != SHUTDOWN_HEARTBEAT {
-                self.heard = Some(now);
+            if self.has_baseline_heartbeat && state.heartbeat != SHUTDOWN_HEARTBEAT {
+                self.last_contact_at = Some(now);
             }
         }
-        self.has_baseline = state.generation > 0;
+        self.has_baseline_heartbeat = state.generation > 0;
         for (number, text, version) in &state.values {
             if *number == TOKENS {
-                (self.state.token_count, self.state.lowest_token) = tokens(text);
+                (self.state.token_count, self.state.lowest_token) = parse_token_count_and_lowest(text);
             }
-            let is_newer = self.state.values.get(number).is_none_or(|(_, old)| version > old);
-            if is_newer && KEPT.contains(number) && text.len() <= LONGEST {
-                self.state.values.insert(*number, (text.clone(), *version));
+            let is_newer = self.state.application_states.get(number).is_none_or(|(_, old)| version > old);
+            if is_newer && STORED_APPLICATION_STATES.contains(number) && text.len() <= MAX_VALUE_BYTES {
+                self.state.application_states.insert(*number, (text.clone(), *version));
             }
         }
         if !state.values.is_empty() {
-            self.state.gossiped_status = Some(Status::read(&self.status_text()));
+            self.state.gossiped_status = Some(Status::from_gossip_value(&self.status_text()));
         }
         self.state.max_version = self.state.max_version.max(state.version());
     }
@@ -362,17 +366,17 @@ impl Member {
             state.token_count = self.state.token_count;
         }
         self.state = state;
-        self.behind.clear();
+        self.replica_lags.clear();
     }
 }
 
 /// How many tokens there are, and the lowest one. Each has its length in front, and a length of zero ends them.
-fn tokens(text: &Text) -> (usize, Option<Vec<u8>>) {
-    let bytes: Vec<_> = text.units().map(|unit| unit.to_le_bytes()[0]).collect();
+fn parse_token_count_and_lowest(text: &JavaString) -> (usize, Option<Vec<u8>>) {
+    let bytes: Vec<_> = text.utf16_units().map(|unit| unit.to_le_bytes()[0]).collect();
     let mut rest = Reader(&bytes);
     let next = || {
-        let len = usize::try_from(rest.int().ok()?).ok().filter(|len| *len > 0)?;
-        rest.raw(len).ok()
+        let len = usize::try_from(rest.read_i32().ok()?).ok().filter(|len| *len > 0)?;
+        rest.read_bytes(len).ok()
     };
     let mut count = 0;
     let mut lowest = None;
@@ -380,5 +384,5 @@ fn tokens(text: &Text) -> (usize, Option<Vec<u8>>) {
         count += 1;
         lowest = Some(lowest.map_or(token, |lowest| token.min(lowest)));
     }
-    (count, lowest.filter(|token| token.len() <= LONGEST).map(<[u8]>::to_vec))
+    (count, lowest.filter(|token| token.len() <= MAX_VALUE_BYTES).map(<[u8]>::to_vec))
 }

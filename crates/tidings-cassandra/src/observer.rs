@@ -11,22 +11,22 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::bytes::Text;
-use crate::member::{Behind, Member, Status};
+use crate::codec::JavaString;
+use crate::member::{Member, ReplicaLag, Status};
 use crate::message::{Body, Digest, Message, State};
-use crate::schedule::Schedule;
+use crate::schedule::PollSchedule;
 
 /// How many members are known at most.
-pub const MEMBERS: usize = 4_096;
+pub const MAX_MEMBERS: usize = 4_096;
 /// After how long without a heartbeat a member counts as down. Cassandra decides after 18 to 20 seconds by default.
-pub const SILENCE: Duration = Duration::from_secs(18);
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(18);
 /// After how long without a reply from any node the observer is [disconnected](Observer::is_connected).
 ///
-/// This is well below [`SILENCE`], so an observer that is cut off does not declare the members down.
+/// This is well below [`SILENCE_TIMEOUT`], so an observer that is cut off does not declare the members down.
 pub const DISCONNECT_AFTER: Duration = Duration::from_secs(10);
 
 /// How many versions a node may lack of another one before it counts as behind. Gossip takes some rounds to spread.
-const MAX_LAG: i32 = 20;
+const MAX_VERSION_LAG: i32 = 20;
 /// For how long the polls must confirm that a member is unknown before it is forgotten. One node alone may be uninformed.
 const FORGET_AFTER: Duration = Duration::from_secs(5);
 
@@ -34,7 +34,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(5);
 ///
 /// An ACK does not identify the SYN that it answers. A node requests the state of any endpoint that it does not know, and
 /// stores nothing about it. The reply to a poll therefore always has a request, and the reply to a full fetch never has one.
-const POLL_MARKER: Digest =
+const POLL_MARKER_DIGEST: Digest =
     Digest { node: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0), generation: 0, version: 0 };
 
 /// The observer's address, and the cluster that it observes.
@@ -85,7 +85,7 @@ pub enum Change {
     },
     /// It has started again.
     Restarted,
-    /// Nobody has heard from it for [`SILENCE`].
+    /// Nobody has heard from it for [`SILENCE_TIMEOUT`].
     Silent,
     /// It was silent, and is heard again.
     Heard,
@@ -102,7 +102,7 @@ pub enum Change {
 pub struct Observer {
     identity: Identity,
     created_at: Duration,
-    schedule: Schedule,
+    schedule: PollSchedule,
     members: BTreeMap<SocketAddr, Member>,
     is_connected: bool,
     last_message_id: u64,
@@ -115,7 +115,7 @@ impl Observer {
     #[must_use]
     pub fn new(identity: Identity, seeds: Vec<SocketAddr>, now: Duration) -> Self {
         Self {
-            schedule: Schedule::new(identity.address, seeds, now),
+            schedule: PollSchedule::new(identity.address, seeds, now),
             identity,
             created_at: now,
             members: BTreeMap::new(),
@@ -139,8 +139,8 @@ impl Observer {
 
     /// Polls every running member once, about 250 a second, and then continues with four polls a second.
     ///
-    /// This suits a short-lived observer that needs [`Member::has_answered`] and [`Member::behind`] for the whole cluster.
-    pub fn survey(&mut self) {
+    /// This suits a short-lived observer that needs [`Member::has_answered`] and [`Member::replica_lags`] for the whole cluster.
+    pub fn start_survey(&mut self) {
         self.schedule.is_surveying = true;
     }
 
@@ -162,7 +162,7 @@ impl Observer {
     /// When the next round is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Duration {
-        self.schedule.next_round
+        self.schedule.next_round_at
     }
 
     /// The next message to send, and to whom.
@@ -187,10 +187,10 @@ impl Observer {
         }
         if self.is_connected {
             self.update_liveness(now);
-            self.forget_unlisted(now);
+            self.forget_unlisted_members(now);
         }
         for node in self.schedule.begin_round(now, &mut self.members) {
-            self.send_syn(node, self.digests());
+            self.send_syn(node, self.poll_digests());
         }
     }
 
@@ -209,7 +209,7 @@ impl Observer {
             self.reconnect(now);
         }
         self.schedule.on_reply(now, from);
-        self.merge(now, &states);
+        self.merge_states(now, &states);
         if let Some(member) = self.members.get_mut(&from) {
             member.on_reply(now);
         }
@@ -232,7 +232,7 @@ impl Observer {
     /// Disconnects if no node has replied for too long. This also covers a pause of the observer's own process.
     fn check_connection(&mut self, now: Duration) {
         let is_overdue = |replied_at| now.saturating_sub(replied_at) >= DISCONNECT_AFTER;
-        if self.is_connected && self.schedule.last_reply().is_some_and(is_overdue) {
+        if self.is_connected && self.schedule.last_reply_at().is_some_and(is_overdue) {
             self.is_connected = false;
             for member in self.members.values_mut() {
                 member.on_disconnect();
@@ -249,28 +249,28 @@ impl Observer {
     }
 
     fn send_syn(&mut self, to: SocketAddr, digests: Vec<Digest>) {
-        let cluster = Text::from(self.identity.cluster.as_str());
-        let partitioner = Text::from(self.identity.partitioner.as_str());
+        let cluster = JavaString::from(self.identity.cluster.as_str());
+        let partitioner = JavaString::from(self.identity.partitioner.as_str());
         self.last_message_id += 1;
         let message = Message::new(self.last_message_id, Body::Syn { cluster, partitioner, digests });
         self.outbox.push_back((to, message));
     }
 
     /// The digests of a poll.
-    fn digests(&self) -> Vec<Digest> {
+    fn poll_digests(&self) -> Vec<Digest> {
         let members = self.members.iter().map(|(node, member)| Digest {
             node: *node,
             generation: member.generation(),
             version: member.max_version(),
         });
-        members.chain([POLL_MARKER]).collect()
+        members.chain([POLL_MARKER_DIGEST]).collect()
     }
 
     fn on_full_fetch(&mut self, now: Duration, states: &[(SocketAddr, State)]) {
         self.schedule.on_full_fetch(now);
         let listed: BTreeSet<_> = states.iter().map(|(node, _)| node).collect();
         for (node, member) in &mut self.members {
-            member.is_unlisted = !listed.contains(node);
+            member.is_missing_from_full_fetch = !listed.contains(node);
         }
     }
 
@@ -281,12 +281,12 @@ impl Observer {
             requests.iter().filter(|request| request.version == 0).map(|request| request.node).collect();
         for (node, member) in &mut self.members {
             if !unknown.contains(node) {
-                member.last_listed = now;
+                member.last_listed_at = now;
             }
         }
-        let behind = requests.iter().filter_map(|request| self.lag(now, request)).collect();
+        let behind = requests.iter().filter_map(|request| self.responder_lag(now, request)).collect();
         if let Some(member) = self.members.get_mut(&from) {
-            member.set_behind(behind);
+            member.set_replica_lags(behind);
         }
         if self.schedule.begin_full_fetch(now, from) {
             self.send_syn(from, Vec::new());
@@ -294,36 +294,37 @@ impl Observer {
     }
 
     /// How far the sender of `request` is behind, if that is more than gossip explains.
-    fn lag(&self, now: Duration, request: &Digest) -> Option<Behind> {
+    fn responder_lag(&self, now: Duration, request: &Digest) -> Option<ReplicaLag> {
         let member = self.members.get(&request.node)?;
         let elapsed = i32::try_from(now.saturating_sub(self.created_at).as_secs()).unwrap_or(i32::MAX);
         let wall_clock = self.identity.generation.saturating_add(elapsed);
-        let has_just_started = wall_clock.saturating_sub(member.generation()) < MAX_LAG;
+        let has_just_started = wall_clock.saturating_sub(member.generation()) < MAX_VERSION_LAG;
         // A node cannot be blamed for lacking the state of one that is down.
-        let is_down = member.generation() == 0 || member.is_up(now, SILENCE) == Some(false);
+        let is_down = member.generation() == 0 || member.is_up(now, SILENCE_TIMEOUT) == Some(false);
         if has_just_started || is_down {
             return None;
         }
         if request.version <= 0 {
-            return Some(Behind { on: request.node, versions: None });
+            return Some(ReplicaLag { on: request.node, versions: None });
         }
         let versions = member.max_version().saturating_sub(request.version);
-        (versions >= MAX_LAG).then_some(Behind { on: request.node, versions: Some(versions.unsigned_abs()) })
+        (versions >= MAX_VERSION_LAG)
+            .then_some(ReplicaLag { on: request.node, versions: Some(versions.unsigned_abs()) })
     }
 
     /// Applies received states, and records the changes as events.
-    fn merge(&mut self, now: Duration, states: &[(SocketAddr, State)]) {
+    fn merge_states(&mut self, now: Duration, states: &[(SocketAddr, State)]) {
         let events_before = self.events.len();
         for (node, state) in states {
             let is_new = !self.members.contains_key(node);
-            if is_new && self.members.len() >= MEMBERS {
+            if is_new && self.members.len() >= MAX_MEMBERS {
                 continue;
             }
             let member = self.members.entry(*node).or_insert_with(|| Member::new(now));
             let from = member.status();
             let old_generation = member.generation();
             member.merge(state, now);
-            member.last_listed = now;
+            member.last_listed_at = now;
 
             let to = member.status();
             let mut emit = |change| self.events.push_back(Event { node: *node, change });
@@ -343,12 +344,12 @@ impl Observer {
             }
         }
         if self.events.len() > events_before {
-            self.mark_replaced();
+            self.mark_replaced_members();
         }
     }
 
     /// Marks the members whose tokens a later member owns. Nodes keep gossiping a replaced member as if it were only down.
-    fn mark_replaced(&mut self) {
+    fn mark_replaced_members(&mut self) {
         let mut latest_owner: BTreeMap<Vec<u8>, i32> = BTreeMap::new();
         for member in self.members.values() {
             if let Some(token) = member.owned_token() {
@@ -370,10 +371,10 @@ impl Observer {
     fn update_liveness(&mut self, now: Duration) {
         let mut down = BTreeSet::new();
         for (node, member) in &mut self.members {
-            let is_down = member.is_up(now, SILENCE) == Some(false);
+            let is_down = member.is_up(now, SILENCE_TIMEOUT) == Some(false);
             if is_down {
                 down.insert(*node);
-                member.behind.clear();
+                member.replica_lags.clear();
             }
             // A member that is not running has had its own event.
             if member.status().is_running() && is_down != member.is_silent {
@@ -383,17 +384,17 @@ impl Observer {
             }
         }
         for member in self.members.values_mut() {
-            member.behind.retain(|behind| !down.contains(&behind.on));
+            member.replica_lags.retain(|behind| !down.contains(&behind.on));
         }
     }
 
     /// Forgets the members that are down and that the nodes no longer know.
-    fn forget_unlisted(&mut self, now: Duration) {
-        let last_reply = self.schedule.last_reply().unwrap_or_default();
+    fn forget_unlisted_members(&mut self, now: Duration) {
+        let last_reply = self.schedule.last_reply_at().unwrap_or_default();
         self.members.retain(|node, member| {
-            let is_forgotten = member.is_unlisted
-                && last_reply.saturating_sub(member.last_listed) >= FORGET_AFTER
-                && member.is_up(now, SILENCE) == Some(false);
+            let is_forgotten = member.is_missing_from_full_fetch
+                && last_reply.saturating_sub(member.last_listed_at) >= FORGET_AFTER
+                && member.is_up(now, SILENCE_TIMEOUT) == Some(false);
             if is_forgotten {
                 self.events.push_back(Event { node: *node, change: Change::Forgotten });
             }

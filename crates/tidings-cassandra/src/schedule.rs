@@ -10,66 +10,66 @@ use std::time::Duration;
 use crate::member::Member;
 
 /// The time between two rounds. Cassandra increments its heartbeat at the same rate.
-const ROUND: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two rounds until the first reply. A node of another cluster logs a warning for each poll.
-const SEED_ROUND: Duration = Duration::from_secs(5);
+const SEED_ROUND_INTERVAL: Duration = Duration::from_secs(5);
 /// The time between two rounds of a survey, and the number of nodes that each round polls.
-const SURVEY_ROUND: Duration = Duration::from_millis(250);
-const SURVEY_POLLS: usize = 64;
+const SURVEY_ROUND_INTERVAL: Duration = Duration::from_millis(250);
+const POLLS_PER_SURVEY_ROUND: usize = 64;
 /// How many seeds a round polls until the first reply. One seed name can resolve to every node of a cluster.
-const SEED_POLLS: usize = 16;
+const POLLS_PER_SEED_ROUND: usize = 16;
 /// The time without a reply that shows that a poll went unanswered.
-const REPLY_OVERDUE: Duration = Duration::from_millis(1_500);
+const REPLY_OVERDUE_AFTER: Duration = Duration::from_millis(1_500);
 /// How many more members a round polls while a reply is overdue.
-const EXTRA_POLLS: usize = 2;
+const EXTRA_POLLS_WHEN_OVERDUE: usize = 2;
 /// The time between two full fetches. With the time that gossip needs to spread, a new node shows within 30 seconds.
 const FULL_FETCH_INTERVAL: Duration = Duration::from_secs(20);
 /// When an unanswered full fetch is repeated. It is repeated early only once, because the reply may merely be slow.
-const FULL_FETCH_RETRY: Duration = Duration::from_secs(5);
+const FULL_FETCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The polling schedule of one observer.
 #[derive(Debug)]
-pub(crate) struct Schedule {
+pub(crate) struct PollSchedule {
     /// The observer's own address, which is never polled. It may be that of a member that is down.
     own_address: SocketAddr,
     pub(crate) seeds: Vec<SocketAddr>,
-    next_seed: usize,
-    pub(crate) next_round: Duration,
+    next_seed_index: usize,
+    pub(crate) next_round_at: Duration,
     /// The node that replied last, and when.
     last_reply: Option<(SocketAddr, Duration)>,
-    next_full_fetch: Duration,
+    next_full_fetch_at: Duration,
     /// The node that was asked for a full fetch and has not delivered it yet.
     pub(crate) fetching_from: Option<SocketAddr>,
     pub(crate) is_surveying: bool,
 }
 
-impl Schedule {
+impl PollSchedule {
     pub(crate) fn new(own_address: SocketAddr, seeds: Vec<SocketAddr>, now: Duration) -> Self {
         Self {
             own_address,
             seeds,
-            next_seed: 0,
-            next_round: now,
+            next_seed_index: 0,
+            next_round_at: now,
             last_reply: None,
-            next_full_fetch: now,
+            next_full_fetch_at: now,
             fetching_from: None,
             is_surveying: false,
         }
     }
 
     /// When any node last replied.
-    pub(crate) fn last_reply(&self) -> Option<Duration> {
+    pub(crate) fn last_reply_at(&self) -> Option<Duration> {
         self.last_reply.map(|(_, at)| at)
     }
 
     pub(crate) fn on_reply(&mut self, now: Duration, from: SocketAddr) {
         self.last_reply = Some((from, now));
-        self.next_round = self.next_round.min(now + self.round_interval());
+        self.next_round_at = self.next_round_at.min(now + self.round_interval());
     }
 
     /// Makes a full fetch due at once, because the cluster may have changed in any way during a disconnection.
     pub(crate) fn on_reconnect(&mut self, now: Duration) {
-        self.next_full_fetch = now;
+        self.next_full_fetch_at = now;
         self.fetching_from = None;
     }
 
@@ -78,17 +78,18 @@ impl Schedule {
     /// Call this only for a node that has just replied. Cassandra queues its replies for minutes if it cannot connect back,
     /// and these replies are large.
     pub(crate) fn begin_full_fetch(&mut self, now: Duration, node: SocketAddr) -> bool {
-        if now < self.next_full_fetch {
+        if now < self.next_full_fetch_at {
             return false;
         }
         let is_first_attempt = self.fetching_from.is_none();
-        self.next_full_fetch = now + if is_first_attempt { FULL_FETCH_RETRY } else { FULL_FETCH_INTERVAL };
+        self.next_full_fetch_at =
+            now + if is_first_attempt { FULL_FETCH_RETRY_DELAY } else { FULL_FETCH_INTERVAL };
         self.fetching_from = Some(node);
         true
     }
 
     pub(crate) fn on_full_fetch(&mut self, now: Duration) {
-        self.next_full_fetch = now + FULL_FETCH_INTERVAL;
+        self.next_full_fetch_at = now + FULL_FETCH_INTERVAL;
         self.fetching_from = None;
     }
 
@@ -100,39 +101,39 @@ impl Schedule {
     ) -> BTreeSet<SocketAddr> {
         let mut targets = BTreeSet::new();
         if let Some((responder, replied_at)) = self.last_reply {
-            self.next_round = now + self.round_interval();
+            self.next_round_at = now + self.round_interval();
             let is_running = |member: &Member| member.status().is_running() && !member.is_silent;
-            targets.extend(self.next_in_turn(members, is_running, 1));
+            targets.extend(self.least_recently_polled(members, is_running, 1));
             if self.is_surveying {
-                let is_unpolled = |member: &Member| is_running(member) && member.last_polled.is_none();
-                targets.extend(self.next_in_turn(members, is_unpolled, SURVEY_POLLS));
+                let is_unpolled = |member: &Member| is_running(member) && member.last_polled_at.is_none();
+                targets.extend(self.least_recently_polled(members, is_unpolled, POLLS_PER_SURVEY_ROUND));
             }
-            if targets.is_empty() || now.saturating_sub(replied_at) >= REPLY_OVERDUE {
+            if targets.is_empty() || now.saturating_sub(replied_at) >= REPLY_OVERDUE_AFTER {
                 // Members that were down are included, because they may be the first to come back.
-                targets.extend(self.next_in_turn(members, |_| true, EXTRA_POLLS));
+                targets.extend(self.least_recently_polled(members, |_| true, EXTRA_POLLS_WHEN_OVERDUE));
                 targets.extend(self.next_seeds(1));
                 targets.insert(responder);
             }
         } else {
-            targets.extend(self.next_seeds(SEED_POLLS));
-            let has_more_seeds = self.next_seed < self.seeds.len();
-            self.next_round = now + if has_more_seeds { ROUND } else { SEED_ROUND };
+            targets.extend(self.next_seeds(POLLS_PER_SEED_ROUND));
+            let has_more_seeds = self.next_seed_index < self.seeds.len();
+            self.next_round_at = now + if has_more_seeds { ROUND_INTERVAL } else { SEED_ROUND_INTERVAL };
         }
         targets.remove(&self.own_address);
         for target in &targets {
             if let Some(member) = members.get_mut(target) {
-                member.last_polled = Some(now);
+                member.last_polled_at = Some(now);
             }
         }
         targets
     }
 
     fn round_interval(&self) -> Duration {
-        if self.is_surveying { SURVEY_ROUND } else { ROUND }
+        if self.is_surveying { SURVEY_ROUND_INTERVAL } else { ROUND_INTERVAL }
     }
 
     /// The `count` eligible ring members that were polled least recently.
-    fn next_in_turn(
+    fn least_recently_polled(
         &self,
         members: &BTreeMap<SocketAddr, Member>,
         is_eligible: impl Fn(&Member) -> bool,
@@ -144,18 +145,18 @@ impl Schedule {
             .collect();
         // Neighbouring addresses tend to fail together, so ties are broken by a hash instead of by address.
         candidates.sort_by_cached_key(|(node, member)| {
-            (member.last_polled, crc32fast::hash(node.to_string().as_bytes()))
+            (member.last_polled_at, crc32fast::hash(node.to_string().as_bytes()))
         });
         candidates.into_iter().take(count).map(|(node, _)| *node).collect()
     }
 
     /// Up to `count` seeds, continuing where the previous call stopped.
     fn next_seeds(&mut self, count: usize) -> Vec<SocketAddr> {
-        if self.next_seed >= self.seeds.len() {
-            self.next_seed = 0;
+        if self.next_seed_index >= self.seeds.len() {
+            self.next_seed_index = 0;
         }
-        let seeds: Vec<_> = self.seeds[self.next_seed..].iter().take(count).copied().collect();
-        self.next_seed += seeds.len();
+        let seeds: Vec<_> = self.seeds[self.next_seed_index..].iter().take(count).copied().collect();
+        self.next_seed_index += seeds.len();
         seeds
     }
 }

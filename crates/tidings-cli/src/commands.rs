@@ -4,39 +4,40 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::time::Duration;
 
 use clap::Args;
-use tidings::{NOTHING, Value};
+use tidings::{ABSENT_REVISION, Value};
 use tidings_api::body::{
-    EntryBody, LeftBody, SeedBody, State, StateBody, StatusBody, TrafficBody, ValueBody, WrittenBody, reasons,
+    KeyEntryBody, LeaveResponseBody, MemberStateBody, NodeStateBody, SeedBody, StatusBody, TrafficBody,
+    ValueBody, WriteReceiptBody, unhealthy_reasons,
 };
-use tidings_api::failure::{Exit, Failure};
-use tidings_api::stamp::Tag;
-use tidings_api::text::{count, some, span, visible};
-use tidings_api::time::ago;
-use tidings_api::timing::LONGEST_WAIT;
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::etag::ETag;
+use tidings_api::text::{escape_for_terminal, format_count, format_duration, format_truncated_list};
+use tidings_api::time::elapsed_since;
+use tidings_api::timeouts::MAX_WAIT;
 
-use crate::client::{Client, To, escape, key_path};
+use crate::client::{Client, ClientArgs, key_path, percent_encode};
 use crate::loopback;
-use crate::members::Census;
-use crate::output::{self, Column, Format};
-use crate::suspected;
+use crate::members::MemberCounts;
+use crate::output::{self, Column, OutputFormat};
+use crate::suspicion;
 
 /// Whose key to change, and on which terms.
 #[derive(Debug, Args)]
-pub struct Terms {
+pub struct WriteArgs {
     /// The node whose key to write. Another node is asked through gossip, and its --allow-requests must allow it
     #[arg(long, value_name = "NODE", default_value = "@self")]
     pub(crate) owner: String,
     /// Only if the key is still at this version: the generation and version that `get -o json` prints
     #[arg(long, value_name = "GENERATION:VERSION")]
-    pub(crate) if_version: Option<Tag>,
+    pub(crate) if_version: Option<ETag>,
     /// How long to wait for the answer of another node. Then the request is withdrawn
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_wait_duration)]
     pub(crate) wait: Duration,
 }
 
 /// For how long a value is there: until it is written again or deleted, if nothing is said.
 #[derive(Debug, Default, Args)]
-pub struct Lasts {
+pub struct KeyLifetimeArgs {
     /// Expire the key on all nodes after this time: 1ms to ten years
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) ttl: Option<Duration>,
@@ -48,143 +49,179 @@ pub struct Lasts {
     pub(crate) if_absent: bool,
 }
 
-pub(crate) fn patience(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
     let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    Some(wait).filter(|wait| *wait <= LONGEST_WAIT).ok_or_else(|| "give an hour at most".to_owned())
+    Some(wait).filter(|wait| *wait <= MAX_WAIT).ok_or_else(|| "give an hour at most".to_owned())
 }
 
 /// `tidings state`.
-pub fn state(node: Option<&str>, live: bool, to: &To) -> Result<(), Failure> {
-    let client = client(to)?;
+pub fn run_state(node: Option<&str>, live: bool, to: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(to)?;
     let format = to.print.output;
     let path = format!("/v1/kv?live={live}");
     let body = match node {
-        Some(node) => client.of_node(node, |node| client.get(&format!("{path}&owner={}", escape(node))))?.1,
+        Some(node) => {
+            client
+                .request_resolving_short_name(node, |node| {
+                    client.get(&format!("{path}&owner={}", percent_encode(node)))
+                })?
+                .1
+        }
         None => client.get(&path)?,
     };
-    output::list(format, &body, |nodes| {
-        let status: StatusBody = output::understand(&client.get("/v1/status")?)?;
-        Ok(state_table(&nodes, &status.name, format == Format::Wide))
+    output::print_list(format, &body, |nodes| {
+        let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
+        Ok(format_state_table(&nodes, &status.name, format == OutputFormat::Wide))
     })
 }
 
 /// `tidings get`. At a terminal, it prints the value as a line. Into a pipe or a file, it writes the bytes of the value
 /// and nothing else.
-pub fn get(owner: Option<&str>, key: &str, to: &To) -> Result<(), Failure> {
-    let client = client(to)?;
-    let (_, body) = client.of_node(owner.unwrap_or("@self"), |owner| client.get(&key_path(owner, key)))?;
-    if !to.print.output.is_for_people() {
-        return output::line(&body);
+pub fn run_get(owner: Option<&str>, key: &str, to: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(to)?;
+    let (_, body) = client
+        .request_resolving_short_name(owner.unwrap_or("@self"), |owner| client.get(&key_path(owner, key)))?;
+    if !to.print.output.is_human_readable() {
+        return output::print_line(&body);
     }
-    let entry: EntryBody = output::understand(&body)?;
+    let entry: KeyEntryBody = output::parse_response(&body)?;
     if io::stdout().is_terminal() {
-        return output::line(&match &entry.value {
-            ValueBody::Text(text) => visible(text),
+        return output::print_line(&match &entry.value {
+            ValueBody::Text(text) => escape_for_terminal(text),
             ValueBody::Base64(text) => format!("(base64) {text}"),
         });
     }
     let not_base64 = |error| {
         let fact = format!("the agent sent a value that is not base64: {error}");
-        Failure::new(Exit::Refused, fact, "use an agent of the same version as this command")
+        CliError::new(ExitKind::Failed, fact, "use an agent of the same version as this command")
     };
-    output::bytes(&entry.value.to_bytes().map_err(not_base64)?)
+    output::print_bytes(&entry.value.to_bytes().map_err(not_base64)?)
 }
 
 /// `tidings set`.
-pub fn set(key: &str, value: String, lasts: &Lasts, terms: &Terms, to: &To) -> Result<(), Failure> {
-    let value = if value == "-" { read_stdin()? } else { value.into_bytes() };
-    let path = path_with(terms, key, lasts);
-    let expected = if lasts.if_absent { Some(Tag(NOTHING)) } else { terms.if_version };
-    let body = client_with(terms, to)?.put(&path, &value, expected)?;
-    output::one(to.print.output, &body, |written: WrittenBody| Ok(written_line(&written, "set")))
+pub fn run_set(
+    key: &str,
+    value: String,
+    lasts: &KeyLifetimeArgs,
+    terms: &WriteArgs,
+    to: &ClientArgs,
+) -> Result<(), CliError> {
+    let value = if value == "-" { read_value_from_stdin()? } else { value.into_bytes() };
+    let path = write_request_path(terms, key, lasts);
+    let expected = if lasts.if_absent { Some(ETag(ABSENT_REVISION)) } else { terms.if_version };
+    let body = new_client_for_write(terms, to)?.put(&path, &value, expected)?;
+    output::print_object(to.print.output, &body, |written: WriteReceiptBody| {
+        Ok(format_write_receipt(&written, "set"))
+    })
 }
 
 /// `tidings delete`.
-pub fn delete(key: &str, terms: &Terms, to: &To) -> Result<(), Failure> {
-    let body = client_with(terms, to)?.delete(&path_with(terms, key, &Lasts::default()), terms.if_version)?;
-    output::one(to.print.output, &body, |written: WrittenBody| Ok(written_line(&written, "deleted")))
+pub fn run_delete(key: &str, terms: &WriteArgs, to: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client_for_write(terms, to)?
+        .delete(&write_request_path(terms, key, &KeyLifetimeArgs::default()), terms.if_version)?;
+    output::print_object(to.print.output, &body, |written: WriteReceiptBody| {
+        Ok(format_write_receipt(&written, "deleted"))
+    })
 }
 
 /// `tidings status`. With `check`, it fails if not all is well.
-pub fn status(check: bool, verbose: bool, to: &To) -> Result<(), Failure> {
-    let body = client(to)?.get("/v1/status")?;
+pub fn run_status(check: bool, verbose: bool, to: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(to)?.get("/v1/status")?;
     let format = to.print.output;
-    output::one(format, &body, |status| Ok(status_table(&status, verbose || format == Format::Wide)))?;
-    let reasons = if check { reasons_of(&output::understand(&body)?) } else { Vec::new() };
+    output::print_object(format, &body, |status| {
+        Ok(format_status_table(&status, verbose || format == OutputFormat::Wide))
+    })?;
+    let reasons = if check { status_problems(&output::parse_response(&body)?) } else { Vec::new() };
     if reasons.is_empty() {
         return Ok(());
     }
-    Err(Failure::new(Exit::Refused, format!("{} found", count(reasons.len(), "problem")), reasons.join("; ")))
+    Err(CliError::new(
+        ExitKind::Failed,
+        format!("{} found", format_count(reasons.len(), "problem")),
+        reasons.join("; "),
+    ))
 }
 
 /// `tidings leave`.
-pub fn leave(to: &To) -> Result<(), Failure> {
-    let body = client(to)?.post("/v1/leave")?;
-    output::one(to.print.output, &body, |left: LeftBody| Ok(format!("{} has left the cluster", left.name)))
+pub fn run_leave(to: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(to)?.post("/v1/leave")?;
+    output::print_object(to.print.output, &body, |left: LeaveResponseBody| {
+        Ok(format!("{} has left the cluster", left.name))
+    })
 }
 
-pub(crate) fn client(to: &To) -> Result<Client, Failure> {
-    Client::new(to, PATIENCE)
+pub(crate) fn new_client(to: &ClientArgs) -> Result<Client, CliError> {
+    Client::new(to, REQUEST_TIMEOUT)
 }
 
-/// A client that waits as long as the owner of the key has to answer, and [`PATIENCE`] more for the agent.
-fn client_with(terms: &Terms, to: &To) -> Result<Client, Failure> {
-    Ok(client(to)?.with_patience(PATIENCE.saturating_add(terms.wait)))
+/// A client that waits as long as the owner of the key has to answer, and [`REQUEST_TIMEOUT`] more for the agent.
+fn new_client_for_write(terms: &WriteArgs, to: &ClientArgs) -> Result<Client, CliError> {
+    Ok(new_client(to)?.with_timeout(REQUEST_TIMEOUT.saturating_add(terms.wait)))
 }
 
-fn path_with(terms: &Terms, key: &str, lasts: &Lasts) -> String {
-    let duration = |length| escape(&humantime::format_duration(length).to_string()).to_string();
+fn write_request_path(terms: &WriteArgs, key: &str, lasts: &KeyLifetimeArgs) -> String {
+    let duration = |length| percent_encode(&humantime::format_duration(length).to_string()).to_string();
     let ttl = lasts.ttl.map_or_else(String::new, |ttl| format!("&ttl={}", duration(ttl)));
     let ephemeral = if lasts.ephemeral { "&ephemeral=true" } else { "" };
     format!("{}?wait={}{ttl}{ephemeral}", key_path(&terms.owner, key), duration(terms.wait))
 }
 
 /// Reads a value from stdin. Refuses more bytes than a value can have.
-pub(crate) fn read_stdin() -> Result<Vec<u8>, Failure> {
+pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     let mut value = Vec::new();
     let limit = u64::try_from(Value::MAX_LEN).unwrap_or(u64::MAX);
     io::stdin().lock().take(limit.saturating_add(1)).read_to_end(&mut value).map_err(|error| {
-        Failure::new(Exit::Refused, format!("stdin can't be read: {error}"), "give the value as an argument")
+        CliError::new(
+            ExitKind::Failed,
+            format!("stdin can't be read: {error}"),
+            "give the value as an argument",
+        )
     })?;
     if value.len() <= Value::MAX_LEN {
         return Ok(value);
     }
-    Err(Failure::new(
-        Exit::Refused,
+    Err(CliError::new(
+        ExitKind::Failed,
         format!("stdin has more than {limit} bytes, the most that a value may have"),
         "store the value elsewhere, and gossip where it is",
     ))
 }
 
 /// The table of keys, and below it the failure detector's evidence. A `wide` table also has what the protocol counts.
-fn state_table(nodes: &[StateBody], me: &str, wide: bool) -> String {
-    let mut columns = ["OWNER", "KEY", "VALUE", "EXPIRES"].map(Column::Left).to_vec();
+fn format_state_table(nodes: &[NodeStateBody], me: &str, wide: bool) -> String {
+    let mut columns = ["OWNER", "KEY", "VALUE", "EXPIRES"].map(Column::LeftAligned).to_vec();
     if wide {
-        columns.extend(["VERSION", "GENERATION"].map(Column::Right));
+        columns.extend(["VERSION", "GENERATION"].map(Column::RightAligned));
     }
     // A remark about the owner, which needs no title.
-    columns.push(Column::Left(""));
+    columns.push(Column::LeftAligned(""));
     let entries = nodes.iter().flat_map(|node| node.entries.iter().map(move |entry| (node.state, entry)));
-    let row = |(state, entry): (Option<State>, &EntryBody)| {
-        let mut row = vec![entry.owner.clone(), visible(&entry.key), brief(&entry.value), expires(entry)];
+    let row = |(state, entry): (Option<MemberStateBody>, &KeyEntryBody)| {
+        let mut row = vec![
+            entry.owner.clone(),
+            escape_for_terminal(&entry.key),
+            format_value_preview(&entry.value),
+            format_expiry(entry),
+        ];
         if wide {
             row.extend([entry.version.to_string(), entry.generation.to_string()]);
         }
-        let gone = state.filter(|state| *state != State::Live);
+        let gone = state.filter(|state| *state != MemberStateBody::Live);
         row.push(gone.map_or_else(String::new, |state| format!("(owner {})", state.as_str())));
         row
     };
     let rows = entries.clone().map(row);
-    let keys = count(entries.count(), "key");
-    let table = output::table(&columns, rows);
+    let keys = format_count(entries.count(), "key");
+    let table = output::format_table(&columns, rows);
     let table = table.lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
-    let suspected = suspected::table(nodes, wide).map_or_else(String::new, |table| format!("\n{table}\n\n"));
-    format!("{table}\n{suspected}{keys} of {}, as seen by {me}", count(nodes.len(), "node"))
+    let suspected = suspicion::format_suspicion_table(nodes, wide)
+        .map_or_else(String::new, |table| format!("\n{table}\n\n"));
+    format!("{table}\n{suspected}{keys} of {}, as seen by {me}", format_count(nodes.len(), "node"))
 }
 
 /// When a key ends by itself.
-fn expires(entry: &EntryBody) -> String {
-    let ttl = entry.ttl_ms.map(|ms| format!("in {}", span(Duration::from_millis(ms))));
+fn format_expiry(entry: &KeyEntryBody) -> String {
+    let ttl = entry.ttl_ms.map(|ms| format!("in {}", format_duration(Duration::from_millis(ms))));
     let restart = entry.ephemeral.then(|| "on restart".to_owned());
     let all: Vec<_> = ttl.into_iter().chain(restart).collect();
     if all.is_empty() { "-".to_owned() } else { all.join(" or ") }
@@ -192,107 +229,119 @@ fn expires(entry: &EntryBody) -> String {
 
 /// Why not all is well. An older agent does not say it. Then the reasons follow from its warnings and its number of
 /// unreachable nodes.
-pub fn reasons_of(status: &StatusBody) -> Vec<String> {
+pub fn status_problems(status: &StatusBody) -> Vec<String> {
     if status.ok.is_some() {
         return status.reasons.clone();
     }
-    reasons(&status.warnings, status.unreachable, &[])
+    unhealthy_reasons(&status.warnings, status.unreachable, &[])
 }
 
 /// How a node is doing. A `verbose` table also has what the protocol counts.
-fn status_table(status: &StatusBody, verbose: bool) -> String {
-    let mut lines = loopback::verdict(&reasons_of(status), &status.notes, status.loopback.as_ref());
+fn format_status_table(status: &StatusBody, verbose: bool) -> String {
+    let mut lines =
+        loopback::format_health_summary(&status_problems(status), &status.notes, status.loopback.as_ref());
     if !status.unencrypted.is_empty() {
-        let plain = some(&status.unencrypted, 5);
+        let plain = format_truncated_list(&status.unencrypted, 5);
         lines.push(format!("  - without encryption: {plain}: give the key file to all nodes"));
     }
     lines.extend(status.unanswered.iter().map(|one| {
-        let answers = count(one.answers, "answer");
-        format!("  - {answers} in a row from {} did not arrive here; others reach it", visible(&one.name))
+        let answers = format_count(one.answers, "answer");
+        format!(
+            "  - {answers} in a row from {} did not arrive here; others reach it",
+            escape_for_terminal(&one.name)
+        )
     }));
     let encrypted = if status.encrypted { ", encrypted" } else { "" };
-    let census = Census {
+    let census = MemberCounts {
         live: status.live,
         suspected: status.silent,
         unreachable: status.unreachable,
         departed: status.departed,
     };
     let mut rows = vec![
-        ("node", format!("{} in cluster {}{encrypted}", status.name, visible(&status.cluster))),
+        ("node", format!("{} in cluster {}{encrypted}", status.name, escape_for_terminal(&status.cluster))),
         ("members", census.to_string()),
-        ("gossip", loopback::describe_gossip(status.gossip, status.loopback.as_ref())),
-        ("api", api_of(status)),
-        ("disk", visible(&status.disk)),
-        ("version", visible(&status.version)),
+        ("gossip", loopback::describe_gossip_address(status.gossip, status.loopback.as_ref())),
+        ("api", format_api_addresses(status)),
+        ("disk", escape_for_terminal(&status.disk)),
+        ("version", escape_for_terminal(&status.version)),
     ];
     if verbose {
-        rows.extend(counters(status));
-        rows.extend(status.seeds.iter().map(|seed| ("seed", contact_with(seed))));
+        rows.extend(protocol_counter_rows(status));
+        rows.extend(status.seeds.iter().map(|seed| ("seed", format_seed_contact(seed))));
     }
     lines.extend(rows.iter().map(|(name, text)| format!("{name:<10}  {text}")));
     lines.join("\n")
 }
 
 /// Whether a seed answers, and where its setting comes from.
-fn contact_with(seed: &SeedBody) -> String {
-    let answered = seed.answered_at.as_deref().and_then(ago);
-    let answered = answered.map_or("never answered".to_owned(), |ago| format!("answered {} ago", span(ago)));
+fn format_seed_contact(seed: &SeedBody) -> String {
+    let answered = seed.answered_at.as_deref().and_then(elapsed_since);
+    let answered =
+        answered.map_or("never answered".to_owned(), |ago| format!("answered {} ago", format_duration(ago)));
     let attempts = match seed.attempts {
         0 => String::new(),
-        number => format!(", {} since", count(usize::try_from(number).unwrap_or(usize::MAX), "attempt")),
+        number => {
+            format!(", {} since", format_count(usize::try_from(number).unwrap_or(usize::MAX), "attempt"))
+        }
     };
-    let source = seed.source.as_deref().map_or_else(String::new, |source| format!(" ({})", visible(source)));
-    format!("{}: {answered}{attempts}{source}", visible(&seed.address))
+    let source = seed
+        .source
+        .as_deref()
+        .map_or_else(String::new, |source| format!(" ({})", escape_for_terminal(source)));
+    format!("{}: {answered}{attempts}{source}", escape_for_terminal(&seed.address))
 }
 
 /// What developers of the protocol read.
-fn counters(status: &StatusBody) -> [(&'static str, String); 10] {
+fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 10] {
     let or_nothing = |text: String| if text.is_empty() { "nothing".to_owned() } else { text };
     let blocked = status.blocked_streams.iter();
-    let blocked: Vec<_> =
-        blocked.map(|blocked| format!("{} ({})", blocked.address, visible(&blocked.end))).collect();
+    let blocked: Vec<_> = blocked
+        .map(|blocked| format!("{} ({})", blocked.address, escape_for_terminal(&blocked.end)))
+        .collect();
     let dropped = status.dropped.iter().filter(|(_, number)| **number > 0);
-    let dropped: Vec<_> = dropped.map(|(reason, number)| format!("{number} {}", visible(reason))).collect();
+    let dropped: Vec<_> =
+        dropped.map(|(reason, number)| format!("{number} {}", escape_for_terminal(reason))).collect();
     let limit =
         status.write_limit.map_or("not limited".to_owned(), |most| format!("{most} bytes an interval"));
     [
         ("generation", status.generation.to_string()),
         ("converged", if status.converged { "yes" } else { "not yet" }.to_owned()),
-        ("digest", visible(&status.digest)),
-        ("rounds", format!("{}, by {}", status.rounds, visible(&status.mode))),
+        ("digest", escape_for_terminal(&status.digest)),
+        ("rounds", format!("{}, by {}", status.rounds, escape_for_terminal(&status.mode))),
         ("repairs", status.repairs.to_string()),
         ("writes", limit),
-        ("sent", traffic(&status.sent)),
-        ("received", traffic(&status.received)),
+        ("sent", format_traffic(&status.sent)),
+        ("received", format_traffic(&status.received)),
         ("blocked", or_nothing(blocked.join(" · "))),
         ("dropped", or_nothing(dropped.join(" · "))),
     ]
 }
 
 /// All places where the agent serves HTTP.
-fn api_of(status: &StatusBody) -> String {
+fn format_api_addresses(status: &StatusBody) -> String {
     let socket = status.api_socket.as_ref().filter(|socket| **socket != status.api);
     let all = [Some(&status.api), socket].into_iter().flatten();
-    all.map(|place| visible(place)).collect::<Vec<_>>().join(" · ")
+    all.map(|place| escape_for_terminal(place)).collect::<Vec<_>>().join(" · ")
 }
 
-fn traffic(traffic: &TrafficBody) -> String {
+fn format_traffic(traffic: &TrafficBody) -> String {
     let TrafficBody { datagrams, datagram_bytes, streams, stream_bytes } = traffic;
     format!(
         "{datagrams} datagrams, {datagram_bytes} bytes in all · {streams} streams, {stream_bytes} bytes in all"
     )
 }
 
-fn written_line(written: &WrittenBody, deed: &str) -> String {
-    format!("{deed} {} of {}: version {}", visible(&written.key), written.owner, written.version)
+fn format_write_receipt(written: &WriteReceiptBody, deed: &str) -> String {
+    format!("{deed} {} of {}: version {}", escape_for_terminal(&written.key), written.owner, written.version)
 }
 
 /// A value as a cell of a table. A long one is cut.
-pub(crate) fn brief(value: &ValueBody) -> String {
+pub(crate) fn format_value_preview(value: &ValueBody) -> String {
     match value {
         ValueBody::Text(text) => {
-            let mut shown: String = visible(text).chars().take(BRIEF + 1).collect();
-            if shown.chars().count() > BRIEF {
+            let mut shown: String = escape_for_terminal(text).chars().take(VALUE_PREVIEW_CHARS + 1).collect();
+            if shown.chars().count() > VALUE_PREVIEW_CHARS {
                 shown.pop();
                 shown.push('…');
             }
@@ -303,10 +352,10 @@ pub(crate) fn brief(value: &ValueBody) -> String {
 }
 
 /// How long to wait for an answer. An agent reads from memory, and a write takes one fsync.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How much of a value a table shows, in characters.
-const BRIEF: usize = 48;
+const VALUE_PREVIEW_CHARS: usize = 48;
 
 #[cfg(test)]
 mod tests {
@@ -320,7 +369,7 @@ mod tests {
 
     #[test]
     fn state_shows_values_in_brief() {
-        let entry = |key: &str, value| EntryBody {
+        let entry = |key: &str, value| KeyEntryBody {
             owner: "api-1".to_owned(),
             key: key.to_owned(),
             value,
@@ -332,12 +381,12 @@ mod tests {
         };
         let entries = vec![
             entry("a", ValueBody::Text("two\nlines".to_owned())),
-            EntryBody { ttl_ms: Some(29_500), ..entry("b", ValueBody::Text("x".repeat(60))) },
-            EntryBody { ephemeral: true, ..entry("c", ValueBody::Base64("/wA=".to_owned())) },
+            KeyEntryBody { ttl_ms: Some(29_500), ..entry("b", ValueBody::Text("x".repeat(60))) },
+            KeyEntryBody { ephemeral: true, ..entry("c", ValueBody::Base64("/wA=".to_owned())) },
         ];
-        let nodes = [StateBody {
+        let nodes = [NodeStateBody {
             name: "api-1".to_owned(),
-            state: Some(State::Live),
+            state: Some(MemberStateBody::Live),
             generation: 1,
             max_version: 7,
             suspected: None,
@@ -349,14 +398,14 @@ mod tests {
             api-1  b    xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…  in 29s
             api-1  c    (2 bytes)                                          on restart
             3 keys of 1 node, as seen by api-2"#]]
-        .assert_eq(&state_table(&nodes, "api-2", false));
-        let gone = [StateBody { state: Some(State::Unreachable), ..nodes[0].clone() }];
+        .assert_eq(&format_state_table(&nodes, "api-2", false));
+        let gone = [NodeStateBody { state: Some(MemberStateBody::Unreachable), ..nodes[0].clone() }];
         expect![[r#"
             OWNER  KEY  VALUE                                              EXPIRES     VERSION  GENERATION
             api-1  a    two\nlines                                         -                 7           1  (owner unreachable)
             api-1  b    xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…  in 29s            7           1  (owner unreachable)
             api-1  c    (2 bytes)                                          on restart        7           1  (owner unreachable)
-            3 keys of 1 node, as seen by api-2"#]].assert_eq(&state_table(&gone, "api-2", true));
+            3 keys of 1 node, as seen by api-2"#]].assert_eq(&format_state_table(&gone, "api-2", true));
     }
 
     #[test]
@@ -398,7 +447,7 @@ mod tests {
             unanswered: vec![],
             loopback: None,
         };
-        assert_eq!(status_table(&status, false).lines().next(), Some("all is well"));
+        assert_eq!(format_status_table(&status, false).lines().next(), Some("all is well"));
         status.warnings.push("something is odd: mend it".to_owned());
         status.notes.push("something is worth a look".to_owned());
         status.api_socket = Some("unix:/run/t.sock".to_owned());
@@ -416,9 +465,9 @@ mod tests {
             api         127.0.0.1:8435 · unix:/run/t.sock
             disk        well
             version     0.1.0"#]]
-        .assert_eq(&status_table(&status, false));
-        let all = status_table(&status, true);
-        let more = all.strip_prefix(&status_table(&status, false)).expect("it only says more");
+        .assert_eq(&format_status_table(&status, false));
+        let all = format_status_table(&status, true);
+        let more = all.strip_prefix(&format_status_table(&status, false)).expect("it only says more");
         expect![[r#"
 
             generation  1

@@ -7,14 +7,14 @@
 
 pub mod client;
 pub mod commands;
+pub mod diagnostics;
 mod drain;
-pub mod find;
-pub mod insight;
 pub mod keyring;
 pub mod loopback;
 pub mod members;
 pub mod output;
-mod suspected;
+pub mod services;
+mod suspicion;
 pub mod timeline;
 pub mod topics;
 pub mod trace;

@@ -9,15 +9,17 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use tidings_api::body::ValueBody;
-use tidings_api::failure::{Exit, Failure};
-use tidings_api::text::{count, some, span, visible};
-use tidings_api::time::ago;
-use tidings_api::topics::{AnswerBody, AnswersBody, DeliveryBody, PublishedBody, TopicBody};
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::text::{escape_for_terminal, format_count, format_duration, format_truncated_list};
+use tidings_api::time::elapsed_since;
+use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryAnswerBody, QueryResultBody, TopicBody};
 
-use crate::client::{Client, To, escape};
-use crate::commands::{PATIENCE, brief, client, patience, read_stdin};
-use crate::output::{self, Column, Format};
-use crate::watch::follow;
+use crate::client::{Client, ClientArgs, percent_encode};
+use crate::commands::{
+    REQUEST_TIMEOUT, format_value_preview, new_client, parse_wait_duration, read_value_from_stdin,
+};
+use crate::output::{self, Column, OutputFormat};
+use crate::watch::follow_events;
 
 /// What to publish.
 #[derive(Debug, Args)]
@@ -31,7 +33,7 @@ pub struct PublishArgs {
     #[arg(long, conflicts_with = "message")]
     lines: bool,
     #[command(flatten)]
-    to: To,
+    to: ClientArgs,
 }
 
 /// What to read.
@@ -50,7 +52,7 @@ pub struct SubscribeArgs {
     #[arg(long, value_name = "COMMAND")]
     answer: Option<String>,
     #[command(flatten)]
-    to: To,
+    to: ClientArgs,
 }
 
 /// What to ask.
@@ -62,53 +64,62 @@ pub struct QueryArgs {
     #[arg(allow_negative_numbers = true, default_value = "")]
     message: String,
     /// How long to wait for answers
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_wait_duration)]
     wait: Duration,
     #[command(flatten)]
-    to: To,
+    to: ClientArgs,
 }
 
 /// `tidings topics`.
-pub fn list(to: &To) -> Result<(), Failure> {
-    let body = client(to)?.get("/v1/topics")?;
-    output::list(to.print.output, &body, |topics: Vec<TopicBody>| Ok(topics_table(&topics)))
+pub fn run_topics(to: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(to)?.get("/v1/topics")?;
+    output::print_list(to.print.output, &body, |topics: Vec<TopicBody>| Ok(format_topics_table(&topics)))
 }
 
 /// How many publishers a row names.
-const NAMED: usize = 3;
+const MAX_LISTED_PUBLISHERS: usize = 3;
 
-fn topics_table(topics: &[TopicBody]) -> String {
+fn format_topics_table(topics: &[TopicBody]) -> String {
     let columns = [
-        Column::Left("TOPIC"),
-        Column::Left("LAST MESSAGE"),
-        Column::Right("KEPT"),
-        Column::Left("PUBLISHED BY"),
+        Column::LeftAligned("TOPIC"),
+        Column::LeftAligned("LAST MESSAGE"),
+        Column::RightAligned("KEPT"),
+        Column::LeftAligned("PUBLISHED BY"),
     ];
     let row = |TopicBody { topic, publishers }: &TopicBody| {
-        let last = publishers.first().and_then(|one| ago(one.at.as_deref()?));
+        let last = publishers.first().and_then(|one| elapsed_since(one.at.as_deref()?));
         let kept: usize = publishers.iter().map(|one| one.kept).sum();
         let names: Vec<_> = publishers.iter().map(|one| &one.node).collect();
-        let last = last.map_or_else(|| "-".to_owned(), |last| format!("{} ago", span(last)));
-        vec![visible(topic), last, kept.to_string(), some(&names, NAMED)]
+        let last = last.map_or_else(|| "-".to_owned(), |last| format!("{} ago", format_duration(last)));
+        vec![
+            escape_for_terminal(topic),
+            last,
+            kept.to_string(),
+            format_truncated_list(&names, MAX_LISTED_PUBLISHERS),
+        ]
     };
-    format!("{}\n{}", output::table(&columns, topics.iter().map(row)), count(topics.len(), "topic"))
+    format!(
+        "{}\n{}",
+        output::format_table(&columns, topics.iter().map(row)),
+        format_count(topics.len(), "topic")
+    )
 }
 
 /// `tidings publish`.
-pub fn publish(args: PublishArgs) -> Result<(), Failure> {
+pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
     let PublishArgs { topic, message, lines, to } = args;
-    let client = client(&to)?;
+    let client = new_client(&to)?;
     if !lines {
         let message = message.filter(|message| message != "-").map(String::into_bytes);
-        let message = message.map_or_else(read_stdin, Ok)?;
-        return publish_one(&client, &topic, &message, &to);
+        let message = message.map_or_else(read_value_from_stdin, Ok)?;
+        return publish_message(&client, &topic, &message, &to);
     }
     let mut input = io::stdin().lock();
     loop {
         let mut line = Vec::new();
         let unread = |error| {
-            Failure::new(
-                Exit::Refused,
+            CliError::new(
+                ExitKind::Failed,
                 format!("stdin can't be read: {error}"),
                 "give the message as an argument",
             )
@@ -117,42 +128,42 @@ pub fn publish(args: PublishArgs) -> Result<(), Failure> {
             return Ok(());
         }
         let line = line.strip_suffix(b"\n").unwrap_or(&line);
-        publish_one(&client, &topic, line.strip_suffix(b"\r").unwrap_or(line), &to)?;
+        publish_message(&client, &topic, line.strip_suffix(b"\r").unwrap_or(line), &to)?;
     }
 }
 
-fn publish_one(client: &Client, topic: &str, message: &[u8], to: &To) -> Result<(), Failure> {
-    let body = client.post_bytes(&path(topic), message)?;
-    output::one(to.print.output, &body, |published: PublishedBody| {
-        Ok(format!("published on {}", visible(&published.topic)))
+fn publish_message(client: &Client, topic: &str, message: &[u8], to: &ClientArgs) -> Result<(), CliError> {
+    let body = client.post_bytes(&topic_path(topic), message)?;
+    output::print_object(to.print.output, &body, |published: PublishReceiptBody| {
+        Ok(format!("published on {}", escape_for_terminal(&published.topic)))
     })
 }
 
 /// `tidings subscribe`. Prints messages until nobody reads the output any more, or until the agent ends and does not come
 /// back soon.
-pub fn subscribe(args: &SubscribeArgs) -> Result<(), Failure> {
+pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
     let since = args.since.map_or_else(String::new, |since| {
-        format!("&since={}", escape(&humantime::format_duration(since).to_string()))
+        format!("&since={}", percent_encode(&humantime::format_duration(since).to_string()))
     });
-    let path = format!("{}?answer={}{since}", path(&args.topic), args.answer.is_some());
-    let client = Arc::new(client(&args.to)?);
+    let path = format!("{}?answer={}{since}", topic_path(&args.topic), args.answer.is_some());
+    let client = Arc::new(new_client(&args.to)?);
     let mut left = args.count;
-    follow(&client, &path, |json| {
-        let delivery: DeliveryBody = output::understand(json)?;
+    follow_events(&client, &path, |json| {
+        let delivery: DeliveryBody = output::parse_response(json)?;
         if let (DeliveryBody::Query { .. }, Some(command)) = (&delivery, &args.answer) {
             let client = Arc::clone(&client);
             let command = command.clone();
             // Others may ask meanwhile.
             thread::spawn(move || {
-                if let Err(error) = answer(&client, &delivery, &command) {
+                if let Err(error) = answer_query_with_command(&client, &delivery, &command) {
                     error.report();
                 }
             });
             return Ok(ControlFlow::Continue(()));
         }
         match args.to.print.output {
-            Format::Table | Format::Wide => output::line(&sentence(&delivery))?,
-            Format::Json | Format::Jsonl => output::line(json)?,
+            OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_delivery(&delivery))?,
+            OutputFormat::Json | OutputFormat::Jsonl => output::print_line(json)?,
         }
         if let (DeliveryBody::Message { .. }, Some(left)) = (delivery, &mut left) {
             *left -= 1;
@@ -165,9 +176,10 @@ pub fn subscribe(args: &SubscribeArgs) -> Result<(), Failure> {
 }
 
 /// Answers a query with what `command` prints.
-fn answer(client: &Client, query: &DeliveryBody, command: &str) -> Result<(), Failure> {
+fn answer_query_with_command(client: &Client, query: &DeliveryBody, command: &str) -> Result<(), CliError> {
     let DeliveryBody::Query { topic, node, query, value, .. } = query else { return Ok(()) };
-    let failed = |fact: String| Failure::new(Exit::Refused, fact, "try the command of --answer by itself");
+    let failed =
+        |fact: String| CliError::new(ExitKind::Failed, fact, "try the command of --answer by itself");
     let no_command = |error: io::Error| failed(format!("{command:?} can't be run: {error}"));
     let mut child = Command::new("sh")
         .args(["-c", command])
@@ -187,24 +199,28 @@ fn answer(client: &Client, query: &DeliveryBody, command: &str) -> Result<(), Fa
         return Err(failed(format!("{command:?} ended with {}, so {node} gets no answer", done.status)));
     }
     let answer = done.stdout.strip_suffix(b"\n").unwrap_or(&done.stdout);
-    client.post_bytes(&format!("{}/answers/{}", path(topic), escape(query)), answer)?;
+    client.post_bytes(&format!("{}/answers/{}", topic_path(topic), percent_encode(query)), answer)?;
     Ok(())
 }
 
 /// `tidings query`.
-pub fn query(args: QueryArgs) -> Result<(), Failure> {
+pub fn run_query(args: QueryArgs) -> Result<(), CliError> {
     let QueryArgs { topic, message, wait, to } = args;
-    let question = if message == "-" { read_stdin()? } else { message.into_bytes() };
-    let client = client(&to)?.with_patience(PATIENCE.saturating_add(wait));
+    let question = if message == "-" { read_value_from_stdin()? } else { message.into_bytes() };
+    let client = new_client(&to)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
     let wait = humantime::format_duration(wait).to_string();
-    let body = client.post_bytes(&format!("{}/query?wait={}", path(&topic), escape(&wait)), &question)?;
-    output::one(to.print.output, &body, |all| Ok(answers_table(&all)))
+    let body = client
+        .post_bytes(&format!("{}/query?wait={}", topic_path(&topic), percent_encode(&wait)), &question)?;
+    output::print_object(to.print.output, &body, |all| Ok(format_answers_table(&all)))
 }
 
-fn answers_table(all: &AnswersBody) -> String {
-    let row = |answer: &AnswerBody| vec![answer.node.clone(), brief(&answer.value)];
-    let table = output::table(&[Column::Left("NODE"), Column::Left("ANSWER")], all.answers.iter().map(row));
-    let mut lines = vec![table, count(all.answers.len(), "answer")];
+fn format_answers_table(all: &QueryResultBody) -> String {
+    let row = |answer: &QueryAnswerBody| vec![answer.node.clone(), format_value_preview(&answer.value)];
+    let table = output::format_table(
+        &[Column::LeftAligned("NODE"), Column::LeftAligned("ANSWER")],
+        all.answers.iter().map(row),
+    );
+    let mut lines = vec![table, format_count(all.answers.len(), "answer")];
     let missing = all.missing.iter().map(|(node, number)| format!("{number} at {node}"));
     for (fact, nodes) in [
         ("subscribers that did not answer", missing.collect::<Vec<_>>()),
@@ -218,28 +234,32 @@ fn answers_table(all: &AnswersBody) -> String {
     lines.join("\n")
 }
 
-fn path(topic: &str) -> String {
-    format!("/v1/topics/{}", escape(topic))
+fn topic_path(topic: &str) -> String {
+    format!("/v1/topics/{}", percent_encode(topic))
 }
 
 /// A message as a line for people.
-fn sentence(delivery: &DeliveryBody) -> String {
+fn format_delivery(delivery: &DeliveryBody) -> String {
     let text = |value: &ValueBody| match value {
-        ValueBody::Text(text) => visible(text),
-        ValueBody::Base64(text) => format!("(base64) {}", visible(text)),
+        ValueBody::Text(text) => escape_for_terminal(text),
+        ValueBody::Base64(text) => format!("(base64) {}", escape_for_terminal(text)),
     };
     match delivery {
-        DeliveryBody::Message { node, at, value, .. } => format!("{at}  {}  {}", visible(node), text(value)),
-        DeliveryBody::Query { node, value, .. } => format!("({} asks: {})", visible(node), text(value)),
+        DeliveryBody::Message { node, at, value, .. } => {
+            format!("{at}  {}  {}", escape_for_terminal(node), text(value))
+        }
+        DeliveryBody::Query { node, value, .. } => {
+            format!("({} asks: {})", escape_for_terminal(node), text(value))
+        }
         DeliveryBody::Gap { node, missed: Some(missed), .. } => {
             format!(
                 "({} of {} missed)",
-                count(usize::try_from(*missed).unwrap_or(usize::MAX), "message"),
-                visible(node)
+                format_count(usize::try_from(*missed).unwrap_or(usize::MAX), "message"),
+                escape_for_terminal(node)
             )
         }
         DeliveryBody::Gap { node, missed: None, .. } => {
-            format!("(messages of {} may be missing)", visible(node))
+            format!("(messages of {} may be missing)", escape_for_terminal(node))
         }
     }
 }

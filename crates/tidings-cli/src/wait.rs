@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde::Serialize;
-use tidings_api::body::{EntryBody, InstanceBody, ProblemBody, StatusBody, ValueBody};
-use tidings_api::failure::{Exit, Failure};
-use tidings_api::text::{count, visible};
+use tidings_api::body::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, ValueBody};
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::text::{escape_for_terminal, format_count};
 
-use crate::client::{CallError, Client, To, escape, key_path};
+use crate::client::{Client, ClientArgs, RequestError, key_path, percent_encode};
 use crate::output;
 
 /// The flags of `wait`.
@@ -33,59 +33,59 @@ pub struct WaitArgs {
     pub(crate) ready: bool,
     /// The service has at least one live instance, or this many. May be given several times
     #[arg(long = "service", id = "services", value_name = "NAME[=NUMBER]")]
-    pub(crate) services: Vec<ServiceIs>,
+    pub(crate) services: Vec<ServiceCondition>,
     /// The key exists, or has this value; write = in a key as \=. May be given several times
     #[arg(long = "key", id = "keys", value_name = "OWNER/KEY[=VALUE]")]
-    pub(crate) keys: Vec<KeyIs>,
+    pub(crate) keys: Vec<KeyCondition>,
     /// How long to wait. The agent has at least a second for each answer
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
-    pub(crate) to: To,
+    pub(crate) to: ClientArgs,
 }
 
 /// The condition that a service has so many live instances.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ServiceIs {
+pub(crate) struct ServiceCondition {
     name: String,
-    least: usize,
+    min_instances: usize,
 }
 
 /// The condition that a key has a value, or any.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KeyIs {
+pub(crate) struct KeyCondition {
     owner: String,
     key: String,
-    value: Option<String>,
+    expected_value: Option<String>,
 }
 
 /// The conditions, and whether all of them held at the last look.
 #[derive(Debug, Serialize)]
-struct Outcome {
+struct WaitOutcome {
     met: bool,
     after_ms: u128,
-    conditions: Vec<Condition>,
+    conditions: Vec<ConditionResult>,
 }
 
 /// A condition, and what was found.
 #[derive(Debug, Serialize)]
-struct Condition {
+struct ConditionResult {
     asked: String,
     holds: bool,
     found: String,
 }
 
-impl FromStr for ServiceIs {
+impl FromStr for ServiceCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, number) = text.split_once('=').unwrap_or((text, "1"));
         let least = number.parse().map_err(|_| format!("{number:?} is not a number of instances"))?;
-        Ok(Self { name: name.to_owned(), least })
+        Ok(Self { name: name.to_owned(), min_instances: least })
     }
 }
 
-impl FromStr for KeyIs {
+impl FromStr for KeyCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -97,7 +97,7 @@ impl FromStr for KeyIs {
         });
         match split {
             Some((owner, key, value)) if !owner.is_empty() && !key.is_empty() => {
-                Ok(Self { owner: owner.to_owned(), key, value: value.map(str::to_owned) })
+                Ok(Self { owner: owner.to_owned(), key, expected_value: value.map(str::to_owned) })
             }
             _ => Err("not of the form OWNER/KEY or OWNER/KEY=VALUE".to_owned()),
         }
@@ -105,37 +105,37 @@ impl FromStr for KeyIs {
 }
 
 /// Asks the agent until all conditions hold, or the time is up.
-pub fn run(args: &WaitArgs) -> Result<(), Failure> {
+pub fn run(args: &WaitArgs) -> Result<(), CliError> {
     let began = Instant::now();
-    let client = Client::new(&args.to, args.timeout.max(LEAST_PATIENCE))?;
+    let client = Client::new(&args.to, args.timeout.max(MIN_REQUEST_TIMEOUT))?;
     let mut is_quiet = io::stderr().is_terminal();
     loop {
         let left = args.timeout.saturating_sub(began.elapsed());
-        let look = look(args, &client.with_patience(left.max(LEAST_PATIENCE)));
+        let look = evaluate_conditions(args, &client.with_timeout(left.max(MIN_REQUEST_TIMEOUT)));
         let up = args.timeout.saturating_sub(began.elapsed()).is_zero();
         match look {
             Ok(conditions) => {
                 let met = conditions.iter().all(|condition| condition.holds);
                 if met || up {
-                    let outcome = Outcome { met, after_ms: began.elapsed().as_millis(), conditions };
-                    return tell(&outcome, args);
+                    let outcome = WaitOutcome { met, after_ms: began.elapsed().as_millis(), conditions };
+                    return report_outcome(&outcome, args);
                 }
-                if is_quiet && began.elapsed() >= NOTABLE {
+                if is_quiet && began.elapsed() >= PROGRESS_MESSAGE_DELAY {
                     // With stderr closed there is nobody to tell.
-                    let _ = writeln!(io::stderr(), "waiting: {}", missing(&conditions));
+                    let _ = writeln!(io::stderr(), "waiting: {}", describe_unmet_conditions(&conditions));
                     is_quiet = false;
                 }
             }
             // The agent may be about to start.
-            Err(Failure::Told { exit: Exit::Unreachable, .. }) if !up => {}
+            Err(CliError::Message { exit_kind: ExitKind::AgentUnreachable, .. }) if !up => {}
             Err(failure) => return Err(failure),
         }
-        thread::sleep(PAUSE.min(args.timeout.saturating_sub(began.elapsed())));
+        thread::sleep(POLL_INTERVAL.min(args.timeout.saturating_sub(began.elapsed())));
     }
 }
 
 /// Describes the number of live nodes. The conditions count suspected nodes as live, so the text says how many there are.
-fn describe_live(live: usize, suspected: usize) -> String {
+fn describe_live_count(live: usize, suspected: usize) -> String {
     if suspected == 0 {
         format!("{live} live")
     } else {
@@ -144,26 +144,26 @@ fn describe_live(live: usize, suspected: usize) -> String {
 }
 
 /// Asks the agent for all that the conditions are about.
-fn look(args: &WaitArgs, client: &Client) -> Result<Vec<Condition>, Failure> {
+fn evaluate_conditions(args: &WaitArgs, client: &Client) -> Result<Vec<ConditionResult>, CliError> {
     let mut conditions = Vec::new();
     if args.members.is_some() || args.at_least.is_some() || args.converged {
-        let status: StatusBody = output::understand(&client.get("/v1/status")?)?;
+        let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
         if let Some(members) = args.members {
-            conditions.push(Condition {
+            conditions.push(ConditionResult {
                 asked: format!("{members} live"),
                 holds: status.live == members,
-                found: describe_live(status.live, status.silent),
+                found: describe_live_count(status.live, status.silent),
             });
         }
         if let Some(least) = args.at_least {
-            conditions.push(Condition {
+            conditions.push(ConditionResult {
                 asked: format!("at least {least} live"),
                 holds: status.live >= least,
-                found: describe_live(status.live, status.silent),
+                found: describe_live_count(status.live, status.silent),
             });
         }
         if args.converged {
-            conditions.push(Condition {
+            conditions.push(ConditionResult {
                 asked: "converged".to_owned(),
                 holds: status.converged,
                 found: if status.converged { "converged" } else { "not converged" }.to_owned(),
@@ -171,68 +171,71 @@ fn look(args: &WaitArgs, client: &Client) -> Result<Vec<Condition>, Failure> {
         }
         // Scripts count the nodes and then look up services, which fails until the agent has its cluster's state.
         if status.live > 1 && !args.ready {
-            let joining = why_not_ready(client)?.filter(|problem| problem.kind.ends_with(":alone"));
-            conditions.extend(joining.map(|problem| readiness(Some(problem))));
+            let joining = fetch_readiness_problem(client)?.filter(|problem| problem.kind.ends_with(":alone"));
+            conditions.extend(joining.map(|problem| readiness_condition(Some(problem))));
         }
     }
     if args.ready {
-        conditions.push(readiness(why_not_ready(client)?));
+        conditions.push(readiness_condition(fetch_readiness_problem(client)?));
     }
-    for ServiceIs { name, least } in &args.services {
-        let live = match client.get(&format!("/v1/services/{}?live=true", escape(name))) {
+    for ServiceCondition { name, min_instances: least } in &args.services {
+        let live = match client.get(&format!("/v1/services/{}?live=true", percent_encode(name))) {
             // If none is live, the list has those that may be.
-            Ok(all) => {
-                output::understand::<Vec<InstanceBody>>(&all)?.iter().filter(|instance| instance.live).count()
-            }
+            Ok(all) => output::parse_response::<Vec<InstanceBody>>(&all)?
+                .iter()
+                .filter(|instance| instance.live)
+                .count(),
             // The node does not know any before it has joined its cluster.
-            Err(CallError::Refused(problem)) if problem.kind.ends_with(":starting") => 0,
+            Err(RequestError::Refused(problem)) if problem.kind.ends_with(":starting") => 0,
             Err(error) => return Err(error.into()),
         };
-        let found = format!("{} of {}", count(live, "live instance"), visible(name));
-        let asked = format!("{} of {}", count(*least, "live instance"), visible(name));
-        conditions.push(Condition { asked, holds: live >= *least, found });
+        let found = format!("{} of {}", format_count(live, "live instance"), escape_for_terminal(name));
+        let asked = format!("{} of {}", format_count(*least, "live instance"), escape_for_terminal(name));
+        conditions.push(ConditionResult { asked, holds: live >= *least, found });
     }
     for wish in &args.keys {
-        conditions.push(look_at_key(wish, client)?);
+        conditions.push(evaluate_key_condition(wish, client)?);
     }
     Ok(conditions)
 }
 
 /// Asks `/readyz`, and returns its problem if the agent is not ready.
-fn why_not_ready(client: &Client) -> Result<Option<ProblemBody>, Failure> {
+fn fetch_readiness_problem(client: &Client) -> Result<Option<ProblemBody>, CliError> {
     match client.get("/readyz") {
         Ok(_) => Ok(None),
-        Err(CallError::Refused(problem)) if problem.status == 503 => Ok(Some(problem)),
+        Err(RequestError::Refused(problem)) if problem.status == 503 => Ok(Some(problem)),
         Err(error) => Err(error.into()),
     }
 }
 
-fn readiness(problem: Option<ProblemBody>) -> Condition {
-    Condition {
+fn readiness_condition(problem: Option<ProblemBody>) -> ConditionResult {
+    ConditionResult {
         asked: "ready".to_owned(),
         holds: problem.is_none(),
         found: problem.map_or_else(|| "ready".to_owned(), |problem| problem.detail),
     }
 }
 
-fn look_at_key(wish: &KeyIs, client: &Client) -> Result<Condition, Failure> {
-    let value = match client.of_node(&wish.owner, |owner| client.get(&key_path(owner, &wish.key))) {
-        Ok((_, body)) => Some(output::understand::<EntryBody>(&body)?.value),
-        Err(CallError::Refused(problem)) if problem.status == 404 => None,
+fn evaluate_key_condition(wish: &KeyCondition, client: &Client) -> Result<ConditionResult, CliError> {
+    let value = match client
+        .request_resolving_short_name(&wish.owner, |owner| client.get(&key_path(owner, &wish.key)))
+    {
+        Ok((_, body)) => Some(output::parse_response::<KeyEntryBody>(&body)?.value),
+        Err(RequestError::Refused(problem)) if problem.status == 404 => None,
         Err(error) => return Err(error.into()),
     };
-    let name = format!("{}/{}", visible(&wish.owner), visible(&wish.key));
-    Ok(Condition {
-        asked: match &wish.value {
-            Some(value) => format!("{name} = {}", visible(value)),
+    let name = format!("{}/{}", escape_for_terminal(&wish.owner), escape_for_terminal(&wish.key));
+    Ok(ConditionResult {
+        asked: match &wish.expected_value {
+            Some(value) => format!("{name} = {}", escape_for_terminal(value)),
             None => format!("{name} exists"),
         },
-        holds: match &wish.value {
+        holds: match &wish.expected_value {
             Some(wanted) => value == Some(ValueBody::Text(wanted.clone())),
             None => value.is_some(),
         },
         found: match value {
-            Some(ValueBody::Text(text)) => format!("{name} = {}", visible(&text)),
+            Some(ValueBody::Text(text)) => format!("{name} = {}", escape_for_terminal(&text)),
             Some(ValueBody::Base64(_)) => format!("{name} is not text"),
             None => format!("{name} does not exist"),
         },
@@ -240,53 +243,57 @@ fn look_at_key(wish: &KeyIs, client: &Client) -> Result<Condition, Failure> {
 }
 
 /// What was found where a condition does not hold, and what was asked for.
-fn missing(conditions: &[Condition]) -> String {
+fn describe_unmet_conditions(conditions: &[ConditionResult]) -> String {
     let open = conditions.iter().filter(|condition| !condition.holds);
     open.map(|open| format!("{} (asked: {})", open.found, open.asked)).collect::<Vec<_>>().join(" · ")
 }
 
-fn tell(outcome: &Outcome, args: &WaitArgs) -> Result<(), Failure> {
-    let Outcome { met, after_ms, conditions } = outcome;
-    if !args.to.print.output.is_for_people() {
-        output::line(&serde_json::to_string(outcome).expect("text and numbers are JSON"))?;
+fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError> {
+    let WaitOutcome { met, after_ms, conditions } = outcome;
+    if !args.to.print.output.is_human_readable() {
+        output::print_line(&serde_json::to_string(outcome).expect("text and numbers are JSON"))?;
     }
     if *met {
-        if !args.to.print.output.is_for_people() {
+        if !args.to.print.output.is_human_readable() {
             return Ok(());
         }
         let found: Vec<_> = conditions.iter().map(|condition| condition.found.as_str()).collect();
-        return output::line(&format!("{}, after {after_ms} ms", found.join(" · ")));
+        return output::print_line(&format!("{}, after {after_ms} ms", found.join(" · ")));
     }
     let mut open = conditions.iter().filter(|condition| !condition.holds);
     let lacks_service = !args.services.is_empty() && open.any(|open| open.asked.contains(" live instance"));
     let why = if lacks_service { "see why with `tidings services`, " } else { "" };
-    Err(Failure::new(
-        Exit::Late,
-        format!("timed out after {}: {}", humantime::format_duration(args.timeout), missing(conditions)),
+    Err(CliError::new(
+        ExitKind::TimedOut,
+        format!(
+            "timed out after {}: {}",
+            humantime::format_duration(args.timeout),
+            describe_unmet_conditions(conditions)
+        ),
         format!(
             "{why}see the cause with `tidings status --api {}`, or allow more with --timeout",
-            args.to.api()
+            args.to.endpoint()
         ),
     ))
 }
 
 /// After how long people at a terminal read what is waited for.
-const NOTABLE: Duration = Duration::from_secs(1);
+const PROGRESS_MESSAGE_DELAY: Duration = Duration::from_secs(1);
 
 /// How long to wait before the agent is asked again. This is short compared with an interval of gossip, and long
 /// compared with the time that an answer takes.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The least time that an answer may take. So the agent can still be asked when the time is up, and the error says what
 /// was found.
-const LEAST_PATIENCE: Duration = Duration::from_secs(1);
+const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn parse(text: &str) -> Option<(String, String, Option<String>)> {
-        text.parse::<KeyIs>().ok().map(|wish| (wish.owner, wish.key, wish.value))
+        text.parse::<KeyCondition>().ok().map(|wish| (wish.owner, wish.key, wish.expected_value))
     }
 
     #[test]

@@ -7,93 +7,93 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use tidings_api::body::MemberBody;
+use tidings_api::error::CliError;
 use tidings_api::event::EventBody;
-use tidings_api::failure::Failure;
-use tidings_api::text::visible;
+use tidings_api::text::escape_for_terminal;
 
-use crate::client::{CallError, Client, Stream, To, escape};
-use crate::commands::{PATIENCE, brief};
-use crate::output::{self, Format};
+use crate::client::{Client, ClientArgs, EventStream, RequestError, percent_encode};
+use crate::commands::{REQUEST_TIMEOUT, format_value_preview};
+use crate::output::{self, OutputFormat};
 
 /// Prints events until nobody reads the output any more, or until the agent ends and does not come back soon.
-pub fn run(prefix: &str, only_changes: bool, to: &To) -> Result<(), Failure> {
-    let path = format!("/v1/events?prefix={}", escape(prefix));
-    let client = Client::new(to, PATIENCE)?;
+pub fn run(prefix: &str, only_changes: bool, to: &ClientArgs) -> Result<(), CliError> {
+    let path = format!("/v1/events?prefix={}", percent_encode(prefix));
+    let client = Client::new(to, REQUEST_TIMEOUT)?;
     let mut state = None;
-    follow(&client, &path, |json| {
-        let event: EventBody = output::understand(json)?;
+    follow_events(&client, &path, |json| {
+        let event: EventBody = output::parse_response(json)?;
         match to.print.output {
             // A key may be set to the value that it had.
             _ if only_changes && event.changed == Some(false) => {}
-            Format::Table | Format::Wide => show(&event, &client, &mut state)?,
-            Format::Json | Format::Jsonl => output::line(json)?,
+            OutputFormat::Table | OutputFormat::Wide => print_event(&event, &client, &mut state)?,
+            OutputFormat::Json | OutputFormat::Jsonl => output::print_line(json)?,
         }
         Ok(ControlFlow::Continue(()))
     })
 }
 
 /// What a reader gets before the first change, and again if it missed some.
-enum Part {
+enum StreamPhase {
     /// What is so now. It has the times since when nodes are as they are, as far as the agent knows them.
-    State(BTreeMap<String, String>),
+    Snapshot(BTreeMap<String, String>),
     Changes,
 }
 
 /// Prints an event for people. What is so now stands apart from what changes.
-fn show(event: &EventBody, client: &Client, part: &mut Option<Part>) -> Result<(), Failure> {
+fn print_event(event: &EventBody, client: &Client, part: &mut Option<StreamPhase>) -> Result<(), CliError> {
     if part.is_none() || event.kind == "gap" {
         if event.kind == "gap" {
-            output::line(&sentence(event))?;
+            output::print_line(&format_event(event))?;
         }
-        let members: Vec<MemberBody> = output::understand(&client.get("/v1/members")?)?;
+        let members: Vec<MemberBody> = output::parse_response(&client.get("/v1/members")?)?;
         let since = members.into_iter().filter_map(|member| Some((member.name, member.since?)));
-        *part = Some(Part::State(since.collect()));
-        output::line("now:")?;
+        *part = Some(StreamPhase::Snapshot(since.collect()));
+        output::print_line("now:")?;
     }
     match part {
         _ if event.kind == "gap" => Ok(()),
         _ if event.kind == "synced" => {
-            *part = Some(Part::Changes);
-            output::line("changes:")
+            *part = Some(StreamPhase::Changes);
+            output::print_line("changes:")
         }
         // What follows says how the node is.
-        Some(Part::State(_)) if event.kind == "joined" => Ok(()),
-        Some(Part::State(since)) => {
+        Some(StreamPhase::Snapshot(_)) if event.kind == "joined" => Ok(()),
+        Some(StreamPhase::Snapshot(since)) => {
             let is_key = event.key.is_some();
             let at = since.get(&event.node).filter(|_| !is_key).cloned().unwrap_or_default();
             let kind = if is_key { "key".to_owned() } else { event.kind.clone() };
             let phi = None;
             let cause = None;
-            output::line(&sentence(&EventBody { at, kind, phi, cause, ..event.clone() }))
+            output::print_line(&format_event(&EventBody { at, kind, phi, cause, ..event.clone() }))
         }
-        Some(Part::Changes) | None => output::line(&sentence(event)),
+        Some(StreamPhase::Changes) | None => output::print_line(&format_event(event)),
     }
 }
 
 /// Hands each event that `GET path` answers with to `take`, as JSON, until that says to stop. Connects again whenever the
 /// answer breaks off.
-pub(crate) fn follow(
+pub(crate) fn follow_events(
     client: &Client,
     path: &str,
-    mut take: impl FnMut(&str) -> Result<ControlFlow<()>, Failure>,
-) -> Result<(), Failure> {
+    mut take: impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
+) -> Result<(), CliError> {
     let mut last = String::new();
-    let mut answer = client.follow(path, None)?;
+    let mut answer = client.open_event_stream(path, None)?;
     loop {
-        if take_all(answer, &mut last, &mut take)?.is_break() {
+        if read_sse_events(answer, &mut last, &mut take)?.is_break() {
             return Ok(());
         }
-        answer = again(client, path, &last)?;
+        answer = reconnect(client, path, &last)?;
     }
 }
 
 /// Takes the events of `answer` until it breaks off. `last` is the id of the last one. An event with a name is
 /// about the stream itself, and only its id counts.
-fn take_all(
+fn read_sse_events(
     answer: impl BufRead,
     last: &mut String,
-    take: &mut impl FnMut(&str) -> Result<ControlFlow<()>, Failure>,
-) -> Result<ControlFlow<()>, Failure> {
+    take: &mut impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
+) -> Result<ControlFlow<()>, CliError> {
     let mut id = None;
     let mut name = None;
     let mut data = None;
@@ -122,38 +122,41 @@ fn take_all(
 }
 
 /// Connects again, and goes on after the event `id`. Gives up after a while.
-fn again(client: &Client, path: &str, id: &str) -> Result<Stream, CallError> {
+fn reconnect(client: &Client, path: &str, id: &str) -> Result<EventStream, RequestError> {
     let mut tries = 0;
     loop {
         // This waits before the first try, too. An agent that is about to end would answer, and end the answer at once.
-        sleep(PAUSE);
-        match client.follow(path, Some(id)) {
+        sleep(RECONNECT_DELAY);
+        match client.open_event_stream(path, Some(id)) {
             Ok(answer) => return Ok(answer),
-            Err(error) if tries == TRIES => return Err(error),
+            Err(error) if tries == MAX_RECONNECT_ATTEMPTS => return Err(error),
             Err(_) => tries += 1,
         }
     }
 }
 
 /// An event as a line for people.
-fn sentence(event: &EventBody) -> String {
-    let mut parts =
-        vec![format!("{:<24}", event.at), format!("{:<11}", visible(&event.kind)), visible(&event.node)];
-    parts.extend(event.key.as_deref().map(visible));
-    parts.extend(event.value.as_ref().map(brief));
+fn format_event(event: &EventBody) -> String {
+    let mut parts = vec![
+        format!("{:<24}", event.at),
+        format!("{:<11}", escape_for_terminal(&event.kind)),
+        escape_for_terminal(&event.node),
+    ];
+    parts.extend(event.key.as_deref().map(escape_for_terminal));
+    parts.extend(event.value.as_ref().map(format_value_preview));
     parts.extend(event.changed.filter(|is_change| !is_change).map(|_| "(as before)".to_owned()));
     parts.extend(event.phi.map(|phi| format!("phi {phi:.1}")));
-    parts.extend(event.cause.as_deref().map(visible));
+    parts.extend(event.cause.as_deref().map(escape_for_terminal));
     parts.extend(event.address.map(|address| address.to_string()));
-    parts.extend(event.end.as_deref().map(visible));
+    parts.extend(event.end.as_deref().map(escape_for_terminal));
     parts.extend(event.missed.map(|missed| format!("{missed} missed")));
     parts.join("  ")
 }
 
 /// How often to try to reach an agent that is gone, and how long to wait in between. Together this is ten seconds,
 /// enough for a restart.
-pub(crate) const TRIES: u32 = 40;
-pub(crate) const PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const MAX_RECONNECT_ATTEMPTS: u32 = 40;
+pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {
@@ -169,7 +172,7 @@ mod tests {
             told.push(json.to_owned());
             Ok(ControlFlow::Continue(()))
         };
-        assert!(take_all(text.as_bytes(), &mut last, &mut take).is_ok_and(|flow| flow.is_continue()));
+        assert!(read_sse_events(text.as_bytes(), &mut last, &mut take).is_ok_and(|flow| flow.is_continue()));
         assert_eq!((last.as_str(), told), ("8", vec!["1".to_owned()]), "the last event did not come whole");
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::fields::Fields;
-use crate::refusal::Refusal;
+use crate::error::RequestError;
+use crate::fields::JsonFields;
 
 /// How an instance is, as one of its checks says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub enum Status {
 impl Status {
     /// The status of that name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Passing, Self::Warning, Self::Critical].into_iter().find(|status| status.as_str() == name)
     }
 
@@ -47,12 +47,12 @@ pub struct Check {
     /// Its name, for people.
     pub name: String,
     /// How it is made.
-    pub kind: Kind,
+    pub kind: CheckKind,
     /// How often it is made, or how long a heartbeat holds.
     pub every: Duration,
     /// How long it may take.
     pub limit: Duration,
-    /// For how long it may be critical before its instance is deregistered. `None` stands for ever.
+    /// For how long it may be critical before its instance is deregistered. `AlwaysEmptyList` stands for ever.
     pub remove_after: Option<Duration>,
     /// How many results in a row are needed to make it passing, and to make it critical.
     pub needed: (u16, u16),
@@ -60,7 +60,7 @@ pub struct Check {
     pub status: Status,
     /// What the instance said last.
     pub output: String,
-    /// When its last result came, in milliseconds of the clock on the wall. `None` before the first one. A TTL counts from
+    /// When its last result came, in milliseconds of the clock on the wall. `AlwaysEmptyList` before the first one. A TTL counts from
     /// this time, so a registration that starts a TTL sets it too.
     #[serde(default)]
     pub heard: Option<u64>,
@@ -68,18 +68,18 @@ pub struct Check {
 
 /// How a check is made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum CheckKind {
     /// The instance sends heartbeats.
     Ttl,
     /// It takes a connection at `HOST:PORT`.
     Tcp(String),
     /// It answers a request.
-    Http(Request),
+    Http(HttpCheckRequest),
 }
 
 /// The request of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
+pub struct HttpCheckRequest {
     /// `http://…` or `https://…`.
     pub url: String,
     /// `GET`, if nothing else was given.
@@ -93,57 +93,66 @@ pub struct Request {
 }
 
 /// How often a check may be made at most, and how short a heartbeat may hold.
-const SHORTEST: Duration = Duration::from_millis(100);
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// The time limit of a check if its client gives none.
-const LIMIT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an instance stays at least after its check became critical.
-const STAYS: Duration = Duration::from_secs(60);
+const MIN_DEREGISTER_AFTER: Duration = Duration::from_secs(60);
 /// How many bytes of an output are kept, and told to all nodes.
-const OUTPUT: usize = 512;
+const MAX_OUTPUT_BYTES: usize = 512;
 /// The output of a check that passed before the agent restarted, until it has run again.
-const AWAITS_RECHECK: &str = "not checked since the agent started";
+const AWAITING_RECHECK_OUTPUT: &str = "not checked since the agent started";
 
 impl Check {
     /// The output of a check whose heartbeat did not come in time.
     pub const TTL_EXPIRED: &str = "TTL expired";
 
     /// Reads a check. Without an ID, it has the `usual` one.
-    pub(crate) fn read(mut fields: Fields, usual: &str, service: &str) -> Result<Self, Refusal> {
-        let bad = |why: &str| Refusal::bad(format!("Invalid check: {why}"));
-        if ["script", "args", "scriptargs", "dockercontainerid"].iter().any(|name| fields.has(name)) {
+    pub(crate) fn from_fields(
+        mut fields: JsonFields,
+        usual: &str,
+        service: &str,
+    ) -> Result<Self, RequestError> {
+        let bad = |why: &str| RequestError::bad_request(format!("Invalid check: {why}"));
+        if ["script", "args", "scriptargs", "dockercontainerid"].iter().any(|name| fields.has_non_empty(name))
+        {
             let why = "scripts are disabled on this agent, since whoever reaches its port could run anything";
             return Err(bad(&format!("{why}: use TTL, HTTP or TCP")));
         }
-        let ttl = fields.span("ttl")?;
-        let every = fields.span("interval")?;
-        let url = fields.text("http")?;
-        let tcp = fields.text("tcp")?;
+        let ttl = fields.take_duration("ttl")?;
+        let every = fields.take_duration("interval")?;
+        let url = fields.take_string("http")?;
+        let tcp = fields.take_string("tcp")?;
         let kind = match (ttl, url.is_empty(), tcp.is_empty()) {
-            (Some(_), true, true) => Kind::Ttl,
-            (None, false, true) => Kind::Http(request(url, &mut fields)?),
-            (None, true, false) => Kind::Tcp(place(&tcp).ok_or_else(|| bad("TCP is no HOST:PORT"))?),
+            (Some(_), true, true) => CheckKind::Ttl,
+            (None, false, true) => CheckKind::Http(parse_http_request(url, &mut fields)?),
+            (None, true, false) => {
+                CheckKind::Tcp(parse_host_port(&tcp).ok_or_else(|| bad("TCP is no HOST:PORT"))?)
+            }
             (None, true, true) => return Err(bad("give TTL, HTTP or TCP: this agent has no other checks")),
             _ => return Err(bad("give one of TTL, HTTP and TCP")),
         };
         let Some(every) = ttl.or(every) else {
             return Err(bad("Interval must be > 0 for Script, HTTP, H2PING, TCP, UDP or OSService checks"));
         };
-        let given = fields.text("status")?;
-        let status = Status::named(&given);
+        let given = fields.take_string("status")?;
+        let status = Status::from_name(&given);
         if status.is_none() && !given.is_empty() {
-            return Err(Refusal::bad("Status for checks must 'passing', 'warning', 'critical'"));
+            return Err(RequestError::bad_request("Status for checks must 'passing', 'warning', 'critical'"));
         }
-        let name = fields.text("name")?;
-        let id = fields.text_of(&["checkid", "id"])?;
-        let mut needed = |name: &str| Ok::<_, Refusal>(fields.number(name, 1)?.max(1));
+        let name = fields.take_string("name")?;
+        let id = fields.take_first_non_empty_string(&["checkid", "id"])?;
+        let mut needed = |name: &str| Ok::<_, RequestError>(fields.take_u16(name, 1)?.max(1));
         let needed = (needed("successbeforepassing")?, needed("failuresbeforecritical")?);
         Ok(Self {
             id: if id.is_empty() { usual.to_owned() } else { id },
             name: if name.is_empty() { format!("Service '{service}' check") } else { name },
             kind,
-            every: every.max(SHORTEST),
-            limit: fields.span("timeout")?.unwrap_or(LIMIT),
-            remove_after: fields.span("deregistercriticalserviceafter")?.map(|after| after.max(STAYS)),
+            every: every.max(MIN_INTERVAL),
+            limit: fields.take_duration("timeout")?.unwrap_or(DEFAULT_TIMEOUT),
+            remove_after: fields
+                .take_duration("deregistercriticalserviceafter")?
+                .map(|after| after.max(MIN_DEREGISTER_AFTER)),
             needed,
             status: status.unwrap_or(Status::Critical),
             output: String::new(),
@@ -152,7 +161,7 @@ impl Check {
     }
 
     /// Takes over the result of the check that it replaces. The `Status` of a registration only says how a new check begins.
-    pub(crate) fn go_on_from(&mut self, former: Option<&Self>) {
+    pub(crate) fn inherit_result_from(&mut self, former: Option<&Self>) {
         let Some(former) = former else { return };
         self.status = former.status;
         self.output.clone_from(&former.output);
@@ -173,15 +182,15 @@ impl Check {
     }
 
     /// Brings a saved check up to date after a restart of the agent.
-    pub(crate) fn resume(&mut self, now: u64) {
+    pub(crate) fn resume_after_restart(&mut self, now: u64) {
         if self.is_ttl() {
             if self.has_running_ttl() && self.remaining_ttl(now).is_zero() {
-                self.hear(Status::Critical, Self::TTL_EXPIRED, now);
+                self.record_result(Status::Critical, Self::TTL_EXPIRED, now);
             }
         } else if self.status != Status::Critical {
             // The instance may have ended while the agent was down.
             self.status = Status::Critical;
-            AWAITS_RECHECK.clone_into(&mut self.output);
+            AWAITING_RECHECK_OUTPUT.clone_into(&mut self.output);
         } else if !self.awaits_recheck() {
             // Earlier releases saved outputs that repeat the check's URL with its credentials.
             self.output.clear();
@@ -191,13 +200,13 @@ impl Check {
     /// Whether it is critical only because it has not run since the agent restarted.
     #[must_use]
     pub fn awaits_recheck(&self) -> bool {
-        self.status == Status::Critical && self.output == AWAITS_RECHECK
+        self.status == Status::Critical && self.output == AWAITING_RECHECK_OUTPUT
     }
 
     /// Takes a result that came at `now`. Returns whether its status has changed.
-    pub(crate) fn hear(&mut self, status: Status, output: &str, now: u64) -> bool {
+    pub(crate) fn record_result(&mut self, status: Status, output: &str, now: u64) -> bool {
         self.heard = Some(now);
-        let mut end = OUTPUT.min(output.len());
+        let mut end = MAX_OUTPUT_BYTES.min(output.len());
         while !output.is_char_boundary(end) {
             end -= 1;
         }
@@ -208,12 +217,12 @@ impl Check {
     /// Whether heartbeats go to it.
     #[must_use]
     pub fn is_ttl(&self) -> bool {
-        self.kind == Kind::Ttl
+        self.kind == CheckKind::Ttl
     }
 
     /// Whether it asks the same as `other`, and as often.
     #[must_use]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub fn has_same_definition(&self, other: &Self) -> bool {
         let asks =
             |check: &Self| (check.kind.clone(), check.every, check.limit, check.remove_after, check.needed);
         asks(self) == asks(other)
@@ -224,27 +233,33 @@ impl Check {
 impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
-            Kind::Ttl => write!(f, "ttl:{:?}", self.every),
-            Kind::Tcp(place) => write!(f, "tcp://{place}"),
-            Kind::Http(request) => f.write_str(&request.url),
+            CheckKind::Ttl => write!(f, "ttl:{:?}", self.every),
+            CheckKind::Tcp(place) => write!(f, "tcp://{place}"),
+            CheckKind::Http(request) => f.write_str(&request.url),
         }
     }
 }
 
-fn request(url: String, fields: &mut Fields) -> Result<Request, Refusal> {
+fn parse_http_request(url: String, fields: &mut JsonFields) -> Result<HttpCheckRequest, RequestError> {
     let lower = url.to_ascii_lowercase();
     if !lower.starts_with("http://") && !lower.starts_with("https://") {
-        return Err(Refusal::bad("Invalid check: HTTP is no URL with http:// or https://"));
+        return Err(RequestError::bad_request("Invalid check: HTTP is no URL with http:// or https://"));
     }
-    let method = Some(fields.text("method")?).filter(|method| !method.is_empty());
-    let headers = fields.lists("header")?;
-    let body = fields.text("body")?;
-    let is_any_certificate = fields.flag("tlsskipverify")?;
-    Ok(Request { url, method: method.unwrap_or_else(|| "GET".to_owned()), headers, body, is_any_certificate })
+    let method = Some(fields.take_string("method")?).filter(|method| !method.is_empty());
+    let headers = fields.take_string_multimap("header")?;
+    let body = fields.take_string("body")?;
+    let is_any_certificate = fields.take_bool("tlsskipverify")?;
+    Ok(HttpCheckRequest {
+        url,
+        method: method.unwrap_or_else(|| "GET".to_owned()),
+        headers,
+        body,
+        is_any_certificate,
+    })
 }
 
 /// The host and port to connect to.
-fn place(text: &str) -> Option<String> {
+fn parse_host_port(text: &str) -> Option<String> {
     let (host, port) = text.trim().rsplit_once(':')?;
     port.parse::<u16>().ok().filter(|port| *port != 0)?;
     (!host.is_empty()).then(|| text.trim().to_owned())

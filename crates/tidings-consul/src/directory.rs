@@ -11,7 +11,7 @@ use serde_json::Value;
 use tidings_services::{Health, Registration};
 
 use crate::check::Status;
-use crate::instance::{Place, Service, Weights, reason};
+use crate::instance::{ConsulService, TaggedAddress, Weights, maintenance_reason};
 use crate::names;
 
 /// A node that has not left.
@@ -25,16 +25,16 @@ pub struct Host {
 
 /// An instance of any node, as Consul's clients see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) service: Service,
+pub(crate) struct CatalogInstance {
+    pub(crate) service: ConsulService,
     /// Whether its address is that of its node.
-    pub(crate) is_at_node: bool,
-    pub(crate) checks: Vec<Told>,
+    pub(crate) uses_node_address: bool,
+    pub(crate) checks: Vec<CheckResult>,
 }
 
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct Told {
+pub(crate) struct CheckResult {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) status: Status,
@@ -44,7 +44,7 @@ pub(crate) struct Told {
 }
 
 /// A node, and the key of an instance there.
-type Spot = (String, String);
+type NodeAndKey = (String, String);
 
 /// The form of a service's name under which it is looked up. Consul ignores case there, but shows each instance with the
 /// spelling that it was registered with.
@@ -54,34 +54,34 @@ pub(crate) fn fold_case(name: &str) -> String {
 
 /// A service, in all spellings of its name.
 #[derive(Debug, Default)]
-struct Named {
-    index: u64,
+struct ServiceIndex {
+    modify_index: u64,
     /// Its instances. Without any, only the index is kept.
-    places: BTreeSet<Spot>,
+    instance_keys: BTreeSet<NodeAndKey>,
 }
 
 /// What an agent knows of the instances of all nodes.
 #[derive(Debug)]
 pub struct Directory {
-    pub(crate) me: String,
+    pub(crate) local_node: String,
     pub(crate) datacenter: String,
     pub(crate) hosts: BTreeMap<String, Host>,
-    entries: BTreeMap<Spot, (u64, Entry)>,
+    instances: BTreeMap<NodeAndKey, (u64, CatalogInstance)>,
     /// By their names in lower case.
-    services: BTreeMap<String, Named>,
+    services: BTreeMap<String, ServiceIndex>,
     /// The index of all that has never changed, and the newest one.
-    first: u64,
-    newest: u64,
+    base_index: u64,
+    latest_index: u64,
     /// The services that changed since they were [taken](Self::take_changes).
-    changes: BTreeSet<String>,
+    changed_services: BTreeSet<String>,
 }
 
 /// Of how many services without instances an index is kept.
-const GONE: usize = 10_000;
+const MAX_EMPTY_SERVICES: usize = 10_000;
 
 /// What a question is about, which says when it is answered.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Subject {
+pub enum WatchScope {
     /// A service. A [`Question`](crate::Question) has its name in lower case.
     Service(String),
     /// All services and nodes.
@@ -97,7 +97,16 @@ impl Directory {
         let me = me.to_owned();
         let datacenter = datacenter.to_owned();
         let (hosts, entries, services, changes) = Default::default();
-        Self { me, datacenter, hosts, entries, services, first: now.max(1), newest: now.max(1), changes }
+        Self {
+            local_node: me,
+            datacenter,
+            hosts,
+            instances: entries,
+            services,
+            base_index: now.max(1),
+            latest_index: now.max(1),
+            changed_services: changes,
+        }
     }
 
     /// Sets which nodes there are. Those that have left are not among them.
@@ -107,97 +116,97 @@ impl Directory {
         }
         let before = std::mem::replace(&mut self.hosts, hosts);
         let is_other = |node: &String| before.get(node) != self.hosts.get(node);
-        let touched = self.entries.iter().filter(|((node, _), _)| is_other(node));
+        let touched = self.instances.iter().filter(|((node, _), _)| is_other(node));
         let touched: BTreeSet<_> = touched.map(|(_, (_, entry))| entry.service.name.clone()).collect();
-        self.tick(now);
+        self.advance_index(now);
         for name in touched {
-            self.touch(&name);
+            self.mark_service_changed(&name);
         }
     }
 
-    /// Takes what a node has under a key: the version of a write, and its value, or `None` if it was deleted.
-    pub fn hear(&mut self, node: &str, key: &str, version: u64, value: Option<&[u8]>, now: u64) {
-        if Registration::labels(key).is_none() {
+    /// Takes what a node has under a key: the version of a write, and its value, or `AlwaysEmptyList` if it was deleted.
+    pub fn apply_key_update(&mut self, node: &str, key: &str, version: u64, value: Option<&[u8]>, now: u64) {
+        if Registration::parse_key(key).is_none() {
             return;
         }
         let place = (node.to_owned(), key.to_owned());
-        let entry = value.and_then(|value| Entry::read(key, value));
+        let entry = value.and_then(|value| CatalogInstance::from_key_value(key, value));
         let before = match &entry {
-            Some(entry) => self.entries.insert(place.clone(), (version, entry.clone())),
-            None => self.entries.remove(&place),
+            Some(entry) => self.instances.insert(place.clone(), (version, entry.clone())),
+            None => self.instances.remove(&place),
         };
         let before = before.map(|(_, entry)| entry);
         if before == entry {
             return;
         }
-        self.tick(now);
+        self.advance_index(now);
         if let Some(before) = before {
-            self.touch(&before.service.name).places.remove(&place);
+            self.mark_service_changed(&before.service.name).instance_keys.remove(&place);
         }
         if let Some(entry) = entry {
-            self.touch(&entry.service.name).places.insert(place);
+            self.mark_service_changed(&entry.service.name).instance_keys.insert(place);
         }
-        if self.services.len() > GONE + self.entries.len() {
+        if self.services.len() > MAX_EMPTY_SERVICES + self.instances.len() {
             // An unknown service has the newest index from now on, so that none goes back.
-            self.services.retain(|_, named| !named.places.is_empty());
-            self.first = self.newest;
+            self.services.retain(|_, named| !named.instance_keys.is_empty());
+            self.base_index = self.latest_index;
         }
     }
 
     /// Drops all keys but these, after some events were missed.
-    pub fn keep_only(&mut self, there: &BTreeSet<(String, String)>, now: u64) {
-        let gone: Vec<_> = self.entries.keys().filter(|place| !there.contains(place)).cloned().collect();
+    pub fn retain_keys(&mut self, there: &BTreeSet<(String, String)>, now: u64) {
+        let gone: Vec<_> = self.instances.keys().filter(|place| !there.contains(place)).cloned().collect();
         for (node, key) in gone {
-            self.hear(&node, &key, 0, None, now);
+            self.apply_key_update(&node, &key, 0, None, now);
         }
     }
 
     /// Drops all keys of a node that was forgotten.
-    pub fn forget(&mut self, node: &str, now: u64) {
-        let there = self.entries.keys().filter(|(other, _)| other != node).cloned().collect();
-        self.keep_only(&there, now);
+    pub fn forget_node(&mut self, node: &str, now: u64) {
+        let there = self.instances.keys().filter(|(other, _)| other != node).cloned().collect();
+        self.retain_keys(&there, now);
     }
 
-    fn tick(&mut self, now: u64) {
-        self.newest = now.max(self.newest + 1);
+    fn advance_index(&mut self, now: u64) {
+        self.latest_index = now.max(self.latest_index + 1);
     }
 
-    fn touch(&mut self, name: &str) -> &mut Named {
+    fn mark_service_changed(&mut self, name: &str) -> &mut ServiceIndex {
         let name = fold_case(name);
-        self.changes.insert(name.clone());
+        self.changed_services.insert(name.clone());
         let named = self.services.entry(name).or_default();
-        named.index = self.newest;
+        named.modify_index = self.latest_index;
         named
     }
 
     /// The lower-case names of the services that have changed since this was called last. All services and nodes count as
-    /// changed whenever the [index](Self::index) of [`Subject::All`] is another one.
+    /// changed whenever the [index](Self::index) of [`WatchScope::All`] is another one.
     pub fn take_changes(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.changes)
+        std::mem::take(&mut self.changed_services)
     }
 
     /// The index of the last change.
     #[must_use]
-    pub fn index(&self, of: &Subject) -> u64 {
+    pub fn index(&self, of: &WatchScope) -> u64 {
         match of {
-            Subject::Service(name) => {
-                self.services.get(&fold_case(name)).map_or(self.first, |named| named.index)
+            WatchScope::Service(name) => {
+                self.services.get(&fold_case(name)).map_or(self.base_index, |named| named.modify_index)
             }
-            Subject::All => self.newest,
-            Subject::Nothing => 1,
+            WatchScope::All => self.latest_index,
+            WatchScope::Nothing => 1,
         }
     }
 
-    /// The version of a key that was heard last. `None` if there is no instance.
+    /// The version of a key that was heard last. `AlwaysEmptyList` if there is no instance.
     #[must_use]
-    pub fn version(&self, node: &str, key: &str) -> Option<u64> {
-        self.entries.get(&(node.to_owned(), key.to_owned())).map(|(version, _)| *version)
+    pub fn key_version(&self, node: &str, key: &str) -> Option<u64> {
+        self.instances.get(&(node.to_owned(), key.to_owned())).map(|(version, _)| *version)
     }
 
     /// The key of the instance with this ID at this agent's node.
     #[must_use]
-    pub fn own_key(&self, id: &str) -> Option<&str> {
-        let own = self.entries.iter().filter(|((node, _), _)| *node == self.me);
+    pub fn local_instance_key(&self, id: &str) -> Option<&str> {
+        let own = self.instances.iter().filter(|((node, _), _)| *node == self.local_node);
         own.filter(|(_, (_, entry))| entry.service.id == id).map(|((_, key), _)| key.as_str()).next()
     }
 
@@ -208,64 +217,72 @@ impl Directory {
     }
 
     /// The instances of a service, or of all, whose nodes have not left.
-    pub(crate) fn of<'a>(&'a self, name: Option<&str>) -> Vec<(&'a str, &'a Host, &'a Entry)> {
-        let shown = |((node, _), (_, entry)): (&'a Spot, &'a (u64, Entry))| {
+    pub(crate) fn instances_on_known_hosts<'a>(
+        &'a self,
+        name: Option<&str>,
+    ) -> Vec<(&'a str, &'a Host, &'a CatalogInstance)> {
+        let shown = |((node, _), (_, entry)): (&'a NodeAndKey, &'a (u64, CatalogInstance))| {
             Some((node.as_str(), self.hosts.get(node)?, entry))
         };
         match name {
-            None => self.entries.iter().filter_map(shown).collect(),
+            None => self.instances.iter().filter_map(shown).collect(),
             Some(name) => {
-                let places =
-                    self.services.get(&fold_case(name)).map(|named| &named.places).into_iter().flatten();
-                places.filter_map(|place| shown(self.entries.get_key_value(place)?)).collect()
+                let places = self
+                    .services
+                    .get(&fold_case(name))
+                    .map(|named| &named.instance_keys)
+                    .into_iter()
+                    .flatten();
+                places.filter_map(|place| shown(self.instances.get_key_value(place)?)).collect()
             }
         }
     }
 }
 
-impl Entry {
+impl CatalogInstance {
     /// Reads the registration of an instance. What Consul's clients wrote is there exactly, and all else as Tidings has it.
-    fn read(key: &str, value: &[u8]) -> Option<Self> {
+    fn from_key_value(key: &str, value: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
-        struct Written {
+        struct ConsulExtension {
             #[serde(default)]
             consul: Value,
         }
-        let registration = Registration::read(&value.into())?;
-        let consul = serde_json::from_slice::<Written>(value).ok()?.consul;
-        let mut entry = Self::exact(&consul).or_else(|| Self::of_tidings(key, &registration))?;
+        let registration = Registration::from_value(&value.into())?;
+        let consul = serde_json::from_slice::<ConsulExtension>(value).ok()?.consul;
+        let mut entry = Self::from_consul_field(&consul)
+            .or_else(|| Self::from_native_registration(key, &registration))?;
         if registration.health == Health::Maintenance {
-            entry.checks.push(Told {
+            entry.checks.push(CheckResult {
                 id: format!("_service_maintenance:{}", entry.service.id),
                 name: "Service Maintenance Mode".to_owned(),
                 status: Status::Critical,
                 output: String::new(),
-                notes: reason(&entry.service).to_owned(),
+                notes: maintenance_reason(&entry.service).to_owned(),
             });
         }
         Some(entry)
     }
 
-    /// What one of Consul's clients registered. `None` if it was none, or if another node wrote nonsense.
-    fn exact(consul: &Value) -> Option<Self> {
-        let service = Service::deserialize(consul).ok()?;
-        let checks = consul.get("Checks").map_or(Ok(Vec::new()), Vec::<Told>::deserialize).ok()?;
-        Some(Self { service, is_at_node: false, checks })
+    /// What one of Consul's clients registered. `AlwaysEmptyList` if it was none, or if another node wrote nonsense.
+    fn from_consul_field(consul: &Value) -> Option<Self> {
+        let service = ConsulService::deserialize(consul).ok()?;
+        let checks = consul.get("Checks").map_or(Ok(Vec::new()), Vec::<CheckResult>::deserialize).ok()?;
+        Some(Self { service, uses_node_address: false, checks })
     }
 
-    fn of_tidings(key: &str, registration: &Registration) -> Option<Self> {
-        let (name, id) = Registration::labels(key)?;
+    fn from_native_registration(key: &str, registration: &Registration) -> Option<Self> {
+        let (name, id) = Registration::parse_key(key)?;
         let Registration { address, port, tags, weight, zone, health, doubtful, reason, .. } = registration;
         let mut meta = tags.clone();
         meta.extend(zone.iter().map(|zone| ("zone".to_owned(), zone.clone())));
-        let service = Service {
+        let service = ConsulService {
             id: format!("{name}:{id}"),
             name: name.to_string(),
-            tags: names::listed(tags),
+            tags: names::to_consul_tags(tags),
             meta,
             address: address.map_or_else(String::new, |ip| ip.to_string()),
             port: *port,
-            tagged_addresses: BTreeMap::<String, Place>::new(),
+            tagged_addresses: BTreeMap::<String, TaggedAddress>::new(),
             weights: Weights { passing: *weight, warning: 1 },
             reason: String::new(),
         };
@@ -275,7 +292,7 @@ impl Entry {
             // Maintenance is reported as a separate check.
             Health::Passing | Health::Maintenance => Status::Passing,
         };
-        let check = Told {
+        let check = CheckResult {
             id: format!("service:{}", service.id),
             name: format!("Service '{name}' check"),
             status,
@@ -283,7 +300,7 @@ impl Entry {
             notes: String::new(),
         };
         // Not all clients look at the address of the node where a service has none.
-        Some(Self { service, is_at_node: address.is_none(), checks: vec![check] })
+        Some(Self { service, uses_node_address: address.is_none(), checks: vec![check] })
     }
 }
 
@@ -292,7 +309,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::question::Asked;
+    use crate::request::ApiRequest;
 
     fn directory() -> Directory {
         let mut directory = Directory::new("a", "dc1", 1_000);
@@ -303,8 +320,8 @@ mod tests {
 
     fn ask(directory: &Directory, path: &str) -> Value {
         let path: Vec<_> = path.split('/').map(str::to_owned).collect();
-        match Asked::read("GET", &path, &[], b"", "dc1") {
-            Ok(Asked::Question(question)) => directory.answer(&question).expect("an answer"),
+        match ApiRequest::parse("GET", &path, &[], b"", "dc1") {
+            Ok(ApiRequest::Question(question)) => directory.answer(&question).expect("an answer"),
             other => panic!("{other:?}"),
         }
     }
@@ -315,9 +332,9 @@ mod tests {
     #[test]
     fn instances_of_both_are_there_for_consul() {
         let mut directory = directory();
-        directory.hear("b", "service/web/80", 1, Some(WEB), 1_100);
-        directory.hear("b", "service/user-rpc/u-1", 2, Some(USER), 1_100);
-        directory.hear("b", "service/web/80/load", 3, Some(b"7"), 1_100);
+        directory.apply_key_update("b", "service/web/80", 1, Some(WEB), 1_100);
+        directory.apply_key_update("b", "service/user-rpc/u-1", 2, Some(USER), 1_100);
+        directory.apply_key_update("b", "service/web/80/load", 3, Some(b"7"), 1_100);
         assert_eq!(
             ask(&directory, "catalog/services"),
             json!({"user.rpc": [], "web": ["primary", "version=2"]})
@@ -341,38 +358,47 @@ mod tests {
     #[test]
     fn what_another_node_writes_wrong_is_shown_as_tidings_has_it() {
         let mut directory = directory();
-        directory.hear("b", "service/web/80", 1, Some(br#"{"port": 80, "consul": {"ID": 7}}"#), 1_100);
-        directory.hear("b", "service/web/81", 1, Some(br#"{"port": "a"}"#), 1_100);
+        directory.apply_key_update(
+            "b",
+            "service/web/80",
+            1,
+            Some(br#"{"port": 80, "consul": {"ID": 7}}"#),
+            1_100,
+        );
+        directory.apply_key_update("b", "service/web/81", 1, Some(br#"{"port": "a"}"#), 1_100);
         assert_eq!(ask(&directory, "health/service/web").as_array().map(Vec::len), Some(1));
     }
 
     #[test]
     fn an_index_never_goes_back() {
         let mut directory = directory();
-        let web = Subject::Service("web".to_owned());
+        let web = WatchScope::Service("web".to_owned());
         let mut last = directory.index(&web);
         let mut is_later = |directory: &Directory| {
             directory.index(&web) > std::mem::replace(&mut last, directory.index(&web))
         };
-        directory.hear("b", "service/web/80", 1, Some(WEB), 500);
+        directory.apply_key_update("b", "service/web/80", 1, Some(WEB), 500);
         assert!(is_later(&directory), "although the clock was put back");
-        directory.hear("b", "service/web/80", 2, Some(WEB), 2_000);
-        directory.hear("b", "service/user-rpc/u-1", 3, Some(USER), 2_000);
+        directory.apply_key_update("b", "service/web/80", 2, Some(WEB), 2_000);
+        directory.apply_key_update("b", "service/user-rpc/u-1", 3, Some(USER), 2_000);
         assert!(!is_later(&directory), "nothing has changed");
-        directory.hear("b", "service/web/80", 4, None, 3_000);
+        directory.apply_key_update("b", "service/web/80", 4, None, 3_000);
         assert!(is_later(&directory) && ask(&directory, "health/service/web") == json!([]));
-        for name in 0..=u64::try_from(GONE).expect("a small number") {
+        for name in 0..=u64::try_from(MAX_EMPTY_SERVICES).expect("a small number") {
             let key = format!("service/gone-{name}/1");
-            directory.hear("b", &key, 5, Some(br#"{"port": 80}"#), 4_000);
-            directory.hear("b", &key, 6, None, 4_000);
+            directory.apply_key_update("b", &key, 5, Some(br#"{"port": 80}"#), 4_000);
+            directory.apply_key_update("b", &key, 6, None, 4_000);
         }
-        assert!(is_later(&directory) && directory.services.len() < GONE, "so many are not remembered");
+        assert!(
+            is_later(&directory) && directory.services.len() < MAX_EMPTY_SERVICES,
+            "so many are not remembered"
+        );
     }
 
     #[test]
     fn a_node_that_crashed_is_critical_and_one_that_left_is_gone() {
         let mut directory = directory();
-        directory.hear("b", "service/web/80", 1, Some(WEB), 1_100);
+        directory.apply_key_update("b", "service/web/80", 1, Some(WEB), 1_100);
         directory.take_changes();
         let mut hosts = directory.hosts.clone();
         hosts.entry("b".to_owned()).and_modify(|host| host.is_up = false);
@@ -382,15 +408,15 @@ mod tests {
         hosts.remove("b");
         directory.set_hosts(hosts, 1_300);
         assert_eq!(ask(&directory, "catalog/services"), json!({}));
-        directory.forget("b", 1_400);
-        assert!(directory.entries.is_empty());
+        directory.forget_node("b", 1_400);
+        assert!(directory.instances.is_empty());
     }
 
     #[test]
     fn a_doubtful_registration_is_a_warning() {
         let mut directory = directory();
-        let value = Registration::new(9042).doubtful("no answer").value();
-        directory.hear("b", "service/db/1", 1, Some(value.as_bytes()), 1_100);
+        let value = Registration::new(9042).doubtful("no answer").to_value();
+        directory.apply_key_update("b", "service/db/1", 1, Some(value.as_bytes()), 1_100);
         let check = &ask(&directory, "health/checks/db")[0];
         assert_eq!((&check["Status"], &check["Output"]), (&json!("warning"), &json!("no answer")));
     }
@@ -399,12 +425,12 @@ mod tests {
     fn maintenance_is_one_more_check() {
         let mut directory = directory();
         let value = br#"{"port": 80, "health": "maintenance", "consul": {"ID": "w", "Service": "web", "Reason": "upgrade"}}"#;
-        directory.hear("a", "service/web/w", 1, Some(value), 1_100);
+        directory.apply_key_update("a", "service/web/w", 1, Some(value), 1_100);
         let check = &ask(&directory, "agent/checks")["_service_maintenance:w"];
         assert_eq!(
             (&check["Name"], &check["Notes"]),
             (&json!("Service Maintenance Mode"), &json!("upgrade"))
         );
-        assert_eq!(directory.own_key("w"), Some("service/web/w"));
+        assert_eq!(directory.local_instance_key("w"), Some("service/web/w"));
     }
 }

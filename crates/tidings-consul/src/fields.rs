@@ -6,23 +6,26 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::refusal::Refusal;
+use crate::error::RequestError;
 
 /// The fields of an object, by their names in small letters and without `_`.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Fields(BTreeMap<String, Value>);
+pub(crate) struct JsonFields(BTreeMap<String, Value>);
 
-impl Fields {
+impl JsonFields {
     /// Reads the body of a request.
-    pub(crate) fn of_body(body: &[u8]) -> Result<Self, Refusal> {
+    pub(crate) fn from_body(body: &[u8]) -> Result<Self, RequestError> {
         let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
         if body.trim_ascii().is_empty() {
-            return Err(wrong("the body is empty"));
+            return Err(decode_error("the body is empty"));
         }
-        Self::of(serde_json::from_slice(body).map_err(|error| wrong(&error.to_string()))?, "the body")
+        Self::from_value(
+            serde_json::from_slice(body).map_err(|error| decode_error(&error.to_string()))?,
+            "the body",
+        )
     }
 
-    fn of(value: Value, what: &str) -> Result<Self, Refusal> {
+    fn from_value(value: Value, what: &str) -> Result<Self, RequestError> {
         match value {
             Value::Null => Ok(Self::default()),
             Value::Object(all) => {
@@ -30,30 +33,30 @@ impl Fields {
                 Ok(Self(all.into_iter().map(folded).collect()))
             }
             Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-                Err(wrong(&format!("{what} is no object, but {value}")))
+                Err(decode_error(&format!("{what} is no object, but {value}")))
             }
         }
     }
 
-    fn take(&mut self, name: &str) -> Option<Value> {
+    fn take_non_null(&mut self, name: &str) -> Option<Value> {
         self.0.remove(name).filter(|value| !value.is_null())
     }
 
     /// A text. Empty if it is missing.
-    pub(crate) fn text(&mut self, name: &str) -> Result<String, Refusal> {
-        match self.take(name) {
+    pub(crate) fn take_string(&mut self, name: &str) -> Result<String, RequestError> {
+        match self.take_non_null(name) {
             None => Ok(String::new()),
             Some(Value::String(text)) => Ok(text),
             Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),
-            Some(other) => Err(wrong(&format!("{name} is no text, but {other}"))),
+            Some(other) => Err(decode_error(&format!("{name} is no text, but {other}"))),
         }
     }
 
     /// The first of these that is there.
-    pub(crate) fn text_of(&mut self, names: &[&str]) -> Result<String, Refusal> {
+    pub(crate) fn take_first_non_empty_string(&mut self, names: &[&str]) -> Result<String, RequestError> {
         let mut found = String::new();
         for name in names {
-            let text = self.text(name)?;
+            let text = self.take_string(name)?;
             if found.is_empty() {
                 found = text;
             }
@@ -62,88 +65,94 @@ impl Fields {
     }
 
     /// A number up to 65,535, as ports and weights are.
-    pub(crate) fn number(&mut self, name: &str, usual: u16) -> Result<u16, Refusal> {
-        let text = self.text(name)?;
+    pub(crate) fn take_u16(&mut self, name: &str, usual: u16) -> Result<u16, RequestError> {
+        let text = self.take_string(name)?;
         if text.trim().is_empty() {
             return Ok(usual);
         }
-        text.trim().parse().map_err(|_| wrong(&format!("{name} is no number from 0 to 65535, but {text}")))
+        text.trim()
+            .parse()
+            .map_err(|_| decode_error(&format!("{name} is no number from 0 to 65535, but {text}")))
     }
 
     /// Yes or no. No if it is missing.
-    pub(crate) fn flag(&mut self, name: &str) -> Result<bool, Refusal> {
-        let text = self.text(name)?;
+    pub(crate) fn take_bool(&mut self, name: &str) -> Result<bool, RequestError> {
+        let text = self.take_string(name)?;
         if text.is_empty() {
             return Ok(false);
         }
-        flag(&text).ok_or_else(|| wrong(&format!("{name} is neither true nor false, but {text}")))
+        parse_go_bool(&text)
+            .ok_or_else(|| decode_error(&format!("{name} is neither true nor false, but {text}")))
     }
 
-    /// A duration. `None` if it is missing or zero.
-    pub(crate) fn span(&mut self, name: &str) -> Result<Option<Duration>, Refusal> {
-        let span = match self.take(name) {
+    /// A duration. `AlwaysEmptyList` if it is missing or zero.
+    pub(crate) fn take_duration(&mut self, name: &str) -> Result<Option<Duration>, RequestError> {
+        let span = match self.take_non_null(name) {
             None => return Ok(None),
             // Go writes a number of nanoseconds.
             Some(Value::Number(number)) => number.as_u64().map(Duration::from_nanos),
             Some(Value::String(text)) if text.is_empty() => return Ok(None),
-            Some(Value::String(text)) => span(&text),
+            Some(Value::String(text)) => parse_go_duration(&text),
             Some(_) => None,
         };
-        let span = span.ok_or_else(|| wrong(&format!("{name} is no duration as 10s or 1m30s")))?;
+        let span = span.ok_or_else(|| decode_error(&format!("{name} is no duration as 10s or 1m30s")))?;
         Ok(Some(span).filter(|span| !span.is_zero()))
     }
 
-    pub(crate) fn texts(&mut self, name: &str) -> Result<Vec<String>, Refusal> {
-        match self.take(name) {
+    pub(crate) fn take_string_list(&mut self, name: &str) -> Result<Vec<String>, RequestError> {
+        match self.take_non_null(name) {
             None => Ok(Vec::new()),
             Some(value) => serde_json::from_value(value)
-                .map_err(|error| wrong(&format!("{name} is no list of texts: {error}"))),
+                .map_err(|error| decode_error(&format!("{name} is no list of texts: {error}"))),
         }
     }
 
     /// An object of texts. Values that are no texts are written as JSON.
-    pub(crate) fn map(&mut self, name: &str) -> Result<BTreeMap<String, String>, Refusal> {
+    pub(crate) fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, RequestError> {
         let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        match self.take(name) {
+        match self.take_non_null(name) {
             None => Ok(BTreeMap::new()),
             Some(Value::Object(all)) => {
                 Ok(all.into_iter().map(|(name, value)| (name, text(value))).collect())
             }
-            Some(other) => Err(wrong(&format!("{name} is no object, but {other}"))),
+            Some(other) => Err(decode_error(&format!("{name} is no object, but {other}"))),
         }
     }
 
     /// An object of lists of texts, as headers are. A text alone is a list of one.
-    pub(crate) fn lists(&mut self, name: &str) -> Result<BTreeMap<String, Vec<String>>, Refusal> {
-        let Some(value) = self.take(name) else { return Ok(BTreeMap::new()) };
-        let Value::Object(all) = value else { return Err(wrong(&format!("{name} is no object"))) };
+    pub(crate) fn take_string_multimap(
+        &mut self,
+        name: &str,
+    ) -> Result<BTreeMap<String, Vec<String>>, RequestError> {
+        let Some(value) = self.take_non_null(name) else { return Ok(BTreeMap::new()) };
+        let Value::Object(all) = value else { return Err(decode_error(&format!("{name} is no object"))) };
         let texts = |value: Value| {
             if let Value::String(text) = value {
                 return Ok(vec![text]);
             }
             serde_json::from_value(value)
-                .map_err(|error| wrong(&format!("{name} has no list of texts: {error}")))
+                .map_err(|error| decode_error(&format!("{name} has no list of texts: {error}")))
         };
         all.into_iter().map(|(key, value)| Ok((key, texts(value)?))).collect()
     }
 
     /// The fields of an object in a field.
-    pub(crate) fn object(&mut self, name: &str) -> Result<Option<Self>, Refusal> {
-        self.take(name).map(|value| Self::of(value, name)).transpose()
+    pub(crate) fn take_object(&mut self, name: &str) -> Result<Option<Self>, RequestError> {
+        self.take_non_null(name).map(|value| Self::from_value(value, name)).transpose()
     }
 
     /// The fields of each object in an object, by the names there.
-    pub(crate) fn objects(&mut self, name: &str) -> Result<Vec<(String, Self)>, Refusal> {
-        let Some(value) = self.take(name) else { return Ok(Vec::new()) };
-        let Value::Object(all) = value else { return Err(wrong(&format!("{name} is no object"))) };
-        all.into_iter().map(|(key, value)| Ok((key, Self::of(value, name)?))).collect()
+    pub(crate) fn take_object_map(&mut self, name: &str) -> Result<Vec<(String, Self)>, RequestError> {
+        let Some(value) = self.take_non_null(name) else { return Ok(Vec::new()) };
+        let Value::Object(all) = value else { return Err(decode_error(&format!("{name} is no object"))) };
+        all.into_iter().map(|(key, value)| Ok((key, Self::from_value(value, name)?))).collect()
     }
 
     /// The fields of each object in a list.
-    pub(crate) fn list(&mut self, name: &str) -> Result<Vec<Self>, Refusal> {
-        let Some(value) = self.take(name) else { return Ok(Vec::new()) };
-        let Value::Array(all) = value else { return Err(wrong(&format!("{name} is no list"))) };
-        all.into_iter().map(|value| Self::of(value, name)).collect()
+    pub(crate) fn take_object_list(&mut self, name: &str) -> Result<Vec<Self>, RequestError> {
+        let Some(value) = self.take_non_null(name) else { return Ok(Vec::new()) };
+        let Value::Array(all) = value else { return Err(decode_error(&format!("{name} is no list"))) };
+        all.into_iter().map(|value| Self::from_value(value, name)).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -151,7 +160,7 @@ impl Fields {
     }
 
     /// Whether a field is there, and says something.
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn has_non_empty(&self, name: &str) -> bool {
         let is_nothing = |value: &Value| match value {
             Value::Null | Value::Bool(false) => true,
             Value::String(text) => text.is_empty(),
@@ -165,12 +174,12 @@ impl Fields {
     }
 }
 
-fn wrong(why: &str) -> Refusal {
-    Refusal::bad(format!("Request decode failed: {why}"))
+fn decode_error(why: &str) -> RequestError {
+    RequestError::bad_request(format!("Request decode failed: {why}"))
 }
 
 /// Yes or no in all the ways in which clients say it.
-pub(crate) fn flag(text: &str) -> Option<bool> {
+pub(crate) fn parse_go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -179,7 +188,7 @@ pub(crate) fn flag(text: &str) -> Option<bool> {
 }
 
 /// A duration as Go writes it: `1m30s`, `1.5h`, `0`.
-pub(crate) fn span(text: &str) -> Option<Duration> {
+pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
     let mut rest = text.trim();
     if rest == "0" {
         return Some(Duration::ZERO);
@@ -223,10 +232,10 @@ mod tests {
             ("0s", 0),
             (" 2s ", 2_000),
         ] {
-            assert_eq!(span(text), Some(Duration::from_millis(millis)), "{text}");
+            assert_eq!(parse_go_duration(text), Some(Duration::from_millis(millis)), "{text}");
         }
         for text in ["", "10", "-1s", "soon", "1d", "1s2", "s", "1e400s", "99999999999999999999h", ".s"] {
-            assert_eq!(span(text), None, "{text}");
+            assert_eq!(parse_go_duration(text), None, "{text}");
         }
     }
 
@@ -234,13 +243,13 @@ mod tests {
     fn fields_are_found_however_they_are_written() {
         let body =
             b"\xef\xbb\xbf{\"tagged_addresses\": null, \"Port\": \"80\", \"TTL\": 5000000000, \"a\": {\"b\": 1}}";
-        let mut fields = Fields::of_body(body).expect("an object");
-        assert_eq!(fields.number("port", 0), Ok(80));
-        assert_eq!(fields.span("ttl"), Ok(Some(Duration::from_secs(5))));
-        assert_eq!(fields.objects("taggedaddresses"), Ok(Vec::new()));
-        assert_eq!(fields.map("a"), Ok([("b".to_owned(), "1".to_owned())].into()));
+        let mut fields = JsonFields::from_body(body).expect("an object");
+        assert_eq!(fields.take_u16("port", 0), Ok(80));
+        assert_eq!(fields.take_duration("ttl"), Ok(Some(Duration::from_secs(5))));
+        assert_eq!(fields.take_object_map("taggedaddresses"), Ok(Vec::new()));
+        assert_eq!(fields.take_string_map("a"), Ok([("b".to_owned(), "1".to_owned())].into()));
         for body in [&b""[..], b"[]", b"{", b"7"] {
-            let refusal = Fields::of_body(body).expect_err("no object");
+            let refusal = JsonFields::from_body(body).expect_err("no object");
             assert!(refusal.status == 400 && refusal.text.starts_with("Request decode failed"), "{refusal}");
         }
     }

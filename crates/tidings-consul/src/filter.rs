@@ -9,15 +9,15 @@ pub(crate) mod schema;
 
 use serde_json::Value;
 
+use crate::error::RequestError;
 use crate::fields;
-use crate::refusal::Refusal;
-use schema::Type;
+use schema::FieldType;
 
 /// An expression whose selectors and operators are valid for the items of one route.
 #[derive(Debug)]
 pub(crate) struct Filter {
     expression: Expression,
-    item_type: Type,
+    item_type: FieldType,
 }
 
 #[derive(Debug)]
@@ -46,9 +46,11 @@ enum Operator {
 
 impl Filter {
     /// Parses `text` as a filter for items of `item_type`.
-    pub(crate) fn parse(text: &str, item_type: Type) -> Result<Self, Refusal> {
+    pub(crate) fn parse(text: &str, item_type: FieldType) -> Result<Self, RequestError> {
         let refuse = |why: String| {
-            Refusal::bad(format!("Failed to create boolean expression evaluator: {why} in {text:?}"))
+            RequestError::bad_request(format!(
+                "Failed to create boolean expression evaluator: {why} in {text:?}"
+            ))
         };
         let expression = parser::parse(text).map_err(|why| refuse(why.to_owned()))?;
         expression.validate(item_type).map_err(refuse)?;
@@ -62,7 +64,7 @@ impl Filter {
 }
 
 impl Expression {
-    fn validate(&self, item_type: Type) -> Result<(), String> {
+    fn validate(&self, item_type: FieldType) -> Result<(), String> {
         match self {
             Self::And(terms) | Self::Or(terms) => terms.iter().try_for_each(|term| term.validate(item_type)),
             Self::Not(term) => term.validate(item_type),
@@ -70,7 +72,7 @@ impl Expression {
         }
     }
 
-    fn matches(&self, item: &Value, item_type: Type) -> bool {
+    fn matches(&self, item: &Value, item_type: FieldType) -> bool {
         match self {
             Self::And(terms) => terms.iter().all(|term| term.matches(item, item_type)),
             Self::Or(terms) => terms.iter().any(|term| term.matches(item, item_type)),
@@ -81,51 +83,60 @@ impl Expression {
 }
 
 impl Comparison {
-    fn validate(&self, item_type: Type) -> Result<(), String> {
+    fn validate(&self, item_type: FieldType) -> Result<(), String> {
         let selector = self.selector.join(".");
-        let selected = self.selector.iter().try_fold(item_type, |parent, name| parent.child(name));
+        let selected = self.selector.iter().try_fold(item_type, |parent, name| parent.child_type(name));
         let selected = selected.ok_or_else(|| format!("Selector {selector:?} is not valid"))?;
         match (&self.operator, selected) {
-            (Operator::Equals(text), Type::Integer) if text.parse::<i64>().is_err() => {
+            (Operator::Equals(text), FieldType::Integer) if text.parse::<i64>().is_err() => {
                 Err(format!("selector {selector:?} needs an integer, not {text:?}"))
             }
-            (Operator::Equals(text), Type::Bool) if fields::flag(text).is_none() => {
+            (Operator::Equals(text), FieldType::Bool) if fields::parse_go_bool(text).is_none() => {
                 Err(format!("selector {selector:?} needs true or false, not {text:?}"))
             }
-            (Operator::Equals(_), Type::String | Type::Integer | Type::Bool)
-            | (Operator::Contains(_), Type::String | Type::List(Type::String) | Type::Map(_))
-            | (Operator::IsEmpty, Type::String | Type::List(_) | Type::Map(_)) => Ok(()),
+            (Operator::Equals(_), FieldType::String | FieldType::Integer | FieldType::Bool)
+            | (
+                Operator::Contains(_),
+                FieldType::String | FieldType::List(FieldType::String) | FieldType::Map(_),
+            )
+            | (Operator::IsEmpty, FieldType::String | FieldType::List(_) | FieldType::Map(_)) => Ok(()),
             _ => Err(format!("Invalid match operator for selector {selector:?}")),
         }
     }
 
     /// Follows `path`, the rest of the selector, from `value` and applies the operator.
-    fn matches(&self, value: &Value, value_type: Type, path: &[String]) -> bool {
+    fn matches(&self, value: &Value, value_type: FieldType, path: &[String]) -> bool {
         let Some((name, rest)) = path.split_first() else {
-            return self.operator.holds(value, value_type) != self.is_negated;
+            return self.operator.matches(value, value_type) != self.is_negated;
         };
         match value_type {
-            Type::List(item_type) => {
+            FieldType::List(item_type) => {
                 value.as_array().into_iter().flatten().any(|item| self.matches(item, *item_type, path))
             }
             // An absent key is empty, but it is not equal to anything, not even to "".
-            Type::Map(_) if value.get(name).is_none() => {
+            FieldType::Map(_) if value.get(name).is_none() => {
                 matches!(self.operator, Operator::IsEmpty) != self.is_negated
             }
-            Type::Map(_) | Type::Struct(_) | Type::String | Type::Integer | Type::Bool => {
-                value_type.child(name).is_some_and(|child_type| self.matches(&value[name], child_type, rest))
-            }
+            FieldType::Map(_)
+            | FieldType::Struct(_)
+            | FieldType::String
+            | FieldType::Integer
+            | FieldType::Bool => value_type
+                .child_type(name)
+                .is_some_and(|child_type| self.matches(&value[name], child_type, rest)),
         }
     }
 }
 
 impl Operator {
     /// A field that the answer omits is `null` here, and counts as the zero value of its type, as it does in Go.
-    fn holds(&self, value: &Value, value_type: Type) -> bool {
+    fn matches(&self, value: &Value, value_type: FieldType) -> bool {
         let string = value.as_str().unwrap_or_default();
         match (self, value_type, value) {
-            (Self::Equals(text), Type::Integer, _) => text.parse() == Ok(value.as_i64().unwrap_or_default()),
-            (Self::Equals(text), Type::Bool, _) => fields::flag(text) == Some(value == true),
+            (Self::Equals(text), FieldType::Integer, _) => {
+                text.parse() == Ok(value.as_i64().unwrap_or_default())
+            }
+            (Self::Equals(text), FieldType::Bool, _) => fields::parse_go_bool(text) == Some(value == true),
             (Self::Equals(text), ..) => string == text,
             (Self::Contains(text), _, Value::Array(items)) => items.iter().any(|item| item == text),
             (Self::Contains(text), _, Value::Object(entries)) => entries.contains_key(text),
@@ -143,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    fn parse(text: &str) -> Result<Filter, Refusal> {
+    fn parse(text: &str) -> Result<Filter, RequestError> {
         Filter::parse(text, schema::HEALTH_ENTRY)
     }
 

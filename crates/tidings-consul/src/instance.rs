@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 use tidings_services::{Health, Label, Registration};
 
 use crate::check::{Check, Status};
-use crate::fields::Fields;
+use crate::error::RequestError;
+use crate::fields::JsonFields;
 use crate::names;
-use crate::refusal::Refusal;
 
 /// What Consul's clients know of an instance, exactly as they wrote it. All nodes are told, in the field `consul` of its
 /// registration.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Service {
+pub(crate) struct ConsulService {
     #[serde(rename = "ID")]
     pub(crate) id: String,
     #[serde(rename = "Service")]
@@ -32,8 +32,8 @@ pub(crate) struct Service {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) port: u16,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) tagged_addresses: BTreeMap<String, Place>,
-    #[serde(default, skip_serializing_if = "Weights::is_usual")]
+    pub(crate) tagged_addresses: BTreeMap<String, TaggedAddress>,
+    #[serde(default, skip_serializing_if = "Weights::is_default")]
     pub(crate) weights: Weights,
     /// Why it was taken out of service. It only counts while it is in maintenance.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -43,7 +43,7 @@ pub(crate) struct Service {
 /// An address for one kind of clients.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Place {
+pub(crate) struct TaggedAddress {
     pub(crate) address: String,
     #[serde(default)]
     pub(crate) port: u16,
@@ -60,7 +60,7 @@ pub(crate) struct Weights {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
     #[serde(flatten)]
-    pub(crate) service: Service,
+    pub(crate) service: ConsulService,
     #[serde(default)]
     checks: Vec<Check>,
     /// Why clients of Tidings can't use it, although it may pass its checks.
@@ -69,7 +69,8 @@ pub struct Instance {
 }
 
 /// What an instance in maintenance says if nobody gave a reason.
-const NO_REASON: &str = "Maintenance mode is enabled for this service, but no reason was provided.";
+const DEFAULT_MAINTENANCE_REASON: &str =
+    "Maintenance mode is enabled for this service, but no reason was provided.";
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
 fn is_zero(port: &u16) -> bool {
@@ -78,7 +79,7 @@ fn is_zero(port: &u16) -> bool {
 
 impl Weights {
     #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
-    fn is_usual(&self) -> bool {
+    fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
@@ -94,62 +95,65 @@ impl Instance {
     ///
     /// # Errors
     /// It can't be registered so.
-    pub fn read(body: &[u8]) -> Result<Self, Refusal> {
-        let mut fields = Fields::of_body(body)?;
-        let name = fields.text("name")?;
+    pub fn from_register_body(body: &[u8]) -> Result<Self, RequestError> {
+        let mut fields = JsonFields::from_body(body)?;
+        let name = fields.take_string("name")?;
         if name.trim().is_empty() {
-            return Err(Refusal::bad("Missing service name"));
+            return Err(RequestError::bad_request("Missing service name"));
         }
-        let kind = fields.text("kind")?;
+        let kind = fields.take_string("kind")?;
         if !["", "typical"].contains(&kind.as_str())
-            || ["connect", "proxy"].iter().any(|name| fields.has(name))
+            || ["connect", "proxy"].iter().any(|name| fields.has_non_empty(name))
         {
             let why = "Tidings has no service mesh: register the service without Kind, Connect and Proxy";
-            return Err(Refusal::denied(why));
+            return Err(RequestError::permission_denied(why));
         }
-        let id = Some(fields.text("id")?).filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone());
-        let address = fields.text("address")?;
+        let id = Some(fields.take_string("id")?).filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone());
+        let address = fields.take_string("address")?;
         if address.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified() || ip.is_multicast()) {
-            return Err(Refusal::bad("Invalid service address"));
+            return Err(RequestError::bad_request("Invalid service address"));
         }
-        let place = |(kind, mut fields): (String, Fields)| {
-            Ok((kind, Place { address: fields.text("address")?, port: fields.number("port", 0)? }))
+        let place = |(kind, mut fields): (String, JsonFields)| {
+            Ok((
+                kind,
+                TaggedAddress { address: fields.take_string("address")?, port: fields.take_u16("port", 0)? },
+            ))
         };
-        let places = fields.objects("taggedaddresses")?.into_iter().map(place);
-        let mut weights = fields.object("weights")?.unwrap_or_default();
-        let service = Service {
-            tags: fields.texts("tags")?,
-            meta: fields.map("meta")?,
-            port: fields.number("port", 0)?,
-            tagged_addresses: places.collect::<Result<_, Refusal>>()?,
+        let places = fields.take_object_map("taggedaddresses")?.into_iter().map(place);
+        let mut weights = fields.take_object("weights")?.unwrap_or_default();
+        let service = ConsulService {
+            tags: fields.take_string_list("tags")?,
+            meta: fields.take_string_map("meta")?,
+            port: fields.take_u16("port", 0)?,
+            tagged_addresses: places.collect::<Result<_, RequestError>>()?,
             weights: Weights {
-                passing: weights.number("passing", 1)?,
-                warning: weights.number("warning", 1)?,
+                passing: weights.take_u16("passing", 1)?,
+                warning: weights.take_u16("warning", 1)?,
             },
             reason: String::new(),
             id,
             name,
             address,
         };
-        let mut given = fields.list("checks")?;
-        given.extend(fields.object("check")?.filter(|check| !check.is_empty()));
+        let mut given = fields.take_object_list("checks")?;
+        given.extend(fields.take_object("check")?.filter(|check| !check.is_empty()));
         let is_one = given.len() == 1;
-        let check = |(place, check): (usize, Fields)| {
+        let check = |(place, check): (usize, JsonFields)| {
             let number = if is_one { String::new() } else { format!(":{}", place + 1) };
-            Check::read(check, &format!("service:{}{number}", service.id), &service.name)
+            Check::from_fields(check, &format!("service:{}{number}", service.id), &service.name)
         };
         let checks = given.into_iter().enumerate().map(check).collect::<Result<Vec<_>, _>>()?;
         let mut instance = Self { service, checks: Vec::new(), unfit: None };
-        checks.into_iter().for_each(|check| instance.put(check));
+        checks.into_iter().for_each(|check| instance.upsert_check(check));
         Ok(instance)
     }
 
     /// Takes the place of the `former` instance with the same ID: keeps the reason of its maintenance, the results of checks
     /// with the same IDs, and all other checks unless they are `replaced`.
-    pub fn go_on_from(&mut self, former: &Self, replaced: bool) {
+    pub fn inherit_state_from(&mut self, former: &Self, replaced: bool) {
         self.service.reason.clone_from(&former.service.reason);
         for check in &mut self.checks {
-            check.go_on_from(former.checks.iter().find(|old| old.id == check.id));
+            check.inherit_result_from(former.checks.iter().find(|old| old.id == check.id));
         }
         let is_there = |old: &&Check| self.checks.iter().any(|new| new.id == old.id);
         let others: Vec<_> =
@@ -158,22 +162,22 @@ impl Instance {
     }
 
     /// Adds a check, in the place of one with the same ID.
-    fn put(&mut self, check: Check) {
+    fn upsert_check(&mut self, check: Check) {
         self.checks.retain(|old| old.id != check.id);
         self.checks.push(check);
     }
 
-    /// Adds the check in the body of `PUT /v1/agent/check/register`. [`service_of`] says for which instance it is.
+    /// Adds the check in the body of `PUT /v1/agent/check/register`. [`parse_check_service_id`] says for which instance it is.
     ///
     /// # Errors
     /// It can't be registered so.
-    pub fn add_check(&mut self, body: &[u8]) -> Result<(), Refusal> {
-        let mut check = Check::read(Fields::of_body(body)?, "", &self.service.name)?;
+    pub fn add_check(&mut self, body: &[u8]) -> Result<(), RequestError> {
+        let mut check = Check::from_fields(JsonFields::from_body(body)?, "", &self.service.name)?;
         if check.id.is_empty() {
             check.id.clone_from(&check.name);
         }
-        check.go_on_from(self.checks.iter().find(|old| old.id == check.id));
-        self.put(check);
+        check.inherit_result_from(self.checks.iter().find(|old| old.id == check.id));
+        self.upsert_check(check);
         Ok(())
     }
 
@@ -201,10 +205,16 @@ impl Instance {
     }
 
     /// Takes the result of a check, which came at `now`: in milliseconds of the clock on the wall. Returns whether its status is
-    /// another one, or `None` if there is no such check.
-    pub fn hear(&mut self, check: &str, status: Status, output: &str, now: u64) -> Option<bool> {
+    /// another one, or `AlwaysEmptyList` if there is no such check.
+    pub fn record_check_result(
+        &mut self,
+        check: &str,
+        status: Status,
+        output: &str,
+        now: u64,
+    ) -> Option<bool> {
         let check = self.checks.iter_mut().find(|one| one.id == check)?;
-        Some(check.hear(status, output, now))
+        Some(check.record_result(status, output, now))
     }
 
     /// Starts the TTL of each check that was just registered, at `now`.
@@ -223,25 +233,25 @@ impl Instance {
 
     /// Brings saved checks up to date after a restart of the agent at `now`. A TTL keeps what remains of it. Other checks are
     /// critical until they have run again.
-    pub fn resume(&mut self, now: u64) {
+    pub fn resume_after_restart(&mut self, now: u64) {
         for check in &mut self.checks {
-            check.resume(now);
+            check.resume_after_restart(now);
         }
     }
 
     /// Sets why it is taken out of service. Tidings' own field says whether it is.
-    pub fn set_reason(&mut self, reason: &str) {
+    pub fn set_maintenance_reason(&mut self, reason: &str) {
         reason.clone_into(&mut self.service.reason);
     }
 
     /// The names under which Tidings has it: of its service, and its ID.
     #[must_use]
     pub fn labels(&self) -> (Label, Label) {
-        (names::service(&self.service.name), names::id(&self.service.id))
+        (names::service_label(&self.service.name), names::instance_label(&self.service.id))
     }
 
     /// Its registration at Tidings. The caller has looked up the [host](Self::host), and says why if it has no address.
-    pub fn registration(&mut self, address: Result<Option<IpAddr>, String>) -> Registration {
+    pub fn build_registration(&mut self, address: Result<Option<IpAddr>, String>) -> Registration {
         // Tidings has no instance without a port. Nobody is sent to this one.
         let mut registration = Registration::new(if self.service.port == 0 { 1 } else { self.service.port });
         self.unfit = (self.service.port == 0).then(|| "it has no port".to_owned());
@@ -249,7 +259,7 @@ impl Instance {
             Ok(address) => registration.address = address,
             Err(why) => self.unfit = Some(why),
         }
-        registration.tags = names::tags(&self.service.tags);
+        registration.tags = names::to_tidings_tags(&self.service.tags);
         registration.weight = self.service.weights.passing.max(1);
         let zone = self.service.meta.get("zone");
         registration.zone =
@@ -271,7 +281,7 @@ impl Instance {
 
     /// The field `consul` of its registration.
     #[must_use]
-    pub fn told(&self) -> Value {
+    pub fn consul_field_json(&self) -> Value {
         let mut told = serde_json::to_value(&self.service).unwrap_or_default();
         if !self.checks.is_empty() {
             told["Checks"] =
@@ -285,17 +295,19 @@ impl Instance {
 ///
 /// # Errors
 /// It names none, or is not understood.
-pub fn service_of(body: &[u8]) -> Result<String, Refusal> {
-    let id = Fields::of_body(body)?.text("serviceid")?;
+pub fn parse_check_service_id(body: &[u8]) -> Result<String, RequestError> {
+    let id = JsonFields::from_body(body)?.take_string("serviceid")?;
     if id.is_empty() {
-        return Err(Refusal::bad("Invalid check: give ServiceID: this agent only checks services"));
+        return Err(RequestError::bad_request(
+            "Invalid check: give ServiceID: this agent only checks services",
+        ));
     }
     Ok(id)
 }
 
 /// The notes of an instance in maintenance.
-pub(crate) fn reason(service: &Service) -> &str {
-    if service.reason.is_empty() { NO_REASON } else { &service.reason }
+pub(crate) fn maintenance_reason(service: &ConsulService) -> &str {
+    if service.reason.is_empty() { DEFAULT_MAINTENANCE_REASON } else { &service.reason }
 }
 
 #[cfg(test)]
@@ -312,21 +324,21 @@ mod tests {
         ]
     }"#;
 
-    fn read(body: &str) -> Instance {
-        Instance::read(body.as_bytes()).expect("an instance")
+    fn from_register_body(body: &str) -> Instance {
+        Instance::from_register_body(body.as_bytes()).expect("an instance")
     }
 
     fn status(instance: &mut Instance, check: &str, status: Status) -> (Health, Option<String>) {
-        instance.hear(check, status, "\n it is late \n", 7).expect("a check");
+        instance.record_check_result(check, status, "\n it is late \n", 7).expect("a check");
         instance.health()
     }
 
     #[test]
     fn a_registration_becomes_one_of_tidings() {
-        let mut one = read(KRATOS);
+        let mut one = from_register_body(KRATOS);
         let (service, id) = one.labels();
         assert!("user-rpc" == service && id.starts_with("user-rpc-1-"), "{id}");
-        let registration = one.registration(Ok(Some([10, 0, 0, 7].into())));
+        let registration = one.build_registration(Ok(Some([10, 0, 0, 7].into())));
         assert_eq!(
             (registration.port, registration.weight, registration.zone.as_deref()),
             (9000, 3, Some("a"))
@@ -345,21 +357,22 @@ mod tests {
 
     #[test]
     fn one_critical_check_is_enough_to_fail_and_a_warning_is_not() {
-        let mut one = read(KRATOS);
+        let mut one = from_register_body(KRATOS);
         assert_eq!(one.health(), (Health::Failing, Some("Service 'user.rpc' check is critical".to_owned())));
         assert_eq!(status(&mut one, "service:user.rpc-1:1", Status::Warning), (Health::Passing, None));
         assert_eq!(status(&mut one, "service:user.rpc-1", Status::Critical).1.as_deref(), Some("it is late"));
-        assert_eq!(one.hear("other", Status::Passing, "", 7), None);
+        assert_eq!(one.record_check_result("other", Status::Passing, "", 7), None);
     }
 
     #[test]
     fn what_tidings_clients_can_not_use_fails_there() {
-        let mut one =
-            read(r#"{"name": "ssh", "check": {}, "connect": {"native": false, "sidecar_service": null}}"#);
-        assert_eq!(one.registration(Ok(None)).port, 1);
+        let mut one = from_register_body(
+            r#"{"name": "ssh", "check": {}, "connect": {"native": false, "sidecar_service": null}}"#,
+        );
+        assert_eq!(one.build_registration(Ok(None)).port, 1);
         assert_eq!(one.health(), (Health::Failing, Some("it has no port".to_owned())));
         assert_eq!(
-            one.told(),
+            one.consul_field_json(),
             json!({"ID": "ssh", "Service": "ssh"}),
             "Consul's clients see no check, and no port"
         );
@@ -367,18 +380,18 @@ mod tests {
 
     #[test]
     fn another_registration_keeps_what_it_does_not_say() {
-        let mut former = read(KRATOS);
-        former.hear("service:user.rpc-1:1", Status::Passing, "fine", 7);
-        former.set_reason("upgrade");
-        let mut next = read(
+        let mut former = from_register_body(KRATOS);
+        former.record_check_result("service:user.rpc-1:1", Status::Passing, "fine", 7);
+        former.set_maintenance_reason("upgrade");
+        let mut next = from_register_body(
             r#"{"Name": "user.rpc", "ID": "user.rpc-1", "Check": {"CheckID": "service:user.rpc-1:1", "TTL": "5s"}}"#,
         );
         let mut replacing = next.clone();
-        next.go_on_from(&former, false);
-        replacing.go_on_from(&former, true);
+        next.inherit_state_from(&former, false);
+        replacing.inherit_state_from(&former, true);
         assert_eq!((next.checks().len(), replacing.checks().len()), (2, 1));
         assert_eq!((next.checks()[0].status, next.service.reason.as_str()), (Status::Passing, "upgrade"));
-        next.registration(Ok(None)).check().expect("a registration");
+        next.build_registration(Ok(None)).check().expect("a registration");
         let text = serde_json::to_string(&next).expect("text and numbers are JSON");
         assert_eq!(serde_json::from_str::<Instance>(&text).ok(), Some(next), "it is saved as it is");
     }
@@ -388,11 +401,11 @@ mod tests {
         for (given, actual) in [("passing", Status::Critical), ("critical", Status::Passing)] {
             let check = json!({"CheckID": "c", "TCP": "127.0.0.1:9", "Interval": "30s", "Status": given});
             let body = json!({"Name": "pay", "Check": check}).to_string();
-            let mut former = read(&body);
+            let mut former = from_register_body(&body);
             assert_eq!(former.checks()[0].status.as_str(), given);
-            former.hear("c", actual, "the result", 7);
-            let mut again = read(&body);
-            again.go_on_from(&former, true);
+            former.record_check_result("c", actual, "the result", 7);
+            let mut again = from_register_body(&body);
+            again.inherit_state_from(&former, true);
             assert_eq!(again, former);
             again.add_check(check.to_string().as_bytes()).expect("a check");
             assert_eq!(again.checks()[0].status, actual);
@@ -401,12 +414,12 @@ mod tests {
 
     #[test]
     fn a_restart_keeps_what_remains_of_a_ttl_and_repeats_other_checks() {
-        let mut saved = read(KRATOS);
+        let mut saved = from_register_body(KRATOS);
         saved.start_ttls(100_000);
-        saved.hear("service:user.rpc-1:1", Status::Passing, "connected", 100_000);
+        saved.record_check_result("service:user.rpc-1:1", Status::Passing, "connected", 100_000);
         let resumed = |now| {
             let mut instance = saved.clone();
-            instance.resume(now);
+            instance.resume_after_restart(now);
             instance.checks
         };
         let soon = resumed(115_000);
@@ -432,7 +445,7 @@ mod tests {
             (r#"{"Name": "a", "Kind": "connect-proxy"}"#, "Permission denied"),
             (r#"{"Name": "a", "Connect": {"SidecarService": {}}}"#, "Permission denied"),
         ] {
-            let refusal = Instance::read(body.as_bytes()).expect_err(body);
+            let refusal = Instance::from_register_body(body.as_bytes()).expect_err(body);
             assert!(refusal.text.contains(text), "{body}: {refusal}");
         }
     }

@@ -49,60 +49,82 @@
 //! ```
 
 #[macro_use]
-mod flaw;
+mod planted;
+mod compat;
 mod gossiper;
 mod programs;
 mod protocol;
 #[cfg(feature = "serde")]
-mod serialized;
+mod serde_impls;
 mod state;
 mod types;
 pub mod wire;
 
+pub use gossiper::removal::{RemoveError, RemovedNode};
+pub use gossiper::simulation::BookkeepingStats;
+pub use gossiper::{Gossiper, Identity};
 #[cfg(feature = "planted")]
 #[doc(hidden)]
-pub use flaw::{Flaw, plant};
-pub use gossiper::removal::{RemoveError, Removed};
-pub use gossiper::simulation::Load;
-pub use gossiper::{Gossiper, Identity};
-pub use programs::query::{Arrival, Query, Reply, View, Way};
-pub use programs::request::{Outcome, Question, Request, RequestError, RequestId, Unanswered};
-pub use programs::topic::{
-    Delivery, Gap, Publication, PublishError, Published, Topic, TopicError, TopicReader,
+pub use planted::{PlantedFault, plant};
+pub use programs::query::{ArrivalPath, NodeView, Query, QueryReply, TraceArrival};
+pub use programs::request::{
+    IncomingRequest, Request, RequestError, RequestId, RequestOutcome, UnansweredReason,
 };
-pub use protocol::failure::silence::Silence;
-pub use protocol::peers::choice::RoundTargets;
-pub use protocol::peers::name_check::Conflict;
+pub use programs::topic::{
+    Delivery, Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, TopicReader,
+};
+pub use protocol::failure::unresponsive::UnresponsiveNodes;
+pub use protocol::peers::name_check::NameConflict;
+pub use protocol::peers::selection::RoundTargets;
 pub use protocol::transfer::rejections::{RejectedOwner, RejectionCause};
-pub use state::cluster::warm_start::{Acquaintances, Interner};
-pub use state::event::{Cause, Event, EventKind};
-pub use state::owner::{Persist, PersistMark, Save, SaveWhat, Saved, SavedChanges};
-pub use state::replica::{Applied, Replica};
-pub use types::config::rumors::{RumorSpread, RumorSpreadError, Stop};
-pub use types::config::{Config, ConfigError, Mode, Reach, SeedRule, UnknownMode};
+pub use state::cluster::warm_start::{Interner, PreloadedMembers};
+pub use state::event::{Event, EventKind, UnreachableCause};
+pub use state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest, SavedChanges, SavedState};
+pub use state::replica::{ApplyOutcome, Replica};
+pub use types::config::rumors::{RumorSpread, RumorSpreadError, RumorStopRule};
+pub use types::config::{AddressFamily, Config, ConfigError, Mode, ParseModeError, SeedRule};
 pub use types::death_certificate::DeathCertificate;
-pub use types::delta::{Delta, Introduction, Span};
-pub use types::digest_entry::{Cell, DigestEntry, HeartbeatEntry};
+pub use types::delta::{Delta, DeltaSpan, Introduction};
+pub use types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
 pub use types::entry::{Entry, Key, KeyError, Lifetime, Value, WriteError};
-pub use types::limits::Limits;
 pub use types::name::{NameError, NodeId, NodeName};
-pub use types::policy::Policy;
+pub use types::request_policy::RequestPolicy;
 pub use types::rng::Rng;
-pub use types::snapshot::{Forgotten, Member, MemberState, NodeState, Shown, Snapshot, Suspected};
+pub use types::snapshot::{
+    ForgottenNode, Member, MemberState, NodeState, PhiBreakdown, Snapshot, VersionedValue,
+};
+pub use types::state_size::StateSize;
 pub use types::summary::Summary;
 pub use types::time::{Moment, Time, WallClock};
-pub use types::version::{Generation, Heartbeat, HeartbeatState, NOTHING, Revision, Version};
-pub use wire::Seal;
+pub use types::version::{ABSENT_REVISION, Generation, Heartbeat, HeartbeatState, Revision, Version};
+pub use wire::MessageCodec;
 pub use wire::message::{
-    Ack, Age, Body, Cookie, Evidence, Fetch, FetchPieces, Marks, Message, Namesake, Newcomer, News, Padding,
-    Piece, ProcessId, Push, QueryId, Receipt, Refusal, ReplyPart, Rumor, Seen, Sender, Share, ShortHeartbeat,
-    ShortHeartbeats, Syn, Window,
+    Ack, Body, CheckResponse, CompactDuration, Cookie, DeltaBatch, DigestFingerprints, DigestWindow,
+    Evidence, Fetch, FetchPieces, GenerationRefusal, JoinStatus, Message, NameHolder, Padding, Piece,
+    ProcessId, Push, QueryId, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, Syn,
+    WriteQuota,
 };
-pub use wire::transport::{Peer, Rejected, StreamEnd, StreamId, Transmit};
+pub use wire::transport::{MessageSource, RejectedMessageError, StreamEnd, StreamId, Transmit};
 
 // Aliases of these types, which programs use.
 pub use {
     DeathCertificate as Certificate, DigestEntry as Line, HeartbeatEntry as HeadLine, HeartbeatState as Head,
     MemberState as Standing, ProcessId as Instance, Revision as Stamp, RumorSpread as Mongering,
     RumorSpreadError as MongeringError, ShortHeartbeat as Beat, ShortHeartbeats as Beats,
+};
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    ABSENT_REVISION as NOTHING, AddressFamily as Reach, ApplyOutcome as Applied, ArrivalPath as Way,
+    BookkeepingStats as Load, CheckResponse as Seen, CompactDuration as Age, DeltaBatch as News,
+    DeltaSpan as Span, DigestFingerprints as Marks, DigestWindow as Window, ForgottenNode as Forgotten,
+    GenerationRefusal as Refusal, IncomingRequest as Question, MessageCodec as Seal, MessageSource as Peer,
+    NameConflict as Conflict, NameHolder as Namesake, NodeView as View, ParseModeError as UnknownMode,
+    PersistRequest as Persist, PhiBreakdown as Suspected, PreloadedMembers as Acquaintances,
+    PublisherSummary as Published, QueryReply as Reply, RejectedMessageError as Rejected,
+    RemovedNode as Removed, ReplyReceipt as Receipt, RequestOutcome as Outcome, RequestPolicy as Policy,
+    RumorStopRule as Stop, SavePayload as SaveWhat, SaveRequest as Save, SavedState as Saved,
+    SketchCell as Cell, StateSize as Limits, TraceArrival as Arrival, UnansweredReason as Unanswered,
+    UnreachableCause as Cause, UnresponsiveNodes as Silence, VersionedValue as Shown, WriteQuota as Share,
 };

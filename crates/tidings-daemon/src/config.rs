@@ -8,22 +8,22 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tidings::{Encryption, Mode, NodeName, RumorSpread};
-use tidings_api::address::Served;
-use tidings_api::failure::{Exit, Failure};
+use tidings_api::address::ApiAddress;
+use tidings_api::error::{CliError, ExitKind};
 use tidings_core::Config;
 
-use crate::config::token_scope::TokenFor;
+use crate::config::token_scope::TokenScope;
 use crate::log::LogFormat;
-use crate::services::Own;
+use crate::services::LocalInstance;
 
-pub use layers::{Flags, Origin, Settings};
-pub(crate) use places::Place;
+pub(crate) use advertise::AdvertiseAddress;
+pub use layers::{AgentFlags, ResolvedConfig, SettingOrigin};
 
+mod advertise;
 #[cfg(feature = "cassandra")]
 pub mod cassandra;
-mod clean;
 pub mod layers;
-mod places;
+mod normalise;
 pub mod settings;
 pub(crate) mod token_scope;
 mod units;
@@ -34,65 +34,65 @@ pub struct AgentConfig {
     pub name: Option<String>,
     /// `None` stands for the address from which this machine reaches the first seed that is on another one.
     pub listen: Option<SocketAddr>,
-    pub advertise: Option<Place>,
+    pub advertise: Option<AdvertiseAddress>,
     pub seeds: Vec<String>,
     pub neighbours: Vec<String>,
-    pub api: Served,
+    pub api: ApiAddress,
     /// The names under which the API is served, beside IP addresses and localhost.
     pub api_hosts: Vec<String>,
     /// The file with the tokens of the API. `None` if no request needs one.
     pub api_token_file: Option<PathBuf>,
-    pub api_token_for: TokenFor,
+    pub api_token_scope: TokenScope,
     /// The certificate of the API, and its private key. `None` if the agent speaks plain HTTP.
     pub api_cert: Option<PathBuf>,
     pub api_key: Option<PathBuf>,
     /// Whether the API has a page for people.
-    pub ui: bool,
+    pub is_ui_enabled: bool,
     pub cluster: String,
     /// The file with the keys that encrypt what goes between nodes, and whether to use them.
     pub key_file: Option<PathBuf>,
     pub encryption: Encryption,
     pub data_dir: Option<PathBuf>,
     /// Where DNS is served. `None` if it is not.
-    pub dns: Option<SocketAddr>,
+    pub dns_address: Option<SocketAddr>,
     pub zone: Option<String>,
     /// How many keys the node owns, in proportion to the weights of the others.
     pub weight: u16,
     /// The instances of services that the file names.
-    pub services: Vec<Own>,
+    pub services: Vec<LocalInstance>,
     /// The Cassandra cluster to observe. Without seeds, there is none.
     #[cfg(feature = "cassandra")]
-    pub cassandra: cassandra::Cluster,
+    pub cassandra: cassandra::CassandraConfig,
     /// Where Consul's API is served, and which datacentre it tells. `None` if it is not served.
     #[cfg(feature = "consul")]
-    pub consul: Option<SocketAddr>,
+    pub consul_address: Option<SocketAddr>,
     #[cfg(feature = "consul")]
     pub consul_datacenter: String,
     pub renamed_from: Option<String>,
     /// How long the agent waits at its start while another process has the name.
-    pub wait_for_name: Duration,
-    pub interval: Duration,
-    pub mode: Mode,
+    pub name_conflict_timeout: Duration,
+    pub gossip_interval: Duration,
+    pub gossip_mode: Mode,
     pub fanout: usize,
-    pub rumors: RumorSpread,
-    pub hold: Duration,
-    pub rumor_datagrams: u32,
-    pub rumor_bytes: u32,
+    pub rumor_spread: RumorSpread,
+    pub write_batch_delay: Duration,
+    pub rumor_datagrams_per_second: u32,
+    pub rumor_bytes_per_second: u32,
     /// How long messages are kept, and how many keys and bytes they may take.
-    pub retention: Duration,
-    pub topic_keys: usize,
-    pub topic_bytes: usize,
+    pub topic_retention: Duration,
+    pub max_topic_keys: usize,
+    pub max_topic_bytes: usize,
     /// How many datagrams and bytes rumors about messages may take in a second.
-    pub topic_datagrams: u32,
-    pub topic_rate: u32,
+    pub topic_datagrams_per_second: u32,
+    pub topic_bytes_per_second: u32,
     pub flow_control: bool,
     pub patience: u32,
-    pub datagram: usize,
+    pub max_datagram_bytes: usize,
     pub max_keys: usize,
     pub max_bytes: usize,
-    pub grace: Duration,
+    pub tombstone_grace: Duration,
     pub forget_after: Duration,
-    pub allow_requests: Vec<String>,
+    pub remote_write_patterns: Vec<String>,
     /// After how long a node says that it is ready, although no seed has answered. `None` stands for never.
     pub ready_alone_after: Option<Duration>,
     /// What is logged: a level, or a filter.
@@ -112,49 +112,49 @@ impl Default for AgentConfig {
             seeds: Vec::new(),
             neighbours: Vec::new(),
             // The API asks for no token unless the user says so. So other machines reach it only if the user says that, too.
-            api: Served { address: Some((Ipv4Addr::LOCALHOST, 8435).into()), socket: None },
+            api: ApiAddress { address: Some((Ipv4Addr::LOCALHOST, 8435).into()), unix_socket: None },
             api_hosts: Vec::new(),
             api_token_file: None,
-            api_token_for: TokenFor::default(),
+            api_token_scope: TokenScope::default(),
             api_cert: None,
             api_key: None,
-            ui: true,
+            is_ui_enabled: true,
             cluster: library.cluster,
             key_file: None,
             encryption: Encryption::On,
             data_dir: None,
-            dns: None,
+            dns_address: None,
             zone: None,
             weight: 1,
             services: Vec::new(),
             #[cfg(feature = "cassandra")]
-            cassandra: cassandra::Cluster::default(),
+            cassandra: cassandra::CassandraConfig::default(),
             #[cfg(feature = "consul")]
-            consul: None,
+            consul_address: None,
             #[cfg(feature = "consul")]
             consul_datacenter: "dc1".to_owned(),
             renamed_from: None,
-            wait_for_name: Duration::ZERO,
-            interval: library.interval,
-            mode: library.mode,
+            name_conflict_timeout: Duration::ZERO,
+            gossip_interval: library.interval,
+            gossip_mode: library.mode,
             fanout: library.fanout,
-            rumors: library.mongering,
-            hold: library.hold,
-            rumor_datagrams: library.rumor_datagrams,
-            rumor_bytes: library.rumor_bytes,
-            retention: library.retention,
-            topic_keys: library.topic_keys,
-            topic_bytes: library.topic_bytes,
-            topic_datagrams: library.topic_datagrams,
-            topic_rate: library.topic_rate,
+            rumor_spread: library.mongering,
+            write_batch_delay: library.hold,
+            rumor_datagrams_per_second: library.rumor_datagrams,
+            rumor_bytes_per_second: library.rumor_bytes,
+            topic_retention: library.retention,
+            max_topic_keys: library.topic_keys,
+            max_topic_bytes: library.topic_bytes,
+            topic_datagrams_per_second: library.topic_datagrams,
+            topic_bytes_per_second: library.topic_rate,
             flow_control: library.flow_control,
             patience: library.patience,
-            datagram: library.datagram,
+            max_datagram_bytes: library.datagram,
             max_keys: library.max_keys,
             max_bytes: library.max_bytes,
-            grace: library.grace,
+            tombstone_grace: library.grace,
             forget_after: library.forget_after,
-            allow_requests: Vec::new(),
+            remote_write_patterns: Vec::new(),
             ready_alone_after: Some(Duration::from_secs(30)),
             log_level: "info".to_owned(),
             log_format: LogFormat::default(),
@@ -166,21 +166,21 @@ impl AgentConfig {
     /// Returns whether the agent serves Consul's API.
     pub(crate) fn serves_consul(&self) -> bool {
         #[cfg(feature = "consul")]
-        return self.consul.is_some();
+        return self.consul_address.is_some();
         #[cfg(not(feature = "consul"))]
         false
     }
 
     /// The keys of the settings that differ from those of `other`.
-    pub(crate) fn differs_in(&self, other: &Self) -> Vec<&'static str> {
-        let differ = |setting: &&settings::Setting| (setting.show)(self) != (setting.show)(other);
+    pub(crate) fn changed_settings(&self, other: &Self) -> Vec<&'static str> {
+        let differ = |setting: &&settings::SettingSpec| (setting.to_json)(self) != (setting.to_json)(other);
         settings::SETTINGS.iter().filter(differ).map(|setting| setting.key).collect()
     }
 
     /// Checks what no setting can check alone. Returns the name of the node.
-    pub fn check(&self) -> Result<String, Failure> {
-        let refuse = |fact: String, fix: &str| Failure::new(Exit::Usage, fact, fix);
-        let Some(name) = self.name.clone().or_else(name_of_host) else {
+    pub fn validate(&self) -> Result<String, CliError> {
+        let refuse = |fact: String, fix: &str| CliError::new(ExitKind::Usage, fact, fix);
+        let Some(name) = self.name.clone().or_else(node_name_from_hostname) else {
             let fix = "give it by --name, by TIDINGS_NAME, or as `name` in the file of --config";
             let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
             return Err(refuse(
@@ -189,8 +189,8 @@ impl AgentConfig {
             ));
         };
         let told = match &self.advertise {
-            Some(Place::At(address)) => Some(*address),
-            Some(Place::Named { .. }) => None,
+            Some(AdvertiseAddress::Literal(address)) => Some(*address),
+            Some(AdvertiseAddress::InterfaceOrHost { .. }) => None,
             None => self.listen,
         };
         if let Some(address) =
@@ -201,7 +201,7 @@ impl AgentConfig {
         }
         if !self.seeds.is_empty() && !self.neighbours.is_empty() {
             let both = tidings::Error::SeedsAndNeighbours;
-            return Err(refuse(both.to_string(), &both.fix().unwrap_or_default()));
+            return Err(refuse(both.to_string(), &both.suggested_fix().unwrap_or_default()));
         }
         match (&self.api_cert, &self.api_key) {
             (Some(_), None) => {
@@ -218,7 +218,7 @@ impl AgentConfig {
             }
             _ => {}
         }
-        if self.api_token_for == TokenFor::All && self.api_token_file.is_none() {
+        if self.api_token_scope == TokenScope::All && self.api_token_file.is_none() {
             let fix = "name a file with a token by api_token_file, or leave api_token_for out";
             return Err(refuse("api_token_for is all, and there is no api_token_file".to_owned(), fix));
         }
@@ -227,7 +227,7 @@ impl AgentConfig {
 }
 
 /// The name of this host, if a node can have it. `localhost` is the name of all hosts, so no node has it.
-pub(crate) fn name_of_host() -> Option<String> {
+pub(crate) fn node_name_from_hostname() -> Option<String> {
     let host = rustix::system::uname().nodename().to_str().ok()?.to_owned();
     let is_of_all = host == "localhost" || host.starts_with("localhost.");
     NodeName::new(&host).ok().filter(|_| !is_of_all).map(|name| name.to_string())

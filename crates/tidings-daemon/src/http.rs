@@ -4,75 +4,75 @@ use std::sync::Arc;
 
 use axum::{Router, middleware};
 
-use crate::http::fallback::{no_such_method, no_such_route, only_https};
-use crate::http::state::Desk;
+use crate::http::fallback::{method_not_allowed, reject_plain_http, route_not_found};
+use crate::http::state::AppState;
 
-pub(crate) use entrance::Entrance;
-pub use listeners::{Listeners, Refused};
-pub(crate) use room::{Place, Room};
-pub use server::Connections;
+pub(crate) use connection_limit::{ConnectionLimiter, ConnectionPermit};
+pub use listeners::{BindError, Listeners};
+pub use server::ConnectionTracker;
+pub(crate) use startup_gate::StartupGate;
 
 pub mod access;
 mod admission;
-#[cfg(feature = "consul")]
-pub(crate) mod beside;
-mod budget;
-mod condition;
+mod connection_limit;
 mod deadline;
-mod discovery;
+mod diagnostics;
 mod drain;
-mod entrance;
-mod entry;
 pub mod event_log;
 pub(crate) mod events;
 pub mod exchanges;
+mod extract;
 mod fallback;
+pub mod gossip_timing;
 mod guard;
-mod insight;
-pub(crate) mod joining;
+pub(crate) mod join_progress;
 mod keyring;
+mod kv_read;
+mod kv_write;
 mod listeners;
 mod members;
+mod memory_budget;
 mod metrics;
-mod missing;
 mod node;
+mod not_found;
 mod openapi;
-pub mod pace;
 mod paths;
+mod preconditions;
 pub mod problem;
-mod room;
+mod prometheus_sd;
 mod route;
 mod routes;
+#[cfg(feature = "consul")]
+pub(crate) mod secondary_listener;
 mod server;
 mod services;
+mod startup_gate;
 pub mod state;
-mod target;
 mod timeline;
 mod topics;
 pub(crate) mod trace;
 mod ui;
-mod unanswered;
+mod unanswered_exchanges;
 mod views_cache;
-mod write;
 
 /// Serves `routes` until `stop`, then finishes the answers that are under way, also on the `connections` that were open before.
 pub async fn serve(
     routes: Router,
     listeners: Listeners,
-    connections: Connections,
-    desk: Arc<Desk>,
+    connections: ConnectionTracker,
+    desk: Arc<AppState>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
-    let routes = (routes, Router::new().fallback(only_https));
-    server::serve(listeners, connections, routes, move || desk.access().tls(), stop).await;
+    let routes = (routes, Router::new().fallback(reject_plain_http));
+    server::serve(listeners, connections, routes, move || desk.access().tls_config(), stop).await;
 }
 
 /// The interface of an agent, and `more` routes. They need the same rights.
-pub fn router(more: Router<Arc<Desk>>, desk: Arc<Desk>) -> Router {
-    routes::router(desk.has_page)
+pub fn router(more: Router<Arc<AppState>>, desk: Arc<AppState>) -> Router {
+    routes::router(desk.is_ui_enabled)
         .merge(more)
-        .fallback(no_such_route)
-        .method_not_allowed_fallback(no_such_method)
-        .layer(middleware::from_fn_with_state(Arc::clone(&desk), guard::check))
+        .fallback(route_not_found)
+        .method_not_allowed_fallback(method_not_allowed)
+        .layer(middleware::from_fn_with_state(Arc::clone(&desk), guard::authorize_request))
         .with_state(desk)
 }

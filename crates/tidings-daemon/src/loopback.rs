@@ -7,45 +7,45 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use tidings::net::{address_argument, source_address};
 use tidings_api::body::LoopbackNotice;
-use tidings_api::text::some;
+use tidings_api::text::format_truncated_list;
 
-use crate::config::{Origin, Place, Settings};
+use crate::config::{AdvertiseAddress, ResolvedConfig, SettingOrigin};
 
 /// How many further addresses of this machine a notice lists.
-const MAX_ALTERNATIVES: usize = 3;
+const MAX_LISTED_ADDRESSES: usize = 3;
 
 /// The settings that decide whether an agent gossips on loopback.
 #[derive(Debug, Clone)]
-pub struct GossipSettings {
+pub struct GossipAddressSettings {
     listen: Option<SocketAddr>,
-    advertise: Option<Place>,
+    advertise: Option<AdvertiseAddress>,
     has_seeds: bool,
-    listen_origin: Option<Origin>,
-    advertise_origin: Option<Origin>,
+    listen_origin: Option<SettingOrigin>,
+    advertise_origin: Option<SettingOrigin>,
     /// The path of the configuration file.
-    file: Option<String>,
+    config_file: Option<String>,
 }
 
-impl GossipSettings {
-    pub fn new(settings: &Settings) -> Self {
+impl GossipAddressSettings {
+    pub fn new(settings: &ResolvedConfig) -> Self {
         let config = &settings.config;
         Self {
             listen: config.listen,
             advertise: config.advertise.clone(),
             has_seeds: !config.seeds.is_empty() || !config.neighbours.is_empty(),
-            listen_origin: settings.origin_of("listen").cloned(),
-            advertise_origin: settings.origin_of("advertise").cloned(),
-            file: settings.file.as_ref().map(|path| path.display().to_string()),
+            listen_origin: settings.setting_origin("listen").cloned(),
+            advertise_origin: settings.setting_origin("advertise").cloned(),
+            config_file: settings.config_file.as_ref().map(|path| path.display().to_string()),
         }
     }
 
     /// Returns the notice for a running agent that advertises `gossip`, or `None` if it is not confined to loopback.
-    pub fn notice(&self, gossip: SocketAddr) -> Option<LoopbackNotice> {
+    pub fn loopback_notice(&self, gossip: SocketAddr) -> Option<LoopbackNotice> {
         self.build_notice(gossip, "restart", external_addresses)
     }
 
-    /// Like [`notice`](Self::notice), for an agent that has not been started yet.
-    pub fn notice_before_start(&self, gossip: SocketAddr) -> Option<LoopbackNotice> {
+    /// Like [`loopback_notice`](Self::loopback_notice), for an agent that has not been started yet.
+    pub fn loopback_notice_before_start(&self, gossip: SocketAddr) -> Option<LoopbackNotice> {
         self.build_notice(gossip, "start the agent", external_addresses)
     }
 
@@ -73,7 +73,7 @@ impl GossipSettings {
         let first_key = *keys.first()?;
         // A host name in `advertise` may resolve to loopback by accident, as a Debian machine's own name does.
         let chosen = self.listen.is_some_and(is_loopback)
-            || matches!(self.advertise, Some(Place::At(address)) if is_loopback(address));
+            || matches!(self.advertise, Some(AdvertiseAddress::Literal(address)) if is_loopback(address));
         let found = find_addresses();
         let port = self.listen.map_or(0, |listen| listen.port());
         let suggestion = found.iter().flatten().next().map(|ip| SocketAddr::new(*ip, port));
@@ -87,8 +87,8 @@ impl GossipSettings {
                 let condition = if chosen { "if they should, " } else { "" };
                 format!(
                     "{condition}{verb} with {flags}{}{}",
-                    self.without_flags(&keys, address),
-                    alternatives(all)
+                    self.describe_fix_without_flags(&keys, address),
+                    describe_other_addresses(all)
                 )
             }
             (_, Some(_)) => format!(
@@ -106,19 +106,19 @@ impl GossipSettings {
         Some(LoopbackNotice { chosen, addresses: found.unwrap_or_default(), flags, message })
     }
 
-    fn origin(&self, key: &str) -> Option<&Origin> {
+    fn origin(&self, key: &str) -> Option<&SettingOrigin> {
         if key == "listen" { self.listen_origin.as_ref() } else { self.advertise_origin.as_ref() }
     }
 
     /// Words the same fix for an agent that is configured by variables or a file. Empty if only flags will do.
-    fn without_flags(&self, keys: &[&str], address: SocketAddr) -> String {
+    fn describe_fix_without_flags(&self, keys: &[&str], address: SocketAddr) -> String {
         let argument = address_argument(address);
-        let describe_edit = |key: &&str| match (self.origin(key), &self.file) {
-            (Some(Origin::Environment(variable)), _) => Some(format!("{variable}={argument}")),
-            (Some(Origin::File { .. }) | None, Some(file)) => {
+        let describe_edit = |key: &&str| match (self.origin(key), &self.config_file) {
+            (Some(SettingOrigin::Environment(variable)), _) => Some(format!("{variable}={argument}")),
+            (Some(SettingOrigin::File { .. }) | None, Some(file)) => {
                 Some(format!("{key} = \"{}\" in {file}", argument.trim_matches('\'')))
             }
-            (Some(Origin::Flag(_)), _) | (_, None) => None,
+            (Some(SettingOrigin::Flag(_)), _) | (_, None) => None,
         };
         let edits: Option<Vec<_>> = keys.iter().map(describe_edit).collect();
         edits.map_or_else(String::new, |edits| format!(", or with {}", edits.join(" and ")))
@@ -126,13 +126,13 @@ impl GossipSettings {
 }
 
 /// Lists the addresses after the suggested one, since only the user knows which network the other machines are on.
-fn alternatives(addresses: &[IpAddr]) -> String {
+fn describe_other_addresses(addresses: &[IpAddr]) -> String {
     let others: Vec<_> =
         addresses.iter().skip(1).map(|ip| address_argument(SocketAddr::new(*ip, 0))).collect();
     if others.is_empty() {
         return String::new();
     }
-    format!(" (this machine also has {})", some(&others, MAX_ALTERNATIVES))
+    format!(" (this machine also has {})", format_truncated_list(&others, MAX_LISTED_ADDRESSES))
 }
 
 fn is_loopback(address: SocketAddr) -> bool {
@@ -155,7 +155,7 @@ fn external_addresses() -> Option<Vec<IpAddr>> {
 }
 
 /// Logs the notice. It is a warning unless the user chose loopback.
-pub(crate) fn log(notice: &LoopbackNotice) {
+pub(crate) fn log_notice(notice: &LoopbackNotice) {
     if notice.chosen {
         tracing::info!("{}", notice.message);
     } else {
@@ -167,23 +167,27 @@ pub(crate) fn log(notice: &LoopbackNotice) {
 mod tests {
     use super::*;
 
-    const DEFAULTS: GossipSettings = GossipSettings {
+    const DEFAULTS: GossipAddressSettings = GossipAddressSettings {
         listen: None,
         advertise: None,
         has_seeds: false,
         listen_origin: None,
         advertise_origin: None,
-        file: None,
+        config_file: None,
     };
     const LOOPBACK: &str = "127.0.0.1:8434";
 
-    fn notice(settings: &GossipSettings, gossip: &str, addresses: &[&str]) -> Option<LoopbackNotice> {
+    fn loopback_notice(
+        settings: &GossipAddressSettings,
+        gossip: &str,
+        addresses: &[&str],
+    ) -> Option<LoopbackNotice> {
         let addresses = addresses.iter().map(|ip| ip.parse().unwrap()).collect();
         settings.build_notice(gossip.parse().unwrap(), "restart", || Some(addresses))
     }
 
-    fn fix(settings: &GossipSettings, addresses: &[&str]) -> String {
-        let message = notice(settings, LOOPBACK, addresses).unwrap().message;
+    fn fix(settings: &GossipAddressSettings, addresses: &[&str]) -> String {
+        let message = loopback_notice(settings, LOOPBACK, addresses).unwrap().message;
         message.split_once("cannot join: ").unwrap().1.to_owned()
     }
 
@@ -202,14 +206,14 @@ mod tests {
 
     #[test]
     fn the_fix_names_the_file_or_variable_and_keeps_the_port() {
-        let with_file = GossipSettings { file: Some("t.toml".to_owned()), ..DEFAULTS };
+        let with_file = GossipAddressSettings { config_file: Some("t.toml".to_owned()), ..DEFAULTS };
         assert_eq!(
             fix(&with_file, &["fd00::11"]),
             "restart with --listen '[fd00::11]', or with listen = \"[fd00::11]\" in t.toml"
         );
-        let with_variable = GossipSettings {
+        let with_variable = GossipAddressSettings {
             listen: "127.0.0.1:9000".parse().ok(),
-            listen_origin: Some(Origin::Environment("TIDINGS_LISTEN".to_owned())),
+            listen_origin: Some(SettingOrigin::Environment("TIDINGS_LISTEN".to_owned())),
             ..with_file
         };
         assert_eq!(
@@ -237,12 +241,16 @@ mod tests {
                 Some((false, "--listen 10.0.0.11 --advertise 10.0.0.11")),
             ),
         ] {
-            let named = || Place::Named { name: advertise.to_owned(), port: 0 };
-            let place =
-                (!advertise.is_empty()).then(|| advertise.parse().map_or_else(|_| named(), Place::At));
-            let settings =
-                GossipSettings { listen: listen.parse().ok(), advertise: place, has_seeds, ..DEFAULTS };
-            let found = notice(&settings, gossip, &["10.0.0.11"]);
+            let named = || AdvertiseAddress::InterfaceOrHost { name: advertise.to_owned(), port: 0 };
+            let place = (!advertise.is_empty())
+                .then(|| advertise.parse().map_or_else(|_| named(), AdvertiseAddress::Literal));
+            let settings = GossipAddressSettings {
+                listen: listen.parse().ok(),
+                advertise: place,
+                has_seeds,
+                ..DEFAULTS
+            };
+            let found = loopback_notice(&settings, gossip, &["10.0.0.11"]);
             let found = found.as_ref().map(|notice| (notice.chosen, notice.flags.as_deref().unwrap()));
             assert_eq!(found, expected, "{settings:?}");
         }

@@ -4,20 +4,20 @@ use std::process::{self, ExitCode};
 use std::thread;
 use std::time::Duration;
 
-use tidings_api::failure::{Exit, Failure};
+use tidings_api::error::{CliError, ExitKind};
 
 use crate::agent;
-use crate::config::Flags;
+use crate::config::AgentFlags;
 use crate::log;
 
 mod init;
 
 /// How long the process waits for somebody to read why it failed.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ERROR_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs an agent until it ends, and reports its failure.
-pub fn run(flags: &Flags) -> ExitCode {
-    if init::is_needed() {
+pub fn run(flags: &AgentFlags) -> ExitCode {
+    if init::is_pid_1() {
         match init::run() {
             Ok(code) => return code,
             // The agent can run all the same.
@@ -25,17 +25,19 @@ pub fn run(flags: &Flags) -> ExitCode {
         }
     }
     let ended = agent::run(flags);
-    let is_read = log::finish();
-    let Err(Failure::Told { exit, fact, fix }) = ended else { return ExitCode::SUCCESS };
+    let is_read = log::flush_before_exit();
+    let Err(CliError::Message { exit_kind: exit, message: fact, fix }) = ended else {
+        return ExitCode::SUCCESS;
+    };
     if !is_read {
         return ExitCode::from(exit as u8);
     }
-    end_after(PATIENCE, exit);
-    Failure::Told { exit, fact, fix }.report()
+    force_exit_after(ERROR_REPORT_TIMEOUT, exit);
+    CliError::Message { exit_kind: exit, message: fact, fix }.report()
 }
 
 /// Ends the process with the code of `exit` after this time, unless it has ended before.
-fn end_after(span: Duration, exit: Exit) {
+fn force_exit_after(span: Duration, exit: ExitKind) {
     let end = move || {
         thread::sleep(span);
         process::exit(exit as i32)

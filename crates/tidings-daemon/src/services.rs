@@ -3,29 +3,29 @@
 
 pub(crate) mod catalog;
 mod check;
-mod checks;
-mod counter;
+mod definition;
 mod detached;
-mod drained;
 mod draining;
+mod health_state;
 mod heartbeat;
 mod registry;
-mod saved;
+mod remote_checks;
+mod restart_detection;
+mod saved_files;
 mod saver;
 mod startup;
 mod store;
-mod troubles;
-mod wanted;
+mod warnings;
 
-pub use catalog::{Catalog, Choice, Unknown};
-pub(crate) use check::{Check, Checked};
+pub use catalog::{InstanceFilter, NotReadyError, ServiceCatalog};
 #[cfg(feature = "consul")]
-pub(crate) use check::{Fault, http, tcp, watch_for};
-pub(crate) use checks::Checks;
+pub(crate) use check::{CheckError, http, sleep_restarting_on_pause, tcp};
+pub(crate) use check::{CheckSchedule, HealthCheck};
+pub(crate) use definition::{LocalInstance, RegistrationSource, ServiceDefinition, parse_service_tables};
 #[cfg(feature = "consul")]
 pub(crate) use detached::DetachedTasks;
 #[cfg(feature = "consul")]
-pub(crate) use registry::Effect;
-pub use registry::{Known, Registry};
-pub use startup::AtStart;
-pub(crate) use wanted::{Own, Source, Wanted, listed};
+pub(crate) use registry::UpdateEffect;
+pub use registry::{LocalInstanceStatus, ServiceRegistry};
+pub(crate) use remote_checks::RemoteChecks;
+pub use startup::StartupInstances;

@@ -1,6 +1,6 @@
 //! Encryption for Tidings: seals datagrams and streams with the keys of a cluster, and drops what is sent again.
 //!
-//! It is pure: no clock, socket or file. [`Datagrams`] stands between a node and its UDP socket, and [`StreamCipher`]
+//! It is pure: no clock, socket or file. [`DatagramCipher`] stands between a node and its UDP socket, and [`StreamCipher`]
 //! between a node and one TCP stream.
 //!
 //! # Datagrams
@@ -18,20 +18,21 @@
 //!
 //! The cipher is AES-256-GCM-SIV. It stays safe if a nonce repeats. The nonce is half of the start, and the number.
 
+mod compat;
 mod datagrams;
+mod handshake_queues;
 mod keys;
-mod seen;
+mod replay_filter;
 mod streams;
-mod waiting;
 
-pub use datagrams::{Datagrams, MORE, Note};
+pub use datagrams::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher, KeyHint};
 pub use keys::{Fingerprint, Key, KeyError, Keyring, KeyringError};
 pub use streams::StreamCipher;
 use tidings_core::wire::WireError;
 
 /// Why a node does not take what came in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum DecryptError {
     /// It is not encrypted.
     #[error("it is not encrypted")]
     Plain,
@@ -55,7 +56,7 @@ pub enum Refused {
     Wire(#[from] WireError),
 }
 
-impl Refused {
+impl DecryptError {
     /// The reason under which it is counted as dropped.
     #[must_use]
     pub fn reason(self) -> &'static str {
@@ -73,3 +74,9 @@ impl Refused {
 
 /// The first byte of all that is encrypted. A plain datagram begins with `T`, and a plain stream with zero.
 pub const MAGIC: u8 = b'E';
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    DATAGRAM_OVERHEAD_BYTES as MORE, DatagramCipher as Datagrams, DecryptError as Refused, KeyHint as Note,
+};

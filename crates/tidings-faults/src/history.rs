@@ -9,13 +9,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 /// Seconds since the start of the run.
-pub(crate) type Time = f64;
+pub(crate) type ElapsedSecs = f64;
 
 /// A closed interval of time.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Span {
-    pub(crate) start: Time,
-    pub(crate) end: Time,
+    pub(crate) start: ElapsedSecs,
+    pub(crate) end: ElapsedSecs,
 }
 
 impl Span {
@@ -38,7 +38,7 @@ impl Node {
     }
 
     /// Returns the permanent node with this name.
-    pub(crate) fn host_named(name: &str) -> Option<Self> {
+    pub(crate) fn from_host_name(name: &str) -> Option<Self> {
         HOSTS.into_iter().find(|host| host.to_string() == name)
     }
 }
@@ -92,7 +92,7 @@ pub(crate) struct Instance {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Interface {
+pub(crate) enum LookupInterface {
     Http,
     Dns,
     Consul,
@@ -100,7 +100,7 @@ pub(crate) enum Interface {
 
 /// How an answer lists an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Listing {
+pub(crate) enum ListedHealth {
     Live,
     /// Offered to clients in an answer that is marked as doubtful.
     Fallback,
@@ -110,16 +110,16 @@ pub(crate) enum Listing {
 #[derive(Debug)]
 pub(crate) struct Lookup {
     pub(crate) observer: Node,
-    pub(crate) interface: Interface,
+    pub(crate) interface: LookupInterface,
     pub(crate) service: &'static str,
     pub(crate) time: Span,
     /// The listed instances, or why there was no list.
-    pub(crate) answer: Result<BTreeMap<Port, Listing>, String>,
+    pub(crate) answer: Result<BTreeMap<Port, ListedHealth>, String>,
 }
 
 /// What a client knows about the effect of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum RequestOutcome {
     Acknowledged,
     Refused,
     Unknown,
@@ -143,7 +143,7 @@ pub(crate) struct Write {
     pub(crate) time: Span,
     /// `None` for a deletion.
     pub(crate) value: Option<Value>,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: RequestOutcome,
 }
 
 /// All keys of all hosts, as one agent returned them.
@@ -157,7 +157,7 @@ pub(crate) struct Read {
 #[derive(Debug)]
 pub(crate) struct Publication {
     pub(crate) time: Span,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: RequestOutcome,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,7 +171,7 @@ pub(crate) enum Delivery {
 /// The resources that an agent uses.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sample {
-    pub(crate) time: Time,
+    pub(crate) time: ElapsedSecs,
     pub(crate) memory_kib: u64,
     pub(crate) descriptors: u64,
     pub(crate) disk_kib: u64,
@@ -179,63 +179,63 @@ pub(crate) struct Sample {
 
 /// A line of the timeline. An event without a node concerns all nodes.
 #[derive(Debug)]
-pub(crate) struct Event {
-    pub(crate) time: Time,
+pub(crate) struct TimelineEvent {
+    pub(crate) time: ElapsedSecs,
     pub(crate) node: Option<Node>,
     pub(crate) text: String,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    pub(crate) spans: BTreeMap<Condition, Vec<Span>>,
+    pub(crate) condition_spans: BTreeMap<Condition, Vec<Span>>,
     pub(crate) instances: BTreeMap<Port, Instance>,
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Vec<TimelineEvent>,
     pub(crate) lookups: Vec<Lookup>,
     /// Each key has one client, which writes sequentially.
     pub(crate) writes: BTreeMap<Key, Vec<Write>>,
     pub(crate) reads: Vec<Read>,
     pub(crate) publications: BTreeMap<Node, Vec<Publication>>,
     /// What arrived and when, by subscriber and publisher.
-    pub(crate) deliveries: BTreeMap<(Node, Node), Vec<(Time, Delivery)>>,
+    pub(crate) deliveries: BTreeMap<(Node, Node), Vec<(ElapsedSecs, Delivery)>>,
     /// By node and process ID.
-    pub(crate) samples: BTreeMap<(Node, u32), Vec<Sample>>,
+    pub(crate) resource_samples: BTreeMap<(Node, u32), Vec<Sample>>,
     /// Agents that exited without being told to, or that did not exit or start when told.
-    pub(crate) process_failures: Vec<Event>,
-    pub(crate) end: Time,
+    pub(crate) process_failures: Vec<TimelineEvent>,
+    pub(crate) ended_at: ElapsedSecs,
 }
 
 impl History {
     /// Records that `condition` holds from `start` to `end`. A condition's spans must be added in the order of their starts.
-    pub(crate) fn add(&mut self, condition: Condition, start: Time, end: Time) {
-        let spans = self.spans.entry(condition).or_default();
+    pub(crate) fn add_span(&mut self, condition: Condition, start: ElapsedSecs, end: ElapsedSecs) {
+        let spans = self.condition_spans.entry(condition).or_default();
         match spans.last_mut() {
             Some(last) if last.end >= start => last.end = last.end.max(end),
             _ => spans.push(Span { start, end }),
         }
     }
 
-    pub(crate) fn spans_of(&self, condition: Condition) -> &[Span] {
-        self.spans.get(&condition).map_or(&[], Vec::as_slice)
+    pub(crate) fn spans_for(&self, condition: Condition) -> &[Span] {
+        self.condition_spans.get(&condition).map_or(&[], Vec::as_slice)
     }
 
     /// Returns whether `condition` held at some moment of `window`.
-    pub(crate) fn ever(&self, condition: Condition, window: Span) -> bool {
-        self.spans_of(condition).iter().any(|span| span.start <= window.end && window.start <= span.end)
+    pub(crate) fn was_true_during(&self, condition: Condition, window: Span) -> bool {
+        self.spans_for(condition).iter().any(|span| span.start <= window.end && window.start <= span.end)
     }
 
     /// Returns whether `condition` held throughout `window`.
-    pub(crate) fn always(&self, condition: Condition, window: Span) -> bool {
-        self.spans_of(condition).iter().any(|span| span.start <= window.start && window.end <= span.end)
+    pub(crate) fn was_true_throughout(&self, condition: Condition, window: Span) -> bool {
+        self.spans_for(condition).iter().any(|span| span.start <= window.start && window.end <= span.end)
     }
 
     /// Returns whether `condition` held for some host at some moment of `window`.
-    pub(crate) fn ever_on_any_host(&self, condition: fn(Node) -> Condition, window: Span) -> bool {
-        HOSTS.into_iter().any(|host| self.ever(condition(host), window))
+    pub(crate) fn was_true_on_any_host(&self, condition: fn(Node) -> Condition, window: Span) -> bool {
+        HOSTS.into_iter().any(|host| self.was_true_during(condition(host), window))
     }
 
     /// Writes the history as text, with one record on each line for the sake of `grep`.
     pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
-        fn write_all(
+        fn write_records(
             out: &mut BufWriter<File>,
             kind: &str,
             records: impl IntoIterator<Item: fmt::Debug>,
@@ -243,71 +243,73 @@ impl History {
             records.into_iter().try_for_each(|record| writeln!(out, "{kind} {record:.3?}"))
         }
         let mut out = BufWriter::new(File::create(path)?);
-        write_all(&mut out, "condition", &self.spans)?;
-        write_all(&mut out, "instance", &self.instances)?;
-        write_all(&mut out, "lookup", &self.lookups)?;
-        write_all(&mut out, "writes", &self.writes)?;
-        write_all(&mut out, "read", &self.reads)?;
-        write_all(&mut out, "publications", &self.publications)?;
-        write_all(&mut out, "deliveries", &self.deliveries)?;
-        write_all(&mut out, "samples", &self.samples)?;
+        write_records(&mut out, "condition", &self.condition_spans)?;
+        write_records(&mut out, "instance", &self.instances)?;
+        write_records(&mut out, "lookup", &self.lookups)?;
+        write_records(&mut out, "writes", &self.writes)?;
+        write_records(&mut out, "read", &self.reads)?;
+        write_records(&mut out, "publications", &self.publications)?;
+        write_records(&mut out, "deliveries", &self.deliveries)?;
+        write_records(&mut out, "samples", &self.resource_samples)?;
         out.flush()
     }
 }
 
 /// The history and the clock, shared by all threads of a run.
-pub(crate) struct Recorder {
-    start: Instant,
+pub(crate) struct HistoryRecorder {
+    started_at: Instant,
     history: Mutex<History>,
 }
 
-impl Recorder {
+impl HistoryRecorder {
     pub(crate) fn new() -> Self {
-        Self { start: Instant::now(), history: Mutex::default() }
+        Self { started_at: Instant::now(), history: Mutex::default() }
     }
 
-    pub(crate) fn now(&self) -> Time {
-        self.start.elapsed().as_secs_f64()
+    pub(crate) fn now(&self) -> ElapsedSecs {
+        self.started_at.elapsed().as_secs_f64()
     }
 
-    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+    pub(crate) fn lock_history(&self) -> MutexGuard<'_, History> {
         self.history.lock().expect("a panic ends the process")
     }
 
     /// Runs `operation`, and returns when it ran along with its result.
-    pub(crate) fn timed<T>(&self, operation: impl FnOnce() -> T) -> (Span, T) {
+    pub(crate) fn run_timed<T>(&self, operation: impl FnOnce() -> T) -> (Span, T) {
         let start = self.now();
         let result = operation();
         (Span { start, end: self.now() }, result)
     }
 
     /// Records that `condition` holds until it is ended.
-    pub(crate) fn begin(&self, condition: Condition) {
-        self.history().add(condition, self.now(), Time::INFINITY);
+    pub(crate) fn begin_condition(&self, condition: Condition) {
+        self.lock_history().add_span(condition, self.now(), ElapsedSecs::INFINITY);
     }
 
-    pub(crate) fn end(&self, condition: Condition) {
-        if let Some(last) = self.history().spans.get_mut(&condition).and_then(|spans| spans.last_mut()) {
+    pub(crate) fn end_condition(&self, condition: Condition) {
+        if let Some(last) =
+            self.lock_history().condition_spans.get_mut(&condition).and_then(|spans| spans.last_mut())
+        {
             last.end = last.end.min(self.now());
         }
     }
 
-    pub(crate) fn holds(&self, condition: Condition) -> bool {
-        self.history().spans_of(condition).last().is_some_and(|last| last.end > self.now())
+    pub(crate) fn is_active(&self, condition: Condition) -> bool {
+        self.lock_history().spans_for(condition).last().is_some_and(|last| last.end > self.now())
     }
 
-    pub(crate) fn log(&self, node: Option<Node>, text: impl Into<String>) {
-        self.history().events.push(Event { time: self.now(), node, text: text.into() });
+    pub(crate) fn log_event(&self, node: Option<Node>, text: impl Into<String>) {
+        self.lock_history().events.push(TimelineEvent { time: self.now(), node, text: text.into() });
     }
 
-    pub(crate) fn process_failed(&self, node: Node, text: &str) {
-        let event = Event { time: self.now(), node: Some(node), text: text.to_owned() };
-        self.history().process_failures.push(event);
+    pub(crate) fn record_process_failure(&self, node: Node, text: &str) {
+        let event = TimelineEvent { time: self.now(), node: Some(node), text: text.to_owned() };
+        self.lock_history().process_failures.push(event);
     }
 
     /// Allocates the port of a new instance.
-    pub(crate) fn new_instance(&self, node: Node, service: &'static str) -> Port {
-        let instances = &mut self.history().instances;
+    pub(crate) fn allocate_instance(&self, node: Node, service: &'static str) -> Port {
+        let instances = &mut self.lock_history().instances;
         let port = instances.last_key_value().map_or(10_000, |(port, _)| port + 1);
         instances.insert(port, Instance { node, service });
         port

@@ -17,12 +17,12 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 
-use crate::plan::Plan;
+use crate::plan::FaultPlan;
 use crate::report::Report;
-use crate::run::Run;
+use crate::run::TestRun;
 
-mod api;
 mod check;
+mod client;
 mod history;
 mod inject;
 mod network;
@@ -33,7 +33,7 @@ mod run;
 mod workload;
 
 /// The exit code of a run that could not reach a verdict. A violation exits with 1.
-const NO_VERDICT: u8 = 2;
+const EXIT_INCONCLUSIVE: u8 = 2;
 
 /// Runs real agents under random faults, and checks their answers against the manual's guarantees.
 ///
@@ -69,20 +69,20 @@ struct Args {
 fn main() -> ExitCode {
     let args = Args::parse();
     let result = match args.serve {
-        Some(port) => process::serve(port).map(|()| ExitCode::SUCCESS),
+        Some(port) => process::serve_http_ok(port).map(|()| ExitCode::SUCCESS),
         None if args.isolated => run_test(&args),
-        None => run_isolated(&args),
+        None => reexec_in_namespaces(&args),
     };
     result.unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
-        NO_VERDICT.into()
+        EXIT_INCONCLUSIVE.into()
     })
 }
 
 /// Runs this program again as the first process of new PID, network and mount namespaces.
 ///
 /// The test's traffic then cannot leave the machine, and the kernel removes every process and link when the test ends.
-fn run_isolated(args: &Args) -> Result<ExitCode> {
+fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
     ensure!(rustix::process::geteuid().is_root(), "network namespaces need root; run this command with sudo");
     for binary in args.binary.iter().chain(&args.previous) {
         let works =
@@ -100,7 +100,7 @@ fn run_isolated(args: &Args) -> Result<ExitCode> {
     // The test ends when this pipe closes, so it never outlives this process.
     let _lifeline = child.stdin.take();
     let code = child.wait()?.code().and_then(|code| u8::try_from(code).ok());
-    Ok(code.unwrap_or(NO_VERDICT).into())
+    Ok(code.unwrap_or(EXIT_INCONCLUSIVE).into())
 }
 
 fn run_test(args: &Args) -> Result<ExitCode> {
@@ -113,26 +113,26 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     }
     fs::create_dir_all(&dir).with_context(|| format!("could not create {}", dir.display()))?;
 
-    let plan = Plan::generate(seed, args.duration.as_secs_f64(), args.soak);
-    let Plan { ageing, unequal_limits, .. } = plan;
-    let mixed = plan.mixed_releases && args.previous.is_some();
+    let plan = FaultPlan::generate(seed, args.duration.as_secs_f64(), args.soak);
+    let FaultPlan { has_short_retention: ageing, has_unequal_limits: unequal_limits, .. } = plan;
+    let mixed = plan.has_mixed_releases && args.previous.is_some();
     let faults = plan.steps.len();
     println!(
         "seed {seed}: {faults} faults, ageing: {ageing}, unequal limits: {unequal_limits}, mixed releases: {mixed}"
     );
     let start = SystemTime::now();
-    let run = Run::new(args.binary.clone().expect("it is required"), dir.clone(), plan);
+    let run = TestRun::new(args.binary.clone().expect("it is required"), dir.clone(), plan);
     let history = run.execute(seed, args.previous.as_deref())?;
 
-    let verdict = check::check(&history);
-    let report = Report { history: &history, verdict: &verdict, start };
-    fs::write(dir.join("timeline.txt"), report.timeline())?;
+    let verdict = check::check_history(&history);
+    let report = Report { history: &history, results: &verdict, started_at: start };
+    fs::write(dir.join("timeline.txt"), report.format_timeline())?;
     history.save(&dir.join("history.txt"))?;
-    print!("{}", report.summary());
+    print!("{}", report.format_summary());
     let (result, code) = if !verdict.is_clean() {
         ("FAILED", ExitCode::FAILURE)
     } else if check::is_inconclusive(&history) {
-        ("inconclusive, because the machine kept stalling", NO_VERDICT.into())
+        ("inconclusive, because the machine kept stalling", EXIT_INCONCLUSIVE.into())
     } else {
         ("clean", ExitCode::SUCCESS)
     };
@@ -145,10 +145,10 @@ fn exit_on_panic_or_closed_stdin() {
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         print_panic(info);
-        std::process::exit(NO_VERDICT.into());
+        std::process::exit(EXIT_INCONCLUSIVE.into());
     }));
     std::thread::spawn(|| {
         let _ = std::io::stdin().read(&mut [0]);
-        std::process::exit(NO_VERDICT.into());
+        std::process::exit(EXIT_INCONCLUSIVE.into());
     });
 }

@@ -19,7 +19,7 @@ pub(crate) struct Machine(pub(crate) u8);
 impl Machine {
     pub(crate) const COUNT: u8 = 17;
 
-    pub(crate) fn of_host(host: Node) -> Self {
+    pub(crate) fn from_host(host: Node) -> Self {
         Self(u8::try_from(host.0).expect("there are few hosts"))
     }
 
@@ -28,7 +28,7 @@ impl Machine {
     }
 
     /// Moves the calling thread to this machine. Sockets, threads and processes that it creates afterwards are there too.
-    pub(crate) fn enter(self) -> Result<()> {
+    pub(crate) fn enter_namespace(self) -> Result<()> {
         let namespace = File::open(format!("/run/netns/m{}", self.0))?;
         Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
@@ -40,18 +40,18 @@ impl Machine {
             None => ("del", String::new()),
         };
         let n = self.0;
-        shell(&format!(
+        run_shell(&format!(
             "tc qdisc {verb} dev port{n} root {queue}; tc -n m{n} qdisc {verb} dev eth0 root {queue}"
         ))
     }
 }
 
 /// Creates all machines. Must run in private network and mount namespaces.
-pub(crate) fn create() -> Result<()> {
-    shell("mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns")?;
+pub(crate) fn create_namespaces() -> Result<()> {
+    run_shell("mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns")?;
     fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
     for n in 0..Machine::COUNT {
-        shell(&format!(
+        run_shell(&format!(
             "ip netns add m{n}
              ip link add port{n} type veth peer name eth0 netns m{n}
              ip addr add 10.0.{n}.1/24 dev port{n}
@@ -68,14 +68,16 @@ pub(crate) fn create() -> Result<()> {
 /// Makes the router drop packets that match any of the nftables `expressions` while `action` runs.
 ///
 /// `id` must differ from that of every other active filter.
-pub(crate) fn drop_packets(id: u64, expressions: &[String], action: impl FnOnce()) -> Result<()> {
+pub(crate) fn with_packets_dropped(id: u64, expressions: &[String], action: impl FnOnce()) -> Result<()> {
     let rules: String = expressions.iter().map(|expression| format!("{expression} drop; ")).collect();
-    shell(&format!("nft 'table ip f{id} {{ chain c {{ type filter hook forward priority 0; {rules}}}; }}'"))?;
+    run_shell(&format!(
+        "nft 'table ip f{id} {{ chain c {{ type filter hook forward priority 0; {rules}}}; }}'"
+    ))?;
     action();
-    shell(&format!("nft delete table ip f{id}"))
+    run_shell(&format!("nft delete table ip f{id}"))
 }
 
-fn shell(script: &str) -> Result<()> {
+fn run_shell(script: &str) -> Result<()> {
     let output = Command::new("sh").args(["-ec", script]).output().context("could not run sh")?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`{script}` failed (are iproute2 and nftables installed?): {errors}");

@@ -5,18 +5,18 @@ use std::fmt;
 
 use fastrand::Rng;
 
-use crate::history::{HOSTS, Node, Time};
+use crate::history::{ElapsedSecs, HOSTS, Node};
 
 /// The host that may have lower limits than the others. It never gets ballast, which would not fit.
-pub(crate) const SMALL_HOST: Node = HOSTS[4];
+pub(crate) const LOW_LIMITS_HOST: Node = HOSTS[4];
 /// The host that may start on the previous release. Its first restart upgrades it.
-pub(crate) const LEGACY_HOST: Node = HOSTS[3];
+pub(crate) const PREVIOUS_RELEASE_HOST: Node = HOSTS[3];
 /// The host whose agent is never restarted in a soak test, along with all lower ones.
-const LAST_STABLE_HOST: Node = HOSTS[1];
+const LAST_NEVER_RESTARTED_HOST: Node = HOSTS[1];
 
 /// The services that every host runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Service {
+pub(crate) enum TestService {
     /// Has an HTTP check.
     Web,
     /// Is registered through the Consul API, with an HTTP check.
@@ -25,7 +25,7 @@ pub(crate) enum Service {
     Job,
 }
 
-impl Service {
+impl TestService {
     pub(crate) const ALL: [Self; 3] = [Self::Web, Self::Pay, Self::Job];
 
     pub(crate) fn name(self) -> &'static str {
@@ -42,41 +42,41 @@ pub(crate) enum Fault {
     /// `kill -9`, perhaps in the middle of a burst of requests, and then several times more while the agent starts.
     Crash {
         host: Node,
-        busy: bool,
-        repeats: u32,
+        under_load: bool,
+        kills_during_startup: u32,
     },
     /// SIGTERM.
     Leave {
         host: Node,
     },
     /// SIGSTOP.
-    Pause {
+    PauseAgent {
         host: Node,
     },
     /// `kill -9`, then damage to one file of the data directory.
-    Damage {
+    CorruptDataFile {
         host: Node,
     },
     KillService {
         host: Node,
-        service: Service,
+        service: TestService,
     },
     PauseService {
         host: Node,
-        service: Service,
+        service: TestService,
     },
     /// Drains and restarts the web service, which may have crashed beforehand.
     Drain {
         host: Node,
-        crashed: bool,
+        crashes_first: bool,
     },
     Maintenance {
         host: Node,
     },
     /// Groups of pods that start, register a service and die, one group after another.
-    Waves {
+    PodWaves {
         waves: u32,
-        pods: usize,
+        pods_per_wave: usize,
     },
     /// Cuts the hosts off from all others. In a one-way partition, they can only send or only receive.
     Partition {
@@ -84,16 +84,16 @@ pub(crate) enum Fault {
         blocks_outgoing: bool,
         blocks_incoming: bool,
     },
-    Loss {
+    PacketLoss {
         percent: u32,
     },
-    Narrow {
+    LowMtu {
         host: Node,
-        max_packet: u32,
+        max_packet_bytes: u32,
     },
-    Slow {
+    LowBandwidth {
         host: Node,
-        kbit: u32,
+        kbit_per_sec: u32,
     },
     /// Megabytes of extra keys, which exceed the limits of the small host.
     Ballast {
@@ -108,33 +108,37 @@ pub(crate) enum Fault {
 
 /// Something that only one fault can use at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Resource {
+enum ExclusiveResource {
     Agent(Node),
-    Service(Node, Service),
+    TestService(Node, TestService),
     Link(Node),
     Pods,
     Partition,
-    Loss,
+    PacketLoss,
     Ballast,
     Readers(Node),
 }
 
 impl Fault {
-    const KINDS: usize = 15;
+    const KIND_COUNT: usize = 15;
 
     fn random(kind: usize, rng: &mut Rng) -> Self {
         let host = HOSTS[rng.usize(..HOSTS.len())];
-        let service = Service::ALL[rng.usize(..Service::ALL.len())];
+        let service = TestService::ALL[rng.usize(..TestService::ALL.len())];
         match kind {
-            0 => Self::Crash { host, busy: rng.bool(), repeats: rng.u32(0..6).saturating_sub(2) },
+            0 => Self::Crash {
+                host,
+                under_load: rng.bool(),
+                kills_during_startup: rng.u32(0..6).saturating_sub(2),
+            },
             1 => Self::Leave { host },
-            2 => Self::Pause { host },
-            3 => Self::Damage { host },
+            2 => Self::PauseAgent { host },
+            3 => Self::CorruptDataFile { host },
             4 => Self::KillService { host, service },
             5 => Self::PauseService { host, service },
-            6 => Self::Drain { host, crashed: rng.bool() },
+            6 => Self::Drain { host, crashes_first: rng.bool() },
             7 => Self::Maintenance { host },
-            8 => Self::Waves { waves: rng.u32(1..=4), pods: rng.usize(1..=10) },
+            8 => Self::PodWaves { waves: rng.u32(1..=4), pods_per_wave: rng.usize(1..=10) },
             9 => {
                 let mut hosts = HOSTS.to_vec();
                 rng.shuffle(&mut hosts);
@@ -142,70 +146,81 @@ impl Fault {
                 let direction = rng.u32(0..4);
                 Self::Partition { hosts, blocks_outgoing: direction != 0, blocks_incoming: direction != 1 }
             }
-            10 => Self::Loss { percent: rng.u32(1..=20) },
-            11 => Self::Narrow { host, max_packet: rng.u32(600..=1_400) },
-            12 => Self::Slow { host, kbit: rng.u32(200..=2_000) },
-            13 => Self::Ballast { host: HOSTS[rng.usize(..SMALL_HOST.0)] },
+            10 => Self::PacketLoss { percent: rng.u32(1..=20) },
+            11 => Self::LowMtu { host, max_packet_bytes: rng.u32(600..=1_400) },
+            12 => Self::LowBandwidth { host, kbit_per_sec: rng.u32(200..=2_000) },
+            13 => Self::Ballast { host: HOSTS[rng.usize(..LOW_LIMITS_HOST.0)] },
             _ => Self::StalledReaders { host, count: rng.u32(20..=80) },
         }
     }
 
-    fn resources(&self) -> Vec<Resource> {
+    fn exclusive_resources(&self) -> Vec<ExclusiveResource> {
         match *self {
-            Self::Crash { host, .. } | Self::Leave { host } | Self::Pause { host } => {
-                vec![Resource::Agent(host)]
+            Self::Crash { host, .. } | Self::Leave { host } | Self::PauseAgent { host } => {
+                vec![ExclusiveResource::Agent(host)]
             }
             // Damage may undo a drain or maintenance, after which the expected health would be unknown.
-            Self::Damage { host } => vec![Resource::Agent(host), Resource::Service(host, Service::Web)],
+            Self::CorruptDataFile { host } => {
+                vec![ExclusiveResource::Agent(host), ExclusiveResource::TestService(host, TestService::Web)]
+            }
             Self::KillService { host, service } | Self::PauseService { host, service } => {
-                vec![Resource::Service(host, service)]
+                vec![ExclusiveResource::TestService(host, service)]
             }
             Self::Drain { host, .. } | Self::Maintenance { host } => {
-                vec![Resource::Service(host, Service::Web)]
+                vec![ExclusiveResource::TestService(host, TestService::Web)]
             }
-            Self::Waves { .. } => vec![Resource::Pods],
-            Self::Partition { .. } => vec![Resource::Partition],
-            Self::Loss { .. } => vec![Resource::Loss],
-            Self::Narrow { host, .. } | Self::Slow { host, .. } => vec![Resource::Link(host)],
-            Self::Ballast { .. } => vec![Resource::Ballast],
-            Self::StalledReaders { host, .. } => vec![Resource::Readers(host)],
+            Self::PodWaves { .. } => vec![ExclusiveResource::Pods],
+            Self::Partition { .. } => vec![ExclusiveResource::Partition],
+            Self::PacketLoss { .. } => vec![ExclusiveResource::PacketLoss],
+            Self::LowMtu { host, .. } | Self::LowBandwidth { host, .. } => {
+                vec![ExclusiveResource::Link(host)]
+            }
+            Self::Ballast { .. } => vec![ExclusiveResource::Ballast],
+            Self::StalledReaders { host, .. } => vec![ExclusiveResource::Readers(host)],
         }
     }
 
     /// Returns the host that the fault is confined to, or `None` if it can affect every node.
-    pub(crate) fn host(&self) -> Option<Node> {
-        match self.resources()[0] {
-            Resource::Agent(host)
-            | Resource::Service(host, _)
-            | Resource::Link(host)
-            | Resource::Readers(host) => Some(host),
-            Resource::Pods | Resource::Partition | Resource::Loss | Resource::Ballast => None,
+    pub(crate) fn affected_host(&self) -> Option<Node> {
+        match self.exclusive_resources()[0] {
+            ExclusiveResource::Agent(host)
+            | ExclusiveResource::TestService(host, _)
+            | ExclusiveResource::Link(host)
+            | ExclusiveResource::Readers(host) => Some(host),
+            ExclusiveResource::Pods
+            | ExclusiveResource::Partition
+            | ExclusiveResource::PacketLoss
+            | ExclusiveResource::Ballast => None,
         }
     }
 
     fn restarts_stable_host(&self) -> bool {
-        matches!(self, Self::Crash { host, .. } | Self::Leave { host } | Self::Damage { host } if *host <= LAST_STABLE_HOST)
+        matches!(self, Self::Crash { host, .. } | Self::Leave { host } | Self::CorruptDataFile { host } if *host <= LAST_NEVER_RESTARTED_HOST)
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Crash { host, busy, repeats } => {
+            Self::Crash { host, under_load: busy, kills_during_startup: repeats } => {
                 let load = if *busy { " under load" } else { "" };
                 write!(f, "{host} is killed{load}, and {repeats} more times while it starts")
             }
             Self::Leave { host } => write!(f, "{host} is stopped with SIGTERM"),
-            Self::Pause { host } => write!(f, "{host} is paused"),
-            Self::Damage { host } => write!(f, "{host} is killed, and one of its files is damaged"),
+            Self::PauseAgent { host } => write!(f, "{host} is paused"),
+            Self::CorruptDataFile { host } => write!(f, "{host} is killed, and one of its files is damaged"),
             Self::KillService { host, service } => write!(f, "{} on {host} is killed", service.name()),
             Self::PauseService { host, service } => write!(f, "{} on {host} is paused", service.name()),
-            Self::Drain { host, crashed: false } => write!(f, "web on {host} is drained, and then restarted"),
-            Self::Drain { host, crashed: true } => {
+            Self::Drain { host, crashes_first: false } => {
+                write!(f, "web on {host} is drained, and then restarted")
+            }
+            Self::Drain { host, crashes_first: true } => {
                 write!(f, "web on {host} is killed, drained, and then restarted")
             }
             Self::Maintenance { host } => write!(f, "web on {host} is in maintenance"),
-            Self::Waves { waves, pods } => write!(f, "{waves} waves of {pods} pods come and go"),
+            Self::PodWaves { waves, pods_per_wave: pods } => {
+                write!(f, "{waves} waves of {pods} pods come and go")
+            }
             Self::Partition { hosts, blocks_outgoing, blocks_incoming } => {
                 let hosts: Vec<_> = hosts.iter().map(Node::to_string).collect();
                 let verb = match (blocks_outgoing, blocks_incoming) {
@@ -215,11 +230,13 @@ impl fmt::Display for Fault {
                 };
                 write!(f, "{} cannot {verb} the other nodes", hosts.join(" and "))
             }
-            Self::Loss { percent } => write!(f, "{percent}% of all packets are lost"),
-            Self::Narrow { host, max_packet } => {
+            Self::PacketLoss { percent } => write!(f, "{percent}% of all packets are lost"),
+            Self::LowMtu { host, max_packet_bytes: max_packet } => {
                 write!(f, "{host}'s link drops packets over {max_packet} bytes")
             }
-            Self::Slow { host, kbit } => write!(f, "{host}'s link carries {kbit} kbit/s"),
+            Self::LowBandwidth { host, kbit_per_sec: kbit } => {
+                write!(f, "{host}'s link carries {kbit} kbit/s")
+            }
             Self::Ballast { host } => write!(f, "{host} owns megabytes of extra keys"),
             Self::StalledReaders { host, count } => write!(f, "{count} clients of {host} never read"),
         }
@@ -228,37 +245,37 @@ impl fmt::Display for Fault {
 
 /// A fault, with its start and length in seconds.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Step {
-    pub(crate) at: Time,
-    pub(crate) duration: f64,
+pub(crate) struct PlannedFault {
+    pub(crate) start_at: ElapsedSecs,
+    pub(crate) duration_secs: f64,
     pub(crate) fault: Fault,
     /// Seeds the remaining choices, such as which file to damage.
     pub(crate) seed: u64,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Plan {
+pub(crate) struct FaultPlan {
     /// Whether tombstones, dead members and messages expire during the run.
-    pub(crate) ageing: bool,
-    /// Whether [`SMALL_HOST`] has lower limits.
-    pub(crate) unequal_limits: bool,
-    /// Whether [`LEGACY_HOST`] starts on the previous release, if there is one.
-    pub(crate) mixed_releases: bool,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) has_short_retention: bool,
+    /// Whether [`LOW_LIMITS_HOST`] has lower limits.
+    pub(crate) has_unequal_limits: bool,
+    /// Whether [`PREVIOUS_RELEASE_HOST`] starts on the previous release, if there is one.
+    pub(crate) has_mixed_releases: bool,
+    pub(crate) steps: Vec<PlannedFault>,
 }
 
-impl Plan {
+impl FaultPlan {
     /// Plans faults for `duration` seconds. A soak test uses every kind of fault, and keeps two agents running throughout.
     pub(crate) fn generate(seed: u64, duration: f64, soak: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
         let mut plan = Self {
-            ageing: rng.bool() || soak,
-            unequal_limits: rng.bool(),
-            mixed_releases: rng.bool(),
+            has_short_retention: rng.bool() || soak,
+            has_unequal_limits: rng.bool(),
+            has_mixed_releases: rng.bool(),
             steps: Vec::new(),
         };
         // Each seed uses only some kinds of fault, so that particular combinations occur often enough.
-        let mut kinds: Vec<_> = (0..Fault::KINDS).collect();
+        let mut kinds: Vec<_> = (0..Fault::KIND_COUNT).collect();
         rng.shuffle(&mut kinds);
         if !soak {
             kinds.truncate(rng.usize(5..=10));
@@ -267,14 +284,19 @@ impl Plan {
         let mut at = 0.0;
         while at < duration {
             let fault = Fault::random(kinds[rng.usize(..kinds.len())], &mut rng);
-            let length = random_length(&mut rng).min(duration - at);
-            let resources = fault.resources();
+            let length = random_duration_secs(&mut rng).min(duration - at);
+            let resources = fault.exclusive_resources();
             let is_free =
                 resources.iter().all(|resource| busy_until.get(resource).is_none_or(|&until| until < at));
             if is_free && !(soak && fault.restarts_stable_host()) {
                 // The margin keeps two short pauses from adding up to a long one.
                 busy_until.extend(resources.into_iter().map(|resource| (resource, at + length + 3.0)));
-                plan.steps.push(Step { at, duration: length, fault, seed: rng.u64(..) });
+                plan.steps.push(PlannedFault {
+                    start_at: at,
+                    duration_secs: length,
+                    fault,
+                    seed: rng.u64(..),
+                });
             }
             at += rng.f64() * 6.0;
         }
@@ -283,7 +305,7 @@ impl Plan {
 }
 
 /// Returns how long a fault lasts, in seconds.
-fn random_length(rng: &mut Rng) -> f64 {
+fn random_duration_secs(rng: &mut Rng) -> f64 {
     let (min, max) = match rng.u32(0..10) {
         // Too short for the failure detector.
         0..3 => (0.05, 1.2),
@@ -306,22 +328,22 @@ mod tests {
 
     #[test]
     fn the_seed_determines_the_plan() {
-        assert_eq!(Plan::generate(7, 180.0, false), Plan::generate(7, 180.0, false));
-        assert_ne!(Plan::generate(7, 180.0, false), Plan::generate(8, 180.0, false));
+        assert_eq!(FaultPlan::generate(7, 180.0, false), FaultPlan::generate(7, 180.0, false));
+        assert_ne!(FaultPlan::generate(7, 180.0, false), FaultPlan::generate(8, 180.0, false));
     }
 
     #[test]
     fn twenty_seeds_use_every_kind_of_fault_and_end_on_time() {
-        let steps: Vec<_> = (0..20).flat_map(|seed| Plan::generate(seed, 180.0, false).steps).collect();
+        let steps: Vec<_> = (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).steps).collect();
         let kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.fault)).collect();
-        assert_eq!(kinds.len(), Fault::KINDS);
-        assert!(steps.iter().all(|step| step.at + step.duration < 180.001));
+        assert_eq!(kinds.len(), Fault::KIND_COUNT);
+        assert!(steps.iter().all(|step| step.start_at + step.duration_secs < 180.001));
     }
 
     #[test]
     fn a_soak_test_never_restarts_the_stable_hosts() {
         let restarts = |soak| {
-            Plan::generate(1, 3_600.0, soak).steps.iter().any(|step| step.fault.restarts_stable_host())
+            FaultPlan::generate(1, 3_600.0, soak).steps.iter().any(|step| step.fault.restarts_stable_host())
         };
         assert!(restarts(false));
         assert!(!restarts(true));

@@ -9,31 +9,31 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::api;
+use crate::client;
 use crate::history::Condition::{Healthy, LowLimits, MaybeHealthy, PreviousRelease, Running};
 use crate::history::{HOSTS, Node, Port, Sample};
 use crate::network::Machine;
-use crate::plan::{SMALL_HOST, Service};
-use crate::run::{Run, sleep};
+use crate::plan::{LOW_LIMITS_HOST, TestService};
+use crate::run::{TestRun, sleep_secs};
 
 /// The manual allows an agent eight seconds to leave.
-const LEAVE_TIMEOUT: f64 = 20.0;
+const LEAVE_TIMEOUT_SECS: f64 = 20.0;
 
-pub(crate) fn signal(child: &Child, signal: Signal) {
+pub(crate) fn send_signal(child: &Child, signal: Signal) {
     // This only fails if the process has exited, which the monitor reports.
     let _ = kill_process(Pid::from_child(child), signal);
 }
 
 /// A running agent.
-pub(crate) struct Agent {
+pub(crate) struct AgentProcess {
     node: Node,
     pub(crate) child: Child,
 }
 
-impl Agent {
+impl AgentProcess {
     /// Starts an agent on the calling thread's machine, along with a thread that monitors it.
     pub(crate) fn start(
-        run: &'static Run,
+        run: &'static TestRun,
         node: Node,
         machine: Machine,
         previous: Option<&Path>,
@@ -41,72 +41,82 @@ impl Agent {
         let binary = previous.unwrap_or(&run.binary);
         let mut command = Command::new(binary);
         command.args(["agent", "--name", &node.to_string(), "--listen", &machine.address().to_string()]);
-        command.args(["--dns", api::DNS, "--consul", api::CONSUL, "--ready-alone-after", "never"]);
+        command.args([
+            "--dns",
+            client::DNS_ADDRESS,
+            "--consul",
+            client::CONSUL_ADDRESS,
+            "--ready-alone-after",
+            "never",
+        ]);
         for host in HOSTS {
-            command.args(["--seed", &Machine::of_host(host).address().to_string()]);
+            command.args(["--seed", &Machine::from_host(host).address().to_string()]);
         }
         if !node.is_pod() {
             command.arg("--data-dir").arg(data_dir(run, node));
         }
-        if run.plan.ageing {
+        if run.plan.has_short_retention {
             command.args(["--grace", "5s", "--forget-after", "60s", "--retention", "10s"]);
         }
-        if run.plan.unequal_limits && node == SMALL_HOST {
+        if run.plan.has_unequal_limits && node == LOW_LIMITS_HOST {
             command.args(["--max-bytes", "512KiB"]);
-            run.recorder.begin(LowLimits(node));
+            run.recorder.begin_condition(LowLimits(node));
         }
-        let log = File::options().create(true).append(true).open(run.dir.join(format!("{node}.log")))?;
+        let log =
+            File::options().create(true).append(true).open(run.output_dir.join(format!("{node}.log")))?;
         command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
 
-        run.recorder.begin(Running(node));
+        run.recorder.begin_condition(Running(node));
         if previous.is_some() {
-            run.recorder.begin(PreviousRelease(node));
+            run.recorder.begin_condition(PreviousRelease(node));
         }
         let child = command.spawn().with_context(|| format!("could not run {}", binary.display()))?;
         let pid = child.id();
-        std::thread::spawn(move || monitor(run, node, pid));
+        std::thread::spawn(move || monitor_agent(run, node, pid));
         Ok(Self { node, child })
     }
 
     /// Sends SIGKILL or SIGTERM, and waits for the agent to exit.
-    pub(crate) fn stop(&mut self, run: &Run, how: Signal) -> Result<()> {
-        run.recorder.end(Running(self.node));
-        signal(&self.child, how);
-        let deadline = run.recorder.now() + LEAVE_TIMEOUT;
+    pub(crate) fn stop(&mut self, run: &TestRun, how: Signal) -> Result<()> {
+        run.recorder.end_condition(Running(self.node));
+        send_signal(&self.child, how);
+        let deadline = run.recorder.now() + LEAVE_TIMEOUT_SECS;
         while self.child.try_wait()?.is_none() {
             if run.recorder.now() > deadline {
-                run.recorder.process_failed(self.node, "ignored SIGTERM");
+                run.recorder.record_process_failure(self.node, "ignored SIGTERM");
                 self.child.kill()?;
                 self.child.wait()?;
             }
-            sleep(0.005);
+            sleep_secs(0.005);
         }
-        run.recorder.end(PreviousRelease(self.node));
+        run.recorder.end_condition(PreviousRelease(self.node));
         Ok(())
     }
 }
 
-pub(crate) fn data_dir(run: &Run, host: Node) -> PathBuf {
-    run.dir.join(host.to_string())
+pub(crate) fn data_dir(run: &TestRun, host: Node) -> PathBuf {
+    run.output_dir.join(host.to_string())
 }
 
 /// Samples an agent's resources until it exits, and reports an exit that nobody asked for.
-fn monitor(run: &Run, node: Node, pid: u32) {
+fn monitor_agent(run: &TestRun, node: Node, pid: u32) {
     let start = run.recorder.now();
     // Just after the spawn, the process may still show the memory of the test itself.
-    sleep(0.1);
-    while let Some(sample) = measure(run, node, pid) {
-        run.recorder.history().samples.entry((node, pid)).or_default().push(sample);
-        sleep(1.0);
+    sleep_secs(0.1);
+    while let Some(sample) = sample_resources(run, node, pid) {
+        run.recorder.lock_history().resource_samples.entry((node, pid)).or_default().push(sample);
+        sleep_secs(1.0);
     }
     let lifetime = crate::history::Span { start, end: run.recorder.now() };
     // `stop` collects the exit status, so a process that is still listed was not stopped by the test.
-    if Path::new(&format!("/proc/{pid}")).exists() && run.recorder.history().always(Running(node), lifetime) {
-        run.recorder.process_failed(node, "exited by itself");
+    if Path::new(&format!("/proc/{pid}")).exists()
+        && run.recorder.lock_history().was_true_throughout(Running(node), lifetime)
+    {
+        run.recorder.record_process_failure(node, "exited by itself");
     }
 }
 
-fn measure(run: &Run, node: Node, pid: u32) -> Option<Sample> {
+fn sample_resources(run: &TestRun, node: Node, pid: u32) -> Option<Sample> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let files = fs::read_dir(data_dir(run, node)).into_iter().flatten().flatten();
@@ -119,26 +129,26 @@ fn measure(run: &Run, node: Node, pid: u32) -> Option<Sample> {
 }
 
 /// The process of a service on a host.
-pub(crate) struct Server {
-    service: Service,
+pub(crate) struct ServiceProcess {
+    service: TestService,
     pub(crate) port: Port,
     child: Option<Child>,
 }
 
-impl Server {
-    pub(crate) fn new(service: Service, port: Port) -> Self {
+impl ServiceProcess {
+    pub(crate) fn new(service: TestService, port: Port) -> Self {
         Self { service, port, child: None }
     }
 
     /// Starts the server on the calling thread's machine.
-    pub(crate) fn start(&mut self, run: &Run) -> Result<()> {
-        self.record_up(run);
+    pub(crate) fn start(&mut self, run: &TestRun) -> Result<()> {
+        self.record_healthy(run);
         self.child = Some(Command::new("/proc/self/exe").args(["--serve", &self.port.to_string()]).spawn()?);
         Ok(())
     }
 
-    pub(crate) fn kill(&mut self, run: &Run) -> Result<()> {
-        self.record_down(run);
+    pub(crate) fn kill(&mut self, run: &TestRun) -> Result<()> {
+        self.record_unhealthy(run);
         if let Some(mut child) = self.child.take() {
             child.kill()?;
             child.wait()?;
@@ -146,33 +156,33 @@ impl Server {
         Ok(())
     }
 
-    pub(crate) fn pause(&self, run: &Run, duration: f64) {
+    pub(crate) fn pause(&self, run: &TestRun, duration: f64) {
         let Some(child) = &self.child else { return };
-        self.record_down(run);
-        signal(child, Signal::STOP);
-        sleep(duration);
-        self.record_up(run);
-        signal(child, Signal::CONT);
+        self.record_unhealthy(run);
+        send_signal(child, Signal::STOP);
+        sleep_secs(duration);
+        self.record_healthy(run);
+        send_signal(child, Signal::CONT);
     }
 
     /// Records that the instance is healthy. For the job, its heartbeats decide that instead.
-    pub(crate) fn record_up(&self, run: &Run) {
-        if self.service != Service::Job {
-            run.recorder.begin(MaybeHealthy(self.port));
-            run.recorder.begin(Healthy(self.port));
+    pub(crate) fn record_healthy(&self, run: &TestRun) {
+        if self.service != TestService::Job {
+            run.recorder.begin_condition(MaybeHealthy(self.port));
+            run.recorder.begin_condition(Healthy(self.port));
         }
     }
 
-    fn record_down(&self, run: &Run) {
-        if self.service != Service::Job {
-            run.recorder.end(Healthy(self.port));
-            run.recorder.end(MaybeHealthy(self.port));
+    fn record_unhealthy(&self, run: &TestRun) {
+        if self.service != TestService::Job {
+            run.recorder.end_condition(Healthy(self.port));
+            run.recorder.end_condition(MaybeHealthy(self.port));
         }
     }
 }
 
 /// Answers every request on `port` with 200. This is the main function of a service process.
-pub(crate) fn serve(port: Port) -> Result<()> {
+pub(crate) fn serve_http_ok(port: Port) -> Result<()> {
     for mut stream in TcpListener::bind(("0.0.0.0", port))?.incoming().flatten() {
         // Each connection has its own thread, so that one silent client cannot make the service look unhealthy.
         std::thread::spawn(move || {

@@ -9,85 +9,85 @@ use std::time::Duration;
 use anyhow::Result;
 use fastrand::Rng;
 
-use crate::api::HTTP;
-use crate::check::{LONG_WINDOW, WINDOW};
+use crate::check::{DEGRADED_WINDOW_SECS, PROPAGATION_WINDOW_SECS};
+use crate::client::HTTP_ADDRESS;
 use crate::history::Condition::Stall;
-use crate::history::{HOSTS, History, Node, Port, Recorder, Span};
-use crate::inject::inject;
+use crate::history::{HOSTS, History, HistoryRecorder, Node, Port, Span};
+use crate::inject::inject_fault;
 use crate::network::{self, Machine};
-use crate::plan::{LEGACY_HOST, Plan, Service, Step};
-use crate::process::{Agent, Server};
+use crate::plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault, TestService};
+use crate::process::{AgentProcess, ServiceProcess};
 use crate::workload::{self, send_until_acknowledged};
 
 /// A thread that wakes up this many seconds late shows that the machine, not an agent, is too slow.
-const STALL_THRESHOLD: f64 = 0.5;
+const STALL_THRESHOLD_SECS: f64 = 0.5;
 /// If tasks wait for a processor during this percentage of the time, agents deliberately probe less (D9 in PROTOCOL.md).
-const MAX_CPU_PRESSURE: f64 = 90.0;
+const MAX_CPU_PRESSURE_PERCENT: f64 = 90.0;
 
 /// The state that all threads of a run share. It lives until the process exits, which also ends the clients.
-pub(crate) struct Run {
+pub(crate) struct TestRun {
     pub(crate) binary: PathBuf,
     /// Holds the agents' logs and data directories.
-    pub(crate) dir: PathBuf,
-    pub(crate) plan: Plan,
-    pub(crate) recorder: Recorder,
-    ports: BTreeMap<(Node, Service), Port>,
-    agents: [OnceLock<Mutex<Agent>>; HOSTS.len()],
-    servers: BTreeMap<(Node, Service), Mutex<Server>>,
+    pub(crate) output_dir: PathBuf,
+    pub(crate) plan: FaultPlan,
+    pub(crate) recorder: HistoryRecorder,
+    ports: BTreeMap<(Node, TestService), Port>,
+    agents: [OnceLock<Mutex<AgentProcess>>; HOSTS.len()],
+    service_processes: BTreeMap<(Node, TestService), Mutex<ServiceProcess>>,
     /// Every pod so far, and where it ran.
     pods: Mutex<Vec<(Node, Machine)>>,
 }
 
-impl Run {
-    pub(crate) fn new(binary: PathBuf, dir: PathBuf, plan: Plan) -> &'static Self {
-        let recorder = Recorder::new();
+impl TestRun {
+    pub(crate) fn new(binary: PathBuf, dir: PathBuf, plan: FaultPlan) -> &'static Self {
+        let recorder = HistoryRecorder::new();
         let mut ports = BTreeMap::new();
         let mut servers = BTreeMap::new();
         for host in HOSTS {
-            for service in Service::ALL {
-                let port = recorder.new_instance(host, service.name());
+            for service in TestService::ALL {
+                let port = recorder.allocate_instance(host, service.name());
                 ports.insert((host, service), port);
-                servers.insert((host, service), Mutex::new(Server::new(service, port)));
+                servers.insert((host, service), Mutex::new(ServiceProcess::new(service, port)));
             }
         }
         let run = Self {
             binary,
-            dir,
+            output_dir: dir,
             plan,
             recorder,
             ports,
             agents: Default::default(),
-            servers,
+            service_processes: servers,
             pods: Mutex::default(),
         };
         Box::leak(Box::new(run))
     }
 
-    pub(crate) fn port(&self, host: Node, service: Service) -> Port {
+    pub(crate) fn service_port(&self, host: Node, service: TestService) -> Port {
         self.ports[&(host, service)]
     }
 
     /// Locks a host's agent against other faults.
-    pub(crate) fn agent(&self, host: Node) -> MutexGuard<'_, Agent> {
+    pub(crate) fn lock_agent(&self, host: Node) -> MutexGuard<'_, AgentProcess> {
         lock(self.agents[host.0].wait())
     }
 
     /// Locks a service's process against other faults. To lock an agent as well, lock the service first.
-    pub(crate) fn server(&self, host: Node, service: Service) -> MutexGuard<'_, Server> {
-        lock(&self.servers[&(host, service)])
+    pub(crate) fn lock_service(&self, host: Node, service: TestService) -> MutexGuard<'_, ServiceProcess> {
+        lock(&self.service_processes[&(host, service)])
     }
 
-    pub(crate) fn pods(&self) -> MutexGuard<'_, Vec<(Node, Machine)>> {
+    pub(crate) fn lock_pods(&self) -> MutexGuard<'_, Vec<(Node, Machine)>> {
         lock(&self.pods)
     }
 
     /// Runs the plan. `previous` is the binary of the previous release.
     pub(crate) fn execute(&'static self, seed: u64, previous: Option<&Path>) -> Result<History> {
-        network::create()?;
+        network::create_namespaces()?;
         thread::spawn(|| self.detect_stalls());
         let mut rng = Rng::with_seed(seed);
-        in_parallel(HOSTS.map(|host| {
-            let previous = previous.filter(|_| self.plan.mixed_releases && host == LEGACY_HOST);
+        run_in_parallel(HOSTS.map(|host| {
+            let previous = previous.filter(|_| self.plan.has_mixed_releases && host == PREVIOUS_RELEASE_HOST);
             let rng = rng.fork();
             move || self.start_host(host, previous, rng)
         }))?;
@@ -96,79 +96,80 @@ impl Run {
         thread::scope(|scope| {
             let mut faults = Vec::new();
             for step in &self.plan.steps {
-                sleep(start + step.at - self.recorder.now());
+                sleep_secs(start + step.start_at - self.recorder.now());
                 faults.push(scope.spawn(move || self.run_step(step)));
             }
             faults.into_iter().try_for_each(|fault| fault.join().expect("a panic ends the process"))
         })?;
 
-        self.recorder.log(None, "all faults have ended");
-        self.wait_until_calm();
-        let mut history = self.recorder.history();
-        history.end = self.recorder.now();
+        self.recorder.log_event(None, "all faults have ended");
+        self.wait_for_quiescence();
+        let mut history = self.recorder.lock_history();
+        history.ended_at = self.recorder.now();
         Ok(std::mem::take(&mut *history))
     }
 
     fn start_host(&'static self, host: Node, previous: Option<&Path>, mut rng: Rng) -> Result<()> {
-        let machine = Machine::of_host(host);
-        machine.enter()?;
-        let agent = Agent::start(self, host, machine, previous)?;
+        let machine = Machine::from_host(host);
+        machine.enter_namespace()?;
+        let agent = AgentProcess::start(self, host, machine, previous)?;
         self.agents[host.0].get_or_init(|| Mutex::new(agent));
         if previous.is_some() {
-            self.recorder.log(Some(host), format!("{host} runs the previous release until it restarts"));
+            self.recorder
+                .log_event(Some(host), format!("{host} runs the previous release until it restarts"));
         }
         let [lookups, writes, messages] = std::array::from_fn(|_| rng.fork());
-        thread::spawn(move || workload::look_up_services(self, host, lookups));
-        send_until_acknowledged(self, host, "GET", HTTP, "/readyz", "");
-        for service in Service::ALL {
-            workload::register(self, host, service, self.port(host, service));
-            self.server(host, service).start(self)?;
+        thread::spawn(move || workload::run_service_lookups(self, host, lookups));
+        send_until_acknowledged(self, host, "GET", HTTP_ADDRESS, "/readyz", "");
+        for service in TestService::ALL {
+            workload::register_service(self, host, service, self.service_port(host, service));
+            self.lock_service(host, service).start(self)?;
         }
         thread::spawn(move || workload::send_heartbeats(self, host));
         thread::spawn(move || workload::write_keys(self, host, writes));
         thread::spawn(move || workload::read_keys(self, host));
         thread::spawn(move || workload::watch_status(self, host));
-        thread::spawn(move || workload::subscribe(self, host));
-        thread::spawn(move || workload::publish(self, host, messages));
+        thread::spawn(move || workload::run_subscriber(self, host));
+        thread::spawn(move || workload::publish_messages(self, host, messages));
         Ok(())
     }
 
-    fn run_step(&'static self, step: &Step) -> Result<()> {
-        let host = step.fault.host();
-        self.recorder.log(host, format!("begin: {}", step.fault));
-        inject(self, step)?;
-        self.recorder.log(host, format!("end:   {}", step.fault));
+    fn run_step(&'static self, step: &PlannedFault) -> Result<()> {
+        let host = step.fault.affected_host();
+        self.recorder.log_event(host, format!("begin: {}", step.fault));
+        inject_fault(self, step)?;
+        self.recorder.log_event(host, format!("end:   {}", step.fault));
         Ok(())
     }
 
     /// Waits until the checker can judge every pair of nodes for a few seconds, or gives up if the machine keeps stalling.
-    fn wait_until_calm(&self) {
+    fn wait_for_quiescence(&self) {
         let start = self.recorder.now();
         loop {
             let now = self.recorder.now();
-            let window = Span { start: now, end: now }.extend_back(WINDOW + 5.0);
-            if (window.start > start && !self.recorder.history().ever(Stall, window))
-                || now > start + 2.0 * LONG_WINDOW
+            let window = Span { start: now, end: now }.extend_back(PROPAGATION_WINDOW_SECS + 5.0);
+            if (window.start > start && !self.recorder.lock_history().was_true_during(Stall, window))
+                || now > start + 2.0 * DEGRADED_WINDOW_SECS
             {
                 return;
             }
-            sleep(0.5);
+            sleep_secs(0.5);
         }
     }
 
     fn detect_stalls(&self) {
         let mut last = self.recorder.now();
         loop {
-            sleep(0.05);
+            sleep_secs(0.05);
             let now = self.recorder.now();
-            if now - last > STALL_THRESHOLD {
-                self.recorder.history().add(Stall, last, now);
-                self.recorder.log(None, format!("the machine stalled for {:.1} s", now - last));
+            if now - last > STALL_THRESHOLD_SECS {
+                self.recorder.lock_history().add_span(Stall, last, now);
+                self.recorder.log_event(None, format!("the machine stalled for {:.1} s", now - last));
             } else if now.floor() > last.floor()
-                && cpu_pressure().is_some_and(|share| share > MAX_CPU_PRESSURE)
+                && cpu_pressure().is_some_and(|share| share > MAX_CPU_PRESSURE_PERCENT)
             {
-                self.recorder.history().add(Stall, last, now);
-                self.recorder.log(None, "the machine is overloaded");
+                self.recorder.lock_history().add_span(Stall, last, now);
+                self.recorder.log_event(None, "the machine is overloaded");
             }
             last = now;
         }
@@ -176,7 +177,7 @@ impl Run {
 }
 
 /// Sleeps for `seconds`, or not at all if that is negative.
-pub(crate) fn sleep(seconds: f64) {
+pub(crate) fn sleep_secs(seconds: f64) {
     thread::sleep(Duration::from_secs_f64(seconds.max(0.0)));
 }
 
@@ -184,7 +185,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a panic ends the process")
 }
 
-fn in_parallel<const N: usize>(tasks: [impl FnOnce() -> Result<()> + Send; N]) -> Result<()> {
+fn run_in_parallel<const N: usize>(tasks: [impl FnOnce() -> Result<()> + Send; N]) -> Result<()> {
     thread::scope(|scope| {
         let threads = tasks.map(|task| scope.spawn(task));
         threads.into_iter().try_for_each(|thread| thread.join().expect("a panic ends the process"))

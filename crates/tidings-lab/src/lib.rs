@@ -15,21 +15,22 @@
 //! assert!(findings.rows.iter().all(|row| row.measured.is_finite()));
 //! ```
 
+mod compat;
 mod experiment;
-mod row;
+mod findings;
 
 mod scale;
 mod spread;
 mod theory;
 
-mod mongering;
-mod rumors;
+mod rumor_model;
+mod rumor_strategies;
 
 mod broadcast;
-mod messages;
-mod traffic;
+mod publish_workload;
+mod topic_delivery;
 
-mod flow;
+mod flow_control;
 mod overload;
 mod scuttlebutt;
 mod staleness;
@@ -37,37 +38,45 @@ mod staleness;
 mod digest;
 mod sketch;
 
-mod accrual;
-mod detect;
-mod detection;
-mod membership;
-mod muted;
-mod pings;
-mod sick;
-mod swim;
+mod detector_models;
+mod failure_detection;
+mod faulty_links;
+mod lifeguard;
+mod membership_incidents;
+mod phi_accrual;
+mod swim_cluster;
+mod swim_probe_model;
 
 mod heal;
 mod join;
 
 mod balancing;
 
-mod epidemic;
-mod protocol;
-mod timers;
+mod async_epidemic;
+mod full_protocol;
+mod sync_epidemic;
 
-mod chance;
-mod crew;
+mod rng;
+mod runner;
 mod sample;
 
-mod book;
 mod figure;
-mod questions;
-mod report;
+mod html_report;
+mod markdown;
+mod page_layout;
 
-pub use book::{book, pictures};
-pub use crew::{Lab, Progress};
-pub use experiment::{Experiment, Text, Unknown};
-pub use figure::{Axis, Figure, Marks, Series};
-pub use report::report;
-pub use row::{Findings, Param, Row};
-pub use spread::Spread;
+pub use experiment::{Experiment, ExperimentDescription, UnknownExperimentError};
+pub use figure::{Axis, Figure, Series, SeriesStyle};
+pub use findings::{Findings, Param, Row};
+pub use html_report::render_html_report;
+pub use markdown::{render_markdown_page, render_page_figures};
+pub use runner::{Lab, Progress};
+pub use spread::SpreadSettings;
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    ExperimentDescription as Text, SeriesStyle as Marks, SpreadSettings as Spread,
+    UnknownExperimentError as Unknown, render_html_report as report, render_markdown_page as book,
+    render_page_figures as pictures,
+};

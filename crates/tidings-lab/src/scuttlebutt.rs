@@ -3,17 +3,17 @@
 //! Every participant owns keys, and writes to them. On average, it is in two exchanges in a second. In an exchange,
 //! each side gives the other one what it lacks, up to a number of updates. The ordering says which updates go first.
 
-use crate::chance::Chance;
+use crate::rng::LabRng;
 
 /// How many keys each participant owns.
-pub(crate) const KEYS: usize = 64;
+pub(crate) const KEYS_PER_NODE: usize = 64;
 
 /// A second, in microseconds.
-const SECOND: u64 = 1_000_000;
+const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// Which updates go first if not all of them fit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ordering {
+pub(crate) enum UpdateOrdering {
     /// All differences, the oldest first.
     PreciseOldest,
     /// All differences, the newest first.
@@ -25,50 +25,50 @@ pub(crate) enum Ordering {
 }
 
 /// What all participants hold of each other.
-pub(crate) struct Scuttlebutt<'a> {
-    nodes: usize,
-    ordering: Ordering,
-    chance: &'a mut Chance,
+pub(crate) struct ScuttlebuttModel<'a> {
+    node_count: usize,
+    ordering: UpdateOrdering,
+    rng: &'a mut LabRng,
     /// What a viewer holds of an owner's key: sorted by viewer, then by owner, then by key.
-    copies: Vec<Held>,
+    key_copies: Vec<KeyCopy>,
     /// The newest version that a viewer holds of an owner: sorted by viewer, then by owner.
-    newest: Vec<u32>,
+    max_versions: Vec<u32>,
     /// How many stale copies each viewer has.
-    pub(crate) stale: Vec<usize>,
+    pub(crate) stale_copy_counts: Vec<usize>,
     /// How many updates an exchange may take each way.
-    pub(crate) room: usize,
+    pub(crate) max_updates_per_message: usize,
 }
 
 /// A copy of a key.
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct KeyCopy {
     version: u32,
     /// When its owner wrote it.
-    written: u64,
-    /// When its owner first wrote a newer version. `FRESH` if there is none.
-    stale: u64,
+    written_at: u64,
+    /// When its owner first wrote a newer version. `NOT_STALE` if there is none.
+    stale_since: u64,
 }
 
 /// An update on its way.
 #[derive(Debug, Clone, Copy)]
-struct Update {
+struct KeyUpdate {
     owner: usize,
     key: usize,
     version: u32,
-    written: u64,
+    written_at: u64,
 }
 
 /// The value of `stale` for a copy that is current.
-const FRESH: u64 = u64::MAX;
+const NOT_STALE: u64 = u64::MAX;
 
 /// What happens within a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum What {
+enum ModelEvent {
     Write,
     Exchange,
 }
 
-impl Ordering {
+impl UpdateOrdering {
     pub(crate) const ALL: [Self; 4] =
         [Self::PreciseOldest, Self::PreciseNewest, Self::ScuttleBreadth, Self::ScuttleDepth];
 
@@ -82,47 +82,50 @@ impl Ordering {
     }
 }
 
-impl<'a> Scuttlebutt<'a> {
-    pub(crate) fn new(nodes: usize, ordering: Ordering, chance: &'a mut Chance) -> Self {
+impl<'a> ScuttlebuttModel<'a> {
+    pub(crate) fn new(nodes: usize, ordering: UpdateOrdering, chance: &'a mut LabRng) -> Self {
         Self {
-            nodes,
+            node_count: nodes,
             ordering,
-            chance,
-            copies: vec![Held { version: 0, written: 0, stale: FRESH }; nodes * nodes * KEYS],
-            newest: vec![0; nodes * nodes],
-            stale: vec![0; nodes],
-            room: usize::MAX,
+            rng: chance,
+            key_copies: vec![
+                KeyCopy { version: 0, written_at: 0, stale_since: NOT_STALE };
+                nodes * nodes * KEYS_PER_NODE
+            ],
+            max_versions: vec![0; nodes * nodes],
+            stale_copy_counts: vec![0; nodes],
+            max_updates_per_message: usize::MAX,
         }
     }
 
     /// The moment in each second at which each participant gossips.
-    pub(crate) fn phases(&mut self) -> Vec<u64> {
-        (0..self.nodes).map(|_| self.chance.word() % SECOND).collect()
+    pub(crate) fn random_gossip_phases(&mut self) -> Vec<u64> {
+        (0..self.node_count).map(|_| self.rng.next_u64() % MICROS_PER_SECOND).collect()
     }
 
     /// Lets a second pass in which each participant writes as often as `writes` says, and gossips once. `exchanged` is
     /// told of each exchange: the participant that began it, the other one, and whether there was too little room.
-    pub(crate) fn second(
+    pub(crate) fn run_second(
         &mut self,
         number: u64,
         phases: &[u64],
         writes: impl Fn(usize) -> usize,
         mut exchanged: impl FnMut(usize, usize, bool),
     ) {
-        let mut events: Vec<(u64, What, usize)> = Vec::new();
+        let mut events: Vec<(u64, ModelEvent, usize)> = Vec::new();
         for (node, &phase) in phases.iter().enumerate() {
-            events.push((phase, What::Exchange, node));
+            events.push((phase, ModelEvent::Exchange, node));
             for _ in 0..writes(node) {
-                events.push((self.chance.word() % SECOND, What::Write, node));
+                events.push((self.rng.next_u64() % MICROS_PER_SECOND, ModelEvent::Write, node));
             }
         }
         events.sort_unstable();
         for (at, what, node) in events {
-            let now = number * SECOND + at;
+            let now = number * MICROS_PER_SECOND + at;
             match what {
-                What::Write => self.write(node, now),
-                What::Exchange => {
-                    let other = self.chance.other(node, self.nodes);
+                ModelEvent::Write => self.write_random_key(node, now),
+                ModelEvent::Exchange => {
+                    let other = self.rng.gen_index_excluding(node, self.node_count);
                     let is_full = self.exchange(node, other);
                     exchanged(node, other, is_full);
                 }
@@ -131,29 +134,30 @@ impl<'a> Scuttlebutt<'a> {
     }
 
     /// The age of the stalest copy of `viewer` at the end of a second, in seconds.
-    pub(crate) fn staleness(&self, viewer: usize, second: u64) -> f64 {
-        let mine = &self.copies[viewer * self.nodes * KEYS..][..self.nodes * KEYS];
-        let oldest = mine.iter().map(|copy| copy.stale).min().unwrap_or(FRESH);
-        ((second + 1) * SECOND).saturating_sub(oldest) as f64 / SECOND as f64
+    pub(crate) fn max_staleness_secs(&self, viewer: usize, second: u64) -> f64 {
+        let mine =
+            &self.key_copies[viewer * self.node_count * KEYS_PER_NODE..][..self.node_count * KEYS_PER_NODE];
+        let oldest = mine.iter().map(|copy| copy.stale_since).min().unwrap_or(NOT_STALE);
+        ((second + 1) * MICROS_PER_SECOND).saturating_sub(oldest) as f64 / MICROS_PER_SECOND as f64
     }
 
-    fn place(&self, viewer: usize, owner: usize, key: usize) -> usize {
-        (viewer * self.nodes + owner) * KEYS + key
+    fn copy_index(&self, viewer: usize, owner: usize, key: usize) -> usize {
+        (viewer * self.node_count + owner) * KEYS_PER_NODE + key
     }
 
-    fn write(&mut self, owner: usize, now: u64) {
-        let key = self.chance.below(KEYS);
-        let newest = &mut self.newest[owner * self.nodes + owner];
+    fn write_random_key(&mut self, owner: usize, now: u64) {
+        let key = self.rng.gen_below(KEYS_PER_NODE);
+        let newest = &mut self.max_versions[owner * self.node_count + owner];
         *newest += 1;
         let version = *newest;
-        for viewer in 0..self.nodes {
-            let place = self.place(viewer, owner, key);
-            let copy = &mut self.copies[place];
+        for viewer in 0..self.node_count {
+            let place = self.copy_index(viewer, owner, key);
+            let copy = &mut self.key_copies[place];
             if viewer == owner {
-                *copy = Held { version, written: now, stale: FRESH };
-            } else if copy.stale == FRESH {
-                copy.stale = now;
-                self.stale[viewer] += 1;
+                *copy = KeyCopy { version, written_at: now, stale_since: NOT_STALE };
+            } else if copy.stale_since == NOT_STALE {
+                copy.stale_since = now;
+                self.stale_copy_counts[viewer] += 1;
             }
         }
     }
@@ -161,78 +165,82 @@ impl<'a> Scuttlebutt<'a> {
     /// Two participants exchange updates. The updates of both sides are chosen before any of them arrives. Returns
     /// whether there was too little room.
     fn exchange(&mut self, one: usize, other: usize) -> bool {
-        let (there, full_there) = self.gifts(one, other);
-        let (back, full_back) = self.gifts(other, one);
-        self.take(other, &there);
-        self.take(one, &back);
+        let (there, full_there) = self.select_updates(one, other);
+        let (back, full_back) = self.select_updates(other, one);
+        self.apply_updates(other, &there);
+        self.apply_updates(one, &back);
         full_there || full_back
     }
 
     /// The updates that `from` gives `to`, and whether there was too little room.
-    fn gifts(&mut self, from: usize, to: usize) -> (Vec<Update>, bool) {
+    fn select_updates(&mut self, from: usize, to: usize) -> (Vec<KeyUpdate>, bool) {
         match self.ordering {
-            Ordering::PreciseOldest | Ordering::PreciseNewest => {
-                let mut updates = self.differing(from, to);
-                let is_full = updates.len() > self.room;
+            UpdateOrdering::PreciseOldest | UpdateOrdering::PreciseNewest => {
+                let mut updates = self.precise_differences(from, to);
+                let is_full = updates.len() > self.max_updates_per_message;
                 if is_full {
-                    updates.sort_by_key(|update| update.written);
-                    if self.ordering == Ordering::PreciseNewest {
+                    updates.sort_by_key(|update| update.written_at);
+                    if self.ordering == UpdateOrdering::PreciseNewest {
                         updates.reverse();
                     }
-                    updates.truncate(self.room);
+                    updates.truncate(self.max_updates_per_message);
                 }
                 (updates, is_full)
             }
-            Ordering::ScuttleBreadth | Ordering::ScuttleDepth => {
-                let mut groups = self.beyond(from, to);
-                let is_full = groups.iter().map(Vec::len).sum::<usize>() > self.room;
+            UpdateOrdering::ScuttleBreadth | UpdateOrdering::ScuttleDepth => {
+                let mut groups = self.updates_above_max_version(from, to);
+                let is_full = groups.iter().map(Vec::len).sum::<usize>() > self.max_updates_per_message;
                 // If several owners have as many updates, chance decides which owner is first.
-                self.chance.shuffle(&mut groups);
+                self.rng.shuffle(&mut groups);
                 let updates = match self.ordering {
-                    Ordering::ScuttleBreadth => in_turn(&groups),
-                    Ordering::ScuttleDepth | Ordering::PreciseOldest | Ordering::PreciseNewest => {
+                    UpdateOrdering::ScuttleBreadth => interleave_round_robin(&groups),
+                    UpdateOrdering::ScuttleDepth
+                    | UpdateOrdering::PreciseOldest
+                    | UpdateOrdering::PreciseNewest => {
                         groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
                         groups.concat()
                     }
                 };
-                (updates.into_iter().take(self.room).collect(), is_full)
+                (updates.into_iter().take(self.max_updates_per_message).collect(), is_full)
             }
         }
     }
 
     /// The updates of all keys of which `from` has a newer version than `to`.
-    fn differing(&self, from: usize, to: usize) -> Vec<Update> {
+    fn precise_differences(&self, from: usize, to: usize) -> Vec<KeyUpdate> {
         let mut updates = Vec::new();
-        for owner in 0..self.nodes {
-            let mine = self.place(from, owner, 0);
-            let theirs = self.place(to, owner, 0);
-            let pairs = self.copies[mine..][..KEYS].iter().zip(&self.copies[theirs..][..KEYS]);
+        for owner in 0..self.node_count {
+            let mine = self.copy_index(from, owner, 0);
+            let theirs = self.copy_index(to, owner, 0);
+            let pairs = self.key_copies[mine..][..KEYS_PER_NODE]
+                .iter()
+                .zip(&self.key_copies[theirs..][..KEYS_PER_NODE]);
             for (key, (mine, _)) in
                 pairs.enumerate().filter(|(_, (mine, theirs))| mine.version > theirs.version)
             {
-                updates.push(Update { owner, key, version: mine.version, written: mine.written });
+                updates.push(KeyUpdate { owner, key, version: mine.version, written_at: mine.written_at });
             }
         }
         updates
     }
 
     /// For each owner, the updates of `from` above the newest version that `to` has, in the order of versions.
-    fn beyond(&self, from: usize, to: usize) -> Vec<Vec<Update>> {
+    fn updates_above_max_version(&self, from: usize, to: usize) -> Vec<Vec<KeyUpdate>> {
         let mut groups = Vec::new();
-        for owner in 0..self.nodes {
-            let known = self.newest[to * self.nodes + owner];
-            if self.newest[from * self.nodes + owner] <= known {
+        for owner in 0..self.node_count {
+            let known = self.max_versions[to * self.node_count + owner];
+            if self.max_versions[from * self.node_count + owner] <= known {
                 continue;
             }
-            let mine = &self.copies[self.place(from, owner, 0)..][..KEYS];
+            let mine = &self.key_copies[self.copy_index(from, owner, 0)..][..KEYS_PER_NODE];
             let newer = mine.iter().enumerate().filter(|(_, copy)| copy.version > known);
-            let update = |(key, copy): (usize, &Held)| Update {
+            let update = |(key, copy): (usize, &KeyCopy)| KeyUpdate {
                 owner,
                 key,
                 version: copy.version,
-                written: copy.written,
+                written_at: copy.written_at,
             };
-            let mut group: Vec<Update> = newer.map(update).collect();
+            let mut group: Vec<KeyUpdate> = newer.map(update).collect();
             group.sort_unstable_by_key(|update| update.version);
             if !group.is_empty() {
                 groups.push(group);
@@ -241,24 +249,25 @@ impl<'a> Scuttlebutt<'a> {
         groups
     }
 
-    fn take(&mut self, viewer: usize, updates: &[Update]) {
-        for &Update { owner, key, version, written } in updates {
-            let place = self.place(viewer, owner, key);
-            let current = self.copies[self.place(owner, owner, key)].version;
-            let copy = &mut self.copies[place];
+    fn apply_updates(&mut self, viewer: usize, updates: &[KeyUpdate]) {
+        for &KeyUpdate { owner, key, version, written_at: written } in updates {
+            let place = self.copy_index(viewer, owner, key);
+            let current = self.key_copies[self.copy_index(owner, owner, key)].version;
+            let copy = &mut self.key_copies[place];
             if version > copy.version {
-                let stale = if version == current { FRESH } else { copy.stale };
-                self.stale[viewer] -= usize::from(stale == FRESH && copy.stale != FRESH);
-                *copy = Held { version, written, stale };
+                let stale = if version == current { NOT_STALE } else { copy.stale_since };
+                self.stale_copy_counts[viewer] -=
+                    usize::from(stale == NOT_STALE && copy.stale_since != NOT_STALE);
+                *copy = KeyCopy { version, written_at: written, stale_since: stale };
             }
-            let newest = &mut self.newest[viewer * self.nodes + owner];
+            let newest = &mut self.max_versions[viewer * self.node_count + owner];
             *newest = version.max(*newest);
         }
     }
 }
 
 /// The first of each group, then the second of each, and so on.
-fn in_turn(groups: &[Vec<Update>]) -> Vec<Update> {
+fn interleave_round_robin(groups: &[Vec<KeyUpdate>]) -> Vec<KeyUpdate> {
     let longest = groups.iter().map(Vec::len).max().unwrap_or(0);
     (0..longest).flat_map(|rank| groups.iter().filter_map(move |group| group.get(rank)).copied()).collect()
 }
@@ -271,41 +280,42 @@ mod tests {
     /// the viewer has of that owner. So equal newest versions mean equal states.
     #[test]
     fn a_copy_is_current_or_the_owner_is_ahead() {
-        for ordering in [Ordering::ScuttleBreadth, Ordering::ScuttleDepth] {
-            let mut chance = Chance::new(1, "invariant", 0);
-            let mut world = Scuttlebutt::new(12, ordering, &mut chance);
-            let phases = world.phases();
-            world.room = 7;
+        for ordering in [UpdateOrdering::ScuttleBreadth, UpdateOrdering::ScuttleDepth] {
+            let mut chance = LabRng::new(1, "invariant", 0);
+            let mut world = ScuttlebuttModel::new(12, ordering, &mut chance);
+            let phases = world.random_gossip_phases();
+            world.max_updates_per_message = 7;
             for second in 0..40 {
-                world.second(second, &phases, |_| 3, |_, _, _| ());
+                world.run_second(second, &phases, |_| 3, |_, _, _| ());
                 for (viewer, owner, key) in all(12) {
-                    let mine = world.place(viewer, owner, key);
-                    let theirs = world.place(owner, owner, key);
-                    let mine = world.copies[mine].version;
-                    let theirs = world.copies[theirs].version;
-                    let newest = world.newest[viewer * 12 + owner];
+                    let mine = world.copy_index(viewer, owner, key);
+                    let theirs = world.copy_index(owner, owner, key);
+                    let mine = world.key_copies[mine].version;
+                    let theirs = world.key_copies[theirs].version;
+                    let newest = world.max_versions[viewer * 12 + owner];
                     assert!(mine == theirs || theirs > newest, "{ordering:?}: {mine}, {theirs}, {newest}");
                 }
             }
-            assert!(world.stale.iter().sum::<usize>() > 0, "there was too little room");
+            assert!(world.stale_copy_counts.iter().sum::<usize>() > 0, "there was too little room");
         }
     }
 
     #[test]
     fn with_room_all_becomes_fresh_in_every_ordering() {
-        for ordering in Ordering::ALL {
-            let mut chance = Chance::new(1, "fresh", 0);
-            let mut world = Scuttlebutt::new(12, ordering, &mut chance);
-            let phases = world.phases();
+        for ordering in UpdateOrdering::ALL {
+            let mut chance = LabRng::new(1, "fresh", 0);
+            let mut world = ScuttlebuttModel::new(12, ordering, &mut chance);
+            let phases = world.random_gossip_phases();
             for second in 0..20 {
-                world.second(second, &phases, |_| usize::from(second < 8), |_, _, _| ());
+                world.run_second(second, &phases, |_| usize::from(second < 8), |_, _, _| ());
             }
-            assert_eq!(world.stale, [0; 12], "{ordering:?}");
-            assert_eq!(world.staleness(3, 20), 0.0, "{ordering:?}");
+            assert_eq!(world.stale_copy_counts, [0; 12], "{ordering:?}");
+            assert_eq!(world.max_staleness_secs(3, 20), 0.0, "{ordering:?}");
         }
     }
 
     fn all(nodes: usize) -> impl Iterator<Item = (usize, usize, usize)> {
-        (0..nodes * nodes * KEYS).map(move |n| (n / KEYS / nodes, n / KEYS % nodes, n % KEYS))
+        (0..nodes * nodes * KEYS_PER_NODE)
+            .map(move |n| (n / KEYS_PER_NODE / nodes, n / KEYS_PER_NODE % nodes, n % KEYS_PER_NODE))
     }
 }

@@ -8,73 +8,79 @@ use tidings_core::Mode;
 
 /// An expected value, and the range that is accepted around it.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Expected {
+pub(crate) struct ExpectedValue {
     pub(crate) value: f64,
-    pub(crate) low: f64,
-    pub(crate) high: f64,
+    pub(crate) min_accepted: f64,
+    pub(crate) max_accepted: f64,
 }
 
 /// The numbers of nodes in the tables: 10^2 to 10^6.
-const NODES: [usize; 5] = [100, 1_000, 10_000, 100_000, 1_000_000];
+const TABULATED_NODE_COUNTS: [usize; 5] = [100, 1_000, 10_000, 100_000, 1_000_000];
 
-impl Expected {
-    fn give_or_take(value: f64, margin: f64) -> Self {
-        Self { value, low: value - margin, high: value + margin }
+impl ExpectedValue {
+    fn with_margin(value: f64, margin: f64) -> Self {
+        Self { value, min_accepted: value - margin, max_accepted: value + margin }
     }
 }
 
 /// The mean number of synchronous rounds until the last node knows.
-pub(crate) fn rounds(mode: Mode, nodes: usize, fanout: usize, loss: f64) -> Expected {
+pub(crate) fn expected_rounds(mode: Mode, nodes: usize, fanout: usize, loss: f64) -> ExpectedValue {
     if fanout == 1 && loss == 0.0 {
-        return plain_rounds(mode, nodes);
+        return lossless_single_fanout_rounds(mode, nodes);
     }
-    if let Some(value) = fanout_rounds(mode, nodes, fanout).filter(|_| loss == 0.0) {
-        return Expected::give_or_take(value, 0.25);
+    if let Some(value) = tabulated_rounds_with_fanout(mode, nodes, fanout).filter(|_| loss == 0.0) {
+        return ExpectedValue::with_margin(value, 0.25);
     }
-    if let Some(value) = lossy_rounds(mode, nodes, loss).filter(|_| fanout == 1) {
-        return Expected::give_or_take(value, f64::max(0.3, value * 0.04));
+    if let Some(value) = tabulated_rounds_with_loss(mode, nodes, loss).filter(|_| fanout == 1) {
+        return ExpectedValue::with_margin(value, f64::max(0.3, value * 0.04));
     }
-    let value = recursion(mode, nodes, fanout, loss);
-    Expected::give_or_take(value, f64::max(0.4, value * 0.04))
+    let value = rounds_by_recurrence(mode, nodes, fanout, loss);
+    ExpectedValue::with_margin(value, f64::max(0.4, value * 0.04))
 }
 
 /// The same without loss and with one call in a round. For push and pull among 10^6 nodes, the table has the values of
 /// the formulae, since the computation had only twelve runs.
-fn plain_rounds(mode: Mode, nodes: usize) -> Expected {
+fn lossless_single_fanout_rounds(mode: Mode, nodes: usize) -> ExpectedValue {
     let margins = match mode {
         Mode::Push | Mode::Pull => [0.4, 0.4, 0.4, 0.4, 0.5],
         Mode::PushPull => [0.2; 5],
     };
-    match (at(nodes), mode, nodes) {
-        (Some(place), Mode::Push, 1_000) => Expected { low: 17.7, high: 18.4, ..table(mode, place, 0.0) },
-        (Some(place), Mode::Pull, 1_000) => Expected { low: 13.4, high: 14.2, ..table(mode, place, 0.0) },
-        (Some(place), Mode::Push | Mode::Pull | Mode::PushPull, _) => table(mode, place, margins[place]),
+    match (table_index(nodes), mode, nodes) {
+        (Some(place), Mode::Push, 1_000) => {
+            ExpectedValue { min_accepted: 17.7, max_accepted: 18.4, ..tabulated_rounds(mode, place, 0.0) }
+        }
+        (Some(place), Mode::Pull, 1_000) => {
+            ExpectedValue { min_accepted: 13.4, max_accepted: 14.2, ..tabulated_rounds(mode, place, 0.0) }
+        }
+        (Some(place), Mode::Push | Mode::Pull | Mode::PushPull, _) => {
+            tabulated_rounds(mode, place, margins[place])
+        }
         (None, Mode::Push | Mode::Pull | Mode::PushPull, 100..) => {
-            Expected::give_or_take(formula(mode, nodes), 0.5)
+            ExpectedValue::with_margin(asymptotic_rounds(mode, nodes), 0.5)
         }
         (None, Mode::Push | Mode::Pull | Mode::PushPull, ..100) => {
-            Expected::give_or_take(recursion(mode, nodes, 1, 0.0), 0.6)
+            ExpectedValue::with_margin(rounds_by_recurrence(mode, nodes, 1, 0.0), 0.6)
         }
     }
 }
 
-fn table(mode: Mode, place: usize, margin: f64) -> Expected {
+fn tabulated_rounds(mode: Mode, place: usize, margin: f64) -> ExpectedValue {
     let figures = match mode {
         Mode::Push => [12.3, 18.0, 23.7, 29.3, 34.85],
         Mode::Pull => [9.8, 13.8, 17.4, 21.3, 24.7],
         Mode::PushPull => [6.53, 9.16, 11.59, 14.02, 16.33],
     };
-    Expected::give_or_take(figures[place], margin)
+    ExpectedValue::with_margin(figures[place], margin)
 }
 
 /// The place of `nodes` in the tables.
-fn at(nodes: usize) -> Option<usize> {
-    NODES.iter().position(|&number| number == nodes)
+fn table_index(nodes: usize) -> Option<usize> {
+    TABULATED_NODE_COUNTS.iter().position(|&number| number == nodes)
 }
 
 /// Push: log2 n + ln n + 1.1 (Pittel 1987); pull: log2 n + log2 ln n + 1.0; push-pull: log3 n + log2 ln n (Karp,
 /// Schindelhauer, Shenker, Vöcking 2000; Doerr and Kostrygin 2017). The constants were found by computation.
-pub(crate) fn formula(mode: Mode, nodes: usize) -> f64 {
+pub(crate) fn asymptotic_rounds(mode: Mode, nodes: usize) -> f64 {
     let nodes = nodes as f64;
     match mode {
         Mode::Push => nodes.log2() + nodes.ln() + 1.1,
@@ -84,15 +90,15 @@ pub(crate) fn formula(mode: Mode, nodes: usize) -> f64 {
 }
 
 /// The mean number of rounds of push-pull with two to five calls in a round.
-fn fanout_rounds(mode: Mode, nodes: usize, fanout: usize) -> Option<f64> {
-    const ROUNDS: [[f64; 4]; 4] =
+fn tabulated_rounds_with_fanout(mode: Mode, nodes: usize, fanout: usize) -> Option<f64> {
+    const ROUNDS_BY_SIZE_AND_FANOUT: [[f64; 4]; 4] =
         [[4.5, 3.9, 3.3, 3.0], [6.2, 5.1, 4.9, 4.1], [8.0, 6.7, 6.0, 5.1], [9.7, 8.0, 7.0, 6.4]];
-    let row = ROUNDS.get(at(nodes)?).filter(|_| mode == Mode::PushPull)?;
+    let row = ROUNDS_BY_SIZE_AND_FANOUT.get(table_index(nodes)?).filter(|_| mode == Mode::PushPull)?;
     row.get(fanout.checked_sub(2)?).copied()
 }
 
 /// The mean number of rounds for a thousand nodes, if 5, 10, 20, 30 or 50 % of all messages are lost.
-fn lossy_rounds(mode: Mode, nodes: usize, loss: f64) -> Option<f64> {
+fn tabulated_rounds_with_loss(mode: Mode, nodes: usize, loss: f64) -> Option<f64> {
     let place = [0.05, 0.1, 0.2, 0.3, 0.5].iter().position(|&share| share == loss && nodes == 1_000)?;
     let figures = match mode {
         Mode::Push => [18.9, 19.7, 21.8, 24.5, 33.4],
@@ -103,31 +109,31 @@ fn lossy_rounds(mode: Mode, nodes: usize, loss: f64) -> Option<f64> {
 }
 
 /// The mean round in which a node learns the value, without loss and with one call in a round.
-pub(crate) fn mean_rounds(mode: Mode, nodes: usize) -> Option<Expected> {
+pub(crate) fn expected_mean_infection_round(mode: Mode, nodes: usize) -> Option<ExpectedValue> {
     let figures = match mode {
         Mode::Push => [6.8, 10.1, 13.4, 16.7, 20.0],
         Mode::Pull => return None,
         Mode::PushPull => [4.3, 6.4, 8.5, 10.6, 12.8],
     };
-    at(nodes).map(|place| Expected::give_or_take(figures[place], 0.2))
+    table_index(nodes).map(|place| ExpectedValue::with_margin(figures[place], 0.2))
 }
 
 /// How many copies are sent for each node, without loss and with one call in a round. A node that pushes does so from
 /// the round in which it learns the value to the end. So by push, this is the number of rounds, less the mean round of
 /// learning.
-pub(crate) fn copies(mode: Mode, nodes: usize) -> Option<Expected> {
+pub(crate) fn expected_copies_per_node(mode: Mode, nodes: usize) -> Option<ExpectedValue> {
     let figures = match mode {
         Mode::Push => [5.6, 8.0, 10.3, 12.5, 14.85],
         // All nodes but one ask once.
         Mode::Pull => [0.99, 0.999, 1.0, 1.0, 1.0],
         Mode::PushPull => [1.324, 1.334, 1.335, 1.335, 1.335],
     };
-    at(nodes).map(|place| Expected::give_or_take(figures[place], 0.03 * figures[place]))
+    table_index(nodes).map(|place| ExpectedValue::with_margin(figures[place], 0.03 * figures[place]))
 }
 
 /// The number of rounds that one run of a hundred exceeds, by push-pull without loss and with one call in a round.
-pub(crate) fn slow_rounds(nodes: usize) -> Option<f64> {
-    at(nodes).map(|place| [8.0, 10.0, 13.0, 15.0, 17.0][place])
+pub(crate) fn expected_p99_rounds(nodes: usize) -> Option<f64> {
+    table_index(nodes).map(|place| [8.0, 10.0, 13.0, 15.0, 17.0][place])
 }
 
 /// The mean number of rounds until the last node knows, by the recursion of the epidemic.
@@ -136,7 +142,7 @@ pub(crate) fn slow_rounds(nodes: usize) -> Option<f64> {
 /// stragglers are left, which are independent, and whose number is nearly Poisson. At the beginning, while few nodes
 /// know, the epidemic is a branching process. Its growth varies by a factor W of mean one, which is taken as lognormal
 /// with the variance of W (Athreya and Ney 1972, section I.6).
-pub(crate) fn recursion(mode: Mode, nodes: usize, fanout: usize, loss: f64) -> f64 {
+pub(crate) fn rounds_by_recurrence(mode: Mode, nodes: usize, fanout: usize, loss: f64) -> f64 {
     let (pushes, pulls) = match mode {
         Mode::Push => (1.0, 0.0),
         Mode::Pull => (0.0, 1.0),
@@ -163,25 +169,28 @@ pub(crate) fn recursion(mode: Mode, nodes: usize, fanout: usize, loss: f64) -> f
         rounds
     };
     // The five points of the Gauss-Hermite quadrature for a normal distribution.
-    const POINTS: [(f64, f64); 5] = [
+    const GAUSS_HERMITE_POINTS: [(f64, f64); 5] = [
         (0.0, 0.533_333),
         (1.355_626, 0.222_076),
         (-1.355_626, 0.222_076),
         (2.856_970, 0.011_257),
         (-2.856_970, 0.011_257),
     ];
-    POINTS.iter().map(|&(z, weight)| weight * rounds((spread * z - spread * spread / 2.0).exp())).sum()
+    GAUSS_HERMITE_POINTS
+        .iter()
+        .map(|&(z, weight)| weight * rounds((spread * z - spread * spread / 2.0).exp()))
+        .sum()
 }
 
 /// The mean number of intervals until the last node knows, with free timers and push-pull. `latency` is in hundredths
 /// of the interval.
-pub(crate) fn intervals(
+pub(crate) fn expected_async_intervals(
     nodes: usize,
     fanout: usize,
     loss: f64,
     latency: u64,
     burst: bool,
-) -> Option<Expected> {
+) -> Option<ExpectedValue> {
     let figures = match (fanout, latency, loss, burst) {
         (1, 0, 0.0, _) => [4.4, 6.2, 8.0, 9.6],
         (1, 10, 0.0, _) => [5.2, 7.5, 9.5, 11.3],
@@ -194,8 +203,8 @@ pub(crate) fn intervals(
         (3, 10, 0.1, false) => [2.75, 3.95, 5.13, f64::NAN],
         _ => return None,
     };
-    let value = figures.get(at(nodes)?).copied().filter(|value| value.is_finite())?;
-    Some(Expected::give_or_take(value, f64::max(0.15, value * 0.03)))
+    let value = figures.get(table_index(nodes)?).copied().filter(|value| value.is_finite())?;
+    Some(ExpectedValue::with_margin(value, f64::max(0.15, value * 0.03)))
 }
 
 #[cfg(test)]
@@ -207,15 +216,15 @@ mod tests {
     #[test]
     fn tables_formulae_and_recursion_agree() {
         for mode in MODES {
-            for nodes in NODES {
-                let table = rounds(mode, nodes, 1, 0.0).value;
-                assert!((formula(mode, nodes) - table).abs() < 0.6, "formula for {mode}, {nodes}");
-                let recursion = recursion(mode, nodes, 1, 0.0);
+            for nodes in TABULATED_NODE_COUNTS {
+                let table = expected_rounds(mode, nodes, 1, 0.0).value;
+                assert!((asymptotic_rounds(mode, nodes) - table).abs() < 0.6, "formula for {mode}, {nodes}");
+                let recursion = rounds_by_recurrence(mode, nodes, 1, 0.0);
                 assert!((recursion - table).abs() < 0.45, "{recursion} for {mode}, {nodes}, not {table}");
             }
             for loss in [0.05, 0.1, 0.2, 0.3, 0.5] {
-                let table = rounds(mode, 1_000, 1, loss).value;
-                let recursion = recursion(mode, 1_000, 1, loss);
+                let table = expected_rounds(mode, 1_000, 1, loss).value;
+                let recursion = rounds_by_recurrence(mode, 1_000, 1, loss);
                 assert!(
                     (recursion / table - 1.0).abs() < 0.04,
                     "{recursion} for {mode}, {loss}, not {table}"
@@ -223,9 +232,9 @@ mod tests {
             }
         }
         for fanout in 2..=5 {
-            for nodes in &NODES[..4] {
-                let table = rounds(Mode::PushPull, *nodes, fanout, 0.0).value;
-                let recursion = recursion(Mode::PushPull, *nodes, fanout, 0.0);
+            for nodes in &TABULATED_NODE_COUNTS[..4] {
+                let table = expected_rounds(Mode::PushPull, *nodes, fanout, 0.0).value;
+                let recursion = rounds_by_recurrence(Mode::PushPull, *nodes, fanout, 0.0);
                 assert!((recursion - table).abs() < 0.4, "{recursion} for {nodes}, {fanout}, not {table}");
             }
         }
@@ -233,9 +242,9 @@ mod tests {
 
     #[test]
     fn what_is_in_no_table_is_told_so() {
-        assert_eq!(copies(Mode::Push, 200), None);
-        assert_eq!(intervals(100, 2, 0.0, 10, false), None);
-        assert_eq!(intervals(100_000, 3, 0.0, 10, false), None);
-        assert_eq!(intervals(1_000_000, 1, 0.0, 0, false), None);
+        assert_eq!(expected_copies_per_node(Mode::Push, 200), None);
+        assert_eq!(expected_async_intervals(100, 2, 0.0, 10, false), None);
+        assert_eq!(expected_async_intervals(100_000, 3, 0.0, 10, false), None);
+        assert_eq!(expected_async_intervals(1_000_000, 1, 0.0, 0, false), None);
     }
 }

@@ -7,22 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Member, NodeName, Silence};
+use tidings_core::{Member, NodeName, UnresponsiveNodes};
 
-use crate::instance::answers;
+use crate::instance::is_responsive;
 
 /// Returns the names of the `members` that don't answer, and at whose gossip address another member was heard of later.
 #[must_use]
 pub fn displaced_nodes<'a>(
     members: impl Iterator<Item = &'a Member> + Clone,
-    silence: &Silence,
+    silence: &UnresponsiveNodes,
 ) -> BTreeSet<&'a NodeName> {
-    let missing: Vec<_> = members.clone().filter(|member| !answers(member, silence)).collect();
+    let missing: Vec<_> = members.clone().filter(|member| !is_responsive(member, silence)).collect();
     if missing.is_empty() {
         return BTreeSet::new();
     }
     // The later a node was heard of, the longer it takes until it is forgotten.
-    let recency = |member: &Member| (answers(member, silence), member.forgotten_in.unwrap_or(Duration::MAX));
+    let recency =
+        |member: &Member| (is_responsive(member, silence), member.forgotten_in.unwrap_or(Duration::MAX));
     let mut latest: BTreeMap<SocketAddr, _> =
         missing.iter().map(|member| (member.address, recency(member))).collect();
     for member in members {

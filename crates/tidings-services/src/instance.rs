@@ -5,7 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde::ser::{Serialize, SerializeStruct as _, Serializer};
-use tidings_core::{Key, Member, MemberState, NodeName, NodeState, Shown, Silence, Value, Version};
+use tidings_core::{
+    Key, Member, MemberState, NodeName, NodeState, UnresponsiveNodes, Value, Version, VersionedValue,
+};
 
 use crate::displaced::displaced_nodes;
 use crate::label::Label;
@@ -35,7 +37,7 @@ pub struct Instance {
     pub is_live: bool,
     /// Whether it is unknown if the instance is live. It was last known to be passing, but its node is unreachable, does not
     /// answer, [can no longer observe it](Registration::doubtful), or sends updates that are
-    /// [rejected](Silence::rejected).
+    /// [rejected](UnresponsiveNodes::rejected).
     pub is_doubtful: bool,
     /// Why it is not live. `None` if it is.
     pub reason: Option<String>,
@@ -68,7 +70,7 @@ impl Load {
     }
 
     /// Reads the value of a load: the number of requests, and perhaps `holds` in milliseconds.
-    fn read(value: &Value, version: Version) -> Option<Self> {
+    fn from_value(value: &Value, version: Version) -> Option<Self> {
         let mut numbers = value.as_str()?.split_whitespace();
         let requests: f64 = numbers.next()?.parse().ok()?;
         let holds = numbers.next().and_then(|text| text.parse().ok()).map(Duration::from_millis);
@@ -110,13 +112,13 @@ impl Instance {
 
     /// Whether `other` is the same instance, at the same or another time.
     #[must_use]
-    pub fn is_same(&self, other: &Self) -> bool {
+    pub fn has_same_identity(&self, other: &Self) -> bool {
         (&self.node, &self.id, &self.service) == (&other.node, &other.id, &other.service)
     }
 
     /// Whether the instance differs from `other` in nothing but the load.
     #[must_use]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub fn eq_ignoring_load(&self, other: &Self) -> bool {
         Self { load: None, ..self.clone() } == Self { load: None, ..other.clone() }
     }
 }
@@ -157,14 +159,14 @@ impl Serialize for Instance {
 }
 
 /// The instances that `nodes` have registered, sorted by service, ID and node. Those of the nodes in `silence` are not
-/// live, since these nodes do not answer, or their keys are [stale](Silence::is_stale).
+/// live, since these nodes do not answer, or their keys are [stale](UnresponsiveNodes::is_stale).
 #[must_use]
-pub fn instances(nodes: &[NodeState], silence: &Silence) -> Vec<Instance> {
+pub fn collect_instances(nodes: &[NodeState], silence: &UnresponsiveNodes) -> Vec<Instance> {
     let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), silence);
     let mut all = Vec::new();
     for state in nodes {
         for mut instance in
-            state.entries.iter().filter_map(|(key, shown)| instance(state, key, shown, silence))
+            state.entries.iter().filter_map(|(key, shown)| parse_instance(state, key, shown, silence))
         {
             if displaced.contains(&state.member.name) && instance.address.ip() == state.member.address.ip() {
                 instance.is_doubtful = false;
@@ -179,7 +181,7 @@ pub fn instances(nodes: &[NodeState], silence: &Silence) -> Vec<Instance> {
 }
 
 /// The live ones of `instances`, or the doubtful ones if none is live.
-pub(crate) fn usable<'a>(
+pub(crate) fn usable_instances<'a>(
     instances: impl IntoIterator<Item = &'a Instance>,
 ) -> impl Iterator<Item = &'a Instance> {
     let all: Vec<_> = instances.into_iter().collect();
@@ -188,17 +190,17 @@ pub(crate) fn usable<'a>(
 }
 
 /// Whether `member` runs and answers.
-pub(crate) fn answers(member: &Member, silence: &Silence) -> bool {
-    why_not(member, silence).is_none()
+pub(crate) fn is_responsive(member: &Member, silence: &UnresponsiveNodes) -> bool {
+    unavailability_reason(member, silence).is_none()
 }
 
 /// Whether `member` does not answer, and has not said that it leaves.
-fn may_run(member: &Member, silence: &Silence) -> bool {
-    member.standing != MemberState::Departed && !answers(member, silence)
+fn may_still_be_running(member: &Member, silence: &UnresponsiveNodes) -> bool {
+    member.standing != MemberState::Departed && !is_responsive(member, silence)
 }
 
 /// Why no request should go to `member`. `None` if it runs and answers.
-fn why_not(member: &Member, silence: &Silence) -> Option<&'static str> {
+fn unavailability_reason(member: &Member, silence: &UnresponsiveNodes) -> Option<&'static str> {
     match member.standing {
         MemberState::Unreachable => Some("its node is unreachable"),
         MemberState::Departed => Some("its node has left"),
@@ -209,16 +211,21 @@ fn why_not(member: &Member, silence: &Silence) -> Option<&'static str> {
     }
 }
 
-fn instance(state: &NodeState, key: &Key, shown: &Shown, silence: &Silence) -> Option<Instance> {
-    let (service, id) = Registration::labels(key.as_str())?;
+fn parse_instance(
+    state: &NodeState,
+    key: &Key,
+    shown: &VersionedValue,
+    silence: &UnresponsiveNodes,
+) -> Option<Instance> {
+    let (service, id) = Registration::parse_key(key.as_str())?;
     let Registration { address, port, tags, weight, zone, health, doubtful, reason, checked, .. } =
-        Registration::read(&shown.value)?;
+        Registration::from_value(&shown.value)?;
     let load = state.entries.get(&load_key(&service, &id));
-    let load = load.and_then(|shown| Load::read(&shown.value, shown.version));
+    let load = load.and_then(|shown| Load::from_value(&shown.value, shown.version));
     let ip: IpAddr = address.unwrap_or_else(|| state.member.address.ip());
     let is_rejected = silence.rejected.binary_search(&state.member.name).is_ok();
     let is_stale = silence.is_stale(&state.member.name);
-    let reason = why_not(&state.member, silence).map(str::to_owned).or(match health {
+    let reason = unavailability_reason(&state.member, silence).map(str::to_owned).or(match health {
         Health::Passing if is_rejected => Some("its node's updates are rejected here".to_owned()),
         Health::Passing if is_stale => Some("its node's latest updates may not have arrived".to_owned()),
         Health::Passing if doubtful => Some(reason.unwrap_or_else(|| "its node can't observe it".to_owned())),
@@ -226,7 +233,7 @@ fn instance(state: &NodeState, key: &Key, shown: &Shown, silence: &Silence) -> O
         Health::Failing => Some(reason.unwrap_or_else(|| "it says so".to_owned())),
         Health::Maintenance => Some(reason.unwrap_or_else(|| "it is in maintenance".to_owned())),
     });
-    let is_unobserved = (doubtful || is_stale) && answers(&state.member, silence);
+    let is_unobserved = (doubtful || is_stale) && is_responsive(&state.member, silence);
     Some(Instance {
         service,
         id,
@@ -237,7 +244,8 @@ fn instance(state: &NodeState, key: &Key, shown: &Shown, silence: &Silence) -> O
         zone,
         health,
         is_live: reason.is_none(),
-        is_doubtful: health == Health::Passing && (is_unobserved || may_run(&state.member, silence)),
+        is_doubtful: health == Health::Passing
+            && (is_unobserved || may_still_be_running(&state.member, silence)),
         reason,
         load,
         checked,

@@ -101,7 +101,7 @@ impl Registration {
     /// The prefix of the keys of all instances.
     pub const PREFIX: &'static str = "service/";
     /// How many tags an instance has at most.
-    pub const MOST_TAGS: usize = 32;
+    pub const MAX_TAGS: usize = 32;
 
     /// An instance of weight 1 at `port` of its node.
     #[must_use]
@@ -122,7 +122,7 @@ impl Registration {
 
     /// Sets the IP address of the instance, if it is not that of its node.
     #[must_use]
-    pub fn at(self, address: impl Into<IpAddr>) -> Self {
+    pub fn with_address(self, address: impl Into<IpAddr>) -> Self {
         Self { address: Some(address.into()), ..self }
     }
 
@@ -135,20 +135,20 @@ impl Registration {
     /// assert_eq!((web.tags["version"].as_str(), web.weight), ("2", 3));
     /// ```
     #[must_use]
-    pub fn tagged(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+    pub fn with_tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.tags.insert(key.into(), value.into());
         self
     }
 
     /// Sets the weight.
     #[must_use]
-    pub fn weighing(self, weight: u16) -> Self {
+    pub fn with_weight(self, weight: u16) -> Self {
         Self { weight, ..self }
     }
 
     /// Sets the failure domain.
     #[must_use]
-    pub fn within(self, zone: impl Into<String>) -> Self {
+    pub fn with_zone(self, zone: impl Into<String>) -> Self {
         Self { zone: Some(zone.into()), ..self }
     }
 
@@ -184,7 +184,7 @@ impl Registration {
             Err(InvalidRegistration::Nowhere(ip))
         } else if self.weight == 0 {
             Err(InvalidRegistration::NoWeight)
-        } else if self.tags.len() > Self::MOST_TAGS {
+        } else if self.tags.len() > Self::MAX_TAGS {
             Err(InvalidRegistration::TooManyTags(self.tags.len()))
         } else if let Some(text) = wrong {
             Err(InvalidRegistration::Text(text.chars().take(64).collect()))
@@ -201,7 +201,7 @@ impl Registration {
 
     /// The service and the ID in `key`. `None` if it is not the key of an instance. A key has its labels in lower case.
     #[must_use]
-    pub fn labels(key: &str) -> Option<(Label, Label)> {
+    pub fn parse_key(key: &str) -> Option<(Label, Label)> {
         let (service, id) = key.strip_prefix(Self::PREFIX)?.split_once('/')?;
         let label = |text: &str| Label::new(text).ok().filter(|label| label.as_str() == text);
         Some((label(service)?, label(id)?))
@@ -215,20 +215,20 @@ impl Registration {
     }
 
     /// The service in `key`, if that is a [`pending_key`](Self::pending_key).
-    pub(crate) fn pending_service(key: &str) -> Option<Label> {
+    pub(crate) fn parse_pending_key(key: &str) -> Option<Label> {
         Label::new(key.strip_prefix(Self::PREFIX)?.strip_suffix(PENDING_SUFFIX)?).ok()
     }
 
     /// The registration as the value of its key.
     #[must_use]
-    pub fn value(&self) -> Value {
+    pub fn to_value(&self) -> Value {
         Value::from(serde_json::to_vec(self).expect("text and numbers are JSON"))
     }
 
     /// Reads the value of a key. `None` if it is not a valid registration. Fields that only later releases know are
     /// ignored.
     #[must_use]
-    pub fn read(value: &Value) -> Option<Self> {
+    pub fn from_value(value: &Value) -> Option<Self> {
         let read: Self = serde_json::from_slice(value.as_bytes()).ok()?;
         read.check().is_ok().then_some(read)
     }
@@ -277,14 +277,14 @@ mod tests {
         };
         let text =
             r#"{"address":"10.0.0.7","port":8080,"tags":{"version":"2"},"zone":"a","health":"passing"}"#;
-        assert_eq!(registration.value().as_str(), Some(text));
-        assert_eq!(Registration::read(&registration.value()), Some(registration));
+        assert_eq!(registration.to_value().as_str(), Some(text));
+        assert_eq!(Registration::from_value(&registration.to_value()), Some(registration));
         let checked = Registration { checked: Some(false), ..Registration::new(80) };
-        assert_eq!(checked.value().as_str(), Some(r#"{"port":80,"health":"passing","checked":false}"#));
+        assert_eq!(checked.to_value().as_str(), Some(r#"{"port":80,"health":"passing","checked":false}"#));
         let of_later = Value::from(br#"{"port": 80, "of_a_later_release": [1]}"#);
-        assert_eq!(Registration::read(&of_later), Some(Registration::new(80)));
+        assert_eq!(Registration::from_value(&of_later), Some(Registration::new(80)));
         for other in ["10.0.0.7:8080", "{}", r#"{"port": 0}"#, r#"{"port": 70000}"#, "[]", ""] {
-            assert_eq!(Registration::read(&Value::from(other)), None, "{other}");
+            assert_eq!(Registration::from_value(&Value::from(other)), None, "{other}");
         }
     }
 
@@ -292,8 +292,8 @@ mod tests {
     fn a_doubtful_registration_has_a_health_that_older_releases_read() {
         let doubtful = Registration::new(80).doubtful("no answer");
         let text = r#"{"port":80,"health":"passing","doubtful":true,"reason":"no answer"}"#;
-        assert_eq!(doubtful.value().as_str(), Some(text));
-        assert_eq!(Registration::read(&doubtful.value()), Some(doubtful));
+        assert_eq!(doubtful.to_value().as_str(), Some(text));
+        assert_eq!(Registration::from_value(&doubtful.to_value()), Some(doubtful));
         let failing = Registration::new(80).failing("stopped");
         assert_eq!(failing.clone().doubtful("no answer"), failing);
     }
@@ -302,12 +302,12 @@ mod tests {
     fn other_keys_are_left_alone() {
         let key = Registration::key(&label("Web"), &label("8080"));
         assert_eq!(key.as_str(), "service/web/8080");
-        assert_eq!(Registration::labels(key.as_str()), Some((label("web"), label("8080"))));
+        assert_eq!(Registration::parse_key(key.as_str()), Some((label("web"), label("8080"))));
         assert_eq!(load_key(&label("web"), &label("1")).as_str(), "service/web/1/load");
         for other in
             ["service/web", "service/web/", "service/Web/1", "service/web/1/load", "services/web/1", ""]
         {
-            assert_eq!(Registration::labels(other), None, "{other}");
+            assert_eq!(Registration::parse_key(other), None, "{other}");
         }
     }
 

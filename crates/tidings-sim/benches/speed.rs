@@ -72,7 +72,7 @@ fn measure(nodes: u32, fanout: usize, rounds: u32) -> Result<(), Box<dyn Error>>
     let mut sim = Simulation::new(7);
     sim.network.latency = (SECOND / 100, SECOND / 10);
     let start = ThreadTime::now();
-    sim.start_acquainted(nodes.try_into()?, &Config { fanout, ..Config::new("speed") });
+    sim.start_with_known_members(nodes.try_into()?, &Config { fanout, ..Config::new("speed") });
     let started = start.elapsed();
     sim.run(5 * SECOND);
     let start = ThreadTime::now();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cpu_time::ThreadTime;
 use tidings_core::{Config, EventKind, Gossiper, MemberState};
-use tidings_sim::{Place, Simulation};
+use tidings_sim::{NodeIndex, Simulation};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -26,7 +26,7 @@ fn measure(nodes: usize) {
     const REST: u32 = 30;
     let mut sim = Simulation::new(nodes as u64);
     sim.network.latency = (SECOND / 10_000, SECOND / 1_000);
-    let places = sim.start_acquainted(nodes, &Config::new("size"));
+    let places = sim.start_with_known_members(nodes, &Config::new("size"));
     sim.run(20 * SECOND);
 
     let before = sim.counts();
@@ -49,7 +49,7 @@ fn measure(nodes: usize) {
     gone.iter().for_each(|&place| sim.crash(place));
     let before = sim.counts().messages();
     let start = ThreadTime::now();
-    let times = sim.until_each(left, 120 * SECOND, |core| unreachable(core) == gone.len() + 1);
+    let times = sim.run_until_each(left, 120 * SECOND, |core| unreachable(core) == gone.len() + 1);
     let ends = times.first().zip(times.last()).filter(|_| times.len() == left.len());
     let ends = ends.map_or_else(
         || format!("{} of {} know all after two minutes", times.len(), left.len()),
@@ -64,21 +64,21 @@ fn measure(nodes: usize) {
 }
 
 /// After how many seconds the last of `places` is `done`.
-fn last(sim: &mut Simulation, places: &[Place], done: impl Fn(&Gossiper) -> bool) -> f64 {
-    let times = sim.until_each(places, 60 * SECOND, done);
+fn last(sim: &mut Simulation, places: &[NodeIndex], done: impl Fn(&Gossiper) -> bool) -> f64 {
+    let times = sim.run_until_each(places, 60 * SECOND, done);
     assert_eq!(times.len(), places.len(), "all are done within a minute");
     times.last().map_or(0.0, Duration::as_secs_f64)
 }
 
 fn unreachable(core: &Gossiper) -> usize {
-    core.counts()
+    core.member_counts()
         .into_iter()
         .find(|(state, _)| *state == MemberState::Unreachable)
         .map_or(0, |(_, count)| count)
 }
 
 /// How often the node at `place` took one of those that run for unreachable.
-fn false_verdicts(sim: &Simulation, place: Place, running: &[Place]) -> usize {
+fn false_verdicts(sim: &Simulation, place: NodeIndex, running: &[NodeIndex]) -> usize {
     let is_verdict = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
     let verdicts = sim.events(place).iter().filter(|(_, event)| is_verdict(&event.kind));
     verdicts.filter(|(_, event)| running.iter().any(|&other| *sim.name(other) == event.node)).count()

@@ -41,7 +41,8 @@ fn spread(nodes: usize, fanout: usize, seed: usize) -> (f64, f64) {
     let writer = places[seed % nodes];
     let owner = sim.name(writer).clone();
     sim.set(writer, "key", "value");
-    let times = sim.until_each(&places, Duration::from_secs(60), |core| core.value(&owner, "key").is_some());
+    let times =
+        sim.run_until_each(&places, Duration::from_secs(60), |core| core.value(&owner, "key").is_some());
     assert_eq!(times.len(), nodes, "seed {seed}: somebody never learns");
     let last = times.last().expect("there is a node").as_secs_f64();
     (last, (sim.counts().entries - before) as f64 / nodes as f64)

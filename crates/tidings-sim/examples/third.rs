@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, MemberState};
-use tidings_sim::{Host, Place, Simulation};
+use tidings_sim::{Host, NodeIndex, Simulation};
 
 const SECOND: Duration = Duration::from_secs(1);
 const ON_A_HOST: usize = 50;
@@ -15,21 +15,21 @@ fn main() {
     let nodes = std::env::args().nth(1).map_or(2_000, |arg| arg.parse().expect("NODES is a number"));
     let mut sim = Simulation::new(nodes as u64);
     sim.network.latency = (SECOND / 10_000, SECOND / 1_000);
-    let places = sim.start_acquainted(nodes, &Config::new("third"));
+    let places = sim.start_with_known_members(nodes, &Config::new("third"));
     let mut hosts = Vec::new();
     for group in places.chunks(ON_A_HOST) {
         let host = sim.add_host(Host { processors: 1, ..Host::default() });
-        sim.leave_to_nodes(host, 4.0 * Host::AT_REST.as_secs_f64() * group.len() as f64);
-        sim.put_on_host(host, group);
+        sim.set_cpu_share(host, 4.0 * Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() * group.len() as f64);
+        sim.assign_to_host(host, group);
         hosts.push(host);
     }
     sim.run(10 * SECOND);
 
-    let (gone, left): (Vec<Place>, Vec<Place>) =
+    let (gone, left): (Vec<NodeIndex>, Vec<NodeIndex>) =
         places.iter().partition(|place| place.0 * 7_919 % 1_000 < 333);
     gone.iter().for_each(|&place| sim.crash(place));
     let messages = sim.counts().messages();
-    let worked = |sim: &Simulation| hosts.iter().map(|&host| sim.worked(host)).sum::<Duration>();
+    let worked = |sim: &Simulation| hosts.iter().map(|&host| sim.cpu_time_used(host)).sum::<Duration>();
     let before = worked(&sim);
     for seconds in 1..=120 {
         sim.run(SECOND);
@@ -54,13 +54,13 @@ fn main() {
 }
 
 /// How many nodes are unreachable for the one at `place`.
-fn unreachable(sim: &Simulation, place: Place) -> usize {
-    let counts = sim.core(place).counts();
+fn unreachable(sim: &Simulation, place: NodeIndex) -> usize {
+    let counts = sim.core(place).member_counts();
     counts.into_iter().find(|(state, _)| *state == MemberState::Unreachable).map_or(0, |(_, count)| count)
 }
 
 /// How often the node at `place` marked one of `left` as unreachable.
-fn false_verdicts(sim: &Simulation, place: Place, left: &[Place]) -> usize {
+fn false_verdicts(sim: &Simulation, place: NodeIndex, left: &[NodeIndex]) -> usize {
     let verdicts =
         sim.events(place).iter().filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }));
     verdicts.filter(|(_, event)| left.iter().any(|&other| *sim.name(other) == event.node)).count()

@@ -24,6 +24,15 @@ pub mod swarm;
 pub use tidings_lab as lab;
 pub use tidings_services::wave;
 pub use tidings_world::{
-    Answer, Arrivals, Captured, Counts, Disk, Host, HostId, Links, Network, Place, Rule, RuleId, Share,
-    Simulation, StreamFault, Subscriber, Trouble, checker, model, scenario,
+    CapturedDatagram, DiskAfterCrash, Host, HostId, LinkFault, Links, Network, NodeIndex, PausedDelivery,
+    PerMille, RequestAnswer, Rule, RuleId, Simulation, StreamFault, SubscriberId, TrafficCounts, checker,
+    model, scenario,
+};
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,
+    PausedDelivery as Arrivals, PerMille as Share, RequestAnswer as Answer, SubscriberId as Subscriber,
+    TrafficCounts as Counts,
 };

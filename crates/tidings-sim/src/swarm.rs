@@ -3,11 +3,15 @@
 //! faults in every run (Groce et al. 2012).
 
 mod campaign;
-mod draw;
+mod cluster_faults;
+mod generate;
 mod shrink;
-mod transfers;
-mod weather;
+mod transfer_faults;
 
-pub use campaign::{Campaign, Found, Report, Shard};
-pub use draw::draw;
+pub use campaign::{Campaign, FailingSeed, Report, Shard};
+pub use generate::generate_scenario;
 pub use shrink::shrink;
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {FailingSeed as Found, generate_scenario as draw};

@@ -40,22 +40,22 @@
 //! For F1, the checker takes the mean, the lag and the threshold as the node itself has them. PROTOCOL.md says when L1
 //! to L3 may take longer. With neighbours, for example, R grows with the diameter of the cluster.
 
-mod calm;
-mod claims;
-mod copies;
+mod announcements;
+mod bounds;
+mod convergence;
 mod departures;
 mod detection;
-mod flow;
-mod ghost;
+mod event_view;
+mod generation_claims;
 mod joining;
-mod lives;
-mod loads;
-mod names;
-mod picture;
-mod present;
+mod link_faults;
+mod membership;
+mod name_conflicts;
+mod oracle;
+mod progress;
+mod replicas;
 mod requests;
 mod topics;
-mod troubles;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,10 +63,10 @@ use std::time::Duration;
 
 use tidings_core::{HeartbeatState, Key, Lifetime, Moment, NodeId, NodeName, Value, Version};
 
-use crate::node::{Place, SimNode};
-pub(crate) use calm::{Load, rounds};
-use copies::Seen;
-use ghost::Ghost;
+use crate::node::{NodeIndex, SimNode};
+pub(crate) use convergence::{HeavyWriteLoad, max_convergence_rounds};
+use oracle::OwnerHistory;
+use replicas::ObservedMember;
 
 /// A promise. The table in the module's documentation says what each one is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -82,20 +82,20 @@ impl fmt::Display for Promise {
 
 /// A promise that was broken.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// Which promise.
     pub promise: Promise,
     /// When it was found broken, since the start of the simulation.
     pub at: Duration,
     /// The node at which that was found, if it is about one node.
-    pub place: Option<Place>,
+    pub place: Option<NodeIndex>,
     /// What was found.
     pub what: String,
 }
 
 /// What the checker may expect of a cluster, given the faults of the scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Expectation {
+pub struct FaultAssumptions {
     /// Nothing happens that could get a running node marked as unreachable.
     pub no_false_conviction: bool,
     /// All clocks are believable, and each name has one process.
@@ -110,77 +110,77 @@ pub struct Expectation {
 }
 
 /// The changes of one write, and the lifetime of its values. `None` deletes a key.
-pub(crate) type Write = (Vec<(Key, Option<Value>)>, Lifetime);
+pub(crate) type WriteBatch = (Vec<(Key, Option<Value>)>, Lifetime);
 
 /// Compares every step of a simulation with the promises.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
-    ghosts: BTreeMap<NodeId, Ghost>,
+    owner_histories: BTreeMap<NodeId, OwnerHistory>,
     /// The id of each name. It is kept since it takes a hash to compute.
-    ids: BTreeMap<NodeName, NodeId>,
-    views: Vec<View>,
-    expectation: Expectation,
+    ids_by_name: BTreeMap<NodeName, NodeId>,
+    node_records: Vec<NodeRecord>,
+    assumptions: FaultAssumptions,
     /// What L4 demands, while one node writes much.
-    load: Option<Load>,
-    urgent: BTreeMap<(NodeId, Version), calm::Urgent>,
+    heavy_write_load: Option<HeavyWriteLoad>,
+    propagation_deadlines: BTreeMap<(NodeId, Version), convergence::PropagationDeadline>,
     /// The longest time for which a node slept. Messages that came for it meanwhile may be as late.
-    longest_sleep: Duration,
+    longest_pause: Duration,
     /// The longest time for which a death certificate was kept.
-    longest_memory: Duration,
+    longest_certificate_ttl: Duration,
     /// When a node last changed its belief of another one.
-    believed_at: Option<Moment>,
+    last_membership_change_at: Option<Moment>,
     /// When the scenario's faults ended.
-    calm_since: Option<Moment>,
-    topics: topics::Topics,
+    faults_ended_at: Option<Moment>,
+    topics: topics::TopicOracle,
     /// The SYNs of nodes that have not joined, by the number of the exchange.
-    join_requests: BTreeMap<u32, Place>,
+    join_requests: BTreeMap<u32, NodeIndex>,
     /// The faults of links.
-    troubles: Vec<troubles::Trouble>,
-    broken: Option<Broken>,
+    link_faults: Vec<link_faults::LinkFaultRecord>,
+    first_violation: Option<Violation>,
     coverage: BTreeMap<&'static str, u64>,
 }
 
 /// What the checker has seen of a node.
 #[derive(Debug, Default)]
-struct View {
-    me: Option<NodeId>,
+struct NodeRecord {
+    node_id: Option<NodeId>,
     /// The node's own head and version when they were last looked at.
-    own: Option<HeartbeatState>,
-    own_max: Version,
+    own_heartbeat: Option<HeartbeatState>,
+    own_max_version: Version,
     /// Whether the node's own state has to be looked at.
-    own_touched: bool,
+    own_state_dirty: bool,
     interval: Duration,
-    seen: BTreeMap<NodeId, Seen>,
+    observed_members: BTreeMap<NodeId, ObservedMember>,
     /// The forgotten nodes whose death certificates it keeps.
-    forgotten: Vec<NodeId>,
+    forgotten_nodes: Vec<NodeId>,
     /// The nodes of which it heard something since the last look.
-    touched: Vec<NodeId>,
+    dirty_replicas: Vec<NodeId>,
     /// Until when it convicts no node, because it slept.
-    holds_until: Option<Moment>,
+    no_convictions_until: Option<Moment>,
     paused_at: Option<Moment>,
     /// When it was last paused or slow.
-    slept_at: Option<Moment>,
-    rate: loads::Rate,
-    claims: claims::Claims,
-    before: names::Predecessor,
-    asked: requests::Asked,
-    joining: joining::Joining,
+    last_stalled_at: Option<Moment>,
+    send_rates: bounds::SendRates,
+    claims: generation_claims::GenerationClaims,
+    name_takeover: name_conflicts::NameTakeover,
+    requests: requests::IssuedRequests,
+    join_attempt: joining::JoinAttempt,
     /// The highest generation that it told, if it has a disk.
-    told: tidings_core::Generation,
+    highest_sent_generation: tidings_core::Generation,
     /// Whether its disk has lost something since it last ran.
-    lost_disk: bool,
+    has_lost_disk: bool,
     is_leaving: bool,
     has_left: bool,
 }
 
 impl Checker {
-    pub(crate) fn new(expectation: Expectation) -> Self {
-        Self { expectation, ..Self::default() }
+    pub(crate) fn new(expectation: FaultAssumptions) -> Self {
+        Self { assumptions: expectation, ..Self::default() }
     }
 
     /// The first broken promise.
-    pub(crate) fn broken(&self) -> Option<&Broken> {
-        self.broken.as_ref()
+    pub(crate) fn first_violation(&self) -> Option<&Violation> {
+        self.first_violation.as_ref()
     }
 
     /// How often things happened that are not counted elsewhere.
@@ -188,68 +188,75 @@ impl Checker {
         &self.coverage
     }
 
-    fn count(&mut self, what: &'static str) {
+    fn count_coverage(&mut self, what: &'static str) {
         *self.coverage.entry(what).or_default() += 1;
     }
 
     /// Notes that `promise` was broken. Only the first broken promise is kept.
-    pub(crate) fn break_promise(
+    pub(crate) fn record_violation(
         &mut self,
         promise: Promise,
         now: Moment,
-        place: impl Into<Option<Place>>,
+        place: impl Into<Option<NodeIndex>>,
         what: fmt::Arguments<'_>,
     ) {
-        if self.broken.is_none() {
+        if self.first_violation.is_none() {
             let at = now.since(Moment::default());
             let place = place.into();
             let what = what.to_string();
-            self.broken = Some(Broken { promise, at, place, what });
+            self.first_violation = Some(Violation { promise, at, place, what });
         }
     }
 
-    fn view(&mut self, place: Place) -> &mut View {
-        if self.views.len() <= place.0 {
-            self.views.resize_with(place.0 + 1, View::default);
+    fn node_record_mut(&mut self, place: NodeIndex) -> &mut NodeRecord {
+        if self.node_records.len() <= place.0 {
+            self.node_records.resize_with(place.0 + 1, NodeRecord::default);
         }
-        &mut self.views[place.0]
+        &mut self.node_records[place.0]
     }
 
     /// Checks a node after a step: it was told something, and all that it had to say was polled.
-    pub(crate) fn look(&mut self, now: Moment, place: Place, node: &SimNode) {
+    pub(crate) fn check_after_step(&mut self, now: Moment, place: NodeIndex, node: &SimNode) {
         let Some(core) = &node.core else { return };
-        let before = (self.view(place).own.map(|own| own.generation), self.view(place).own_max);
-        self.look_at_own(now, node.moment(now), place, core);
-        self.look_at_own_news(now, place, before);
-        self.look_at_present(now, place);
-        self.look_at_name(now, place, core);
-        self.look_at_the_forgotten(now, place, node, core);
-        let touched = std::mem::take(&mut self.view(place).touched);
+        let before = (
+            self.node_record_mut(place).own_heartbeat.map(|own| own.generation),
+            self.node_record_mut(place).own_max_version,
+        );
+        self.check_own_state(now, node.local_moment(now), place, core);
+        self.record_own_update(now, place, before);
+        self.check_announcement_delay(now, place);
+        self.check_replacement_keeps_name(now, place, core);
+        self.refresh_certificate_expiries(now, place, node, core);
+        let touched = std::mem::take(&mut self.node_record_mut(place).dirty_replicas);
         for &id in &touched {
-            self.look_at_copy(now, place, core, id);
+            self.check_replica(now, place, core, id);
         }
-        let view = self.view(place);
-        view.touched = touched;
-        view.touched.clear();
-        self.look_at_load(now, place, node, core);
-        self.look_at_departure(now, place, core);
+        let view = self.node_record_mut(place);
+        view.dirty_replicas = touched;
+        view.dirty_replicas.clear();
+        self.check_memory_bounds(now, place, node, core);
+        self.check_departure(now, place, core);
         self.check_join(now, place, node, core);
     }
 
     /// What a node is called in reports.
-    fn name(&self, id: NodeId) -> String {
-        self.ghosts.get(&id).map_or_else(|| format!("{id:?}"), |ghost| ghost.name.to_string())
+    fn display_name(&self, id: NodeId) -> String {
+        self.owner_histories.get(&id).map_or_else(|| format!("{id:?}"), |ghost| ghost.name.to_string())
     }
 
     /// Checks all that a node holds, whether it may have changed or not.
-    pub(crate) fn look_at_all(&mut self, now: Moment, place: Place, node: &SimNode) {
+    pub(crate) fn check_full_state(&mut self, now: Moment, place: NodeIndex, node: &SimNode) {
         let Some(core) = &node.core else { return };
-        self.view(place).own_touched = true;
-        self.look_at_own(now, node.moment(now), place, core);
-        self.look_at_picture(now, place, node, core);
-        for &id in core.ids() {
-            self.look_at_copy(now, place, core, id);
-            self.look_for_the_undying(now, place, core, id);
+        self.node_record_mut(place).own_state_dirty = true;
+        self.check_own_state(now, node.local_moment(now), place, core);
+        self.check_events_match_snapshot(now, place, node, core);
+        for &id in core.node_ids() {
+            self.check_replica(now, place, core, id);
+            self.check_expired_values_hidden(now, place, core, id);
         }
     }
 }
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {FaultAssumptions as Expectation, Violation as Broken};

@@ -2,11 +2,11 @@
 
 use tidings_core::{Body, Delta, Entry, Key, Message};
 
-use crate::network::Verdict;
+use crate::network::LinkEffects;
 
 /// How much went over the simulated network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts {
+pub struct TrafficCounts {
     /// SYNs and PULLs: messages that begin an exchange.
     pub syns: u64,
     /// ACKs: messages that answer these.
@@ -57,7 +57,7 @@ pub struct Counts {
     pub damaged: u64,
 }
 
-impl Counts {
+impl TrafficCounts {
     /// How many datagrams were sent.
     #[must_use]
     pub fn messages(&self) -> u64 {
@@ -66,14 +66,14 @@ impl Counts {
     }
 
     /// Counts what happened to a datagram.
-    pub(crate) fn met(&mut self, verdict: Verdict) {
-        self.lost += u64::from(verdict.lost);
-        self.twice += u64::from(verdict.twice && !verdict.lost);
-        self.late += u64::from(!verdict.late.is_zero() && !verdict.lost);
-        self.damaged += u64::from(verdict.damaged && !verdict.lost);
+    pub(crate) fn record_link_effects(&mut self, verdict: LinkEffects) {
+        self.lost += u64::from(verdict.is_lost);
+        self.twice += u64::from(verdict.is_duplicated && !verdict.is_lost);
+        self.late += u64::from(!verdict.extra_delay.is_zero() && !verdict.is_lost);
+        self.damaged += u64::from(verdict.is_corrupted && !verdict.is_lost);
     }
 
-    pub(crate) fn sent(&mut self, message: &Message, bytes: usize) {
+    pub(crate) fn record_datagram(&mut self, message: &Message, bytes: usize) {
         let deltas = match &message.body {
             Body::Syn(_) => {
                 self.syns += 1;
@@ -121,14 +121,14 @@ impl Counts {
                 &[]
             }
         };
-        self.entries += entries(deltas);
-        self.published += published(deltas);
+        self.entries += count_entries(deltas);
+        self.published += count_publications(deltas);
         self.bytes += bytes as u64;
         self.largest = self.largest.max(bytes);
     }
 }
 
-impl std::ops::Sub for Counts {
+impl std::ops::Sub for TrafficCounts {
     type Output = Self;
 
     /// What was counted after `before`. Only `largest` is that of the whole time.
@@ -162,22 +162,22 @@ impl std::ops::Sub for Counts {
     }
 }
 
-impl Counts {
-    pub(crate) fn frame(&mut self, message: &Message, bytes: usize) {
+impl TrafficCounts {
+    pub(crate) fn record_frame(&mut self, message: &Message, bytes: usize) {
         self.frames += 1;
         self.stream_bytes += bytes as u64;
         if let Body::Ack2(news) = &message.body {
-            self.entries += entries(&news.deltas);
-            self.published += published(&news.deltas);
+            self.entries += count_entries(&news.deltas);
+            self.published += count_publications(&news.deltas);
         }
     }
 }
 
-fn entries(deltas: &[Delta]) -> u64 {
+fn count_entries(deltas: &[Delta]) -> u64 {
     deltas.iter().map(|delta| delta.entries.len() as u64).sum()
 }
 
-fn published(deltas: &[Delta]) -> u64 {
+fn count_publications(deltas: &[Delta]) -> u64 {
     let entries = deltas.iter().flat_map(|delta| &delta.entries);
     let is_message =
         |(key, entry): &&(Key, Entry)| key.as_str().starts_with("tidings/msg/") && entry.value.is_some();
@@ -185,7 +185,7 @@ fn published(deltas: &[Delta]) -> u64 {
 }
 
 /// The name of a message in a trace.
-pub(crate) fn name(message: &Message) -> &'static str {
+pub(crate) fn trace_label(message: &Message) -> &'static str {
     match &message.body {
         Body::Syn(syn) if syn.is_pull => "PULL",
         Body::Syn(_) => "SYN",

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tidings_core::Moment;
 
-use crate::node::{Place, SimNode};
-use crate::queue::What;
+use crate::node::{NodeIndex, SimNode};
+use crate::queue::SimEvent;
 use crate::simulation::Simulation;
 
 /// What a host can do, and what its nodes need of it.
@@ -40,7 +40,7 @@ impl Default for Host {
 
 impl Host {
     /// What a node needs in an interval in which nothing happens: a round of its own, and its part in one of another node.
-    pub const AT_REST: Duration = Duration::from_micros(450);
+    pub const IDLE_CPU_PER_INTERVAL: Duration = Duration::from_micros(450);
 }
 
 /// The number of a host in a simulation.
@@ -49,128 +49,148 @@ pub struct HostId(usize);
 
 /// A host that runs.
 #[derive(Debug)]
-pub(crate) struct Running {
-    host: Host,
+pub(crate) struct HostScheduler {
+    spec: Host,
     /// The share of each processor that is left to the nodes.
-    left: f64,
+    available_cpu_share: f64,
     /// How many processors are busy.
-    busy: usize,
+    busy_processors: usize,
     /// The nodes that have something to do, in the order in which that came.
-    line: VecDeque<Place>,
-    worked: Duration,
+    run_queue: VecDeque<NodeIndex>,
+    cpu_time_used: Duration,
 }
 
 /// What a node on a host has to do.
 #[derive(Debug, Default)]
-pub(crate) struct Desk {
+pub(crate) struct SchedulingState {
     host: Option<HostId>,
-    inbox: VecDeque<What>,
-    is_due: bool,
-    is_in_line: bool,
+    inbox: VecDeque<SimEvent>,
+    is_timer_due: bool,
+    is_queued: bool,
     /// Since when it waits for a processor.
-    since: Moment,
+    queued_at: Moment,
 }
 
 /// How many datagrams a node takes in a turn.
-const BATCH: usize = 64;
+const MAX_DATAGRAMS_PER_TURN: usize = 64;
 
 impl Simulation {
     /// Adds a host without nodes.
     pub fn add_host(&mut self, host: Host) -> HostId {
-        self.hosts.push(Running { host, left: 1.0, busy: 0, line: VecDeque::new(), worked: Duration::ZERO });
+        self.hosts.push(HostScheduler {
+            spec: host,
+            available_cpu_share: 1.0,
+            busy_processors: 0,
+            run_queue: VecDeque::new(),
+            cpu_time_used: Duration::ZERO,
+        });
         HostId(self.hosts.len() - 1)
     }
 
     /// Lets nodes run on a host from now on.
-    pub fn put_on_host(&mut self, host: HostId, places: &[Place]) {
+    pub fn assign_to_host(&mut self, host: HostId, places: &[NodeIndex]) {
         for place in places {
-            self.nodes[place.0].desk.host = Some(host);
+            self.nodes[place.0].scheduling.host = Some(host);
         }
     }
 
     /// Leaves only a `share` of its processors to the nodes of a host: something else takes the rest.
-    pub fn leave_to_nodes(&mut self, host: HostId, share: f64) {
-        self.hosts[host.0].left = share.clamp(0.000_1, 1.0);
+    pub fn set_cpu_share(&mut self, host: HostId, share: f64) {
+        self.hosts[host.0].available_cpu_share = share.clamp(0.000_1, 1.0);
     }
 
     /// How much processor time the nodes of a host took so far.
     #[must_use]
-    pub fn worked(&self, host: HostId) -> Duration {
-        self.hosts[host.0].worked
+    pub fn cpu_time_used(&self, host: HostId) -> Duration {
+        self.hosts[host.0].cpu_time_used
     }
 
     /// Lets `what` wait until its node gets a processor. Gives it back if the node has no host, or needs no processor
     /// for it.
-    pub(crate) fn line_up(&mut self, place: Place, what: What) -> Option<What> {
+    pub(crate) fn queue_for_processor(&mut self, place: NodeIndex, what: SimEvent) -> Option<SimEvent> {
         let now = self.now;
         let node = &mut self.nodes[place.0];
-        let Some(host) = node.desk.host.filter(|_| node.core.is_some() && node.paused.is_none()) else {
+        let Some(host) = node.scheduling.host.filter(|_| node.core.is_some() && node.pause.is_none()) else {
             return Some(what);
         };
         match what {
-            What::Saved { .. } | What::Free { .. } => return Some(what),
-            What::Wake { life } if life != node.life || node.wake != now => return None,
-            What::Wake { .. } => (node.wake, node.desk.is_due) = (Moment::NEVER, true),
-            What::Arrival { .. } if node.desk.inbox.len() >= self.hosts[host.0].host.socket => {
+            SimEvent::SaveCompleted { .. } | SimEvent::ProcessorFreed { .. } => return Some(what),
+            SimEvent::TimerFired { boot_count: life }
+                if life != node.boot_count || node.next_timer_at != now =>
+            {
+                return None;
+            }
+            SimEvent::TimerFired { .. } => {
+                (node.next_timer_at, node.scheduling.is_timer_due) = (Moment::NEVER, true);
+            }
+            SimEvent::DatagramArrived { .. }
+                if node.scheduling.inbox.len() >= self.hosts[host.0].spec.socket =>
+            {
                 self.counts.overflowed += 1;
                 return None;
             }
-            What::Arrival { .. } | What::Stream { .. } => node.desk.inbox.push_back(what),
+            SimEvent::DatagramArrived { .. } | SimEvent::StreamEvent { .. } => {
+                node.scheduling.inbox.push_back(what);
+            }
         }
-        if !std::mem::replace(&mut node.desk.is_in_line, true) {
-            node.desk.since = now;
-            self.hosts[host.0].line.push_back(place);
-            self.give_turns(host);
+        if !std::mem::replace(&mut node.scheduling.is_queued, true) {
+            node.scheduling.queued_at = now;
+            self.hosts[host.0].run_queue.push_back(place);
+            self.dispatch_run_queue(host);
         }
         None
     }
 
     /// A processor of a host has nothing more to do.
     pub(crate) fn free_processor(&mut self, host: HostId) {
-        self.hosts[host.0].busy -= 1;
-        self.give_turns(host);
+        self.hosts[host.0].busy_processors -= 1;
+        self.dispatch_run_queue(host);
     }
 
-    fn give_turns(&mut self, host: HostId) {
-        while self.hosts[host.0].busy < self.hosts[host.0].host.processors {
-            let Some(place) = self.hosts[host.0].line.pop_front() else { return };
-            let datagrams = self.take_turn(place);
+    fn dispatch_run_queue(&mut self, host: HostId) {
+        while self.hosts[host.0].busy_processors < self.hosts[host.0].spec.processors {
+            let Some(place) = self.hosts[host.0].run_queue.pop_front() else { return };
+            let datagrams = self.run_time_slice(place);
             let running = &mut self.hosts[host.0];
-            let work = running.host.turn + running.host.datagram * datagrams;
-            running.worked += work;
-            running.busy += 1;
-            let until = self.now + work.div_f64(running.left);
-            self.put(until, place, What::Free { host });
+            let work = running.spec.turn + running.spec.datagram * datagrams;
+            running.cpu_time_used += work;
+            running.busy_processors += 1;
+            let until = self.now + work.div_f64(running.available_cpu_share);
+            self.schedule_event(until, place, SimEvent::ProcessorFreed { host });
         }
     }
 
     /// Lets a node do what it can in a turn. Returns how many datagrams it took and sent.
-    fn take_turn(&mut self, place: Place) -> u32 {
+    fn run_time_slice(&mut self, place: NodeIndex) -> u32 {
         let sent = self.counts.messages();
         let mut taken = 0;
-        self.touch(place);
-        let waited = self.now.since(self.nodes[place.0].desk.since);
+        self.mark_changed(place);
+        let waited = self.now.since(self.nodes[place.0].scheduling.queued_at);
         if let Some(checker) = self.checker.as_mut().filter(|_| waited > Duration::from_millis(10)) {
-            checker.is_away(self.now, place);
+            checker.on_stall(self.now, place);
         }
-        if std::mem::take(&mut self.nodes[place.0].desk.is_due) {
-            self.wake(place);
+        if std::mem::take(&mut self.nodes[place.0].scheduling.is_timer_due) {
+            self.on_timer(place);
         }
-        while taken < BATCH
-            && let Some(what) = self.nodes[place.0].desk.inbox.pop_front()
+        while taken < MAX_DATAGRAMS_PER_TURN
+            && let Some(what) = self.nodes[place.0].scheduling.inbox.pop_front()
         {
             match what {
-                What::Arrival { from, bytes } => self.arrive(place, from, bytes),
-                What::Stream { end, what } => self.stream_happens(place, end, what),
-                What::Saved { .. } | What::Wake { .. } | What::Free { .. } => {}
+                SimEvent::DatagramArrived { from, bytes } => self.receive_datagram(place, from, bytes),
+                SimEvent::StreamEvent { endpoint: end, event: what } => {
+                    self.on_stream_event(place, end, what);
+                }
+                SimEvent::SaveCompleted { .. }
+                | SimEvent::TimerFired { .. }
+                | SimEvent::ProcessorFreed { .. } => {}
             }
             taken += 1;
         }
-        let SimNode { desk, .. } = &mut self.nodes[place.0];
-        desk.is_in_line = !desk.inbox.is_empty();
-        desk.since = self.now;
-        if let Some(host) = desk.host.filter(|_| desk.is_in_line) {
-            self.hosts[host.0].line.push_back(place);
+        let SimNode { scheduling: desk, .. } = &mut self.nodes[place.0];
+        desk.is_queued = !desk.inbox.is_empty();
+        desk.queued_at = self.now;
+        if let Some(host) = desk.host.filter(|_| desk.is_queued) {
+            self.hosts[host.0].run_queue.push_back(place);
         }
         u32::try_from(taken as u64 + self.counts.messages() - sent).unwrap_or(u32::MAX)
     }

@@ -10,23 +10,32 @@ pub mod checker;
 pub mod model;
 pub mod scenario;
 
+mod compat;
 mod counts;
+mod driver;
 mod hosts;
-mod life;
-mod machines;
 mod network;
 mod node;
+mod node_control;
 mod observer;
 mod queue;
 mod simulation;
 mod streams;
 mod topics;
 mod trace;
-mod warm;
+mod warm_start;
 
-pub use counts::Counts;
+pub use counts::TrafficCounts;
 pub use hosts::{Host, HostId};
-pub use network::{Links, Network, Rule, RuleId, Share, StreamFault, Trouble};
-pub use node::{Answer, Arrivals, Disk, Place};
-pub use simulation::{Captured, Simulation};
-pub use topics::Subscriber;
+pub use network::{LinkFault, Links, Network, PerMille, Rule, RuleId, StreamFault};
+pub use node::{DiskAfterCrash, NodeIndex, PausedDelivery, RequestAnswer};
+pub use simulation::{CapturedDatagram, Simulation};
+pub use topics::SubscriberId;
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,
+    PausedDelivery as Arrivals, PerMille as Share, RequestAnswer as Answer, SubscriberId as Subscriber,
+    TrafficCounts as Counts,
+};

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use crate::node::Place;
-use rule::Standing;
-pub use rule::{Links, Rule, RuleId, Trouble};
+use crate::node::NodeIndex;
+use rule::ActiveRule;
+pub use rule::{LinkFault, Links, Rule, RuleId};
 
 /// A share, in thousandths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Share(pub u16);
+pub struct PerMille(pub u16);
 
 /// The network between all nodes. Its fields may be changed at any time. Faults of some links only, or for some time
 /// only, are [`Rule`]s.
@@ -26,11 +26,11 @@ pub struct Network {
     /// The mean of a further delay, which is exponentially distributed: a few datagrams are very late.
     pub tail: Duration,
     /// The share of datagrams that are lost.
-    pub loss: Share,
+    pub loss: PerMille,
     /// The share of datagrams that arrive twice.
-    pub duplicates: Share,
+    pub duplicates: PerMille,
     /// The share of datagrams that are held back, so that many others overtake them.
-    pub held: Share,
+    pub held: PerMille,
     /// The longest time for which such a datagram is held back.
     pub hold: Duration,
     /// What goes wrong with streams.
@@ -39,9 +39,9 @@ pub struct Network {
     /// and so do all datagrams on a link together.
     pub bandwidth: Option<NonZeroU32>,
     /// When each link will have sent the datagrams in its queue, since the start of the simulation.
-    busy_until: BTreeMap<(Place, Place), Duration>,
-    rules: BTreeMap<RuleId, Standing>,
-    next_rule: u64,
+    link_busy_until: BTreeMap<(NodeIndex, NodeIndex), Duration>,
+    rules: BTreeMap<RuleId, ActiveRule>,
+    next_rule_id: u64,
 }
 
 /// What goes wrong with streams.
@@ -66,62 +66,62 @@ impl Default for Network {
         Self {
             latency: (millisecond, millisecond),
             tail: Duration::ZERO,
-            loss: Share(0),
-            duplicates: Share(0),
-            held: Share(0),
+            loss: PerMille(0),
+            duplicates: PerMille(0),
+            held: PerMille(0),
             hold: Duration::ZERO,
             streams: StreamFault::None,
             bandwidth: None,
-            busy_until: BTreeMap::new(),
+            link_busy_until: BTreeMap::new(),
             rules: BTreeMap::new(),
-            next_rule: 0,
+            next_rule_id: 0,
         }
     }
 }
 
 /// What happens to one datagram, by all rules together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Verdict {
-    pub lost: bool,
-    pub twice: bool,
-    pub late: Duration,
-    pub damaged: bool,
+pub(crate) struct LinkEffects {
+    pub is_lost: bool,
+    pub is_duplicated: bool,
+    pub extra_delay: Duration,
+    pub is_corrupted: bool,
 }
 
 /// A datagram that was just sent.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sent {
+pub(crate) struct SentDatagram {
     /// When it was sent, since the start of the simulation.
-    pub at: Duration,
-    pub from: Place,
-    pub to: Place,
+    pub sent_at: Duration,
+    pub from: NodeIndex,
+    pub to: NodeIndex,
     /// How many bytes it has.
     pub len: usize,
 }
 
 impl Network {
-    /// Lets `rule` hold until it is [lifted](Self::lift).
-    pub fn impose(&mut self, rule: Rule) -> RuleId {
-        let id = RuleId(self.next_rule);
-        self.next_rule += 1;
-        self.rules.insert(id, Standing::new(rule));
+    /// Lets `rule` hold until it is [lifted](Self::remove_rule).
+    pub fn add_rule(&mut self, rule: Rule) -> RuleId {
+        let id = RuleId(self.next_rule_id);
+        self.next_rule_id += 1;
+        self.rules.insert(id, ActiveRule::new(rule));
         id
     }
 
     /// Ends a rule.
-    pub fn lift(&mut self, rule: RuleId) {
+    pub fn remove_rule(&mut self, rule: RuleId) {
         self.rules.remove(&rule);
     }
 
     /// Cuts the link from `from` to `to`. The way back stays open.
-    pub fn cut(&mut self, from: Place, to: Place) {
-        self.impose(Rule { links: Links::from_to([from], [to]), trouble: Trouble::Cut });
+    pub fn cut(&mut self, from: NodeIndex, to: NodeIndex) {
+        self.add_rule(Rule { links: Links::from_to([from], [to]), trouble: LinkFault::Cut });
     }
 
     /// Cuts all links between the nodes in `one` and those in `other`, both ways.
-    pub fn part(&mut self, one: &[Place], other: &[Place]) {
+    pub fn partition(&mut self, one: &[NodeIndex], other: &[NodeIndex]) {
         let links = Links::between(one.iter().copied(), other.iter().copied());
-        self.impose(Rule { links, trouble: Trouble::Cut });
+        self.add_rule(Rule { links, trouble: LinkFault::Cut });
     }
 
     /// Ends all rules.
@@ -130,70 +130,77 @@ impl Network {
     }
 
     /// Decides what happens to a datagram.
-    pub(crate) fn judge(&mut self, rng: &mut Rng, sent: Sent) -> Verdict {
-        let mut verdict = Verdict::default();
-        for rule in self.rules.values_mut().filter(|rule| rule.concerns(sent.from, sent.to)) {
-            rule.judge(rng, sent, &mut verdict);
+    pub(crate) fn sample_link_effects(&mut self, rng: &mut Rng, sent: SentDatagram) -> LinkEffects {
+        let mut verdict = LinkEffects::default();
+        for rule in self.rules.values_mut().filter(|rule| rule.affects_link(sent.from, sent.to)) {
+            rule.apply_to_datagram(rng, sent, &mut verdict);
         }
-        verdict.lost = verdict.lost || happens(rng, self.loss);
-        if !verdict.lost {
-            self.enqueue(sent, &mut verdict);
+        verdict.is_lost = verdict.is_lost || sample_bernoulli(rng, self.loss);
+        if !verdict.is_lost {
+            self.apply_bandwidth_limit(sent, &mut verdict);
         }
-        verdict.twice = !verdict.lost && happens(rng, self.duplicates) || verdict.twice;
+        verdict.is_duplicated =
+            !verdict.is_lost && sample_bernoulli(rng, self.duplicates) || verdict.is_duplicated;
         verdict
     }
 
     /// Delays a datagram behind the earlier ones on a link with limited bandwidth, or drops it if the queue is full.
-    fn enqueue(&mut self, sent: Sent, verdict: &mut Verdict) {
-        const LONGEST_QUEUE: Duration = Duration::from_secs(1);
+    fn apply_bandwidth_limit(&mut self, sent: SentDatagram, verdict: &mut LinkEffects) {
+        const MAX_QUEUE_DELAY: Duration = Duration::from_secs(1);
         let Some(bandwidth) = self.bandwidth else { return };
-        let busy_until = self.busy_until.entry((sent.from, sent.to)).or_default();
-        let queued = busy_until.saturating_sub(sent.at);
-        if queued > LONGEST_QUEUE {
-            verdict.lost = true;
+        let busy_until = self.link_busy_until.entry((sent.from, sent.to)).or_default();
+        let queued = busy_until.saturating_sub(sent.sent_at);
+        if queued > MAX_QUEUE_DELAY {
+            verdict.is_lost = true;
             return;
         }
         let delay = queued + Duration::from_micros(sent.len as u64 * 1_000_000 / u64::from(bandwidth.get()));
-        *busy_until = sent.at + delay;
-        verdict.late += delay;
+        *busy_until = sent.sent_at + delay;
+        verdict.extra_delay += delay;
     }
 
-    pub(crate) fn is_cut(&self, from: Place, to: Place) -> bool {
-        self.rules.values().any(|rule| rule.is_cut() && rule.concerns(from, to))
+    pub(crate) fn is_cut(&self, from: NodeIndex, to: NodeIndex) -> bool {
+        self.rules.values().any(|rule| rule.is_cut() && rule.affects_link(from, to))
     }
 
     /// What goes wrong with streams from `from` to `to`. Of several rules, the latest one counts.
-    pub(crate) fn stream_fault(&self, from: Place, to: Place) -> StreamFault {
-        let of_rule = self.rules.values().filter(|rule| rule.concerns(from, to));
-        of_rule.filter_map(Standing::stream_fault).next_back().unwrap_or(self.streams)
+    pub(crate) fn stream_fault(&self, from: NodeIndex, to: NodeIndex) -> StreamFault {
+        let of_rule = self.rules.values().filter(|rule| rule.affects_link(from, to));
+        of_rule.filter_map(ActiveRule::stream_fault).next_back().unwrap_or(self.streams)
     }
 
     /// How long a datagram, or a message on a stream, is on its way.
-    pub(crate) fn travel(&self, rng: &mut Rng) -> Duration {
+    pub(crate) fn sample_latency(&self, rng: &mut Rng) -> Duration {
         let (least, most) = self.latency;
-        let travel = least + up_to(rng, most.saturating_sub(least)) + exponential(rng, self.tail);
-        if happens(rng, self.held) { travel + up_to(rng, self.hold) } else { travel }
+        let travel = least
+            + sample_uniform_duration(rng, most.saturating_sub(least))
+            + sample_exponential_duration(rng, self.tail);
+        if sample_bernoulli(rng, self.held) {
+            travel + sample_uniform_duration(rng, self.hold)
+        } else {
+            travel
+        }
     }
 }
 
-pub(crate) fn happens(rng: &mut Rng, share: Share) -> bool {
-    share.0 > 0 && rng.chance(share.0.into(), 1_000)
+pub(crate) fn sample_bernoulli(rng: &mut Rng, share: PerMille) -> bool {
+    share.0 > 0 && rng.random_ratio(share.0.into(), 1_000)
 }
 
 /// A random time up to `span`. Each microsecond is equally likely.
-pub(crate) fn up_to(rng: &mut Rng, span: Duration) -> Duration {
+pub(crate) fn sample_uniform_duration(rng: &mut Rng, span: Duration) -> Duration {
     let micros = usize::try_from(span.as_micros()).expect("a span of virtual time fits");
-    if micros == 0 { span } else { Duration::from_micros(rng.below(micros + 1) as u64) }
+    if micros == 0 { span } else { Duration::from_micros(rng.random_below(micros + 1) as u64) }
 }
 
 /// A random time, exponentially distributed around `mean`, with an error of a few hundredths. The number of coins that
 /// come up heads in a row is a logarithm to base two. Between two whole numbers, the logarithm is taken for a straight
 /// line. So all machines get the same time, without a mathematics library.
-pub(crate) fn exponential(rng: &mut Rng, mean: Duration) -> Duration {
+pub(crate) fn sample_exponential_duration(rng: &mut Rng, mean: Duration) -> Duration {
     if mean.is_zero() {
         return mean;
     }
-    let word = rng.word();
+    let word = rng.next_u64();
     let heads = u64::from(word.leading_ones().min(32));
     let part = u64::from(u32::MAX) & word;
     // ln 2, in 1/65,536. The part between two whole numbers is multiplied by it, too.
@@ -201,6 +208,8 @@ pub(crate) fn exponential(rng: &mut Rng, mean: Duration) -> Duration {
     let logarithm = heads * LN_2 + ((part * LN_2) >> 32);
     Duration::from_micros((u64::try_from(mean.as_micros()).unwrap_or(u64::MAX) / 16 * logarithm) >> 12)
 }
+
+// Earlier names, which programs may still use.
 
 #[cfg(test)]
 mod tests {
@@ -210,7 +219,8 @@ mod tests {
     fn an_exponential_has_its_mean_and_its_tail() {
         let mut rng = Rng::new(1);
         let mean = Duration::from_millis(100);
-        let mut drawn: Vec<_> = (0..100_000).map(|_| exponential(&mut rng, mean).as_secs_f64()).collect();
+        let mut drawn: Vec<_> =
+            (0..100_000).map(|_| sample_exponential_duration(&mut rng, mean).as_secs_f64()).collect();
         drawn.sort_by(f64::total_cmp);
         let average = drawn.iter().sum::<f64>() / 1e5;
         assert!((average - 0.1).abs() < 0.006, "{average}");

@@ -10,15 +10,15 @@ mod writes;
 
 use tidings_core::RequestId;
 
-use crate::{Place, Simulation};
+use crate::{NodeIndex, Simulation};
 use convergence::ConvergenceTracker;
 use crashes::CrashTracker;
 pub use measurements::{
     Convergence, CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread,
 };
 use traffic::TrafficMeter;
+pub(crate) use writes::AcceptedWrite;
 use writes::WriteTracker;
-pub(crate) use writes::Written;
 
 /// Collects the [`Measurements`] of a run.
 #[derive(Debug, Default)]
@@ -48,19 +48,19 @@ impl Simulation {
 }
 
 impl Observer {
-    pub(crate) fn on_start(&mut self, sim: &Simulation, place: Place) {
+    pub(crate) fn on_start(&mut self, sim: &Simulation, place: NodeIndex) {
         self.traffic.on_start(sim, place);
         self.crashes.on_start(sim.id(place));
         self.convergence.on_disturbance(sim, Disturbance::Start);
     }
 
     /// Records a node that is about to stop. Returns whether it crashes, rather than exits by itself.
-    pub(crate) fn before_stop(&mut self, sim: &Simulation, place: Place) -> bool {
+    pub(crate) fn before_stop(&mut self, sim: &Simulation, place: NodeIndex) -> bool {
         let Some(core) = &sim.nodes[place.0].core else { return false };
         self.traffic.on_stop(sim, place);
         self.writes.on_stop(place);
         self.crashes.on_stop(place);
-        let is_crash = !core.has_left() && core.conflict().is_none();
+        let is_crash = !core.has_left() && core.name_conflict().is_none();
         if is_crash {
             self.crashes.on_crash(sim, place);
         }
@@ -71,12 +71,12 @@ impl Observer {
         if is_crash {
             self.convergence.on_disturbance(sim, Disturbance::Crash);
         } else {
-            self.convergence.check(sim);
+            self.convergence.check_converged(sim);
         }
     }
 
     /// Inspects a node after a step. Its events from `first_event` on are new.
-    pub(crate) fn on_step(&mut self, sim: &Simulation, place: Place, first_event: usize) {
+    pub(crate) fn on_step(&mut self, sim: &Simulation, place: NodeIndex, first_event: usize) {
         for (_, event) in &sim.events(place)[first_event..] {
             self.crashes.on_event(sim, place, event);
         }
@@ -84,11 +84,11 @@ impl Observer {
         self.convergence.on_step(sim, place);
     }
 
-    pub(crate) fn on_write(&mut self, sim: &Simulation, written: Written) {
+    pub(crate) fn on_write(&mut self, sim: &Simulation, written: AcceptedWrite) {
         self.writes.on_write(sim, &self.traffic, written);
     }
 
-    pub(crate) fn on_request(&mut self, id: RequestId, requester: Place, owner: Place, key: &str) {
+    pub(crate) fn on_request(&mut self, id: RequestId, requester: NodeIndex, owner: NodeIndex, key: &str) {
         self.requests.push((id, RequestResult { requester, owner, key: key.to_owned(), answer: None }));
     }
 
@@ -102,13 +102,13 @@ impl Observer {
         Measurements {
             convergence: self.convergence.result.filter(|_| is_complete),
             islands: if islands.len() > 1 { islands } else { Vec::new() },
-            running: sim.running().len(),
+            running: sim.running_nodes().len(),
             writes: self.writes.finish(),
             requests: self.requests.into_iter().map(with_answer).collect(),
-            marked_while_running: self.crashes.marked_while_running.len(),
+            marked_while_running: self.crashes.falsely_convicted.len(),
             crashes: self.crashes.finish(),
             traffic: self.traffic.total(sim),
-            at_rest: self.traffic.at_rest().filter(|_| is_complete),
+            at_rest: self.traffic.idle_traffic().filter(|_| is_complete),
         }
     }
 }

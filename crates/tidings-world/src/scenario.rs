@@ -25,23 +25,23 @@
 //! sides = [[0, 1, 2], [3, 4, 5]]
 //! ```
 
-mod act;
-mod check;
+mod actions;
 mod file;
 mod run;
 mod step;
+mod validate;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings_core::{Config, Mode, Policy, RumorSpread};
+use tidings_core::{Config, Mode, RequestPolicy, RumorSpread};
 
 pub use crate::observer::{
     Convergence, CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread,
 };
 pub use file::{ScenarioFile, Setup};
 pub use run::{Outcome, run, run_with_trace};
-pub use step::{Action, Expected, Step, Streams, Way};
+pub use step::{Action, LossDirection, Step, StreamFaultKind, WritePrecondition};
 
 /// What happens to a cluster. Times count from the start of the first node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub struct Scenario {
     pub seeds: usize,
     /// Which nodes may gossip with which.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub shape: Shape,
+    pub shape: Topology,
     /// How nodes gossip in their rounds: `push-pull`, `push` or `pull`.
     #[serde(default, with = "mode", skip_serializing_if = "is_default")]
     pub mode: Mode,
@@ -120,7 +120,7 @@ pub struct Scenario {
 /// Which nodes may gossip with which.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Shape {
+pub enum Topology {
     /// All nodes gossip with all others.
     #[default]
     Full,
@@ -180,7 +180,7 @@ impl Scenario {
 
     /// Checks all values, and sorts the steps by time.
     fn validated(mut self) -> Result<Self, ScenarioError> {
-        self.check()?;
+        self.validate()?;
         self.steps.sort_by_key(|step| step.at);
         Ok(self)
     }
@@ -196,7 +196,7 @@ impl Scenario {
     }
 
     /// The configuration of each node.
-    pub(crate) fn config(&self) -> Config {
+    pub(crate) fn node_config(&self) -> Config {
         Config {
             mode: self.mode,
             mongering: self.mongering,
@@ -209,7 +209,7 @@ impl Scenario {
             forget_after: self.forget_after,
             retention: self.retention,
             durable: self.disk,
-            requests: Policy::Keys(vec!["k*".to_owned()]),
+            requests: RequestPolicy::Keys(vec!["k*".to_owned()]),
             // So few that nodes use them up.
             rumor_datagrams: 32,
             topic_datagrams: 32,
@@ -341,3 +341,9 @@ mod mongering {
         String::deserialize(input)?.parse().map_err(D::Error::custom)
     }
 }
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    LossDirection as Way, StreamFaultKind as Streams, Topology as Shape, WritePrecondition as Expected,
+};

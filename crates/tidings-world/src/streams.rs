@@ -4,63 +4,63 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::wire::{Frames, frame};
-use tidings_core::{Gossiper, Message, Moment, Peer, StreamEnd, StreamId};
+use tidings_core::wire::{FrameDecoder, frame};
+use tidings_core::{Gossiper, Message, MessageSource, Moment, StreamEnd, StreamId};
 
 use crate::network::StreamFault;
-use crate::node::Place;
-use crate::queue::What;
+use crate::node::NodeIndex;
+use crate::queue::SimEvent;
 use crate::simulation::Simulation;
 
 /// One end of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct End {
-    place: Place,
-    life: u32,
+pub(crate) struct StreamEndpoint {
+    node_index: NodeIndex,
+    boot_count: u32,
     stream: StreamId,
 }
 
 /// All streams.
 #[derive(Debug, Default)]
-pub(crate) struct Streams {
+pub(crate) struct StreamTable {
     /// For each end of a stream, the other end, and the messages that wait until the stream is open.
-    links: BTreeMap<End, Link>,
+    by_endpoint: BTreeMap<StreamEndpoint, StreamState>,
 }
 
 #[derive(Debug, Default)]
-struct Link {
-    other: Option<End>,
-    waiting: Vec<Vec<u8>>,
+struct StreamState {
+    peer: Option<StreamEndpoint>,
+    pending_frames: Vec<Vec<u8>>,
     /// When the last message arrives. No message overtakes another one.
-    last: Moment,
-    frames: u32,
+    last_arrival_at: Moment,
+    frames_sent: u32,
 }
 
 /// What was lost on a cut link: a request for a stream to a node, or bytes.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lost {
-    Wish(Place),
-    Bytes(Vec<u8>),
+pub(crate) enum Retransmission {
+    Connect(NodeIndex),
+    Frame(Vec<u8>),
 }
 
 /// After how long something lost is sent again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRANSMIT_DELAY: Duration = Duration::from_secs(1);
 
 /// Something that happens to an end of a stream.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum StreamHappening {
-    Asked {
-        by: End,
+pub(crate) enum StreamEvent {
+    ConnectRequested {
+        initiator: StreamEndpoint,
     },
     /// What was lost is sent again.
-    Again(Lost),
+    Retransmit(Retransmission),
     Opened {
-        other: End,
+        peer: StreamEndpoint,
     },
     /// A message that takes several seconds on a slow link, and how many of its bytes are still to be sent.
     Sending {
         bytes: Vec<u8>,
-        left: usize,
+        remaining_bytes: usize,
     },
     /// A part of a message arrives.
     Progress,
@@ -70,177 +70,200 @@ pub(crate) enum StreamHappening {
 }
 
 impl Simulation {
-    fn end(&self, place: Place, stream: StreamId) -> End {
-        End { place, life: self.nodes[place.0].life, stream }
+    fn stream_endpoint(&self, place: NodeIndex, stream: StreamId) -> StreamEndpoint {
+        StreamEndpoint { node_index: place, boot_count: self.nodes[place.0].boot_count, stream }
     }
 
-    fn happens(&mut self, at: Moment, end: End, what: StreamHappening) {
-        self.put(at, end.place, What::Stream { end, what });
+    fn schedule_stream_event(&mut self, at: Moment, end: StreamEndpoint, what: StreamEvent) {
+        self.schedule_event(at, end.node_index, SimEvent::StreamEvent { endpoint: end, event: what });
     }
 
-    fn travel(&mut self) -> Moment {
-        self.now + self.network.travel(&mut self.rng)
+    fn sample_stream_arrival_time(&mut self) -> Moment {
+        self.now + self.network.sample_latency(&mut self.rng)
     }
 
     /// `place` opens a stream to the node at `to`.
-    pub(crate) fn open_stream(&mut self, place: Place, stream: StreamId, to: SocketAddr) {
-        let by = self.end(place, stream);
+    pub(crate) fn open_stream(&mut self, place: NodeIndex, stream: StreamId, to: SocketAddr) {
+        let by = self.stream_endpoint(place, stream);
         self.counts.streams += 1;
-        self.streams.links.insert(by, Link::default());
-        let at = self.travel();
-        let known = self.at(to);
-        let refused = |to: &Place| self.network.stream_fault(place, *to) == StreamFault::Refused;
+        self.streams.by_endpoint.insert(by, StreamState::default());
+        let at = self.sample_stream_arrival_time();
+        let known = self.node_at_address(to);
+        let refused = |to: &NodeIndex| self.network.stream_fault(place, *to) == StreamFault::Refused;
         let Some(to) = known.filter(|to| !refused(to)) else {
-            return self.happens(at, by, StreamHappening::Closed(StreamEnd::Refused));
+            return self.schedule_stream_event(at, by, StreamEvent::Closed(StreamEnd::Refused));
         };
-        self.wish(at, by, to);
+        self.request_connection(at, by, to);
     }
 
     /// Asks `to` for a stream, again and again while the link is cut.
-    fn wish(&mut self, at: Moment, by: End, to: Place) {
-        if self.network.is_cut(by.place, to) {
-            return self.happens(at + AGAIN, by, StreamHappening::Again(Lost::Wish(to)));
+    fn request_connection(&mut self, at: Moment, by: StreamEndpoint, to: NodeIndex) {
+        if self.network.is_cut(by.node_index, to) {
+            return self.schedule_stream_event(
+                at + RETRANSMIT_DELAY,
+                by,
+                StreamEvent::Retransmit(Retransmission::Connect(to)),
+            );
         }
-        self.put(at, to, What::Stream { end: by, what: StreamHappening::Asked { by } });
+        self.schedule_event(
+            at,
+            to,
+            SimEvent::StreamEvent { endpoint: by, event: StreamEvent::ConnectRequested { initiator: by } },
+        );
     }
 
-    pub(crate) fn send_frame(&mut self, place: Place, stream: StreamId, message: &Message) {
+    pub(crate) fn send_frame(&mut self, place: NodeIndex, stream: StreamId, message: &Message) {
         let node = &self.nodes[place.0];
         let bytes = node.seal.encode(message);
-        self.counts.frame(message, bytes.len());
+        self.counts.record_frame(message, bytes.len());
         if let Some(checker) = &mut self.checker {
-            checker.sends_frame(self.now, place, node, message, bytes.len());
+            checker.on_frame_sent(self.now, place, node, message, bytes.len());
         }
-        let end = self.end(place, stream);
-        let Some(link) = self.streams.links.get_mut(&end) else { return };
-        match link.other {
-            None => link.waiting.push(bytes),
-            Some(_) => self.send_part(end, bytes.len(), bytes),
+        let end = self.stream_endpoint(place, stream);
+        let Some(link) = self.streams.by_endpoint.get_mut(&end) else { return };
+        match link.peer {
+            None => link.pending_frames.push(bytes),
+            Some(_) => self.send_frame_throttled(end, bytes.len(), bytes),
         }
     }
 
     /// Sends one second's worth of the last `left` bytes of a message, or delivers the message if less is left.
-    fn send_part(&mut self, end: End, left: usize, bytes: Vec<u8>) {
-        let Some(other) = self.streams.links.get(&end).and_then(|link| link.other) else { return };
+    fn send_frame_throttled(&mut self, end: StreamEndpoint, left: usize, bytes: Vec<u8>) {
+        let Some(other) = self.streams.by_endpoint.get(&end).and_then(|link| link.peer) else { return };
         let per_second = self.network.bandwidth.map_or(usize::MAX, |bandwidth| bandwidth.get() as usize);
         if left <= per_second {
-            return self.send_bytes(end, bytes);
+            return self.transmit_frame(end, bytes);
         }
         let at = self.now + Duration::from_secs(1);
-        if self.network.stream_fault(end.place, other.place) != StreamFault::Stalled
-            && !self.network.is_cut(end.place, other.place)
+        if self.network.stream_fault(end.node_index, other.node_index) != StreamFault::Stalled
+            && !self.network.is_cut(end.node_index, other.node_index)
         {
-            self.happens(at, other, StreamHappening::Progress);
+            self.schedule_stream_event(at, other, StreamEvent::Progress);
         }
-        self.happens(at, end, StreamHappening::Sending { bytes, left: left - per_second });
+        self.schedule_stream_event(
+            at,
+            end,
+            StreamEvent::Sending { bytes, remaining_bytes: left - per_second },
+        );
     }
 
-    fn send_bytes(&mut self, end: End, bytes: Vec<u8>) {
-        let arrival = self.travel();
-        let Some(link) = self.streams.links.get_mut(&end) else { return };
-        let Some(other) = link.other else { return };
-        let fault = self.network.stream_fault(end.place, other.place);
-        link.frames += 1;
+    fn transmit_frame(&mut self, end: StreamEndpoint, bytes: Vec<u8>) {
+        let arrival = self.sample_stream_arrival_time();
+        let Some(link) = self.streams.by_endpoint.get_mut(&end) else { return };
+        let Some(other) = link.peer else { return };
+        let fault = self.network.stream_fault(end.node_index, other.node_index);
+        link.frames_sent += 1;
         let slow = if let StreamFault::Slow(span) = fault { span } else { Duration::ZERO };
-        link.last = link.last.max(arrival) + slow;
-        let last = link.last;
-        let frames = link.frames;
+        link.last_arrival_at = link.last_arrival_at.max(arrival) + slow;
+        let last = link.last_arrival_at;
+        let frames = link.frames_sent;
         if fault == StreamFault::Stalled {
             return;
         }
-        if self.network.is_cut(end.place, other.place) {
-            return self.happens(last + AGAIN, end, StreamHappening::Again(Lost::Bytes(bytes)));
+        if self.network.is_cut(end.node_index, other.node_index) {
+            return self.schedule_stream_event(
+                last + RETRANSMIT_DELAY,
+                end,
+                StreamEvent::Retransmit(Retransmission::Frame(bytes)),
+            );
         }
         if matches!(fault, StreamFault::Broken(most) if frames > most) {
-            self.happens(last, other, StreamHappening::Closed(StreamEnd::Broken));
-            return self.happens(last, end, StreamHappening::Closed(StreamEnd::Broken));
+            self.schedule_stream_event(last, other, StreamEvent::Closed(StreamEnd::Broken));
+            return self.schedule_stream_event(last, end, StreamEvent::Closed(StreamEnd::Broken));
         }
-        self.happens(last, other, StreamHappening::Frame(bytes));
-        self.happens(last, end, StreamHappening::Written);
+        self.schedule_stream_event(last, other, StreamEvent::Frame(bytes));
+        self.schedule_stream_event(last, end, StreamEvent::Written);
     }
 
-    pub(crate) fn close_stream(&mut self, place: Place, stream: StreamId) {
-        let end = self.end(place, stream);
-        if let Some(link) = self.streams.links.remove(&end) {
-            let at = self.travel().max(link.last);
-            if let Some(other) = link.other {
-                self.happens(at, other, StreamHappening::Closed(StreamEnd::Broken));
+    pub(crate) fn close_stream(&mut self, place: NodeIndex, stream: StreamId) {
+        let end = self.stream_endpoint(place, stream);
+        if let Some(link) = self.streams.by_endpoint.remove(&end) {
+            let at = self.sample_stream_arrival_time().max(link.last_arrival_at);
+            if let Some(other) = link.peer {
+                self.schedule_stream_event(at, other, StreamEvent::Closed(StreamEnd::Broken));
             }
         }
     }
 
     /// Breaks all streams of a node that crashes.
-    pub(crate) fn break_streams(&mut self, place: Place) {
-        let ends: Vec<End> = self.streams.links.keys().filter(|end| end.place == place).copied().collect();
+    pub(crate) fn break_streams(&mut self, place: NodeIndex) {
+        let ends: Vec<StreamEndpoint> =
+            self.streams.by_endpoint.keys().filter(|end| end.node_index == place).copied().collect();
         ends.into_iter().for_each(|end| self.close_stream(place, end.stream));
     }
 
-    pub(crate) fn stream_happens(&mut self, place: Place, end: End, what: StreamHappening) {
-        if let StreamHappening::Asked { by } = what {
-            return self.stream_is_asked_for(place, by);
+    pub(crate) fn on_stream_event(&mut self, place: NodeIndex, end: StreamEndpoint, what: StreamEvent) {
+        if let StreamEvent::ConnectRequested { initiator: by } = what {
+            return self.accept_stream(place, by);
         }
-        if self.nodes[place.0].life != end.life || !self.is_up(place) {
+        if self.nodes[place.0].boot_count != end.boot_count || !self.is_up(place) {
             return;
         }
         let stream = end.stream;
         match what {
-            StreamHappening::Opened { other } => {
-                let Some(link) = self.streams.links.get_mut(&end) else { return };
-                link.other = Some(other);
-                let waiting = std::mem::take(&mut link.waiting);
-                waiting.into_iter().for_each(|bytes| self.send_bytes(end, bytes));
+            StreamEvent::Opened { peer: other } => {
+                let Some(link) = self.streams.by_endpoint.get_mut(&end) else { return };
+                link.peer = Some(other);
+                let waiting = std::mem::take(&mut link.pending_frames);
+                waiting.into_iter().for_each(|bytes| self.transmit_frame(end, bytes));
             }
-            StreamHappening::Sending { bytes, left } => self.send_part(end, left, bytes),
-            StreamHappening::Progress => {
-                self.tell(place, |core, now| core.handle_stream_progress(now, stream));
+            StreamEvent::Sending { bytes, remaining_bytes: left } => {
+                self.send_frame_throttled(end, left, bytes);
             }
-            StreamHappening::Frame(bytes) => self.frame_arrives(end, &bytes),
-            StreamHappening::Again(Lost::Bytes(bytes)) => self.send_bytes(end, bytes),
-            StreamHappening::Again(Lost::Wish(to)) if self.streams.links.contains_key(&end) => {
-                let at = self.travel();
-                self.wish(at, end, to);
+            StreamEvent::Progress => {
+                self.drive_core(place, |core, now| core.handle_stream_progress(now, stream));
             }
-            StreamHappening::Written if self.streams.links.contains_key(&end) => {
-                self.tell(place, |core, now| core.handle_stream_written(now, stream));
+            StreamEvent::Frame(bytes) => self.receive_frame(end, &bytes),
+            StreamEvent::Retransmit(Retransmission::Frame(bytes)) => self.transmit_frame(end, bytes),
+            StreamEvent::Retransmit(Retransmission::Connect(to))
+                if self.streams.by_endpoint.contains_key(&end) =>
+            {
+                let at = self.sample_stream_arrival_time();
+                self.request_connection(at, end, to);
             }
-            StreamHappening::Closed(how) if self.streams.links.remove(&end).is_some() => {
-                self.tell(place, |core, now| core.handle_stream_closed(now, stream, how));
+            StreamEvent::Written if self.streams.by_endpoint.contains_key(&end) => {
+                self.drive_core(place, |core, now| core.handle_stream_written(now, stream));
             }
-            StreamHappening::Written | StreamHappening::Closed(_) => {}
-            StreamHappening::Asked { .. } | StreamHappening::Again(_) => {}
+            StreamEvent::Closed(how) if self.streams.by_endpoint.remove(&end).is_some() => {
+                self.drive_core(place, |core, now| core.handle_stream_closed(now, stream, how));
+            }
+            StreamEvent::Written | StreamEvent::Closed(_) => {}
+            StreamEvent::ConnectRequested { .. } | StreamEvent::Retransmit(_) => {}
         }
     }
 
-    fn stream_is_asked_for(&mut self, place: Place, by: End) {
-        let back = self.travel();
+    fn accept_stream(&mut self, place: NodeIndex, by: StreamEndpoint) {
+        let back = self.sample_stream_arrival_time();
         if !self.is_up(place) {
-            return self.happens(back, by, StreamHappening::Closed(StreamEnd::Refused));
+            return self.schedule_stream_event(back, by, StreamEvent::Closed(StreamEnd::Refused));
         }
-        match self.tell(place, Gossiper::handle_stream) {
-            None => self.happens(back, by, StreamHappening::Closed(StreamEnd::Broken)),
+        match self.drive_core(place, Gossiper::handle_stream) {
+            None => self.schedule_stream_event(back, by, StreamEvent::Closed(StreamEnd::Broken)),
             Some(stream) => {
-                let here = self.end(place, stream);
-                self.streams.links.insert(here, Link { other: Some(by), ..Link::default() });
-                self.happens(back, by, StreamHappening::Opened { other: here });
+                let here = self.stream_endpoint(place, stream);
+                self.streams
+                    .by_endpoint
+                    .insert(here, StreamState { peer: Some(by), ..StreamState::default() });
+                self.schedule_stream_event(back, by, StreamEvent::Opened { peer: here });
             }
         }
     }
 
-    fn frame_arrives(&mut self, end: End, bytes: &[u8]) {
-        if !self.streams.links.contains_key(&end) {
+    fn receive_frame(&mut self, end: StreamEndpoint, bytes: &[u8]) {
+        if !self.streams.by_endpoint.contains_key(&end) {
             return;
         }
-        let node = &self.nodes[end.place.0];
-        let mut frames = Frames::new(node.config.longest_message());
+        let node = &self.nodes[end.node_index.0];
+        let mut frames = FrameDecoder::new(node.config.max_stream_message_len());
         frames.push(&frame(bytes));
         let message = frames.next_message().ok().flatten().and_then(|bytes| node.seal.decode(&bytes).ok());
         let Some(message) = message else {
-            self.close_stream(end.place, end.stream);
-            return self.tell(end.place, |core, now| {
+            self.close_stream(end.node_index, end.stream);
+            return self.drive_core(end.node_index, |core, now| {
                 core.handle_stream_closed(now, end.stream, StreamEnd::Broken);
             });
         };
-        let peer = Peer::Stream { stream: end.stream, len: bytes.len() };
-        self.hear(end.place, peer, message);
+        let peer = MessageSource::Stream { stream: end.stream, len: bytes.len() };
+        self.deliver_message(end.node_index, peer, message);
     }
 }

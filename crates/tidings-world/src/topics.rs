@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use tidings_core::{Delivery, Moment, NodeId, PublishError, Topic, TopicReader, Value};
 
-use crate::node::Place;
+use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
 /// The number of a subscriber in a simulation, from 0 on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Subscriber(pub usize);
+pub struct SubscriberId(pub usize);
 
 /// A reader, and what it got.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     /// The node that it is at, and whether that has not crashed since.
-    place: Place,
-    is_there: bool,
+    node_index: NodeIndex,
+    is_attached: bool,
     reader: TopicReader,
     deliveries: Vec<(Moment, Delivery)>,
 }
 
 impl Subscription {
-    fn is_at(&self, place: Place) -> bool {
-        self.is_there && self.place == place
+    fn is_attached_to(&self, place: NodeIndex) -> bool {
+        self.is_attached && self.node_index == place
     }
 }
 
@@ -32,7 +32,7 @@ impl Simulation {
     ///
     /// # Panics
     /// If the node refuses, or is down, or if there can be no such topic.
-    pub fn publish(&mut self, place: Place, topic: &str, text: &str) -> u64 {
+    pub fn publish(&mut self, place: NodeIndex, topic: &str, text: &str) -> u64 {
         self.try_publish(place, topic, text).expect("the node publishes")
     }
 
@@ -43,22 +43,22 @@ impl Simulation {
     ///
     /// # Panics
     /// If the node is down, or if there can be no such topic.
-    pub fn try_publish(&mut self, place: Place, topic: &str, text: &str) -> Result<u64, PublishError> {
+    pub fn try_publish(&mut self, place: NodeIndex, topic: &str, text: &str) -> Result<u64, PublishError> {
         let topic = Topic::new(topic).expect("a proper topic");
         let value = Value::from(text);
         let node = &mut self.nodes[place.0];
-        let now = node.time(self.now);
+        let now = node.local_time(self.now);
         let core = node.core_mut().expect("the node is up");
         let published = core.publish(now, &topic, value.clone());
         if let Ok(seq) = published {
-            self.trace.line(self.now, place, format_args!("publishes {seq} on {topic}"));
+            self.trace.record_line(self.now, place, format_args!("publishes {seq} on {topic}"));
             // The checker is told of it before any reader gets it.
             if let Some(checker) = &mut self.checker {
-                checker.published(self.now, place, &topic, seq, value);
+                checker.on_publish(self.now, place, &topic, seq, value);
             }
         }
-        self.touch(place);
-        self.drain(place);
+        self.mark_changed(place);
+        self.drain_core_output(place);
         published
     }
 
@@ -66,15 +66,21 @@ impl Simulation {
     ///
     /// # Panics
     /// If the node is down, or if there can be no such topic.
-    pub fn subscribe(&mut self, place: Place, topic: &str, since: Duration) -> Subscriber {
+    pub fn subscribe(&mut self, place: NodeIndex, topic: &str, since: Duration) -> SubscriberId {
         let topic = Topic::new(topic).expect("a proper topic");
-        let reader = self.core(place).reader(self.nodes[place.0].time(self.now), topic.clone(), since);
-        let subscriber = Subscriber(self.subscriptions.len());
-        self.subscriptions.push(Subscription { place, is_there: true, reader, deliveries: Vec::new() });
+        let reader =
+            self.core(place).topic_reader(self.nodes[place.0].local_time(self.now), topic.clone(), since);
+        let subscriber = SubscriberId(self.subscriptions.len());
+        self.subscriptions.push(Subscription {
+            node_index: place,
+            is_attached: true,
+            reader,
+            deliveries: Vec::new(),
+        });
         if let Some(checker) = &mut self.checker {
-            checker.subscribed(self.now, place, &self.nodes[place.0], topic);
+            checker.on_subscribe(self.now, place, &self.nodes[place.0], topic);
         }
-        self.read_all(subscriber);
+        self.read_all_publishers(subscriber);
         subscriber
     }
 
@@ -82,66 +88,68 @@ impl Simulation {
     ///
     /// # Panics
     /// If the node is down.
-    pub fn resubscribe(&mut self, Subscriber(number): Subscriber, place: Place) {
+    pub fn resubscribe(&mut self, SubscriberId(number): SubscriberId, place: NodeIndex) {
         let subscription = &mut self.subscriptions[number];
-        let position = subscription.reader.position(self.nodes[subscription.place.0].time(self.now).wall);
+        let position =
+            subscription.reader.position(self.nodes[subscription.node_index.0].local_time(self.now).wall);
         let node = &self.nodes[place.0];
         let core = node.core.as_ref().expect("the node is up");
-        let now = node.time(self.now);
-        let resumed = core.resumed_reader(now, subscription.reader.topic().clone(), &position);
+        let now = node.local_time(self.now);
+        let resumed = core.resume_topic_reader(now, subscription.reader.topic().clone(), &position);
         subscription.reader = resumed.expect("a position that was just made");
-        subscription.place = place;
-        subscription.is_there = true;
+        subscription.node_index = place;
+        subscription.is_attached = true;
         if let Some(checker) = &mut self.checker {
-            checker.resubscribed(number, Some(place));
+            checker.on_resubscribe(number, Some(place));
         }
-        self.read_all(Subscriber(number));
+        self.read_all_publishers(SubscriberId(number));
     }
 
     /// What a subscriber got, each with its time.
     #[must_use]
-    pub fn deliveries(&self, Subscriber(number): Subscriber) -> &[(Moment, Delivery)] {
+    pub fn deliveries(&self, SubscriberId(number): SubscriberId) -> &[(Moment, Delivery)] {
         &self.subscriptions[number].deliveries
     }
 
     /// The subscribers that are at a node, or were when it crashed.
     #[must_use]
-    pub fn subscribers(&self, place: Place) -> Vec<Subscriber> {
-        let here = self.subscriptions.iter().enumerate().filter(|(_, one)| one.place == place);
-        here.map(|(number, _)| Subscriber(number)).collect()
+    pub fn subscribers(&self, place: NodeIndex) -> Vec<SubscriberId> {
+        let here = self.subscriptions.iter().enumerate().filter(|(_, one)| one.node_index == place);
+        here.map(|(number, _)| SubscriberId(number)).collect()
     }
 
     /// A new reader looks at all nodes once.
-    fn read_all(&mut self, Subscriber(number): Subscriber) {
-        let place = self.subscriptions[number].place;
-        let all = self.core(place).ids().to_vec();
-        all.into_iter().for_each(|id| self.read(number, place, id));
+    fn read_all_publishers(&mut self, SubscriberId(number): SubscriberId) {
+        let place = self.subscriptions[number].node_index;
+        let all = self.core(place).node_ids().to_vec();
+        all.into_iter().for_each(|id| self.read_publisher(number, place, id));
     }
 
     /// Lets all readers at a node read what its core names.
-    pub(crate) fn read_published(&mut self, place: Place) {
-        while let Some((id, topic)) = self.nodes[place.0].core_mut().and_then(|core| core.poll_published()) {
+    pub(crate) fn deliver_publications(&mut self, place: NodeIndex) {
+        while let Some((id, topic)) = self.nodes[place.0].core_mut().and_then(|core| core.poll_topic_update())
+        {
             for number in 0..self.subscriptions.len() {
                 let subscription = &self.subscriptions[number];
-                if subscription.is_at(place)
+                if subscription.is_attached_to(place)
                     && topic.as_ref().is_none_or(|topic| topic == subscription.reader.topic())
                 {
-                    self.read(number, place, id);
+                    self.read_publisher(number, place, id);
                 }
             }
         }
     }
 
-    fn read(&mut self, number: usize, place: Place, publisher: NodeId) {
+    fn read_publisher(&mut self, number: usize, place: NodeIndex, publisher: NodeId) {
         let node = &self.nodes[place.0];
         let Some(core) = &node.core else { return };
         let subscription = &mut self.subscriptions[number];
-        for delivery in core.read(node.time(self.now), &mut subscription.reader, publisher) {
+        for delivery in core.read_topic(node.local_time(self.now), &mut subscription.reader, publisher) {
             match &delivery {
                 Delivery::Message(message) => {
                     let node = &message.node;
                     let seq = message.seq;
-                    self.trace.line(
+                    self.trace.record_line(
                         self.now,
                         place,
                         format_args!("subscriber {number} reads {seq} of {node}"),
@@ -150,7 +158,7 @@ impl Simulation {
                 Delivery::Gap(gap) => {
                     let node = &gap.node;
                     let missed = gap.missed;
-                    self.trace.line(
+                    self.trace.record_line(
                         self.now,
                         place,
                         format_args!("subscriber {number} misses {missed:?} of {node}"),
@@ -159,19 +167,19 @@ impl Simulation {
                 _ => {}
             }
             if let Some(checker) = &mut self.checker {
-                checker.delivered(self.now, number, publisher, &delivery);
+                checker.on_delivery(self.now, number, publisher, &delivery);
             }
             subscription.deliveries.push((self.now, delivery));
         }
     }
 
     /// The readers at a node that crashes are gone. They can go on elsewhere by their position.
-    pub(crate) fn end_subscriptions(&mut self, place: Place) {
+    pub(crate) fn end_subscriptions(&mut self, place: NodeIndex) {
         for (number, subscription) in self.subscriptions.iter_mut().enumerate() {
-            if subscription.is_at(place) {
-                subscription.is_there = false;
+            if subscription.is_attached_to(place) {
+                subscription.is_attached = false;
                 if let Some(checker) = &mut self.checker {
-                    checker.resubscribed(number, None);
+                    checker.on_resubscribe(number, None);
                 }
             }
         }

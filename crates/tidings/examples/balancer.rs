@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings::{Builder, By, Error, Node, Registration};
+use tidings::{BalancingStrategy, Builder, Error, Node, Registration};
 
 fn node(name: &str, seeds: &[String]) -> Builder {
     let interval = Duration::from_millis(100);
@@ -18,16 +18,17 @@ fn node(name: &str, seeds: &[String]) -> Builder {
 async fn main() -> Result<(), Error> {
     // The client knows the service by name alone.
     let client = node("client", &[]).start().await?;
-    let balancer = client.balancer("web", By::RoundRobin).await?;
+    let balancer = client.balancer("web", BalancingStrategy::RoundRobin).await?;
 
     // Three servers. The port is that of a real server beside each node.
     let seeds = [client.address().to_string()];
     let mut servers = Vec::new();
     for port in [8081, 8082, 8083] {
-        let server = node(&format!("web-{port}"), &seeds).service("web", "1", Registration::new(port))?;
+        let server =
+            node(&format!("web-{port}"), &seeds).try_register("web", "1", Registration::new(port))?;
         servers.push(server.start().await?);
     }
-    let mut live = client.live().await?;
+    let mut live = client.live_nodes().await?;
     live.wait_for(|nodes| nodes.len() == 4).await?;
 
     let mut asked = BTreeMap::<SocketAddr, u32>::new();

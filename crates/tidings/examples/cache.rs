@@ -35,7 +35,7 @@ async fn cache(name: &str, seeds: &[String]) -> Result<Node, Box<dyn Error>> {
 /// Asks the server that has the place of `key`.
 async fn get(caches: &LiveService, key: &str) -> Result<String, Box<dyn Error>> {
     // If you ask often, keep the ring until `caches.changed()` returns.
-    let ring = Ring::of_instances(&*caches.instances());
+    let ring = Ring::from_instances(&*caches.instances());
     let owner = *ring.owners(key, 1).first().ok_or("no cache is live")?;
     let mut server = TcpStream::connect(owner.address).await?;
     server.write_all(key.as_bytes()).await?;

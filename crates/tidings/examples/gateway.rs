@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidings::{By, Error, Instance, Limit, Network, Node, Registration, Ring};
+use tidings::{BalancingStrategy, Error, Instance, Network, Node, RateLimit, Registration, Ring};
 use tokio::time::{Instant, sleep};
 
 const LIMIT: u32 = 500;
@@ -46,7 +46,7 @@ impl Worker {
 /// How a gateway chooses a worker.
 #[derive(Clone, Copy)]
 enum Way {
-    By(By),
+    By(BalancingStrategy),
     Beginning,
 }
 
@@ -55,7 +55,7 @@ enum Way {
 fn owner(instances: &[Instance], beginning: u64) -> Option<Instance> {
     let load = |one: &Instance| one.load.map_or(0.0, |load| load.requests);
     let most = 1.25 * instances.iter().map(load).sum::<f64>() / instances.len() as f64 + 1.0;
-    let ring = Ring::of_instances(instances);
+    let ring = Ring::from_instances(instances);
     let owners = ring.owners(beginning.to_be_bytes(), 4);
     owners.iter().find(|one| load(one) <= most).or(owners.first()).map(|one| (*one).clone())
 }
@@ -85,9 +85,10 @@ async fn hits(gateways: usize, way: Way) -> Result<f64, Box<dyn std::error::Erro
         let node = start(&network, &format!("gateway-{number}")).await?;
         let workers = Arc::clone(&workers);
         tasks.push(tokio::spawn(async move {
-            let limit = node.limit("model", LIMIT.into()).await?;
-            let balancer =
-                node.balancer("model", if let Way::By(by) = way { by } else { By::default() }).await?;
+            let limit = node.rate_limit("model", LIMIT.into()).await?;
+            let balancer = node
+                .balancer("model", if let Way::By(by) = way { by } else { BalancingStrategy::default() })
+                .await?;
             let mut services = node.services().await?;
             let began = Instant::now();
             let mut answers = Vec::new();
@@ -95,7 +96,7 @@ async fn hits(gateways: usize, way: Way) -> Result<f64, Box<dyn std::error::Erro
             while began.elapsed() < Duration::from_secs(20) {
                 // All gateways together get 400 requests a second.
                 sleep(Duration::from_micros(random(&mut seed, 5_000 * gateways as u64))).await;
-                if limit.take_within(1, Duration::from_millis(200)).await.is_err() {
+                if limit.acquire_timeout(1, Duration::from_millis(200)).await.is_err() {
                     continue; // 429 Too Many Requests
                 }
                 // Some beginnings are frequent.
@@ -140,10 +141,10 @@ const STEP: usize = 5;
 /// Sends more requests to eight gateways than the limit admits, and prints what is admitted while things happen to them.
 async fn admitted() -> Result<(), Error> {
     let network = Network::new();
-    let mut gateways = Vec::<(Node, Limit)>::new();
+    let mut gateways = Vec::<(Node, RateLimit)>::new();
     for number in 0..8 {
         let node = start(&network, &worker(number)).await?;
-        let limit = node.limit("model", LIMIT.into()).await?;
+        let limit = node.rate_limit("model", LIMIT.into()).await?;
         gateways.push((node, limit));
     }
     println!("\nadmitted a second, with a limit of {LIMIT}:");
@@ -176,7 +177,7 @@ async fn admitted() -> Result<(), Error> {
                 let until = |gateway: usize, step: usize| demand(gateway, second) * step / 1_000;
                 let came = |gateway: usize| until(gateway, step + STEP) - until(gateway, step);
                 let admits = |gateway: usize| {
-                    (0..came(gateway)).filter(|_| gateways[gateway].1.take(1).is_ok()).count()
+                    (0..came(gateway)).filter(|_| gateways[gateway].1.try_acquire(1).is_ok()).count()
                 };
                 admitted.push((0..8).map(admits).sum::<usize>());
             }
@@ -197,7 +198,7 @@ async fn admitted() -> Result<(), Error> {
     }
     let limit = &gateways[0].1;
     let began = std::time::Instant::now();
-    let admitted = (0..100_000).filter(|_| limit.take(1).is_ok()).count();
+    let admitted = (0..100_000).filter(|_| limit.try_acquire(1).is_ok()).count();
     println!(
         "\nasking for room takes {} ns ({admitted} of 100000 had some)",
         began.elapsed().as_nanos() / 100_000
@@ -214,8 +215,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("requests that find a worker which remembers their beginning, of 100:");
     println!("{:16}{:>12}{:>12}", "", "1 gateway", "8 gateways");
     for (name, way) in [
-        ("random", Way::By(By::Random)),
-        ("in turn", Way::By(By::RoundRobin)),
+        ("random", Way::By(BalancingStrategy::Random)),
+        ("in turn", Way::By(BalancingStrategy::RoundRobin)),
         ("by beginning", Way::Beginning),
     ] {
         println!("{name:16}{:12.1}{:12.1}", hits(1, way).await?, hits(8, way).await?);

@@ -26,7 +26,7 @@ impl Store {
     /// same owners.
     async fn ask(&self, key: &str, copy: Option<Vec<u8>>) -> JoinSet<Option<Vec<u8>>> {
         let all = self.services.lock().await.current().await.unwrap_or_default();
-        let ring = Ring::of_instances(all.iter().filter(|one| one.service.as_str() == "kv"));
+        let ring = Ring::from_instances(all.iter().filter(|one| one.service.as_str() == "kv"));
         let mut asked = JoinSet::new();
         for owner in ring.owners(key, 3) {
             let url = format!("http://{}/copies/{key}", owner.address);
@@ -82,7 +82,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let listener = tokio::net::TcpListener::bind(http).await?;
     let builder = Node::builder(name).listen(gossip.parse::<std::net::SocketAddr>()?).seeds(seeds);
     let port = listener.local_addr()?.port();
-    let node = builder.service("kv", name, Registration::new(port))?.start().await?;
+    let node = builder.try_register("kv", name, Registration::new(port))?.start().await?;
     println!("{name} gossips at {}, and serves at {}", node.address(), listener.local_addr()?);
 
     let client =

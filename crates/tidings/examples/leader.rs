@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings::{Error, Lifetime, NOTHING, Network, Node, Outcome, Request};
+use tidings::{ABSENT_REVISION, Error, Lifetime, Network, Node, Request, RequestOutcome};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The node that has the lease among its keys. Give it a `data_dir`, so that leases outlive its restarts.
@@ -15,14 +15,14 @@ const LEASE: Duration = Duration::from_secs(15);
 
 /// Leads whenever no other worker does, until the node stops.
 async fn work(node: Node) -> Result<(), Error> {
-    let mut lease = NOTHING;
+    let mut lease = ABSENT_REVISION;
     loop {
         let asked = Instant::now();
         // It is granted if the key still shows this worker's lease, or nothing.
         let request = Request::set("lease/leader", node.name().as_str())?;
-        let request = request.lasting(Lifetime::ttl(LEASE)).expecting(lease);
+        let request = request.with_lifetime(Lifetime::ttl(LEASE)).expecting(lease);
         match node.request_change(KEEPER, request, LEASE / 3).await {
-            Ok(Outcome::Applied(write)) => {
+            Ok(RequestOutcome::Applied(write)) => {
                 lease = write;
                 // The lease holds for longer than this. So no two workers lead at a time, whatever becomes of messages.
                 let _ = timeout_at(asked + LEASE / 3, lead(&node)).await;
@@ -30,7 +30,7 @@ async fn work(node: Node) -> Result<(), Error> {
             Err(Error::Stopped) => return Err(Error::Stopped),
             // Another worker leads, or the keeper does not answer.
             Ok(_) | Err(_) => {
-                lease = NOTHING;
+                lease = ABSENT_REVISION;
                 sleep(LEASE / 3).await;
             }
         }
@@ -47,7 +47,7 @@ async fn lead(node: &Node) {
 async fn main() -> Result<(), Error> {
     let network = Network::new();
     let keeper = Node::builder(KEEPER).network(&network).allow_requests(["lease/*"]).start().await?;
-    let mut live = keeper.live().await?;
+    let mut live = keeper.live_nodes().await?;
     let mut workers = Vec::new();
     for (number, name) in ["ann", "bob"].into_iter().enumerate() {
         let worker = Node::builder(name).network(&network).seeds([KEEPER]).start().await?;

@@ -88,7 +88,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let ann = node("ann", address, &[]).await?;
     let bob = node("bob", address, &[ann.address().to_string()]).await?;
     bob.set("color", "green").await?;
-    let mut live = ann.live().await?;
+    let mut live = ann.live_nodes().await?;
     let has_color = live.wait_for(|live| live.get("bob").is_some_and(|bob| bob.get("color").is_some()));
     println!("bob has {}", has_color.await?.get("bob").and_then(|bob| bob.get("color")).expect("a color"));
 

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 /// A server that greets, and the node that tells the others of it.
 async fn greeter(name: &str, seeds: &[String]) -> Result<Node, Box<dyn Error>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let here = Registration::new(listener.local_addr()?.port()).tagged("version", "2");
+    let here = Registration::new(listener.local_addr()?.port()).with_tag("version", "2");
     let greeting = format!("hello from {name}");
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {

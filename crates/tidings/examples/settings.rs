@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings::{Builder, Error, Node, Outcome, Question, Request};
+use tidings::{Builder, Error, IncomingRequest, Node, Request, RequestOutcome};
 
 fn node(name: &str, seeds: &[String]) -> Builder {
     let interval = Duration::from_millis(100);
@@ -13,7 +13,7 @@ fn node(name: &str, seeds: &[String]) -> Builder {
 }
 
 /// What a node lets others set: how many requests it serves at a time.
-fn decide(question: &Question) -> Result<(), String> {
+fn decide(question: &IncomingRequest) -> Result<(), String> {
     let Request { key, value, .. } = &question.request;
     let number = value.as_ref().and_then(|value| value.as_str()?.parse::<u32>().ok());
     match number {
@@ -31,18 +31,20 @@ async fn main() -> Result<(), Error> {
     for name in ["api-1", "api-2"] {
         nodes.push(node(name, &seeds).decide_requests(decide).start().await?);
     }
-    let mut live = operator.live().await?;
+    let mut live = operator.live_nodes().await?;
     let live = live.wait_for(|nodes| nodes.len() == 3).await?;
 
     for node in live.iter().filter(|node| node.name != *operator.name()) {
         for text in ["8", "1000"] {
             let outcome = operator.request_set(&node.name, "config/workers", text).await?;
             let said = match &outcome {
-                Outcome::Applied((_, version)) => {
+                RequestOutcome::Applied((_, version)) => {
                     format!("{text} workers, version {version}")
                 }
-                Outcome::Refused(why) => format!("not {text}: {why}"),
-                Outcome::NotAllowed | Outcome::Absent | Outcome::Conflict(_) => format!("{outcome:?}"),
+                RequestOutcome::Refused(why) => format!("not {text}: {why}"),
+                RequestOutcome::NotAllowed | RequestOutcome::Absent | RequestOutcome::Conflict(_) => {
+                    format!("{outcome:?}")
+                }
             };
             println!("{}: {said}", node.name);
         }
@@ -53,7 +55,11 @@ async fn main() -> Result<(), Error> {
     for text in ["16", "32"] {
         let request = Request::set("config/workers", text)?.expecting(found.revision());
         let outcome = operator.request_change("api-1", request, Duration::from_secs(5)).await?;
-        println!("api-1: {text} instead of {}: {}", found.value, matches!(outcome, Outcome::Applied(_)));
+        println!(
+            "api-1: {text} instead of {}: {}",
+            found.value,
+            matches!(outcome, RequestOutcome::Applied(_))
+        );
     }
     Ok(())
 }

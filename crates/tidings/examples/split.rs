@@ -20,7 +20,7 @@ fn primary(live: &LiveNodes) -> Option<&str> {
 /// Waits until each of `nodes` has this primary. Minutes take no time here, so be generous.
 async fn agree(nodes: &[Node], expected: Option<&str>) -> Result<(), Error> {
     for node in nodes {
-        let mut live = node.live().await?;
+        let mut live = node.live_nodes().await?;
         let agrees = live.wait_for(|live| primary(live) == expected);
         timeout(Duration::from_secs(300), agrees).await.expect("it agrees within five minutes")?;
         println!("{}: {expected:?}", node.name());

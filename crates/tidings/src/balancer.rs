@@ -6,58 +6,60 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidings_core::Moment;
-use tidings_services::{By, Chooser, Directory, Instance, Label, Unnamed, Within};
+use tidings_services::{
+    BalancingStrategy, Directory, Instance, Label, LookupError, ZoneAwarePicker, ZonePreference,
+};
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::node::{Hold, Node};
+use crate::node::{KeepAlive, Node};
 use crate::services::Services;
 
 /// Chooses an instance of a service for each request of this process, and counts the requests under way.
 /// [`Node::balancer`] makes one.
 ///
 /// Clones share their counts. A balancer contains a handle to the node, and so keeps the node running, unless it is
-/// [detached](Self::detached). So does a [`Picked`] instance.
+/// [detached](Self::detached). So does a [`PickedInstance`] instance.
 #[derive(Debug, Clone)]
 pub struct Balancer {
-    inner: Arc<Inner>,
-    _hold: Option<Hold>,
+    inner: Arc<SharedBalancer>,
+    _keep_alive: Option<KeepAlive>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct SharedBalancer {
     service: Label,
-    fits: Fits,
+    filter: InstanceFilter,
     services: tokio::sync::Mutex<Services>,
-    state: Mutex<State>,
-    begun: Instant,
+    state: Mutex<BalancerState>,
+    created_at: Instant,
 }
 
 /// Which instances to choose among. It only looks at them, so a panic in it leaves nothing half done.
-struct Fits(AssertUnwindSafe<Box<Filter>>);
+struct InstanceFilter(AssertUnwindSafe<Box<FilterFn>>);
 
-type Filter = dyn Fn(&Instance) -> bool + Send + Sync;
+type FilterFn = dyn Fn(&Instance) -> bool + Send + Sync;
 
-impl fmt::Debug for Fits {
+impl fmt::Debug for InstanceFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Fits(..)")
     }
 }
 
 #[derive(Debug)]
-struct State {
-    within: Within,
-    chooser: Chooser,
+struct BalancerState {
+    zone_preference: ZonePreference,
+    picker: ZoneAwarePicker,
     /// What the chooser was last told, and why it has no instances, if it has none.
-    known: Option<Arc<Directory>>,
-    why_none: Option<Unnamed>,
+    last_directory: Option<Arc<Directory>>,
+    lookup_error: Option<LookupError>,
 }
 
 /// The instance that takes a request. The request counts as under way until this is dropped.
 ///
 /// It keeps the node running, unless its [`Balancer`] is [detached](Balancer::detached).
 #[derive(Debug)]
-pub struct Picked {
+pub struct PickedInstance {
     instance: Arc<Instance>,
     balancer: Balancer,
 }
@@ -67,7 +69,7 @@ impl Node {
     /// requests that it has seen.
     ///
     /// Where nodes and instances have zones, requests stay in the zone of this node as long as its instances get no more
-    /// than their share. [`Balancer::within`] changes that. If no instance is live, one whose node is unreachable is
+    /// than their share. [`Balancer::with_zone_preference`] changes that. If no instance is live, one whose node is unreachable is
     /// chosen. It is [doubtful](Instance::is_doubtful).
     ///
     /// ```
@@ -88,8 +90,8 @@ impl Node {
     ///
     /// # Errors
     /// The name of the service is not valid ([`Error::Service`]), or the node has stopped.
-    pub async fn balancer(&self, service: &str, by: By) -> Result<Balancer, Error> {
-        self.balancer_among(service, by, |_| true).await
+    pub async fn balancer(&self, service: &str, by: BalancingStrategy) -> Result<Balancer, Error> {
+        self.balancer_with_filter(service, by, |_| true).await
     }
 
     /// A balancer among those live instances of `service` that `fits` takes, such as those with a tag. Otherwise as
@@ -107,22 +109,28 @@ impl Node {
     ///
     /// # Errors
     /// As for [`balancer`](Self::balancer).
-    pub async fn balancer_among(
+    pub async fn balancer_with_filter(
         &self,
         service: &str,
-        by: By,
+        by: BalancingStrategy,
         fits: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Result<Balancer, Error> {
         let service = Label::new(service)?;
         let services = tokio::sync::Mutex::new(self.services().await?.detached());
         // Callers with the same seed would choose the same instances.
         let seed = getrandom::u64().unwrap_or_else(|_| self.name().id().0);
-        let within = Within::default();
-        let chooser = Chooser::new(by, seed);
-        let state = Mutex::new(State { within, chooser, known: None, why_none: None });
-        let fits = Fits(AssertUnwindSafe(Box::new(fits)));
-        let inner = Arc::new(Inner { service, fits, services, state, begun: Instant::now() });
-        Ok(Balancer { inner, _hold: Some(self.hold()) })
+        let within = ZonePreference::default();
+        let chooser = ZoneAwarePicker::new(by, seed);
+        let state = Mutex::new(BalancerState {
+            zone_preference: within,
+            picker: chooser,
+            last_directory: None,
+            lookup_error: None,
+        });
+        let fits = InstanceFilter(AssertUnwindSafe(Box::new(fits)));
+        let inner =
+            Arc::new(SharedBalancer { service, filter: fits, services, state, created_at: Instant::now() });
+        Ok(Balancer { inner, _keep_alive: Some(self.keep_alive()) })
     }
 }
 
@@ -130,7 +138,7 @@ impl Balancer {
     /// The same balancer, which no longer keeps the node running. Clones of before still do.
     #[must_use]
     pub fn detached(self) -> Self {
-        Self { _hold: None, ..self }
+        Self { _keep_alive: None, ..self }
     }
 
     /// The same balancer, which chooses in these zones. So do its clones.
@@ -143,11 +151,11 @@ impl Balancer {
     /// # }
     /// ```
     #[must_use]
-    pub fn within(self, zones: Within) -> Self {
+    pub fn with_zone_preference(self, zones: ZonePreference) -> Self {
         {
-            let mut state = self.state();
-            state.within = zones;
-            state.known = None;
+            let mut state = self.lock_state();
+            state.zone_preference = zones;
+            state.last_directory = None;
         }
         self
     }
@@ -156,7 +164,7 @@ impl Balancer {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn pick(&self) -> Result<Option<Picked>, Error> {
+    pub async fn pick(&self) -> Result<Option<PickedInstance>, Error> {
         match self.choose().await {
             Ok(picked) => Ok(Some(picked)),
             Err(Error::NoInstance(_)) => Ok(None),
@@ -168,28 +176,28 @@ impl Balancer {
     ///
     /// # Errors
     /// There is none ([`Error::NoInstance`]), or the node has stopped.
-    pub async fn choose(&self) -> Result<Picked, Error> {
-        let Inner { service, fits, services, begun, .. } = &*self.inner;
+    pub async fn choose(&self) -> Result<PickedInstance, Error> {
+        let SharedBalancer { service, filter: fits, services, created_at: begun, .. } = &*self.inner;
         let known = services.lock().await.directory().await?;
         let now = Moment::default() + begun.elapsed();
-        let mut state = self.state();
-        if state.known.as_ref().is_none_or(|last| !Arc::ptr_eq(last, &known)) {
-            let portions = known.portions(service, &state.within, |one| (fits.0)(one));
-            state.why_none = portions.as_ref().err().copied();
-            state.chooser.update(&portions.unwrap_or_default(), now);
-            state.known = Some(Arc::clone(&known));
+        let mut state = self.lock_state();
+        if state.last_directory.as_ref().is_none_or(|last| !Arc::ptr_eq(last, &known)) {
+            let portions = known.traffic_shares(service, &state.zone_preference, |one| (fits.0)(one));
+            state.lookup_error = portions.as_ref().err().copied();
+            state.picker.update(&portions.unwrap_or_default(), now);
+            state.last_directory = Some(Arc::clone(&known));
         }
-        let picked = state.chooser.pick(now);
-        let picked = picked.ok_or(Error::NoInstance(state.why_none.unwrap_or(Unnamed::NoneLive)))?;
-        Ok(Picked { instance: picked, balancer: self.clone() })
+        let picked = state.picker.pick(now);
+        let picked = picked.ok_or(Error::NoInstance(state.lookup_error.unwrap_or(LookupError::NoneLive)))?;
+        Ok(PickedInstance { instance: picked, balancer: self.clone() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, BalancerState> {
         self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Deref for Picked {
+impl Deref for PickedInstance {
     type Target = Instance;
 
     fn deref(&self) -> &Instance {
@@ -197,8 +205,8 @@ impl Deref for Picked {
     }
 }
 
-impl Drop for Picked {
+impl Drop for PickedInstance {
     fn drop(&mut self) {
-        self.balancer.state().chooser.done(&self.instance);
+        self.balancer.lock_state().picker.release(&self.instance);
     }
 }

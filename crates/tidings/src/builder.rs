@@ -1,6 +1,6 @@
 //! Configures and starts a node.
 
-mod beginning;
+mod initial_state;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -9,33 +9,34 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Gossiper, Identity, Key, Lifetime, Mode, NodeName, Policy, Question, RumorSpread, Seal, Value,
+    Config, Gossiper, Identity, IncomingRequest, Key, Lifetime, MessageCodec, Mode, NodeName, RequestPolicy,
+    RumorSpread, Value,
 };
-use tidings_services::{About, Label, Registration};
+use tidings_services::{Label, NodeDescription, Registration};
 use tokio::net::TcpListener;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::clock::Clock;
-use crate::decider::Decider;
-use crate::disk::{Disk, Found};
+use crate::disk::{Disk, RecoveredState};
 use crate::doctor::{self, Diagnosis};
-use crate::driver::home::Home;
+use crate::driver::local_address::LocalAddress;
 use crate::driver::{Driver, DriverSetup};
 use crate::encryption;
 use crate::error::Error;
 use crate::events;
-use crate::held::{self, Thing};
+use crate::fault_injection::FaultInjector;
+use crate::memory_network::Network;
 use crate::net;
-use crate::network::Network;
 use crate::node::Node;
 use crate::queries;
-use crate::seeds::{self, Alone, Contacts, Seed};
-use crate::socket::{self, Connector, Listener, Socket, Sockets, Udp};
+use crate::request_handler::RequestHandler;
+use crate::reservations::{self, Resource};
+use crate::seeds::{self, ContactPoints, IsolationFlag, Seed};
+use crate::socket::{self, DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
 use crate::status::Encryption;
-use crate::transport::{ForOne, Transport};
-use crate::trouble::Troubled;
+use crate::transport::{SingleUseTransport, Transport};
 
-use self::beginning::{Refused, introduce};
+use self::initial_state::{InitialStateError, write_initial_state};
 
 /// Configures a node and starts it. [`Node::builder`] makes a builder.
 ///
@@ -55,30 +56,30 @@ pub struct Builder {
     data_dir: Option<PathBuf>,
     renamed_from: Option<String>,
     rng_seed: Option<u64>,
-    loss: f64,
-    decider: Option<Decider>,
-    about: About,
+    packet_loss: f64,
+    request_handler: Option<RequestHandler>,
+    description: NodeDescription,
     services: Vec<(Label, Label, Registration)>,
     /// The keys that the node begins with.
-    first: Vec<(Vec<(Key, Value)>, Lifetime)>,
+    initial_keys: Vec<(Vec<(Key, Value)>, Lifetime)>,
     /// Why the node can't start, if it was given something that is not valid.
-    refused: Option<Refused>,
+    first_error: Option<InitialStateError>,
     /// The key file. Only a build with the feature `encryption` can have one.
-    keys: Option<PathBuf>,
+    key_file: Option<PathBuf>,
     encryption: Encryption,
     network: Option<Network>,
-    transport: Option<ForOne>,
+    transport: Option<SingleUseTransport>,
 }
 
 /// How many commands may wait for the node. Further callers wait until there is room.
-const COMMANDS: usize = 256;
+const COMMAND_QUEUE_CAPACITY: usize = 256;
 
 impl Builder {
     pub(crate) fn new(name: String) -> Self {
         let config = Config::new("tidings");
-        let mut about = About::default();
+        let mut about = NodeDescription::default();
         env!("CARGO_PKG_VERSION").clone_into(&mut about.release);
-        about.level = queries::LEVEL;
+        about.level = queries::QUERY_FEATURE_LEVEL;
         Self {
             name,
             config,
@@ -90,13 +91,13 @@ impl Builder {
             data_dir: None,
             renamed_from: None,
             rng_seed: None,
-            loss: 0.0,
-            decider: None,
-            about,
+            packet_loss: 0.0,
+            request_handler: None,
+            description: about,
             services: Vec::new(),
-            first: Vec::new(),
-            refused: None,
-            keys: None,
+            initial_keys: Vec::new(),
+            first_error: None,
+            key_file: None,
             encryption: Encryption::On,
             network: None,
             transport: None,
@@ -221,7 +222,7 @@ impl Builder {
         self
     }
 
-    /// Sets how many keys and bytes the messages of this node may take, beside its [`limits`](Self::limits): 4,096 keys and
+    /// Sets how many keys and bytes the messages of this node may take, beside its [`state_limits`](Self::state_limits): 4,096 keys and
     /// 2 MiB by default, and never more than half of those limits. Each message takes a key, and each topic another one.
     #[must_use]
     pub fn topic_limits(mut self, keys: usize, bytes: usize) -> Self {
@@ -276,7 +277,7 @@ impl Builder {
     /// default is 16,384 keys and 8 MiB. A write beyond that is refused. This node holds up to twice as much of each
     /// other node.
     #[must_use]
-    pub fn limits(mut self, keys: usize, bytes: usize) -> Self {
+    pub fn state_limits(mut self, keys: usize, bytes: usize) -> Self {
         self.config.max_keys = keys;
         self.config.max_bytes = bytes;
         self
@@ -303,8 +304,8 @@ impl Builder {
     /// function that was given to [`decide_requests`](Self::decide_requests).
     #[must_use]
     pub fn allow_requests<S: Into<String>>(mut self, patterns: impl IntoIterator<Item = S>) -> Self {
-        self.config.requests = Policy::Keys(patterns.into_iter().map(Into::into).collect());
-        self.decider = None;
+        self.config.requests = RequestPolicy::Keys(patterns.into_iter().map(Into::into).collect());
+        self.request_handler = None;
         self
     }
 
@@ -314,10 +315,10 @@ impl Builder {
     #[must_use]
     pub fn decide_requests(
         mut self,
-        decide: impl Fn(&Question) -> Result<(), String> + Send + Sync + 'static,
+        decide: impl Fn(&IncomingRequest) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        self.config.requests = Policy::Decided;
-        self.decider = Some(Decider::new(decide));
+        self.config.requests = RequestPolicy::Decided;
+        self.request_handler = Some(RequestHandler::new(decide));
         self
     }
 
@@ -325,7 +326,7 @@ impl Builder {
     /// zones if there are enough: see [`Node::ring`]. Requests stay in the zone if it has room: see [`Node::balancer`].
     #[must_use]
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
-        self.about.zone = Some(zone.into());
+        self.description.zone = Some(zone.into());
         self
     }
 
@@ -333,7 +334,7 @@ impl Builder {
     /// others. The default is 1. A node of weight 0 owns no keys.
     #[must_use]
     pub fn weight(mut self, weight: u16) -> Self {
-        self.about.weight = Some(weight);
+        self.description.weight = Some(weight);
         self
     }
 
@@ -346,11 +347,11 @@ impl Builder {
         self
     }
 
-    /// Publishes the address at which this process serves HTTP with metrics. Other nodes find it by [`Node::about`]. If
+    /// Publishes the address at which this process serves HTTP with metrics. Other nodes find it by [`Node::descriptions`]. If
     /// the IP address is unspecified, such as `0.0.0.0`, the one at which others reach this node takes its place.
     #[must_use]
-    pub fn api(mut self, api: impl Into<SocketAddr>) -> Self {
-        self.about.api = Some(api.into());
+    pub fn api_address(mut self, api: impl Into<SocketAddr>) -> Self {
+        self.description.api = Some(api.into());
         self
     }
 
@@ -370,8 +371,8 @@ impl Builder {
     /// encrypted is refused.
     #[cfg(feature = "encryption")]
     #[must_use]
-    pub fn keys(mut self, file: impl Into<PathBuf>) -> Self {
-        self.keys = Some(file.into());
+    pub fn key_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.key_file = Some(file.into());
         self
     }
 
@@ -411,7 +412,7 @@ impl Builder {
     #[must_use]
     pub fn transport(mut self, transport: impl Transport) -> Self {
         self.network = None;
-        self.transport = Some(ForOne::new(transport));
+        self.transport = Some(SingleUseTransport::new(transport));
         self
     }
 
@@ -420,8 +421,8 @@ impl Builder {
     /// The status counts them as sent, since a sender does not see what the network loses, and as dropped for the
     /// reason `lost`. Streams lose nothing.
     #[must_use]
-    pub fn loss(mut self, share: f64) -> Self {
-        self.loss = share;
+    pub fn packet_loss(mut self, share: f64) -> Self {
+        self.packet_loss = share;
         self
     }
 
@@ -446,73 +447,74 @@ impl Builder {
     /// There is no tokio runtime, or it lacks one of these drivers.
     pub async fn start(self) -> Result<Node, Error> {
         let name = NodeName::new(&self.name)?;
-        self.refused.clone().map_or(Ok(()), |refused| Err(Error::from(refused)))?;
+        self.first_error.clone().map_or(Ok(()), |refused| Err(Error::from(refused)))?;
         let are_neighbours = !self.neighbours.is_empty();
-        let seeds = self.contacts()?;
+        let seeds = self.parse_contact_points()?;
         let has_seeds = !seeds.is_empty();
-        let alone = Alone::default();
-        let mut found_seeds = seeds::find(seeds, &alone);
+        let alone = IsolationFlag::default();
+        let mut found_seeds = seeds::spawn_resolver(seeds, &alone);
         let (listen, sockets) = self.open_sockets(&mut found_seeds).await?;
         let bind = |source| Error::Bind { address: listen, source };
         let socket = &sockets.0;
-        let reach = seeds::reach_of(listen);
-        let address = reachable_at(&self.advertise, socket.local_addr().map_err(bind)?)?;
-        let home = self.home_at(address);
+        let reach = seeds::socket_address_family(listen);
+        let address = advertised_address(&self.advertise, socket.local_addr().map_err(bind)?)?;
+        let home = self.local_address_state(address);
         let shown = home.address.clone();
         let (disk, found) = self.open_disk(&name).await?;
         let mut config = Config { durable: self.data_dir.is_some(), reach, ..self.config };
-        let keys = self.keys.as_deref().filter(|_| self.encryption != Encryption::Off);
-        let encryption = encryption::open(keys, &mut config).await?;
-        let Found { saved, peers, members, damage } = found;
+        let keys = self.key_file.as_deref().filter(|_| self.encryption != Encryption::Off);
+        let encryption = encryption::load_encryptor(keys, &mut config).await?;
+        let RecoveredState { saved, peers, members, damage } = found;
         let rng_seed = match (self.rng_seed, &self.network) {
             (Some(seed), _) => seed,
             // A test is the same each time.
             (None, Some(_)) => name.id().0,
             (None, None) => getrandom::u64().map_err(|error| bind(error.into()))?,
         };
-        let trouble = Troubled::losing(self.loss, rng_seed)?;
-        let begins_at = if has_seeds { seeds::first(&mut found_seeds).await } else { Vec::new() };
-        let mut clock = Clock::of(self.network.as_ref());
-        let seal = Seal::new(&config.cluster);
+        let trouble = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
+        let begins_at = if has_seeds { seeds::initial_addresses(&mut found_seeds).await } else { Vec::new() };
+        let mut clock = Clock::for_network(self.network.as_ref());
+        let seal = MessageCodec::new(&config.cluster);
         let cluster = config.cluster.clone();
         let identity = Identity { name: name.clone(), address, saved };
         let mut core = Gossiper::new(config, identity, rng_seed, clock.now())?;
         if !are_neighbours {
-            core.handle_remembered(peers);
+            core.handle_remembered_peers(peers);
         }
-        let contacts = Contacts { are_neighbours, found: has_seeds.then_some(found_seeds), alone };
-        contacts.tell(&mut core, clock.now(), begins_at);
-        let about = introduce(&mut core, clock.now(), &self.about, &self.services)?;
-        for (keys, lifetime) in self.first {
-            core.set_for(clock.now(), keys, lifetime)?;
+        let contacts =
+            ContactPoints { are_neighbours, resolved: has_seeds.then_some(found_seeds), isolation: alone };
+        contacts.apply_to_core(&mut core, clock.now(), begins_at);
+        let about = write_initial_state(&mut core, clock.now(), &self.description, &self.services)?;
+        for (keys, lifetime) in self.initial_keys {
+            core.set_with_lifetime(clock.now(), keys, lifetime)?;
         }
-        let (commands, inbox) = mpsc::channel(COMMANDS);
-        let (sender, _) = broadcast::channel(events::KEPT);
+        let (commands, inbox) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
+        let (sender, _) = broadcast::channel(events::EVENT_BUFFER_CAPACITY);
         let heard = sender.downgrade();
         let (starter, begun) = oneshot::channel();
         let ended = Arc::new(OnceLock::new());
         let driver = Driver::new(DriverSetup {
             core,
-            seal,
+            codec: seal,
             sockets,
             clock,
             commands: inbox,
-            handle: commands.downgrade(),
+            command_sender: commands.downgrade(),
             events: sender,
             disk,
-            contacts,
-            starter,
-            ended: Arc::clone(&ended),
+            contact_points: contacts,
+            startup_reply: starter,
+            name_conflict: Arc::clone(&ended),
         });
-        let driver = driver.warn_of(damage).remember(members, self.expects_others);
-        let driver = driver.trouble(trouble).live_at(home);
-        let driver = driver.encrypt(encryption, self.encryption == Encryption::Accept, about);
-        driver.decide_by(self.decider).spawn();
+        let driver = driver.with_damage_report(damage).with_previous_members(members, self.expects_others);
+        let driver = driver.with_fault_injector(trouble).with_local_address(home);
+        let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, about);
+        driver.with_request_handler(self.request_handler).spawn();
         let node = Node::new(name, cluster, shown, commands, heard, ended, self.network);
         match begun.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),
-            Err(_) => Err(node.conflict().unwrap_or(Error::Stopped)),
+            Err(_) => Err(node.name_conflict_error().unwrap_or(Error::Stopped)),
         }
     }
 
@@ -524,84 +526,84 @@ impl Builder {
     /// this machine has no socket to ask from, or the node would have a [`Transport`] or a [`Network`], which can't be
     /// diagnosed: [`Error::Bind`]. Anything else that is wrong is in the [`Diagnosis`].
     pub async fn diagnose(self) -> Result<Diagnosis, Error> {
-        let elsewhere = self.transport.as_ref().map(ForOne::address);
+        let elsewhere = self.transport.as_ref().map(SingleUseTransport::address);
         let elsewhere =
             elsewhere.or_else(|| self.network.as_ref().map(|network| network.address(&self.name)));
         if let Some(address) = elsewhere {
             let source = io::Error::new(io::ErrorKind::Unsupported, "only UDP and TCP can be diagnosed");
             return Err(Error::Bind { address, source });
         }
-        let seeds = self.contacts()?;
-        doctor::diagnose(doctor::Plan {
+        let seeds = self.parse_contact_points()?;
+        doctor::diagnose(doctor::NodeSettings {
             name: NodeName::new(&self.name)?,
-            former: self.renamed_from.as_deref().map(NodeName::new).transpose()?,
+            former_name: self.renamed_from.as_deref().map(NodeName::new).transpose()?,
             config: self.config,
             listen: self.listen,
             advertise: self.advertise,
             seeds,
             data_dir: self.data_dir,
-            keys: self.keys.filter(|_| self.encryption != Encryption::Off),
-            accepts_plain: self.encryption == Encryption::Accept,
+            key_file: self.key_file.filter(|_| self.encryption != Encryption::Off),
+            accepts_plaintext: self.encryption == Encryption::Accept,
         })
         .await
     }
 
     /// The seeds or the neighbours.
-    fn contacts(&self) -> Result<Vec<Seed>, Error> {
+    fn parse_contact_points(&self) -> Result<Vec<Seed>, Error> {
         if !self.neighbours.is_empty() && !self.seeds.is_empty() {
             return Err(Error::SeedsAndNeighbours);
         }
         let contacts = if self.neighbours.is_empty() { &self.seeds } else { &self.neighbours };
-        seeds::read(contacts, self.network.as_ref())
+        seeds::parse_seeds(contacts, self.network.as_ref())
     }
 
     /// Opens the sockets, and returns the address to listen on, too.
     async fn open_sockets(
         &self,
-        seeds: &mut watch::Receiver<seeds::Found>,
+        seeds: &mut watch::Receiver<seeds::ResolvedSeeds>,
     ) -> Result<(SocketAddr, Sockets), Error> {
         if let Some(transport) = &self.transport {
             let address = transport.address();
             let taken = transport.take().map_err(|source| Error::Bind { address, source })?;
-            return Ok((address, socket::over(taken)));
+            return Ok((address, socket::from_transport(taken)));
         }
         let listen = match (self.listen, &self.network) {
             (Some(listen), None) => listen,
             (Some(listen), Some(_)) if listen.port() > 0 => listen,
             (_, Some(network)) => network.address(&self.name),
-            (None, None) => seeds::own_address(seeds, true).await,
+            (None, None) => seeds::default_listen_address(seeds, true).await,
         };
         let bind = move |source| Error::Bind { address: listen, source };
         if let Some(network) = &self.network {
-            let is_taken = network.has(&self.name, listen);
-            return match network.open(&self.name, listen) {
+            let is_taken = network.has_node_at(&self.name, listen);
+            return match network.bind(&self.name, listen) {
                 Err(_) if is_taken => {
                     Err(Error::NameTaken { name: NodeName::new(&self.name)?, here: listen, there: listen })
                 }
-                opened => Ok((listen, socket::over(Arc::new(opened.map_err(bind)?)))),
+                opened => Ok((listen, socket::from_transport(Arc::new(opened.map_err(bind)?)))),
             };
         }
-        let open = || async move { sockets(listen).await.map_err(bind) };
-        let sockets = held::taking(Thing::Port(listen.port()), open).await?;
+        let open = || async move { bind_sockets(listen).await.map_err(bind) };
+        let sockets = reservations::retry_while_in_use(Resource::Port(listen.port()), open).await?;
         Ok((listen, sockets))
     }
 
     /// How this node comes to its `address`.
-    fn home_at(&self, address: SocketAddr) -> Home {
-        Home {
-            is_chosen: self.listen.is_none(),
-            advertised: self.advertise.clone(),
-            has_api: self.about.api.is_some_and(|api| api.ip().is_unspecified()),
-            ..Home::new(address)
+    fn local_address_state(&self, address: SocketAddr) -> LocalAddress {
+        LocalAddress {
+            is_auto_selected: self.listen.is_none(),
+            advertise_candidates: self.advertise.clone(),
+            api_follows_address: self.description.api.is_some_and(|api| api.ip().is_unspecified()),
+            ..LocalAddress::new(address)
         }
     }
 
     /// Opens the data directory, if there is one, and reads what is in it.
-    async fn open_disk(&self, name: &NodeName) -> Result<(Option<Disk>, Found), Error> {
+    async fn open_disk(&self, name: &NodeName) -> Result<(Option<Disk>, RecoveredState), Error> {
         let former = self.renamed_from.as_deref().map(NodeName::new).transpose()?;
         let Some(dir) = self.data_dir.as_deref() else { return Ok(Default::default()) };
         let open = || std::future::ready(Disk::open(dir, name, former.as_ref()));
-        let (disk, found) = held::taking(Thing::directory(dir), open).await?;
+        let (disk, found) = reservations::retry_while_in_use(Resource::directory(dir), open).await?;
         found.damage.log();
         Ok((Some(disk), found))
     }
@@ -609,16 +611,18 @@ impl Builder {
 
 /// The address at which others reach a node whose socket is at `local`: the first one to `advertise` to which that can
 /// answer, or its own if there are none.
-pub(crate) fn reachable_at(advertise: &[SocketAddr], local: SocketAddr) -> Result<SocketAddr, Error> {
-    let given = advertise.iter().copied().map(seeds::canonical);
+pub(crate) fn advertised_address(advertise: &[SocketAddr], local: SocketAddr) -> Result<SocketAddr, Error> {
+    let given = advertise.iter().copied().map(seeds::canonical_address);
     let is_link_local = |to: &SocketAddr| matches!(to.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
-    let mut address = match given.clone().find(|to| seeds::reach_of(local).covers(*to) && !is_link_local(to))
+    let mut address = match given
+        .clone()
+        .find(|to| seeds::socket_address_family(local).covers(*to) && !is_link_local(to))
     {
         Some(address) => address,
         None => match given.clone().next() {
             Some(address) if is_link_local(&address) => return Err(Error::LinkLocal { address }),
             Some(address) => return Err(Error::OtherFamily { address, listen: local }),
-            None => seeds::canonical(local),
+            None => seeds::canonical_address(local),
         },
     };
     if address.port() == 0 {
@@ -630,14 +634,20 @@ pub(crate) fn reachable_at(advertise: &[SocketAddr], local: SocketAddr) -> Resul
 
 /// Opens a socket for datagrams and one for streams on the same port. If any port will do, this tries several until
 /// both sockets get the same one.
-pub(crate) async fn sockets(listen: SocketAddr) -> io::Result<Sockets> {
-    const TRIES: usize = 32;
+pub(crate) async fn bind_sockets(listen: SocketAddr) -> io::Result<Sockets> {
+    const MAX_BIND_ATTEMPTS: usize = 32;
     let mut tries = 0;
     loop {
         let socket = Udp::bind(listen).await?;
         match net::bind_tcp(socket.local_addr()?).and_then(TcpListener::from_std) {
-            Ok(listener) => return Ok((Socket::Udp(socket), Listener::Tcp(listener), Connector::Tcp)),
-            Err(error) if listen.port() != 0 || tries == TRIES => return Err(error),
+            Ok(listener) => {
+                return Ok((
+                    DatagramSocket::Udp(socket),
+                    StreamListener::Tcp(listener),
+                    StreamConnector::Tcp,
+                ));
+            }
+            Err(error) if listen.port() != 0 || tries == MAX_BIND_ATTEMPTS => return Err(error),
             Err(_) => tries += 1,
         }
     }

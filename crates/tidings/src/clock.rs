@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tidings_core::{Moment, Time, WallClock};
 
-use crate::network::Network;
+use crate::memory_network::Network;
 
 /// The time since the node started, and the wall clock.
 ///
@@ -12,30 +12,30 @@ use crate::network::Network;
 /// values expire and silence counts even while a laptop is closed.
 #[derive(Debug)]
 pub(crate) struct Clock {
-    began: tokio::time::Instant,
+    started_at: tokio::time::Instant,
     /// The start on a clock that stands still while this machine sleeps, and on one that does not.
-    awake: Instant,
-    booted: Duration,
+    started_at_awake: Instant,
+    uptime_at_start: Duration,
     /// How long this machine has slept since the start.
-    slept: Duration,
+    suspended_for: Duration,
     /// What the wall clock would have shown at the start, as it was last set. Sleep counts as setting it.
-    set: Duration,
+    wall_clock_at_start: Duration,
     /// Whether that changed since [`was_set`](Self::was_set) was last asked.
-    was_set: bool,
+    has_jumped: bool,
     /// Whether the wall clock goes with tokio's, from these two moments on. So it does in a network in memory, whose
     /// nodes may live through hours in a moment.
-    both: Option<(tokio::time::Instant, Duration)>,
+    virtual_epoch: Option<(tokio::time::Instant, Duration)>,
 }
 
 /// By how much the wall clock has to be off to count as set.
-const SET: Duration = Duration::from_secs(1);
+const MIN_CLOCK_JUMP: Duration = Duration::from_secs(1);
 
 /// What the wall clock shows.
-pub(crate) fn wall() -> WallClock {
-    clock(since_1970())
+pub(crate) fn wall_clock_now() -> WallClock {
+    to_wall_clock(unix_time())
 }
 
-fn clock(since_1970: Duration) -> WallClock {
+fn to_wall_clock(since_1970: Duration) -> WallClock {
     WallClock(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
 }
 
@@ -44,68 +44,79 @@ impl Clock {
         // The two clocks are read in this order here, and in the opposite one in `now`. So the time between
         // two readings never counts as sleep.
         let awake = Instant::now();
-        let set = since_1970();
+        let set = unix_time();
         let began = tokio::time::Instant::now();
         let booted = since_boot();
-        Self { began, awake, booted, slept: Duration::ZERO, set, was_set: false, both: None }
+        Self {
+            started_at: began,
+            started_at_awake: awake,
+            uptime_at_start: booted,
+            suspended_for: Duration::ZERO,
+            wall_clock_at_start: set,
+            has_jumped: false,
+            virtual_epoch: None,
+        }
     }
 
     /// A clock that shows the time of `network`, if there is one.
-    pub(crate) fn of(network: Option<&Network>) -> Self {
-        Self { both: network.map(Network::began), ..Self::start() }
+    pub(crate) fn for_network(network: Option<&Network>) -> Self {
+        Self { virtual_epoch: network.map(Network::epoch), ..Self::start() }
     }
 
     pub(crate) fn now(&mut self) -> Time {
-        if let Some((began, wall)) = self.both {
-            let moment = Moment::default() + self.began.elapsed();
-            return Time { moment, wall: clock(wall + began.elapsed()) };
+        if let Some((began, wall)) = self.virtual_epoch {
+            let moment = Moment::default() + self.started_at.elapsed();
+            return Time { moment, wall: to_wall_clock(wall + began.elapsed()) };
         }
         let booted = since_boot();
-        let wall = since_1970();
-        let awake = self.awake.elapsed();
-        self.notice_sleep(booted, awake);
-        self.notice_set(wall, awake);
-        Time { moment: Moment::default() + self.began.elapsed() + self.slept, wall: clock(wall) }
+        let wall = unix_time();
+        let awake = self.started_at_awake.elapsed();
+        self.detect_suspend(booted, awake);
+        self.detect_clock_jump(wall, awake);
+        Time {
+            moment: Moment::default() + self.started_at.elapsed() + self.suspended_for,
+            wall: to_wall_clock(wall),
+        }
     }
 
     /// When `moment` is on tokio's clock. Anything later than a year from now, such as [`Moment::NEVER`], counts as a
     /// year from now.
-    pub(crate) fn instant(&self, moment: Moment) -> tokio::time::Instant {
-        const FAR: Duration = Duration::from_secs(365 * 24 * 3_600);
-        let after = moment.since(Moment::default()).saturating_sub(self.slept);
-        self.began + after.min(self.began.elapsed() + FAR)
+    pub(crate) fn to_instant(&self, moment: Moment) -> tokio::time::Instant {
+        const MAX_TIMER_DELAY: Duration = Duration::from_secs(365 * 24 * 3_600);
+        let after = moment.since(Moment::default()).saturating_sub(self.suspended_for);
+        self.started_at + after.min(self.started_at.elapsed() + MAX_TIMER_DELAY)
     }
 
-    fn notice_sleep(&mut self, booted: Duration, awake: Duration) {
-        let ahead = booted.saturating_sub(self.booted).saturating_sub(awake);
-        self.slept = self.slept.max(ahead);
+    fn detect_suspend(&mut self, booted: Duration, awake: Duration) {
+        let ahead = booted.saturating_sub(self.uptime_at_start).saturating_sub(awake);
+        self.suspended_for = self.suspended_for.max(ahead);
     }
 
-    fn notice_set(&mut self, wall: Duration, awake: Duration) {
+    fn detect_clock_jump(&mut self, wall: Duration, awake: Duration) {
         let set = wall.saturating_sub(awake);
-        if set.abs_diff(self.set) >= SET {
-            self.set = set;
-            self.was_set = true;
+        if set.abs_diff(self.wall_clock_at_start) >= MIN_CLOCK_JUMP {
+            self.wall_clock_at_start = set;
+            self.has_jumped = true;
         }
     }
 
     /// As if this machine had slept for an hour.
     #[cfg(all(test, feature = "encryption"))]
-    pub(crate) fn sleep(&mut self) {
+    pub(crate) fn simulate_suspend(&mut self) {
         let hour = Duration::from_secs(3_600);
-        let awake = self.awake.elapsed();
-        self.notice_sleep(self.booted + awake + hour, awake);
-        self.notice_set(self.set + awake + hour, awake);
+        let awake = self.started_at_awake.elapsed();
+        self.detect_suspend(self.uptime_at_start + awake + hour, awake);
+        self.detect_clock_jump(self.wall_clock_at_start + awake + hour, awake);
     }
 
     /// Whether this machine slept for a second, or its wall clock was set, since this was last asked. A virtual machine
     /// sees no more than that when it was copied, or put back to an earlier state.
-    pub(crate) fn was_set(&mut self) -> bool {
-        std::mem::take(&mut self.was_set)
+    pub(crate) fn take_jump_flag(&mut self) -> bool {
+        std::mem::take(&mut self.has_jumped)
     }
 }
 
-pub(crate) fn since_1970() -> Duration {
+pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
@@ -138,13 +149,13 @@ mod tests {
         let hour = Duration::from_millis(3_600_500);
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(clock.now().moment.since(began).as_secs(), 5);
-        let awake = clock.awake.elapsed();
-        clock.notice_sleep(clock.booted + awake + hour, awake);
+        let awake = clock.started_at_awake.elapsed();
+        clock.detect_suspend(clock.uptime_at_start + awake + hour, awake);
         let now = clock.now().moment;
         assert_eq!(now.since(began).as_secs(), 3_605);
         // A later reading does not take the sleep back. What is due in a second is still due in a second.
-        clock.notice_sleep(clock.booted, awake);
-        let due = clock.instant(now + Duration::from_secs(1));
+        clock.detect_suspend(clock.uptime_at_start, awake);
+        let due = clock.to_instant(now + Duration::from_secs(1));
         assert_eq!((due - tokio::time::Instant::now()).as_millis().div_ceil(10), 100);
     }
 
@@ -153,11 +164,11 @@ mod tests {
         let mut clock = Clock::start();
         let hour = Duration::from_secs(3_600);
         let awake = Duration::from_secs(7);
-        for wall in [clock.set + hour, clock.set] {
-            clock.notice_set(wall + awake, awake);
-            assert!(clock.was_set() && !clock.was_set());
-            clock.notice_set(wall + awake + SET / 2, awake);
-            assert!(!clock.was_set());
+        for wall in [clock.wall_clock_at_start + hour, clock.wall_clock_at_start] {
+            clock.detect_clock_jump(wall + awake, awake);
+            assert!(clock.take_jump_flag() && !clock.take_jump_flag());
+            clock.detect_clock_jump(wall + awake + MIN_CLOCK_JUMP / 2, awake);
+            assert!(!clock.take_jump_flag());
         }
     }
 }

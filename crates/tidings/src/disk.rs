@@ -27,13 +27,13 @@
 //! read as a whole.
 
 mod damage;
-mod examine;
 #[cfg(test)]
 mod fake;
 mod files;
 mod format;
 pub(crate) mod fsync;
 mod journal;
+mod preflight;
 #[cfg(test)]
 mod tests;
 
@@ -44,39 +44,39 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tidings_core::{NodeName, Saved, SavedChanges};
+use tidings_core::{NodeName, SavedChanges, SavedState};
 
 use crate::error::Error;
-use crate::held::{Held, Thing};
-pub(crate) use damage::Damage;
+use crate::reservations::{Reservation, Resource};
+pub(crate) use damage::DamageReport;
 use damage::Recovery;
-pub(crate) use examine::examine;
-use files::{Directory, Files, in_file, is_damage};
-use journal::{Integrity, JOURNAL, Journal};
+use files::{FileSystem, OsDirectory, is_file_damage, with_file_context};
+use journal::{JOURNAL_FILE, Journal, JournalIntegrity};
+pub(crate) use preflight::check_data_dir;
 
-const SLOTS: [&str; 2] = ["state-0", "state-1"];
-const PEERS: &str = "peers";
-const MEMBERS: &str = "members";
-const BESIDE: &str = "peers.new";
-const LOCK: &str = "lock";
+const SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
+const PEERS_FILE: &str = "peers";
+const MEMBERS_FILE: &str = "members";
+const TEMP_FILE: &str = "peers.new";
+const LOCK_FILE: &str = "lock";
 /// What changes take in the journal beside the node's name and what the core counts.
-const BESIDE_CHANGES: usize = 64;
+const CHANGES_OVERHEAD_BYTES: usize = 64;
 
 /// A node's data directory.
 #[derive(Debug)]
 pub(crate) struct Disk {
     dir: PathBuf,
-    files: Box<dyn Files>,
-    name: NodeName,
-    slots: Mutex<Slots>,
+    files: Box<dyn FileSystem>,
+    node_name: NodeName,
+    write_state: Mutex<WriteState>,
     /// A lock on the directory until the node stops, against other processes, and against other nodes of this process.
-    _lock: Option<(File, Held)>,
+    _lock: Option<(File, Reservation)>,
 }
 
 /// Which slot is written next. Invariant: it is never the only slot with the newest state.
 #[derive(Debug, Default)]
-struct Slots {
-    next: usize,
+struct WriteState {
+    next_slot: usize,
     /// The sequence number of the newest slot that is whole.
     sequence: u64,
     /// Where changes go. `None` if the whole state has to be written first.
@@ -85,37 +85,37 @@ struct Slots {
 
 /// What an earlier life left.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredState {
     /// Its state, if a slot is whole.
-    pub(crate) saved: Option<Saved>,
+    pub(crate) saved: Option<SavedState>,
     /// The addresses of other nodes.
     pub(crate) peers: Vec<SocketAddr>,
     /// The names of other nodes.
     pub(crate) members: Vec<NodeName>,
     /// What was wrong with the files.
-    pub(crate) damage: Damage,
+    pub(crate) damage: DamageReport,
 }
 
 /// The newest slot that is whole.
-struct Newest {
-    place: usize,
+struct NewestSlot {
+    index: usize,
     sequence: u64,
     owner: NodeName,
-    saved: Saved,
+    saved: SavedState,
 }
 
 /// What the two slots hold.
-struct ReadSlots {
-    newest: Option<Newest>,
-    whole: usize,
-    damaged: Vec<&'static str>,
+struct SlotScan {
+    newest: Option<NewestSlot>,
+    intact_count: usize,
+    damaged_files: Vec<&'static str>,
 }
 
 /// The content of a slot.
-enum Slot {
+enum SlotContent {
     Empty,
     Damaged,
-    Whole(u64, NodeName, Saved),
+    Intact(u64, NodeName, SavedState),
 }
 
 impl Disk {
@@ -125,154 +125,162 @@ impl Disk {
         dir: &Path,
         name: &NodeName,
         former: Option<&NodeName>,
-    ) -> Result<(Self, Found), Error> {
+    ) -> Result<(Self, RecoveredState), Error> {
         let failed = |source| Error::DataDir { path: dir.to_owned(), source };
-        files::create(dir, fsync::sync_dir).map_err(failed)?;
-        let lock = File::create(dir.join(LOCK)).map_err(failed)?;
+        files::create_dir_durably(dir, fsync::sync_dir).map_err(failed)?;
+        let lock = File::create(dir.join(LOCK_FILE)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
             Err(fs::TryLockError::Error(source)) => return Err(failed(source)),
         }
-        let lock = (lock, Thing::directory(dir).hold());
-        Self::over(Box::new(Directory(dir.to_owned())), dir, name, former, Some(lock))
+        let lock = (lock, Resource::directory(dir).reserve());
+        Self::from_files(Box::new(OsDirectory(dir.to_owned())), dir, name, former, Some(lock))
     }
 
     /// Reads `files`, the files of the directory `dir`.
-    fn over(
-        files: Box<dyn Files>,
+    fn from_files(
+        files: Box<dyn FileSystem>,
         dir: &Path,
         name: &NodeName,
         former: Option<&NodeName>,
-        lock: Option<(File, Held)>,
-    ) -> Result<(Self, Found), Error> {
+        lock: Option<(File, Reservation)>,
+    ) -> Result<(Self, RecoveredState), Error> {
         let failed = |source| Error::DataDir { path: dir.to_owned(), source };
         let slots = Mutex::default();
-        let disk = Self { dir: dir.to_owned(), files, name: name.clone(), slots, _lock: lock };
-        let slots = disk.read_slots().map_err(failed)?;
-        if let Some(Newest { owner, .. }) = &slots.newest
+        let disk =
+            Self { dir: dir.to_owned(), files, node_name: name.clone(), write_state: slots, _lock: lock };
+        let slots = disk.scan_slots().map_err(failed)?;
+        if let Some(NewestSlot { owner, .. }) = &slots.newest
             && owner != name
             && former != Some(owner)
         {
             return Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() });
         }
-        let mut damage = Damage::default();
+        let mut damage = DamageReport::default();
         let saved = disk.recover_state(slots, &mut damage).map_err(failed)?;
-        let peers = disk.find_peers(&mut damage).map_err(failed)?;
-        let members = disk.find_members(&mut damage);
-        disk.make_files().map_err(failed)?;
-        let found = Found { saved, peers, members, damage };
+        let peers = disk.load_peers(&mut damage).map_err(failed)?;
+        let members = disk.load_members(&mut damage);
+        disk.create_files().map_err(failed)?;
+        let found = RecoveredState { saved, peers, members, damage };
         Ok((disk, found))
     }
 
     /// Saves the state `saved` in the place of the old one. Once this returns, `saved` is safe. If it fails, the disk
     /// has the old state or `saved`.
-    pub(crate) fn save(&self, saved: &Saved) -> io::Result<()> {
-        let mut slots = self.slots();
-        let body = format::write_state(&self.name, saved);
+    pub(crate) fn save(&self, saved: &SavedState) -> io::Result<()> {
+        let mut slots = self.lock_write_state();
+        let body = format::encode_state(&self.node_name, saved);
         let sequence = slots.sequence + 1;
         slots.journal = None;
-        for _ in SLOTS {
-            self.files.write(SLOTS[slots.next], 0, &format::slot(sequence, &body))?;
-            slots.next = 1 - slots.next;
+        for _ in SLOT_FILES {
+            self.files.write(SLOT_FILES[slots.next_slot], 0, &format::encode_slot(sequence, &body))?;
+            slots.next_slot = 1 - slots.next_slot;
         }
         slots.sequence = sequence;
-        slots.journal = Journal::begin(&*self.files, sequence, body.len()).ok();
+        slots.journal = Journal::create(&*self.files, sequence, body.len()).ok();
         Ok(())
     }
 
     /// How many bytes of changes can be saved now. None if the whole state has to be.
-    pub(crate) fn room(&self) -> usize {
-        let beside = self.name.as_str().len() + BESIDE_CHANGES;
-        self.slots().journal.as_ref().map_or(0, |journal| journal.room().saturating_sub(beside))
+    pub(crate) fn journal_capacity(&self) -> usize {
+        let beside = self.node_name.as_str().len() + CHANGES_OVERHEAD_BYTES;
+        self.lock_write_state()
+            .journal
+            .as_ref()
+            .map_or(0, |journal| journal.remaining_capacity().saturating_sub(beside))
     }
 
     /// Saves what changed of the state that was saved last. Once this returns, it is safe. If it fails, the disk has the
     /// old state or the new one, and the whole state has to be saved next.
     pub(crate) fn save_changes(&self, changes: &SavedChanges) -> io::Result<()> {
-        let mut slots = self.slots();
+        let mut slots = self.lock_write_state();
         let mut journal = slots.journal.take().ok_or(io::ErrorKind::InvalidInput)?;
-        journal.add(&*self.files, &format::write_changes(&self.name, changes))?;
+        journal.append(&*self.files, &format::encode_changes(&self.node_name, changes))?;
         slots.journal = Some(journal);
         Ok(())
     }
 
     /// Writes the whole state if there are changes in the journal, which earlier releases do not read. Files that were
     /// damaged while the node ran are left as they are, so that the next start reports the damage.
-    pub(crate) fn settle(&self) -> io::Result<()> {
-        if self.slots().journal.as_ref().is_none_or(Journal::is_empty) {
+    pub(crate) fn compact_journal(&self) -> io::Result<()> {
+        if self.lock_write_state().journal.as_ref().is_none_or(Journal::is_empty) {
             return Ok(());
         }
         let damaged = |what| io::Error::new(io::ErrorKind::InvalidData, what);
         let newest =
-            self.read_slots()?.newest.ok_or_else(|| damaged("both copies of the state are damaged"))?;
-        let journal = self.files.read(JOURNAL).map_err(in_file(JOURNAL))?.unwrap_or_default();
+            self.scan_slots()?.newest.ok_or_else(|| damaged("both copies of the state are damaged"))?;
+        let journal =
+            self.files.read(JOURNAL_FILE).map_err(with_file_context(JOURNAL_FILE))?.unwrap_or_default();
         match journal::replay(&*self.files, &journal, newest.sequence, newest.saved) {
-            (saved, Integrity::Intact) => self.save(&saved),
-            (_, Integrity::Doubtful | Integrity::RecordsLost) => Err(damaged("the journal is damaged")),
+            (saved, JournalIntegrity::Intact) => self.save(&saved),
+            (_, JournalIntegrity::TornEnd | JournalIntegrity::RecordsLost) => {
+                Err(damaged("the journal is damaged"))
+            }
         }
     }
 
-    fn slots(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock().expect("saving does not panic")
+    fn lock_write_state(&self) -> MutexGuard<'_, WriteState> {
+        self.write_state.lock().expect("saving does not panic")
     }
 
     /// Saves the addresses of other nodes.
     pub(crate) fn save_peers(&self, peers: &[SocketAddr]) -> io::Result<()> {
         // A crash may have left a longer file, and writing does not make it shorter.
-        self.files.remove(BESIDE)?;
-        self.files.write(BESIDE, 0, &format::sealed(&format::write_peers(peers)))?;
-        self.files.rename(BESIDE, PEERS)?;
-        self.files.sync()
+        self.files.remove(TEMP_FILE)?;
+        self.files.write(TEMP_FILE, 0, &format::add_checksum(&format::encode_peers(peers)))?;
+        self.files.rename(TEMP_FILE, PEERS_FILE)?;
+        self.files.sync_directory()
     }
 
     /// Saves the names of other nodes.
     pub(crate) fn save_members(&self, names: &[NodeName]) -> io::Result<()> {
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
-        self.files.remove(BESIDE)?;
-        self.files.write(BESIDE, 0, &format::sealed(text.as_bytes()))?;
-        self.files.rename(BESIDE, MEMBERS)
+        self.files.remove(TEMP_FILE)?;
+        self.files.write(TEMP_FILE, 0, &format::add_checksum(text.as_bytes()))?;
+        self.files.rename(TEMP_FILE, MEMBERS_FILE)
     }
 
     /// The names of other nodes. The status needs them to say which nodes are missing, and nothing else does. So a
     /// damaged file counts as empty.
-    fn find_members(&self, damage: &mut Damage) -> Vec<NodeName> {
-        let Some(bytes) = self.read_node_list(MEMBERS, damage) else { return Vec::new() };
-        let Some(text) = format::opened(&bytes).and_then(|text| std::str::from_utf8(text).ok()) else {
-            self.do_without(MEMBERS, &io::ErrorKind::InvalidData.into(), damage);
+    fn load_members(&self, damage: &mut DamageReport) -> Vec<NodeName> {
+        let Some(bytes) = self.read_node_list(MEMBERS_FILE, damage) else { return Vec::new() };
+        let Some(text) = format::verify_checksum(&bytes).and_then(|text| std::str::from_utf8(text).ok())
+        else {
+            self.discard_node_list(MEMBERS_FILE, &io::ErrorKind::InvalidData.into(), damage);
             return Vec::new();
         };
         text.lines().filter_map(|name| NodeName::new(name).ok()).collect()
     }
 
     /// Reads `peers` or `members`. `None` if the file is missing or can't be read.
-    fn read_node_list(&self, file: &'static str, damage: &mut Damage) -> Option<Vec<u8>> {
-        self.files.read(file).inspect_err(|error| self.do_without(file, error, damage)).ok().flatten()
+    fn read_node_list(&self, file: &'static str, damage: &mut DamageReport) -> Option<Vec<u8>> {
+        self.files.read(file).inspect_err(|error| self.discard_node_list(file, error, damage)).ok().flatten()
     }
 
-    fn do_without(&self, file: &'static str, error: &io::Error, damage: &mut Damage) {
-        if is_damage(error) {
+    fn discard_node_list(&self, file: &'static str, error: &io::Error, damage: &mut DamageReport) {
+        if is_file_damage(error) {
             // A file that stays in place is reported again at the next start, unless a new list has replaced it by then.
-            let _ = self.set_aside(file);
+            let _ = self.quarantine_file(file);
         }
-        damage.recoveries.push(Recovery::NodeList { file, error: error.to_string() });
+        damage.recoveries.push(Recovery::UnusableNodeList { file, error: error.to_string() });
     }
 
     /// Reads both slots, and changes nothing. Fails if none is whole and one can't be read, since that one may be whole.
-    fn read_slots(&self) -> io::Result<ReadSlots> {
-        let mut slots = ReadSlots { newest: None, whole: 0, damaged: Vec::new() };
+    fn scan_slots(&self) -> io::Result<SlotScan> {
+        let mut slots = SlotScan { newest: None, intact_count: 0, damaged_files: Vec::new() };
         let mut unreadable = None;
-        for (place, file) in SLOTS.into_iter().enumerate() {
+        for (place, file) in SLOT_FILES.into_iter().enumerate() {
             match self.read_slot(file) {
-                Ok(Slot::Whole(sequence, owner, saved)) => {
-                    slots.whole += 1;
+                Ok(SlotContent::Intact(sequence, owner, saved)) => {
+                    slots.intact_count += 1;
                     if slots.newest.as_ref().is_none_or(|newest| sequence >= newest.sequence) {
-                        slots.newest = Some(Newest { place, sequence, owner, saved });
+                        slots.newest = Some(NewestSlot { index: place, sequence, owner, saved });
                     }
                 }
-                Ok(Slot::Empty) => {}
-                Ok(Slot::Damaged) => slots.damaged.push(file),
-                Err(error) => unreadable = Some(in_file(file)(error)),
+                Ok(SlotContent::Empty) => {}
+                Ok(SlotContent::Damaged) => slots.damaged_files.push(file),
+                Err(error) => unreadable = Some(with_file_context(file)(error)),
             }
         }
         match unreadable {
@@ -282,86 +290,88 @@ impl Disk {
     }
 
     /// The newest state that is whole, with the changes in the journal. If there is none, the damaged slots are set aside.
-    fn recover_state(&self, slots: ReadSlots, damage: &mut Damage) -> io::Result<Option<Saved>> {
+    fn recover_state(&self, slots: SlotScan, damage: &mut DamageReport) -> io::Result<Option<SavedState>> {
         let readable = self.read_journal(damage)?;
         let journal = readable.as_deref().unwrap_or_default();
-        let Some(Newest { place, sequence, saved, .. }) = slots.newest else {
-            for file in slots.damaged {
-                damage.set_aside.push(self.set_aside(file)?);
+        let Some(NewestSlot { index: place, sequence, saved, .. }) = slots.newest else {
+            for file in slots.damaged_files {
+                damage.quarantined_files.push(self.quarantine_file(file)?);
             }
-            journal::forget_others(&*self.files, journal, 0).map_err(in_file(JOURNAL))?;
+            journal::clear_if_stale(&*self.files, journal, 0).map_err(with_file_context(JOURNAL_FILE))?;
             return Ok(None);
         };
-        if slots.whole < SLOTS.len() {
-            damage.recoveries.push(Recovery::Slot);
+        if slots.intact_count < SLOT_FILES.len() {
+            damage.recoveries.push(Recovery::DamagedSlot);
         }
-        *self.slots() = Slots { next: 1 - place, sequence, journal: None };
+        *self.lock_write_state() = WriteState { next_slot: 1 - place, sequence, journal: None };
         if readable.is_none() {
             return Ok(Some(saved));
         }
         let (saved, integrity) = journal::replay(&*self.files, journal, sequence, saved);
         match integrity {
-            Integrity::Intact => {}
-            Integrity::Doubtful => damage.recoveries.push(Recovery::JournalEnd),
-            Integrity::RecordsLost => damage.recoveries.push(Recovery::LostRecords),
+            JournalIntegrity::Intact => {}
+            JournalIntegrity::TornEnd => damage.recoveries.push(Recovery::DamagedJournalEnd),
+            JournalIntegrity::RecordsLost => damage.recoveries.push(Recovery::LostRecords),
         }
-        journal::forget_others(&*self.files, journal, sequence).map_err(in_file(JOURNAL))?;
+        journal::clear_if_stale(&*self.files, journal, sequence).map_err(with_file_context(JOURNAL_FILE))?;
         Ok(Some(saved))
     }
 
     /// The content of the journal. `None` if it can't be read. It is then set aside.
-    fn read_journal(&self, damage: &mut Damage) -> io::Result<Option<Vec<u8>>> {
+    fn read_journal(&self, damage: &mut DamageReport) -> io::Result<Option<Vec<u8>>> {
         // Giving up costs acknowledged writes, and a second attempt is often enough on network storage.
-        let read = self.files.read(JOURNAL).or_else(|error| {
-            let bytes = self.files.read(JOURNAL)?;
+        let read = self.files.read(JOURNAL_FILE).or_else(|error| {
+            let bytes = self.files.read(JOURNAL_FILE)?;
             damage.recoveries.push(Recovery::JournalReread { error: error.to_string() });
             Ok(bytes)
         });
         match read {
             Ok(bytes) => Ok(Some(bytes.unwrap_or_default())),
-            Err(error) if is_damage(&error) => {
-                let kept_as = self.set_aside(JOURNAL)?;
-                damage.recoveries.push(Recovery::UnreadableJournal { error: error.to_string(), kept_as });
+            Err(error) if is_file_damage(&error) => {
+                let kept_as = self.quarantine_file(JOURNAL_FILE)?;
+                damage
+                    .recoveries
+                    .push(Recovery::UnreadableJournal { error: error.to_string(), quarantined_as: kept_as });
                 Ok(None)
             }
-            Err(error) => Err(in_file(JOURNAL)(error)),
+            Err(error) => Err(with_file_context(JOURNAL_FILE)(error)),
         }
     }
 
-    fn read_slot(&self, file: &str) -> io::Result<Slot> {
+    fn read_slot(&self, file: &str) -> io::Result<SlotContent> {
         let bytes = self.files.read(file)?.unwrap_or_default();
         if bytes.is_empty() {
-            return Ok(Slot::Empty);
+            return Ok(SlotContent::Empty);
         }
-        let whole = format::open_slot(&bytes).and_then(|(sequence, body)| {
-            let (owner, saved) = format::read_state(body)?;
-            Some(Slot::Whole(sequence, owner, saved))
+        let whole = format::decode_slot(&bytes).and_then(|(sequence, body)| {
+            let (owner, saved) = format::decode_state(body)?;
+            Some(SlotContent::Intact(sequence, owner, saved))
         });
-        Ok(whole.unwrap_or(Slot::Damaged))
+        Ok(whole.unwrap_or(SlotContent::Damaged))
     }
 
     /// Creates the slots and the journal if they do not exist, so that no save has to.
-    fn make_files(&self) -> io::Result<()> {
-        for file in SLOTS.into_iter().chain([JOURNAL]) {
-            self.files.write(file, 0, b"").map_err(in_file(file))?;
+    fn create_files(&self) -> io::Result<()> {
+        for file in SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
+            self.files.write(file, 0, b"").map_err(with_file_context(file))?;
         }
-        self.files.sync()
+        self.files.sync_directory()
     }
 
-    fn find_peers(&self, damage: &mut Damage) -> io::Result<Vec<SocketAddr>> {
-        let Some(bytes) = self.read_node_list(PEERS, damage) else { return Ok(Vec::new()) };
-        let peers = format::opened(&bytes).and_then(format::read_peers);
+    fn load_peers(&self, damage: &mut DamageReport) -> io::Result<Vec<SocketAddr>> {
+        let Some(bytes) = self.read_node_list(PEERS_FILE, damage) else { return Ok(Vec::new()) };
+        let peers = format::verify_checksum(&bytes).and_then(format::decode_peers);
         if peers.is_none() {
-            damage.set_aside.push(self.set_aside(PEERS)?);
+            damage.quarantined_files.push(self.quarantine_file(PEERS_FILE)?);
         }
         Ok(peers.unwrap_or_default())
     }
 
     /// Renames a damaged file, and returns its new path.
-    fn set_aside(&self, file: &str) -> io::Result<PathBuf> {
+    fn quarantine_file(&self, file: &str) -> io::Result<PathBuf> {
         let stamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let aside = format!("{file}.damaged-{stamp}");
-        self.files.rename(file, &aside).map_err(in_file(file))?;
+        self.files.rename(file, &aside).map_err(with_file_context(file))?;
         Ok(self.dir.join(aside))
     }
 }

@@ -1,9 +1,9 @@
 //! Finds out why a node does not meet its cluster. It looks at this machine and asks the seeds, and needs no node that
 //! runs here.
 
-mod ask;
 mod diagnosis;
-mod port;
+mod probe_socket;
+mod prober;
 mod target;
 
 use std::collections::BTreeSet;
@@ -15,86 +15,88 @@ use std::time::Duration;
 use tidings_core::{Config, Generation, NodeName};
 use tokio::sync::watch;
 
-use crate::builder::reachable_at;
+use crate::builder::advertised_address;
 use crate::disk;
 use crate::encryption;
 use crate::error::Error;
-use crate::held::{self, Thing};
-use crate::seeds::{self, Found, Seed};
+use crate::reservations::{self, Resource};
+use crate::seeds::{self, ResolvedSeeds, Seed};
 
-use ask::Doctor;
 pub use diagnosis::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
-use port::Port;
-use target::Target;
+use probe_socket::ProbeSocket;
+use prober::Prober;
+use target::ProbeTarget;
 
 /// A node that is not started.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct NodeSettings {
     pub(crate) name: NodeName,
-    pub(crate) former: Option<NodeName>,
+    pub(crate) former_name: Option<NodeName>,
     pub(crate) config: Config,
     pub(crate) listen: Option<SocketAddr>,
     pub(crate) advertise: Vec<SocketAddr>,
     pub(crate) seeds: Vec<Seed>,
     pub(crate) data_dir: Option<PathBuf>,
-    pub(crate) keys: Option<PathBuf>,
-    pub(crate) accepts_plain: bool,
+    pub(crate) key_file: Option<PathBuf>,
+    pub(crate) accepts_plaintext: bool,
 }
 
 /// How long a name may take to be found.
-const LOOK_UP: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many addresses of a seed are asked.
-const MOST: usize = 16;
+const MAX_ADDRESSES_PER_SEED: usize = 16;
 
-pub(crate) async fn diagnose(plan: Plan) -> Result<Diagnosis, Error> {
-    let Plan { name, mut config, .. } = plan;
+pub(crate) async fn diagnose(plan: NodeSettings) -> Result<Diagnosis, Error> {
+    let NodeSettings { name, mut config, .. } = plan;
     config.check()?;
-    let found = seeds::look_up_once(plan.seeds, LOOK_UP).await;
+    let found = seeds::resolve_once(plan.seeds, RESOLVE_TIMEOUT).await;
     let listen = match plan.listen {
         Some(listen) => listen,
-        None => own_address(&found).await,
+        None => default_listen_address(&found).await,
     };
-    config.reach = seeds::reach_of(listen);
+    config.reach = seeds::socket_address_family(listen);
     let datagram = config.datagram;
     let mut faults = Vec::new();
-    let port = Port::open(listen)?;
-    let advertised = reachable_at(&plan.advertise, port.listens).unwrap_or_else(|error| {
+    let port = ProbeSocket::open(listen)?;
+    let advertised = advertised_address(&plan.advertise, port.listen_address).unwrap_or_else(|error| {
         faults.push(error);
-        port.listens
+        port.listen_address
     });
-    let sealer = encryption::open(plan.keys.as_deref(), &mut config).await.unwrap_or_else(|error| {
-        faults.push(error);
-        None
-    });
+    let sealer =
+        encryption::load_encryptor(plan.key_file.as_deref(), &mut config).await.unwrap_or_else(|error| {
+            faults.push(error);
+            None
+        });
     if let Some(dir) = &plan.data_dir {
-        let examine = || std::future::ready(disk::examine(dir, &name, plan.former.as_ref()));
-        faults.extend(held::taking(Thing::directory(dir), examine).await.err());
+        let examine = || std::future::ready(disk::check_data_dir(dir, &name, plan.former_name.as_ref()));
+        faults.extend(reservations::retry_while_in_use(Resource::directory(dir), examine).await.err());
     }
 
-    let found: Vec<_> = found.into_iter().map(|(seed, all)| (seed, all.map(first))).collect();
+    let found: Vec<_> = found.into_iter().map(|(seed, all)| (seed, all.map(truncate_addresses))).collect();
     let addresses: BTreeSet<_> = found.iter().flat_map(|(_, all)| all.iter().flatten()).copied().collect();
-    let mut doctor = Doctor::new(&name, &config, datagram, sealer, plan.accepts_plain)?;
-    addresses.into_iter().for_each(|address| doctor.add(Target::seed(address)));
+    let mut doctor = Prober::new(&name, &config, datagram, sealer, plan.accepts_plaintext)?;
+    addresses.into_iter().for_each(|address| doctor.add_target(ProbeTarget::for_seed(address)));
     // Whoever has the port is asked, too. It may be this very node.
-    let here = port.fault.is_some().then(|| port.here());
+    let here = port.bind_error.is_some().then(|| port.local_probe_address());
     if let Some(here) = here {
-        doctor.add(Target::named(here));
+        doctor.add_target(ProbeTarget::for_name_conflict(here));
     }
-    let own = port.fault.is_none().then_some(advertised);
-    let all = doctor.ask_all(&port.socket, own).await;
+    let own = port.bind_error.is_none().then_some(advertised);
+    let all = doctor.probe_all(&port.socket, own).await;
 
-    let life_at = |address| all.iter().find(|target| target.address == address)?.life_of(&name);
+    let life_at = |address| all.iter().find(|target| target.address == address)?.generation_if_named(&name);
     let life: Option<Generation> = here.and_then(life_at);
-    faults.extend(port.fault);
+    faults.extend(port.bind_error);
     if life.is_some() {
         // This node itself has the port and the directory.
         faults.retain(|fault| !fault.is_in_use());
     }
-    let is_other = |target: &&Target| target.life_of(&name).is_some_and(|other| Some(other) != life);
+    let is_other =
+        |target: &&ProbeTarget| target.generation_if_named(&name).is_some_and(|other| Some(other) != life);
     let namesake = all.iter().find(is_other).map(|target| target.address);
     let of_address = |address: SocketAddr| {
         let target = all.iter().find(|target| target.address == address)?;
-        Some(target.diagnosis(life.is_some() && target.life_of(&name) == life))
+        Some(target.diagnosis(life.is_some() && target.generation_if_named(&name) == life))
     };
     let of_seed = |(seed, addresses): (String, io::Result<Vec<SocketAddr>>)| match addresses {
         Ok(all) => {
@@ -103,20 +105,20 @@ pub(crate) async fn diagnose(plan: Plan) -> Result<Diagnosis, Error> {
         Err(error) => SeedDiagnosis { seed, error: Some(error.to_string()), addresses: Vec::new() },
     };
     let seeds = found.into_iter().map(of_seed).collect();
-    let listen = port.listens;
+    let listen = port.listen_address;
     let runs = life.is_some();
     Ok(Diagnosis { name, listen, advertised, runs, faults, namesake, datagram, seeds })
 }
 
-fn first(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    addresses.truncate(MOST);
+fn truncate_addresses(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    addresses.truncate(MAX_ADDRESSES_PER_SEED);
     addresses
 }
 
 /// Where a node with these seeds listens, if the user does not say.
-async fn own_address(found: &[(String, io::Result<Vec<SocketAddr>>)]) -> SocketAddr {
+async fn default_listen_address(found: &[(String, io::Result<Vec<SocketAddr>>)]) -> SocketAddr {
     let known = found.iter().filter_map(|(seed, all)| Some((seed.clone(), all.as_ref().ok()?.clone())));
     let known = known.filter(|(_, all)| !all.is_empty()).collect();
-    let (_keep, mut known) = watch::channel(Found { seeds: known, is_complete: true });
-    seeds::own_address(&mut known, false).await
+    let (_keep, mut known) = watch::channel(ResolvedSeeds { seeds: known, is_complete: true });
+    seeds::default_listen_address(&mut known, false).await
 }

@@ -11,9 +11,9 @@ use tidings_core::{
     WriteError,
 };
 use tidings_services::limit::InvalidLimit;
-use tidings_services::{InvalidRegistration, LabelError, Unnamed};
+use tidings_services::{InvalidRegistration, LabelError, LookupError};
 
-/// Why a node did not start, or did not do what it was asked to do. [`fix`](Self::fix) says what to do about it.
+/// Why a node did not start, or did not do what it was asked to do. [`suggested_fix`](Self::suggested_fix) says what to do about it.
 ///
 /// Its `Debug` is made for people, since a `main` that returns an error prints that: it says the error and the fix.
 #[derive(thiserror::Error)]
@@ -114,13 +114,13 @@ pub enum Error {
         key: String,
     },
     /// Nodes could no longer communicate with the others, since they lack a key. Nothing has changed.
-    #[error("this would lock out {}", names(nodes))]
+    #[error("this would lock out {}", format_node_names(nodes))]
     LockedOut {
         /// The nodes.
         nodes: Vec<NodeName>,
     },
     /// These nodes do not have the present keys yet, or could not save them.
-    #[error("these nodes have other keys, or can't save them: {}", names(nodes))]
+    #[error("these nodes have other keys, or can't save them: {}", format_node_names(nodes))]
     KeysLate {
         /// The nodes.
         nodes: Vec<NodeName>,
@@ -160,7 +160,7 @@ pub enum Error {
     Registration(#[from] InvalidRegistration),
     /// There is no instance of a service to ask.
     #[error(transparent)]
-    NoInstance(#[from] Unnamed),
+    NoInstance(#[from] LookupError),
     /// The name of a limit, or its number, can't be used.
     #[error(transparent)]
     Limit(#[from] InvalidLimit),
@@ -183,14 +183,14 @@ impl From<KeyError> for Error {
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")?;
-        self.fix().map_or(Ok(()), |fix| write!(f, "\nfix: {fix}"))
+        self.suggested_fix().map_or(Ok(()), |fix| write!(f, "\nfix: {fix}"))
     }
 }
 
 impl Error {
     /// What to do about the error, in a sentence. `None` if the error itself says it.
     #[must_use]
-    pub fn fix(&self) -> Option<String> {
+    pub fn suggested_fix(&self) -> Option<String> {
         match self {
             Self::Name(_)
             | Self::Config(_)
@@ -214,8 +214,8 @@ impl Error {
             }
             Self::OtherFamily { .. } => Some("listen on [::], or advertise one of the same version".into()),
             Self::LinkLocal { .. } => Some("advertise another one, such as [fd00::7]:8434 or 10.0.0.7".into()),
-            Self::Bind { address, source } => Some(fix_of_bind(*address, source)),
-            Self::DataDir { source, .. } if is_full(source) => {
+            Self::Bind { address, source } => Some(bind_error_fix(*address, source)),
+            Self::DataDir { source, .. } if is_storage_full(source) => {
                 Some("make room on the disk of the data directory, and start again".into())
             }
             Self::DataDir { .. } => Some("give a directory that this process may write to".into()),
@@ -235,7 +235,7 @@ impl Error {
             Self::KeysLate { .. } => {
                 Some("wait for longer; if that does not help, let these nodes write their key files".into())
             }
-            Self::Write(refused) => fix_of_write(refused),
+            Self::Write(refused) => write_error_fix(refused),
             Self::Publish(PublishError::TooLong { .. }) => {
                 Some("store the large content elsewhere, and publish where it is".into())
             }
@@ -247,7 +247,7 @@ impl Error {
                 Some("list the members, and give the name of one".into())
             }
             Self::Request(RequestError::TooMany) => Some("wait for answers before asking for more".into()),
-            Self::Request(RequestError::Write(refused)) => fix_of_write(refused),
+            Self::Request(RequestError::Write(refused)) => write_error_fix(refused),
             Self::Remove(RemoveError::Myself { .. }) => {
                 Some("let it leave, or remove it elsewhere once it stopped".into())
             }
@@ -255,7 +255,7 @@ impl Error {
             Self::NoAnswer { owner, .. } => {
                 Some(format!("check whether {owner} is live, and read the key, before you ask again"))
             }
-            Self::NoInstance(Unnamed::Unknown) => Some("ask again once it has joined, as its status says".into()),
+            Self::NoInstance(LookupError::Unknown) => Some("ask again once it has joined, as its status says".into()),
             Self::NoInstance(_) => Some("list the instances of all services, and see why they are not live".into()),
             Self::Disk(_) => Some("check the disk of the data directory and its free space, and write again".into()),
             Self::Stopped => Some("start the node again".into()),
@@ -276,7 +276,7 @@ impl Error {
 impl Error {
     /// How long it takes until the same is most likely accepted.
     #[must_use]
-    pub fn wait(&self) -> Option<Duration> {
+    pub fn retry_after(&self) -> Option<Duration> {
         if let Self::Write(WriteError::Busy { wait }) | Self::Publish(PublishError::Full { wait }) = self {
             return Some(*wait);
         }
@@ -300,19 +300,23 @@ impl From<RequestError> for Error {
 }
 
 /// Some of `nodes`, for an error.
-pub(crate) fn names(nodes: &[NodeName]) -> String {
-    const NAMED: usize = 5;
-    let named = nodes.iter().take(NAMED).map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    if nodes.len() > NAMED { format!("{named} and {} others", nodes.len() - NAMED) } else { named }
+pub(crate) fn format_node_names(nodes: &[NodeName]) -> String {
+    const MAX_LISTED_NAMES: usize = 5;
+    let named = nodes.iter().take(MAX_LISTED_NAMES).map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    if nodes.len() > MAX_LISTED_NAMES {
+        format!("{named} and {} others", nodes.len() - MAX_LISTED_NAMES)
+    } else {
+        named
+    }
 }
 
 /// Whether the disk is full, or a limit on space is reached.
-fn is_full(error: &io::Error) -> bool {
+fn is_storage_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), FileTooLarge | QuotaExceeded | StorageFull)
 }
 
-fn fix_of_bind(address: SocketAddr, source: &io::Error) -> String {
+fn bind_error_fix(address: SocketAddr, source: &io::Error) -> String {
     let is = |kind| source.kind() == kind;
     if is(io::ErrorKind::AddrInUse) {
         format!("stop what uses port {}, or listen on another port; 0 takes any", address.port())
@@ -325,7 +329,7 @@ fn fix_of_bind(address: SocketAddr, source: &io::Error) -> String {
     }
 }
 
-fn fix_of_write(refused: &WriteError) -> Option<String> {
+fn write_error_fix(refused: &WriteError) -> Option<String> {
     let fix = match refused {
         WriteError::Key(_) | WriteError::Empty => return None,
         WriteError::Reserved { .. } => "choose a key that does not begin with `tidings/`",

@@ -25,7 +25,7 @@ pub enum Notice {
 }
 
 /// How many events are kept for a slow reader. The places for all of them are there from the start, so that each only points to its event.
-pub(crate) const KEPT: usize = 4_096;
+pub(crate) const EVENT_BUFFER_CAPACITY: usize = 4_096;
 
 impl Events {
     /// Waits for the next event. `None` once the node has stopped and all events were read. No event is lost if this

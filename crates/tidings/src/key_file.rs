@@ -3,7 +3,7 @@
 #[cfg(feature = "encryption")]
 pub use file::{fingerprints, random_key};
 #[cfg(feature = "encryption")]
-pub(crate) use {file::save, reader::Reader};
+pub(crate) use {file::save, reader::KeyFileReader};
 
 #[cfg(feature = "encryption")]
 mod reader;
@@ -32,7 +32,7 @@ impl KeyChange {
     }
 
     /// Whether this could lock out a node whose keys are unknown, in a cluster that has `keys` now.
-    pub(crate) fn may_lock_out(&self, keys: &[String]) -> bool {
+    pub(crate) fn may_lock_out_unknown_node(&self, keys: &[String]) -> bool {
         match self {
             Self::Install(_) => false,
             Self::Use(print) => keys.iter().skip(1).any(|key| has_fingerprint(key, print)),
@@ -58,7 +58,7 @@ mod file {
     use crate::error::Error;
 
     /// The most bytes that a key file may have.
-    const LONGEST: u64 = 64 << 10;
+    const MAX_KEY_FILE_BYTES: u64 = 64 << 10;
 
     /// A new random key, as a line of a key file.
     ///
@@ -67,7 +67,7 @@ mod file {
     pub fn random_key() -> io::Result<String> {
         let mut bytes = [0; Key::LEN];
         getrandom::fill(&mut bytes)?;
-        Ok(Key::new(bytes).text())
+        Ok(Key::new(bytes).to_base64())
     }
 
     /// The fingerprints of the keys in the text of a key file. They name the keys, and reveal nothing of them.
@@ -75,7 +75,7 @@ mod file {
     /// # Errors
     /// The text has no keys.
     pub fn fingerprints(text: &str) -> io::Result<Vec<String>> {
-        let keys = Keyring::read(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        let keys = Keyring::parse(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         Ok(keys.fingerprints().iter().map(ToString::to_string).collect())
     }
 
@@ -87,15 +87,16 @@ mod file {
         let mut text = Vec::new();
         let file = File::open(path).map_err(failed)?;
         let changed = file.metadata().and_then(|metadata| metadata.modified()).map_err(failed)?;
-        file.take(LONGEST + 1).read_to_end(&mut text).map_err(failed)?;
-        if text.len() as u64 > LONGEST {
-            return Err(wrong(format!("it has more than {LONGEST} bytes")));
+        file.take(MAX_KEY_FILE_BYTES + 1).read_to_end(&mut text).map_err(failed)?;
+        if text.len() as u64 > MAX_KEY_FILE_BYTES {
+            return Err(wrong(format!("it has more than {MAX_KEY_FILE_BYTES} bytes")));
         }
         let text = String::from_utf8_lossy(&text);
-        let keys = Keyring::read(&text).map_err(|error| wrong(error.to_string()))?;
-        warn_of_readers(path);
+        let keys = Keyring::parse(&text).map_err(|error| wrong(error.to_string()))?;
+        warn_if_readable_by_others(path);
         let changed = changed.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let since = Keyring::time_of_file(&text).unwrap_or(u64::try_from(changed).unwrap_or(u64::MAX));
+        let since =
+            Keyring::parse_file_timestamp(&text).unwrap_or(u64::try_from(changed).unwrap_or(u64::MAX));
         Ok((keys, since))
     }
 
@@ -122,7 +123,7 @@ mod file {
     }
 
     /// Warns if users other than the owner may read the key file.
-    fn warn_of_readers(path: &Path) {
+    fn warn_if_readable_by_others(path: &Path) {
         #[cfg(unix)]
         {
             use std::os::unix::fs::PermissionsExt as _;

@@ -11,7 +11,7 @@ use crate::key_file::KeyChange;
 use crate::node::Node;
 
 /// How often to look whether all nodes have the same keys.
-const KEYS: Duration = Duration::from_millis(50);
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
     /// Reads the key file of this node again, and uses its keys from now on. Without a key file, this does nothing.
@@ -21,12 +21,12 @@ impl Node {
     /// The file has no keys to use, or can't be read within five seconds ([`Error::Keys`]), and the node goes on with the
     /// keys that it has. Or the node has stopped.
     pub async fn reload_keys(&self) -> Result<bool, Error> {
-        let Some(reload) = self.command(Command::BeginReload).await? else { return Ok(false) };
+        let Some(reload) = self.call_driver(Command::BeginKeyReload).await? else { return Ok(false) };
         let keys = tokio::select! {
             keys = reload.read() => keys?,
             () = self.stopped() => return Err(Error::Stopped),
         };
-        self.command(|reply| Command::FinishReload(keys, reply)).await
+        self.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await
     }
 
     /// Requires encryption from all nodes from now on, or also accepts nodes without it: see
@@ -34,8 +34,8 @@ impl Node {
     ///
     /// # Errors
     /// Live nodes would be locked out ([`Error::LockedOut`]), and nothing has changed. Or the node has stopped.
-    pub async fn demand_encryption(&self, demands: bool) -> Result<(), Error> {
-        let nodes = self.command(|reply| Command::Demand(demands, reply)).await?;
+    pub async fn require_encryption(&self, demands: bool) -> Result<(), Error> {
+        let nodes = self.call_driver(|reply| Command::RequireEncryption(demands, reply)).await?;
         if nodes.is_empty() { Ok(()) } else { Err(Error::LockedOut { nodes }) }
     }
 
@@ -60,21 +60,21 @@ impl Node {
     #[cfg(feature = "encryption")]
     pub async fn rotate_keys(&self, key: &str, wait: Duration) -> Result<(), Error> {
         self.install_keys(key).await?;
-        self.keys_settled(wait).await?;
+        self.wait_for_key_sync(wait).await?;
         let new = crate::fingerprints(key).expect("they were installed just now");
         self.use_key(&new[0], false).await?;
-        self.keys_settled(wait).await?;
-        let about = self.about().await?;
+        self.wait_for_key_sync(wait).await?;
+        let about = self.descriptions().await?;
         let all = about.get(self.name()).map(|own| own.keys.clone()).unwrap_or_default();
         for former in all.iter().filter(|key| !new.contains(key)) {
             self.remove_key(former, false).await?;
         }
-        self.keys_settled(wait).await
+        self.wait_for_key_sync(wait).await
     }
 
     /// Installs the keys in `keys` on all nodes that encrypt, after those that they have. `keys` is the text of a key
     /// file. Each node saves them in its own key file. This returns before the other nodes have the keys:
-    /// [`keys_settled`](Self::keys_settled) waits for them. [`about`](Self::about) says which node has which keys.
+    /// [`wait_for_key_sync`](Self::wait_for_key_sync) waits for them. [`descriptions`](Self::descriptions) says which node has which keys.
     /// `rotate_keys` does the whole change.
     ///
     /// # Errors
@@ -82,7 +82,7 @@ impl Node {
     /// stopped.
     pub async fn install_keys(&self, keys: impl Into<String>) -> Result<(), Error> {
         let change = KeyChange::Install(keys.into());
-        self.command(|reply| Command::ChangeKeys(change, false, reply)).await?
+        self.call_driver(|reply| Command::ChangeKeyring(change, false, reply)).await?
     }
 
     /// Waits until all live nodes that encrypt have the same keys as this one, in the same order, and have saved them.
@@ -93,11 +93,11 @@ impl Node {
     /// After `wait`, some nodes still have other keys, or have not saved them ([`Error::KeysLate`]). The change goes on
     /// all the same. This returns sooner if all that is left are nodes that tried to save them and could not. Or this
     /// node encrypts nothing ([`Error::NoKeys`]), or has stopped.
-    pub async fn keys_settled(&self, wait: Duration) -> Result<(), Error> {
+    pub async fn wait_for_key_sync(&self, wait: Duration) -> Result<(), Error> {
         let until = Instant::now() + wait;
         loop {
-            let about = self.about().await?;
-            let members = self.ask(|view| view.core.members(view.now.moment)).await?;
+            let about = self.descriptions().await?;
+            let members = self.inspect(|view| view.core.members(view.now.moment)).await?;
             let own = about.get(self.name()).filter(|own| !own.keys.is_empty()).ok_or(Error::NoKeys)?;
             let live = members.into_iter().filter(|member| member.standing == MemberState::Live);
             let late = live.filter_map(|member| {
@@ -112,7 +112,7 @@ impl Node {
             if Instant::now() >= until || failed.into_iter().all(|failed| failed) {
                 return Err(Error::KeysLate { nodes });
             }
-            sleep(KEYS).await;
+            sleep(KEY_POLL_INTERVAL).await;
         }
     }
 
@@ -126,7 +126,7 @@ impl Node {
     /// ([`Error::UnknownKey`]), encrypts nothing ([`Error::NoKeys`]), or has stopped.
     pub async fn use_key(&self, fingerprint: impl Into<String>, is_forced: bool) -> Result<(), Error> {
         let change = KeyChange::Use(fingerprint.into());
-        self.command(|reply| Command::ChangeKeys(change, is_forced, reply)).await?
+        self.call_driver(|reply| Command::ChangeKeyring(change, is_forced, reply)).await?
     }
 
     /// Removes the key that has this fingerprint from all nodes. `is_forced` does that even if a node encrypts with it.
@@ -135,6 +135,6 @@ impl Node {
     /// As for [`use_key`](Self::use_key). A node that encrypts with the key would be locked out.
     pub async fn remove_key(&self, fingerprint: impl Into<String>, is_forced: bool) -> Result<(), Error> {
         let change = KeyChange::Remove(fingerprint.into());
-        self.command(|reply| Command::ChangeKeys(change, is_forced, reply)).await?
+        self.call_driver(|reply| Command::ChangeKeyring(change, is_forced, reply)).await?
     }
 }

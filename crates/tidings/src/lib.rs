@@ -32,17 +32,16 @@
 //! - [`Node::query`] asks all subscribers of a topic, and gathers their answers.
 //! - [`Node::register`] registers an instance of a service. [`Node::live_service`] has the live instances of one, and
 //!   [`Node::balancer`] chooses among them. [`Node::services`] lists all.
-//! - [`Node::limit`] shares one limit on requests among all nodes.
+//! - [`Node::rate_limit`] shares one limit on requests among all nodes.
 //! - [`Node::ring`] says which nodes own a key, for programs that shard or replicate data.
-//! - `Builder::keys` encrypts what goes between nodes. It is there with the feature `encryption`, which needs a C
+//! - `Builder::key_file` encrypts what goes between nodes. It is there with the feature `encryption`, which needs a C
 //!   compiler.
 //! - [`Node::leave`] leaves the cluster, and [`Node::status`] says what is wrong and how to fix it.
 
-mod as_stream;
 mod balancer;
 mod builder;
 mod clock;
-mod decider;
+mod compat;
 mod disk;
 mod doctor;
 mod drain;
@@ -50,76 +49,95 @@ mod driver;
 mod encryption;
 mod error;
 mod events;
-mod exchanges;
-mod held;
+mod exchange_log;
+mod fault_injection;
 mod key_file;
 mod keyring;
-mod limit;
-mod live;
+mod live_nodes;
 mod live_service;
-mod loads;
-mod loss;
+mod load_reports;
+mod memory_network;
 #[doc(hidden)]
 pub mod net;
-mod network;
 mod node;
+mod packet_loss;
 mod queries;
-mod recent;
-mod refused;
+mod rate_limit;
+mod reader_stream;
+mod recent_drops;
+mod request_handler;
+mod reservations;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serialized;
 mod services;
 mod socket;
+mod socket_errors;
 mod status;
+mod status_report;
 mod streams;
 mod topics;
 mod transport;
-mod trouble;
-mod view;
 mod watch;
 
-pub use balancer::{Balancer, Picked};
+pub use balancer::{Balancer, PickedInstance};
 pub use builder::Builder;
 pub use doctor::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
-pub use drain::Drained;
+pub use drain::DrainReport;
 pub use error::Error;
 pub use events::{Events, Notice};
-pub use exchanges::Exchange;
+pub use exchange_log::Exchange;
 #[cfg(feature = "encryption")]
 pub use key_file::{fingerprints, random_key};
-pub use limit::Limit;
-pub use live::{Live, LiveNode, LiveNodes};
+pub use live_nodes::{LiveNode, LiveNodes, LiveNodesWatcher};
 pub use live_service::LiveService;
-pub use network::Network;
-pub use node::{Found, Node, Paused};
-pub use queries::{Answer, Answers, Query, Trace, Views};
-pub use seeds::read_address;
+pub use memory_network::Network;
+pub use node::{KeyRecord, Node, PauseGuard};
+pub use queries::{Answer, Answers, ClusterViews, Query, Trace};
+pub use rate_limit::RateLimit;
+pub use seeds::parse_address;
 pub use services::Services;
 pub use status::{
     BlockedStream, Contact, Counters, DiskHealth, Encryption, SeedContact, Status, Traffic, UnknownEncryption,
 };
 pub use tidings_core::{
-    Arrival, Cause, ConfigError, Event, EventKind, Forgotten, Gap, Generation, Heartbeat, Key, KeyError,
-    Lifetime, Member, MemberState, Mode, NOTHING, NameError, NodeId, NodeName, NodeState, Outcome,
-    Publication, PublishError, Published, Question, RemoveError, Removed, Request, RequestError, RequestId,
-    Revision, RumorSpread, RumorSpreadError, Shown, Silence, Snapshot, Stop, StreamEnd, Suspected, Topic,
-    TopicError, UnknownMode, Value, Version, View, WallClock, Way, WriteError,
+    ABSENT_REVISION, ArrivalPath, ConfigError, Event, EventKind, ForgottenNode, Gap, Generation, Heartbeat,
+    IncomingRequest, Key, KeyError, Lifetime, Member, MemberState, Mode, NameError, NodeId, NodeName,
+    NodeState, NodeView, ParseModeError, PhiBreakdown, Publication, PublishError, PublisherSummary,
+    RemoveError, RemovedNode, Request, RequestError, RequestId, RequestOutcome, Revision, RumorSpread,
+    RumorSpreadError, RumorStopRule, Snapshot, StreamEnd, Topic, TopicError, TraceArrival, UnreachableCause,
+    UnresponsiveNodes, Value, Version, VersionedValue, WallClock, WriteError,
 };
 // Former names of these types, which programs use.
+pub use fault_injection::NetworkFaults;
 #[doc(hidden)]
 pub use tidings_core::{
     MemberState as Standing, Revision as Stamp, RumorSpread as Mongering, RumorSpreadError as MongeringError,
 };
 pub use tidings_services::limit::InvalidLimit;
 pub use tidings_services::{
-    About, Asker, Bounded, By, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,
-    Portion, Registration, Ring, Share, Taken, UnknownBy, Unnamed, Within,
+    Assignment, BalancingStrategy, BoundedLoadRing, ClientKind, Directory, Health, Instance,
+    InvalidRegistration, Label, LabelError, Load, LookupError, NodeDescription, ParseStrategyError,
+    Registration, Ring, RingMemberSpec, TrafficShare, ZonePreference,
 };
 pub use topics::{Delivery, Subscription};
 pub use transport::{ByteStream, Transport};
-pub use trouble::Trouble;
 pub use watch::Watch;
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    ABSENT_REVISION as NOTHING, ArrivalPath as Way, Assignment as Taken, BalancingStrategy as By,
+    BoundedLoadRing as Bounded, ClientKind as Asker, ClusterViews as Views, DrainReport as Drained,
+    ForgottenNode as Forgotten, IncomingRequest as Question, KeyRecord as Found, LiveNodesWatcher as Live,
+    LookupError as Unnamed, NetworkFaults as Trouble, NodeDescription as About, NodeView as View,
+    ParseModeError as UnknownMode, ParseStrategyError as UnknownBy, PauseGuard as Paused,
+    PhiBreakdown as Suspected, PickedInstance as Picked, PublisherSummary as Published, RateLimit as Limit,
+    RemovedNode as Removed, RequestOutcome as Outcome, RingMemberSpec as Share, RumorStopRule as Stop,
+    TraceArrival as Arrival, TrafficShare as Portion, UnreachableCause as Cause,
+    UnresponsiveNodes as Silence, VersionedValue as Shown, ZonePreference as Within,
+    parse_address as read_address,
+};
 
 /// Compiles the example in the package's README.
 #[cfg(doctest)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidings_services::{Asker, Directory, Instance, Label, Unnamed};
+use tidings_services::{ClientKind, Directory, Instance, Label, LookupError};
 use tokio::sync::watch;
 
 use crate::error::Error;
@@ -19,10 +19,10 @@ use crate::services::Services;
 ///
 /// It does not keep the node running: keep a [`Node`]. Once the node has ended, no instance is live here.
 #[derive(Debug, Clone)]
-pub struct LiveService(watch::Receiver<Named>);
+pub struct LiveService(watch::Receiver<LookupResult>);
 
 /// The instances to ask, or why there are none.
-type Named = Result<Arc<[Instance]>, Unnamed>;
+type LookupResult = Result<Arc<[Instance]>, LookupError>;
 
 impl Node {
     /// The live instances of `service`, always current. Make one for each service, and keep it.
@@ -48,9 +48,9 @@ impl Node {
     pub async fn live_service(&self, service: &str) -> Result<LiveService, Error> {
         let service = Label::new(service)?;
         let mut services = self.services().await?.detached();
-        let now = live(&*services.directory().await?, &service);
+        let now = lookup_without_loads(&*services.directory().await?, &service);
         let (live, mut reader) = watch::channel(now);
-        tokio::spawn(follow(services, service, live));
+        tokio::spawn(forward_changes(services, service, live));
         // What there is now is news to a new reader.
         reader.mark_changed();
         Ok(LiveService(reader))
@@ -59,20 +59,20 @@ impl Node {
 
 impl LiveService {
     /// The live instances now, sorted by ID and node. They have no loads: a [`Balancer`](crate::Balancer) knows these. If
-    /// there are none, [`known`](Self::known) says why.
+    /// there are none, [`try_instances`](Self::try_instances) says why.
     #[must_use]
     pub fn instances(&self) -> Arc<[Instance]> {
-        self.known().unwrap_or_default()
+        self.try_instances().unwrap_or_default()
     }
 
     /// The same instances, of which there is at least one.
     ///
     /// # Errors
-    /// There is none: [`Unnamed`] says why.
-    pub fn known(&self) -> Result<Arc<[Instance]>, Unnamed> {
+    /// There is none: [`LookupError`] says why.
+    pub fn try_instances(&self) -> Result<Arc<[Instance]>, LookupError> {
         // Whoever only reads would use the last list of a node that has ended for ever.
         if self.0.has_changed().is_err() {
-            return Err(Unnamed::Unknown);
+            return Err(LookupError::Unknown);
         }
         self.0.borrow().clone()
     }
@@ -95,15 +95,15 @@ impl LiveService {
         &mut self,
         mut holds: impl FnMut(&[Instance]) -> bool,
     ) -> Result<Arc<[Instance]>, Error> {
-        let is_it = |named: &Named| holds(named.as_deref().unwrap_or_default());
+        let is_it = |named: &LookupResult| holds(named.as_deref().unwrap_or_default());
         let found = self.0.wait_for(is_it).await.map_err(|_| Error::Stopped)?;
         Ok(found.clone().unwrap_or_default())
     }
 }
 
 /// The instances of `service` to ask.
-fn live(known: &Directory, service: &Label) -> Named {
-    let named = known.named(Asker::Caller, Some(service), |_| true)?;
+fn lookup_without_loads(known: &Directory, service: &Label) -> LookupResult {
+    let named = known.lookup(ClientKind::Caller, Some(service), |_| true)?;
     let without_load = |one: &Instance| {
         let mut one = one.clone();
         one.load = None;
@@ -113,11 +113,13 @@ fn live(known: &Directory, service: &Label) -> Named {
 }
 
 /// Keeps `told` current as long as it has readers and the node runs.
-async fn follow(mut services: Services, service: Label, told: watch::Sender<Named>) {
+async fn forward_changes(mut services: Services, service: Label, told: watch::Sender<LookupResult>) {
     loop {
-        let is_news = |known: &Directory| Some(live(known, &service)).filter(|now| *now != *told.borrow());
+        let is_news = |known: &Directory| {
+            Some(lookup_without_loads(known, &service)).filter(|now| *now != *told.borrow())
+        };
         let now = tokio::select! {
-            now = services.until(is_news) => now,
+            now = services.wait_for(is_news) => now,
             () = told.closed() => return,
         };
         let Ok(now) = now else { return };

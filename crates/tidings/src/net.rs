@@ -49,14 +49,14 @@ fn dual_stack_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
 /// Returns the address from which this machine would send to `destination`, or `None` without a route. Sends nothing.
 #[must_use]
 pub fn source_address(destination: SocketAddr) -> Option<IpAddr> {
-    crate::seeds::way_to(destination)
+    crate::seeds::source_ip_for(destination)
 }
 
 /// Formats `address` as a shell argument for `--listen` or `--seed`. The default port and port 0 are left out.
 #[must_use]
 pub fn address_argument(address: SocketAddr) -> String {
     let port = match address.port() {
-        0 | crate::seeds::PORT => String::new(),
+        0 | crate::seeds::DEFAULT_PORT => String::new(),
         port => format!(":{port}"),
     };
     match address.ip() {

@@ -8,28 +8,29 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_core::{
-    Conflict, Event, Forgotten, Generation, Gossiper, Key, Lifetime, Member, NodeName, NodeState, Outcome,
-    Policy, Published, Removed, Request, Revision, Silence, Snapshot, Topic, Value, Version, WriteError,
+    Event, ForgottenNode, Generation, Gossiper, Key, Lifetime, Member, NameConflict, NodeName, NodeState,
+    PublisherSummary, RemovedNode, Request, RequestOutcome, RequestPolicy, Revision, Snapshot, Topic,
+    UnresponsiveNodes, Value, Version, WriteError,
 };
 use tokio::sync::{OnceCell, broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::builder::Builder;
 use crate::driver::Command;
-use crate::driver::home::Address;
+use crate::driver::local_address::SharedAddress;
 use crate::error::Error;
 use crate::events::Events;
-use crate::exchanges::Exchange;
-use crate::limit::Limits;
-use crate::live::{Live, Picture};
-use crate::loads::Loads;
-use crate::network::Network;
-use crate::queries::{self, Answers, Trace, Views};
+use crate::exchange_log::Exchange;
+use crate::fault_injection::{FaultInjector, NetworkFaults};
+use crate::live_nodes::{LiveNodesWatcher, LiveSnapshot};
+use crate::load_reports::LoadReports;
+use crate::memory_network::Network;
+use crate::queries::{self, Answers, ClusterViews, Trace};
+use crate::rate_limit::LimitRegistry;
 use crate::seeds;
 use crate::status::{Contact, Counters, SeedContact, Status};
-use crate::topics::{Start, Subscription};
-use crate::trouble::{Trouble, Troubled};
-use crate::view::View;
+use crate::status_report::DriverView;
+use crate::topics::{StartPosition, Subscription};
 use crate::watch::Watch;
 
 /// A handle to a running node. Its clones are handles to the same node.
@@ -41,7 +42,7 @@ use crate::watch::Watch;
 /// [`Services`](crate::Services) and [`Balancer`](crate::Balancer) contain a handle, too, unless they are
 /// [detached](crate::Balancer::detached). No other reader does. Only `leave` announces the end to the other nodes. To
 /// them, any other end looks like a crash. A node also stops by itself if another process has its name: see
-/// [`conflict`](Self::conflict).
+/// [`name_conflict_error`](Self::name_conflict_error).
 ///
 /// After `leave` and `stop`, nothing is written into the [data directory](Builder::data_dir). If the last handle is dropped
 /// instead, a write that is under way still ends: [`ended`](Self::ended) waits for that.
@@ -49,15 +50,15 @@ use crate::watch::Watch;
 pub struct Node {
     name: NodeName,
     cluster: String,
-    address: Address,
+    address: SharedAddress,
     commands: mpsc::Sender<Command>,
     /// The driver holds the sender, so that readers end when the driver does.
     events: broadcast::WeakSender<Arc<Event>>,
-    ended: Arc<OnceLock<Conflict>>,
-    loads: Loads,
-    limits: Limits,
+    name_conflict: Arc<OnceLock<NameConflict>>,
+    load_reports: LoadReports,
+    rate_limits: LimitRegistry,
     /// What the node knows, once somebody has read it. A panic leaves it as it was: programs may catch one.
-    picture: Arc<AssertUnwindSafe<OnceCell<watch::Receiver<Picture>>>>,
+    live_snapshot: Arc<AssertUnwindSafe<OnceCell<watch::Receiver<LiveSnapshot>>>>,
     network: Option<Network>,
 }
 
@@ -72,7 +73,7 @@ impl fmt::Debug for Node {
 
 /// Keeps a node running, and does nothing else.
 #[derive(Debug, Clone)]
-pub(crate) struct Hold {
+pub(crate) struct KeepAlive {
     _commands: mpsc::Sender<Command>,
 }
 
@@ -82,44 +83,65 @@ pub(crate) struct WeakNode {
     commands: mpsc::WeakSender<Command>,
     name: NodeName,
     cluster: String,
-    address: Address,
+    address: SharedAddress,
     events: broadcast::WeakSender<Arc<Event>>,
-    ended: Arc<OnceLock<Conflict>>,
-    loads: Loads,
-    limits: Limits,
+    name_conflict: Arc<OnceLock<NameConflict>>,
+    load_reports: LoadReports,
+    rate_limits: LimitRegistry,
     /// What the node knows, once somebody has read it. A panic leaves it as it was: programs may catch one.
-    picture: Arc<AssertUnwindSafe<OnceCell<watch::Receiver<Picture>>>>,
+    live_snapshot: Arc<AssertUnwindSafe<OnceCell<watch::Receiver<LiveSnapshot>>>>,
     network: Option<Network>,
 }
 
 impl WeakNode {
-    pub(crate) fn loads(&self) -> &Loads {
-        &self.loads
+    pub(crate) fn load_reports(&self) -> &LoadReports {
+        &self.load_reports
     }
 
     pub(crate) fn upgrade(&self) -> Option<Node> {
-        let Self { commands, name, cluster, address, events, ended, loads, limits, picture, network } =
-            self.clone();
+        let Self {
+            commands,
+            name,
+            cluster,
+            address,
+            events,
+            name_conflict: ended,
+            load_reports: loads,
+            rate_limits: limits,
+            live_snapshot: picture,
+            network,
+        } = self.clone();
         let commands = commands.upgrade()?;
-        Some(Node { name, cluster, address, commands, events, ended, loads, limits, picture, network })
+        Some(Node {
+            name,
+            cluster,
+            address,
+            commands,
+            events,
+            name_conflict: ended,
+            load_reports: loads,
+            rate_limits: limits,
+            live_snapshot: picture,
+            network,
+        })
     }
 }
 
 /// How long a write may wait while flow control holds it back.
-pub(crate) const WRITE_PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a request waits for the owner's answer. That is several rounds, since rounds alone may have to carry both.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node stands still until this is dropped: see [`Node::pause`].
 #[derive(Debug)]
-pub struct Paused {
-    _end: oneshot::Sender<()>,
+pub struct PauseGuard {
+    _resume_on_drop: oneshot::Sender<()>,
 }
 
 /// A value that [`Node::get`] found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct KeyRecord {
     /// The owner's generation, as far as it is known here.
     pub generation: Generation,
     /// The version of the write.
@@ -130,7 +152,7 @@ pub struct Found {
     pub lifetime: Lifetime,
 }
 
-impl Found {
+impl KeyRecord {
     /// The revision of the write. With [`Request::expecting`], a change takes place only if the key still shows this
     /// write.
     #[doc(alias = "stamp")]
@@ -158,38 +180,70 @@ impl Node {
     pub(crate) fn new(
         name: NodeName,
         cluster: String,
-        address: Address,
+        address: SharedAddress,
         commands: mpsc::Sender<Command>,
         events: broadcast::WeakSender<Arc<Event>>,
-        ended: Arc<OnceLock<Conflict>>,
+        ended: Arc<OnceLock<NameConflict>>,
         network: Option<Network>,
     ) -> Self {
-        let loads = Loads::default();
-        let limits = Limits::default();
+        let loads = LoadReports::default();
+        let limits = LimitRegistry::default();
         let picture = Arc::new(AssertUnwindSafe(OnceCell::new()));
-        Self { name, cluster, address, commands, events, ended, loads, limits, picture, network }
+        Self {
+            name,
+            cluster,
+            address,
+            commands,
+            events,
+            name_conflict: ended,
+            load_reports: loads,
+            rate_limits: limits,
+            live_snapshot: picture,
+            network,
+        }
     }
 
     pub(crate) fn downgrade(&self) -> WeakNode {
-        let Self { name, cluster, address, commands, events, ended, loads, limits, picture, network } =
-            self.clone();
+        let Self {
+            name,
+            cluster,
+            address,
+            commands,
+            events,
+            name_conflict: ended,
+            load_reports: loads,
+            rate_limits: limits,
+            live_snapshot: picture,
+            network,
+        } = self.clone();
         let commands = commands.downgrade();
-        WeakNode { commands, name, cluster, address, events, ended, loads, limits, picture, network }
+        WeakNode {
+            commands,
+            name,
+            cluster,
+            address,
+            events,
+            name_conflict: ended,
+            load_reports: loads,
+            rate_limits: limits,
+            live_snapshot: picture,
+            network,
+        }
     }
 
     /// Keeps the node running until it is dropped.
-    pub(crate) fn hold(&self) -> Hold {
-        Hold { _commands: self.commands.clone() }
+    pub(crate) fn keep_alive(&self) -> KeepAlive {
+        KeepAlive { _commands: self.commands.clone() }
     }
 
     /// The loads that were reported for this node's instances.
-    pub(crate) fn loads(&self) -> &Loads {
-        &self.loads
+    pub(crate) fn load_reports(&self) -> &LoadReports {
+        &self.load_reports
     }
 
     /// The limits that this node uses.
-    pub(crate) fn limits(&self) -> &Limits {
-        &self.limits
+    pub(crate) fn rate_limits(&self) -> &LimitRegistry {
+        &self.rate_limits
     }
 
     /// This node's name.
@@ -219,7 +273,7 @@ impl Node {
     /// the node has stopped. Nothing has changed.
     pub async fn advertise(&self, address: impl Into<SocketAddr>) -> Result<(), Error> {
         let address = address.into();
-        self.command(|reply| Command::Advertise(address, reply)).await?
+        self.call_driver(|reply| Command::Advertise(address, reply)).await?
     }
 
     /// Sets a key of this node to a value, and returns the version of the write. It returns once the write shows here.
@@ -246,7 +300,7 @@ impl Node {
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Version, Error> {
-        self.set_for(pairs, Lifetime::default()).await
+        self.set_with_lifetime(pairs, Lifetime::default()).await
     }
 
     /// Sets several keys of this node in one version, for a [`Lifetime`]. The values expire after their time to live,
@@ -271,14 +325,14 @@ impl Node {
     /// # Errors
     /// As for [`set`](Self::set). It is also an error if the time to live is shorter than a millisecond or longer than
     /// ten years.
-    pub async fn set_for<K: AsRef<str>, V: Into<Value>>(
+    pub async fn set_with_lifetime<K: AsRef<str>, V: Into<Value>>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
         lifetime: Lifetime,
     ) -> Result<Version, Error> {
         let pair = |(key, value): (K, V)| Ok((Key::new(key.as_ref())?, value.into()));
         let pairs = pairs.into_iter().map(pair).collect::<Result<Vec<_>, WriteError>>()?;
-        self.patiently(WRITE_PATIENCE, |reply| Command::Set(pairs.clone(), lifetime, reply))
+        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::Set(pairs.clone(), lifetime, reply))
             .await
             .map(|(_, version)| version)
     }
@@ -299,7 +353,7 @@ impl Node {
     /// The key shows another write ([`WriteError::Conflict`]), or there is no key to delete ([`WriteError::Absent`]).
     /// Otherwise as for [`set`](Self::set).
     pub async fn change(&self, request: Request) -> Result<Revision, Error> {
-        self.patiently(WRITE_PATIENCE, |reply| Command::Change(request.clone(), reply)).await
+        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::ChangeKey(request.clone(), reply)).await
     }
 
     /// Asks the node `owner` to set one of its keys to `value`, or to delete the key if `value` is `None`. If a write
@@ -341,10 +395,10 @@ impl Node {
         key: impl AsRef<str>,
         value: Option<Value>,
         expected: Option<Revision>,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<RequestOutcome, Error> {
         let key = Key::new(key.as_ref()).map_err(WriteError::Key)?;
         let request = Request { expected, ..Request::new(key, value) };
-        self.request_change(owner, request, REQUEST_PATIENCE).await
+        self.request_change(owner, request, REQUEST_TIMEOUT).await
     }
 
     /// Asks the node `owner` to set one of its keys to `value`, whatever the key shows now. Otherwise it does the same as
@@ -357,8 +411,8 @@ impl Node {
         owner: &str,
         key: impl AsRef<str>,
         value: impl Into<Value>,
-    ) -> Result<Outcome, Error> {
-        self.request_change(owner, Request::set(key, value)?, REQUEST_PATIENCE).await
+    ) -> Result<RequestOutcome, Error> {
+        self.request_change(owner, Request::set(key, value)?, REQUEST_TIMEOUT).await
     }
 
     /// Asks the node `owner` to delete one of its keys, whatever that shows now. Otherwise it does the same as
@@ -366,8 +420,8 @@ impl Node {
     ///
     /// # Errors
     /// As for [`request`](Self::request).
-    pub async fn request_delete(&self, owner: &str, key: impl AsRef<str>) -> Result<Outcome, Error> {
-        self.request_change(owner, Request::delete(key)?, REQUEST_PATIENCE).await
+    pub async fn request_delete(&self, owner: &str, key: impl AsRef<str>) -> Result<RequestOutcome, Error> {
+        self.request_change(owner, Request::delete(key)?, REQUEST_TIMEOUT).await
     }
 
     /// Asks the node `owner` to make the change that `request` says, and withdraws that if no answer comes within `wait`. A
@@ -382,17 +436,19 @@ impl Node {
         owner: &str,
         request: Request,
         wait: Duration,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<RequestOutcome, Error> {
         let owner = NodeName::new(owner)?;
         if owner == self.name {
             return match self.change(request).await {
-                Ok(stamp) => Ok(Outcome::Applied(stamp)),
-                Err(Error::Write(WriteError::Conflict { current, .. })) => Ok(Outcome::Conflict(current)),
+                Ok(stamp) => Ok(RequestOutcome::Applied(stamp)),
+                Err(Error::Write(WriteError::Conflict { current, .. })) => {
+                    Ok(RequestOutcome::Conflict(current))
+                }
                 Err(error) => Err(error),
             };
         }
-        let command = |reply| Command::Request(owner.clone(), request.clone(), wait, reply);
-        self.patiently(WRITE_PATIENCE.min(wait), command).await
+        let command = |reply| Command::RequestChange(owner.clone(), request.clone(), wait, reply);
+        self.retry_while_busy(WRITE_RETRY_TIMEOUT.min(wait), command).await
     }
 
     /// The same as [`request_change`](Self::request_change).
@@ -405,7 +461,7 @@ impl Node {
         wait: Duration,
         owner: &str,
         request: Request,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<RequestOutcome, Error> {
         self.request_change(owner, request, wait).await
     }
 
@@ -413,8 +469,8 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn get(&self, owner: &str, key: &str) -> Result<Option<Found>, Error> {
-        let picture = self.picture().await?;
+    pub async fn get(&self, owner: &str, key: &str) -> Result<Option<KeyRecord>, Error> {
+        let picture = self.live_snapshot().await?;
         let found = picture.borrow().get(owner, key);
         // Without a node to keep it, it may be out of date.
         if picture.has_changed().is_err() { Err(Error::Stopped) } else { Ok(found) }
@@ -440,13 +496,13 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn live(&self) -> Result<Live, Error> {
-        Ok(Live::new(self.picture().await?.clone()))
+    pub async fn live_nodes(&self) -> Result<LiveNodesWatcher, Error> {
+        Ok(LiveNodesWatcher::new(self.live_snapshot().await?.clone()))
     }
 
     /// What the node knows. The first caller has the node keep it.
-    async fn picture(&self) -> Result<&watch::Receiver<Picture>, Error> {
-        self.picture.get_or_try_init(|| self.command(Command::Show)).await
+    async fn live_snapshot(&self) -> Result<&watch::Receiver<LiveSnapshot>, Error> {
+        self.live_snapshot.get_or_try_init(|| self.call_driver(Command::WatchSnapshot)).await
     }
 
     /// All nodes that this node knows, itself included, sorted by name. Unreachable and departed nodes are among them
@@ -455,7 +511,7 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn members(&self) -> Result<Vec<Member>, Error> {
-        self.ask(|view| view.core.members(view.now.moment)).await
+        self.inspect(|view| view.core.members(view.now.moment)).await
     }
 
     /// The live nodes that do not answer. They are listed here before they are marked as unreachable. The answer also
@@ -463,8 +519,8 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn silent(&self) -> Result<Silence, Error> {
-        self.ask(|view| view.core.silent(view.now.moment)).await
+    pub async fn unresponsive_nodes(&self) -> Result<UnresponsiveNodes, Error> {
+        self.inspect(|view| view.core.unresponsive_nodes(view.now.moment)).await
     }
 
     /// Waits until a live node does not answer, and returns what [`silent`](Self::silent) says then.
@@ -474,8 +530,8 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn wait_for_silent(&self, every: Duration) -> Result<Silence, Error> {
-        self.command(|reply| Command::UntilSilent(every, reply)).await
+    pub async fn wait_for_silent(&self, every: Duration) -> Result<UnresponsiveNodes, Error> {
+        self.call_driver(|reply| Command::WaitForSilentNode(every, reply)).await
     }
 
     /// The last contact with each other node.
@@ -483,7 +539,7 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn contacts(&self) -> Result<BTreeMap<NodeName, Contact>, Error> {
-        self.ask(|view| view.contacts()).await
+        self.inspect(|view| view.contacts()).await
     }
 
     /// The seeds of this node, or its [neighbours](Builder::neighbours), and whether they answer.
@@ -491,7 +547,7 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn seeds(&self) -> Result<Vec<SeedContact>, Error> {
-        self.ask(|view| view.seeds()).await
+        self.inspect(|view| view.seed_contacts()).await
     }
 
     /// The forgotten nodes whose death certificates this node still has, sorted by name. A node is forgotten after a
@@ -499,8 +555,8 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn forgotten(&self) -> Result<Vec<Forgotten>, Error> {
-        self.ask(|view| view.core.forgotten(view.now.moment)).await
+    pub async fn forgotten_nodes(&self) -> Result<Vec<ForgottenNode>, Error> {
+        self.inspect(|view| view.core.forgotten_nodes(view.now.moment)).await
     }
 
     /// Forgets a node that no longer runs: here at once, and soon on all nodes. Its keys are no longer shared. If the
@@ -508,9 +564,9 @@ impl Node {
     ///
     /// # Errors
     /// The node `name` is live, is this node, or is not known ([`Error::Remove`]). Or this node has stopped.
-    pub async fn remove(&self, name: &str) -> Result<Removed, Error> {
+    pub async fn remove(&self, name: &str) -> Result<RemovedNode, Error> {
         let name = NodeName::new(name)?;
-        self.command(|reply| Command::Remove(name, reply)).await?
+        self.call_driver(|reply| Command::RemoveNode(name, reply)).await?
     }
 
     /// The node that had contact with `name` when it came back after it was unreachable. It is `name` if that answered
@@ -518,9 +574,9 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn returned_through(&self, name: &str) -> Result<Option<NodeName>, Error> {
+    pub async fn recovery_reporter(&self, name: &str) -> Result<Option<NodeName>, Error> {
         let Ok(name) = NodeName::new(name) else { return Ok(None) };
-        self.ask(move |view| view.core.returned_through(&name)).await
+        self.inspect(move |view| view.core.recovery_reporter(&name)).await
     }
 
     /// A node with its keys. `None` if this node does not know it.
@@ -528,17 +584,17 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn state(&self, name: &str) -> Result<Option<NodeState>, Error> {
-        self.state_under(name, "").await
+        self.state_with_prefix(name, "").await
     }
 
     /// A node with those of its keys that begin with `prefix`. `None` if this node does not know it.
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn state_under(&self, name: &str, prefix: &str) -> Result<Option<NodeState>, Error> {
+    pub async fn state_with_prefix(&self, name: &str, prefix: &str) -> Result<Option<NodeState>, Error> {
         let Ok(name) = NodeName::new(name) else { return Ok(None) };
         let prefix = prefix.to_owned();
-        self.ask(move |view| view.core.state_under(&name, &prefix, view.now.moment)).await
+        self.inspect(move |view| view.core.state_with_prefix(&name, &prefix, view.now.moment)).await
     }
 
     /// All nodes with their keys.
@@ -546,16 +602,16 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        self.snapshot_under("").await
+        self.snapshot_with_prefix("").await
     }
 
     /// All nodes with those of their keys that begin with `prefix`.
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn snapshot_under(&self, prefix: &str) -> Result<Snapshot, Error> {
+    pub async fn snapshot_with_prefix(&self, prefix: &str) -> Result<Snapshot, Error> {
         let prefix = prefix.to_owned();
-        self.ask(move |view| view.core.snapshot_under(&prefix, view.now.moment)).await
+        self.inspect(move |view| view.core.snapshot_with_prefix(&prefix, view.now.moment)).await
     }
 
     /// This node's generation: the number of its incarnation, which grows with each start.
@@ -563,7 +619,7 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn generation(&self) -> Result<Generation, Error> {
-        self.ask(|view| view.core.generation()).await
+        self.inspect(|view| view.core.generation()).await
     }
 
     /// The status of this node, with a warning for each thing that is wrong.
@@ -571,7 +627,7 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn status(&self) -> Result<Status, Error> {
-        self.ask(|view| view.status()).await
+        self.inspect(|view| view.status()).await
     }
 
     /// Adds `warnings` to the [status](Self::status). They replace those that were given before for the same `subject`.
@@ -593,9 +649,9 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn warn(&self, subject: impl Into<String>, warnings: Vec<String>) -> Result<(), Error> {
+    pub async fn set_warnings(&self, subject: impl Into<String>, warnings: Vec<String>) -> Result<(), Error> {
         let subject = subject.into();
-        self.tell(Command::Warn(subject, warnings)).await
+        self.send_command(Command::SetWarnings(subject, warnings)).await
     }
 
     /// The exchanges that this node began lately, the oldest first. They are noted only while somebody asks for them: from
@@ -604,17 +660,17 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn exchanges(&self) -> Result<Vec<Exchange>, Error> {
-        self.command(Command::Exchanges).await
+        self.call_driver(Command::ListExchanges).await
     }
 
     /// Sets what goes wrong with all that this node sends from now on, for tests and demonstrations. It takes the place of
-    /// [`Builder::loss`] and of what was set before.
+    /// [`Builder::packet_loss`] and of what was set before.
     ///
     /// # Errors
     /// A figure is out of its range ([`Error::Config`]), or the node has stopped.
-    pub async fn trouble(&self, trouble: &Trouble) -> Result<(), Error> {
-        let trouble = Box::new(Troubled::new(trouble, self.address().port().into())?);
-        self.command(|reply| Command::Trouble(trouble, reply)).await
+    pub async fn inject_faults(&self, trouble: &NetworkFaults) -> Result<(), Error> {
+        let trouble = Box::new(FaultInjector::new(trouble, self.address().port().into())?);
+        self.call_driver(|reply| Command::InjectFaults(trouble, reply)).await
     }
 
     /// Has this node stand still until the answer is dropped, for tests and demonstrations. It does what a process does
@@ -622,10 +678,10 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn pause(&self) -> Result<Paused, Error> {
+    pub async fn pause(&self) -> Result<PauseGuard, Error> {
         let (end, ended) = oneshot::channel();
-        self.command(|reply| Command::Pause(ended, reply)).await?;
-        Ok(Paused { _end: end })
+        self.call_driver(|reply| Command::Pause(ended, reply)).await?;
+        Ok(PauseGuard { _resume_on_drop: end })
     }
 
     /// What this node sent and dropped until now, without the rest of its [status](Self::status), which takes more of the
@@ -634,7 +690,11 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn counters(&self) -> Result<Counters, Error> {
-        self.ask(|view| Counters { sent: view.books.sent, dropped: view.books.all_dropped(view.core) }).await
+        self.inspect(|view| Counters {
+            sent: view.stats.sent,
+            dropped: view.stats.total_drop_counts(view.core),
+        })
+        .await
     }
 
     /// A reader of all events from now on. If it falls more than 4,096 events behind, it loses the oldest ones, and
@@ -687,8 +747,8 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn position(&self) -> Result<u64, Error> {
-        self.ask(|view| view.books.told).await
+    pub async fn event_position(&self) -> Result<u64, Error> {
+        self.inspect(|view| view.stats.emitted_event_count).await
     }
 
     /// Publishes a message on a topic, and returns its number. Every subscriber of the cluster gets it, in the order in
@@ -728,15 +788,18 @@ impl Node {
     pub async fn publish(&self, topic: impl AsRef<str>, message: impl Into<Value>) -> Result<u64, Error> {
         let topic = Topic::new(topic.as_ref())?;
         let value = message.into();
-        self.patiently(WRITE_PATIENCE, |reply| Command::Publish(topic.clone(), value.clone(), reply)).await
+        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| {
+            Command::Publish(topic.clone(), value.clone(), reply)
+        })
+        .await
     }
 
     /// What nodes have published, by topic and then by node, as far as this node knows.
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn topics(&self) -> Result<Vec<Published>, Error> {
-        self.ask(|view| view.core.published()).await
+    pub async fn topics(&self) -> Result<Vec<PublisherSummary>, Error> {
+        self.inspect(|view| view.core.publisher_summaries()).await
     }
 
     /// A reader of the messages that any node publishes on a topic from now on. It gets each once, in the order of its
@@ -759,7 +822,7 @@ impl Node {
         span: Duration,
     ) -> Result<Subscription, Error> {
         let topic = Topic::new(topic.as_ref())?;
-        Subscription::new(self.commands.downgrade(), topic, Start::Since(span)).await
+        Subscription::new(self.commands.downgrade(), topic, StartPosition::Since(span)).await
     }
 
     /// Continues at the [position](Subscription::position) of another subscription to the same topic, which may have
@@ -767,13 +830,13 @@ impl Node {
     ///
     /// # Errors
     /// These bytes are not a position ([`Error::Position`]). Otherwise as for [`subscribe`](Self::subscribe).
-    pub async fn resume(
+    pub async fn resume_subscription(
         &self,
         topic: impl AsRef<str>,
         position: impl Into<Vec<u8>>,
     ) -> Result<Subscription, Error> {
         let topic = Topic::new(topic.as_ref())?;
-        Subscription::new(self.commands.downgrade(), topic, Start::Position(position.into())).await
+        Subscription::new(self.commands.downgrade(), topic, StartPosition::Position(position.into())).await
     }
 
     /// Asks all subscribers of a topic, on all nodes, and gathers the answers of those that
@@ -815,9 +878,10 @@ impl Node {
         let topic = Topic::new(topic.as_ref())?;
         let value = question.into();
         let command = |reply| Command::Query(topic.clone(), value.clone(), wait, reply);
-        let asked = self.patiently(WRITE_PATIENCE, command).await?;
-        let (answers, heard) = asked.gather().await;
-        let (silent, older) = self.ask(move |view| queries::unheard(view.core, view.now, &heard)).await?;
+        let asked = self.retry_while_busy(WRITE_RETRY_TIMEOUT, command).await?;
+        let (answers, heard) = asked.collect_answers().await;
+        let (silent, older) =
+            self.inspect(move |view| queries::classify_non_responders(view.core, view.now, &heard)).await?;
         Ok(Answers { silent, older, ..answers })
     }
 
@@ -826,12 +890,14 @@ impl Node {
     ///
     /// # Errors
     /// This node may not write now, or has stopped.
-    pub async fn views(&self, wait: Duration) -> Result<Views, Error> {
-        let asked = self.patiently(WRITE_PATIENCE, |reply| Command::Views(wait, reply)).await?;
-        let views = asked.gather_views().await;
+    pub async fn query_views(&self, wait: Duration) -> Result<ClusterViews, Error> {
+        let asked =
+            self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::QueryViews(wait, reply)).await?;
+        let views = asked.collect_views().await;
         let heard = views.iter().map(|view| view.node.clone()).collect();
-        let (silent, older) = self.ask(move |view| queries::unheard(view.core, view.now, &heard)).await?;
-        Ok(Views { views, silent, older })
+        let (silent, older) =
+            self.inspect(move |view| queries::classify_non_responders(view.core, view.now, &heard)).await?;
+        Ok(ClusterViews { views, silent, older })
     }
 
     /// Changes a key of this node, and asks all nodes when and how the change came to them. It returns once all have
@@ -857,12 +923,13 @@ impl Node {
     /// As for [`set`](Self::set), or [`Error::Publish`]: too many queries are under way.
     pub async fn trace(&self, request: Request, wait: Duration) -> Result<Trace, Error> {
         let command = |reply| Command::Trace(request.clone(), wait, reply);
-        let (asked, written) = self.patiently(WRITE_PATIENCE, command).await?;
+        let (asked, written) = self.retry_while_busy(WRITE_RETRY_TIMEOUT, command).await?;
         let revision = written.await.map_err(|_| Error::Stopped)??;
-        let (arrivals, not_understood) = asked.gather_arrivals().await;
+        let (arrivals, not_understood) = asked.collect_arrivals().await;
         let heard =
             arrivals.iter().map(|arrival| arrival.node.clone()).chain(not_understood.clone()).collect();
-        let (silent, mut older) = self.ask(move |view| queries::unheard(view.core, view.now, &heard)).await?;
+        let (silent, mut older) =
+            self.inspect(move |view| queries::classify_non_responders(view.core, view.now, &heard)).await?;
         older.extend(not_understood);
         older.sort_unstable();
         Ok(Trace { revision, arrivals, silent, older })
@@ -872,8 +939,8 @@ impl Node {
     ///
     /// # Errors
     /// As there.
-    pub async fn answer(&self, id: &str, answer: impl Into<Value>) -> Result<bool, Error> {
-        queries::answer(&self.commands, id, answer.into()).await
+    pub async fn answer_query(&self, id: &str, answer: impl Into<Value>) -> Result<bool, Error> {
+        queries::send_answer(&self.commands, id, answer.into()).await
     }
 
     /// Replaces the seeds of this node, or its neighbours if it was started with [neighbours](Builder::neighbours).
@@ -881,8 +948,8 @@ impl Node {
     /// # Errors
     /// One of them is not valid ([`Error::Seed`]), and nothing has changed. Or the node has stopped.
     pub async fn set_seeds<S: AsRef<str>>(&self, seeds: impl IntoIterator<Item = S>) -> Result<(), Error> {
-        let seeds = seeds::read(seeds, self.network.as_ref())?;
-        self.command(|reply| Command::Meet(seeds, false, reply)).await
+        let seeds = seeds::parse_seeds(seeds, self.network.as_ref())?;
+        self.call_driver(|reply| Command::UpdateSeeds(seeds, false, reply)).await
     }
 
     /// Adds seeds to those of this node, or neighbours if it was started with [neighbours](Builder::neighbours). The node
@@ -891,8 +958,8 @@ impl Node {
     /// # Errors
     /// As for [`set_seeds`](Self::set_seeds).
     pub async fn add_seeds<S: AsRef<str>>(&self, seeds: impl IntoIterator<Item = S>) -> Result<(), Error> {
-        let seeds = seeds::read(seeds, self.network.as_ref())?;
-        self.command(|reply| Command::Meet(seeds, true, reply)).await
+        let seeds = seeds::parse_seeds(seeds, self.network.as_ref())?;
+        self.call_driver(|reply| Command::UpdateSeeds(seeds, true, reply)).await
     }
 
     /// Replaces the patterns of keys that other nodes may ask this node to change: see [`Builder::allow_requests`]. They
@@ -906,7 +973,7 @@ impl Node {
         patterns: impl IntoIterator<Item = S>,
     ) -> Result<(), Error> {
         let patterns = patterns.into_iter().map(Into::into).collect();
-        self.tune(move |core| core.set_policy(Policy::Keys(patterns))).await
+        self.reconfigure(move |core| core.set_policy(RequestPolicy::Keys(patterns))).await
     }
 
     /// Sets for how many intervals probes have to fail before a node is marked as unreachable: see
@@ -915,7 +982,7 @@ impl Node {
     /// # Errors
     /// There are more than 1,000 intervals ([`Error::Config`]), and nothing has changed. Or the node has stopped.
     pub async fn set_patience(&self, intervals: u32) -> Result<(), Error> {
-        self.tune(move |core| core.set_patience(intervals)).await?.map_err(Error::from)
+        self.reconfigure(move |core| core.set_patience(intervals)).await?.map_err(Error::from)
     }
 
     /// Leaves the cluster, and stops this node. Returns once a node that stays has confirmed the departure, and this
@@ -932,7 +999,7 @@ impl Node {
     pub async fn leave(&self) -> Result<(), Error> {
         // Whatever keeps the others from learning it keeps no node from leaving.
         let _ = self.drain_all().await;
-        self.tell(Command::Leave).await?;
+        self.send_command(Command::Leave).await?;
         self.stopped().await;
         Ok(())
     }
@@ -940,19 +1007,19 @@ impl Node {
     /// Stops the node without announcing it to the other nodes, as a crash would. Returns once its socket is closed.
     pub async fn stop(&self) {
         // If the command cannot be sent, the node has stopped already.
-        let _ = self.tell(Command::Stop).await;
+        let _ = self.send_command(Command::Stop).await;
         self.stopped().await;
     }
 
     /// Why the node stopped by itself: another process has its name ([`Error::NameTaken`]). `None` if the node still
     /// runs, or was stopped.
     #[must_use]
-    pub fn conflict(&self) -> Option<Error> {
-        let Conflict { here, there, .. } = *self.ended.get()?;
+    pub fn name_conflict_error(&self) -> Option<Error> {
+        let NameConflict { here, there, .. } = *self.name_conflict.get()?;
         Some(Error::NameTaken { name: self.name.clone(), here, there })
     }
 
-    /// Waits until the node has stopped, for whatever reason. [`conflict`](Self::conflict) says whether it stopped by
+    /// Waits until the node has stopped, for whatever reason. [`name_conflict_error`](Self::name_conflict_error) says whether it stopped by
     /// itself. This keeps the node running, since it needs a handle: see [`ended`](Self::ended).
     pub async fn stopped(&self) {
         self.commands.closed().await;
@@ -980,15 +1047,15 @@ impl Node {
     }
 
     /// Sends a write, and repeats it for up to `patience` while flow control holds it back.
-    pub(crate) async fn patiently<T>(
+    pub(crate) async fn retry_while_busy<T>(
         &self,
         patience: Duration,
         command: impl Fn(oneshot::Sender<Result<T, Error>>) -> Command,
     ) -> Result<T, Error> {
         let until = Instant::now() + patience;
         loop {
-            match self.command(&command).await? {
-                Err(refused) => match refused.wait().filter(|wait| Instant::now() + *wait <= until) {
+            match self.call_driver(&command).await? {
+                Err(refused) => match refused.retry_after().filter(|wait| Instant::now() + *wait <= until) {
                     Some(wait) => sleep(wait).await,
                     None => return Err(refused),
                 },
@@ -998,12 +1065,12 @@ impl Node {
     }
 
     /// Changes a setting. It holds once this returns, also for what is on its way to this node by then.
-    async fn tune<T: Send + 'static>(
+    async fn reconfigure<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Gossiper) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.command(|reply| {
-            Command::Tune(Box::new(move |core| {
+        self.call_driver(|reply| {
+            Command::Reconfigure(Box::new(move |core| {
                 // The caller may have gone.
                 let _ = reply.send(change(core));
             }))
@@ -1011,25 +1078,25 @@ impl Node {
         .await
     }
 
-    async fn tell(&self, command: Command) -> Result<(), Error> {
+    async fn send_command(&self, command: Command) -> Result<(), Error> {
         self.commands.send(command).await.map_err(|_| Error::Stopped)
     }
 
-    pub(crate) async fn command<T>(
+    pub(crate) async fn call_driver<T>(
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();
-        self.tell(command(reply)).await?;
+        self.send_command(command(reply)).await?;
         answer.await.map_err(|_| Error::Stopped)
     }
 
-    pub(crate) async fn ask<T: Send + 'static>(
+    pub(crate) async fn inspect<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&View<'_>) -> T + Send + 'static,
+        question: impl FnOnce(&DriverView<'_>) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.command(|reply| {
-            Command::Ask(Box::new(move |view| {
+        self.call_driver(|reply| {
+            Command::Inspect(Box::new(move |view| {
                 // The caller may have gone.
                 let _ = reply.send(question(view));
             }))

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidings_core::{
-    Arrival, Gossiper, MemberState, NodeName, QueryId, Reply, Request, Revision, Time, Topic, Value, Version,
-    View, Way,
+    ArrivalPath, Gossiper, MemberState, NodeName, NodeView, QueryId, QueryReply, Request, Revision, Time,
+    Topic, TraceArrival, Value, Version,
 };
-use tidings_services::About;
+use tidings_services::NodeDescription;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::Command;
@@ -16,9 +16,9 @@ use crate::error::Error;
 /// How each node sees the others.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct Views {
+pub struct ClusterViews {
     /// The views, sorted by the names of their nodes.
-    pub views: Vec<View>,
+    pub views: Vec<NodeView>,
     /// The live nodes that did not answer.
     pub silent: Vec<NodeName>,
     /// The live nodes whose release can't be asked.
@@ -32,7 +32,7 @@ pub struct Trace {
     /// The write.
     pub revision: Revision,
     /// How it came to each node that answered, in the order of time. The first one is this node.
-    pub arrivals: Vec<Arrival>,
+    pub arrivals: Vec<TraceArrival>,
     /// The live nodes that did not answer.
     pub silent: Vec<NodeName>,
     /// The live nodes whose release can't be asked.
@@ -45,7 +45,7 @@ pub struct Trace {
 pub struct Query {
     /// The node that asks.
     pub node: NodeName,
-    /// Names this query and this subscriber, for [`Node::answer`](crate::Node::answer).
+    /// Names this query and this subscriber, for [`Node::answer_query`](crate::Node::answer_query).
     pub id: String,
     /// The topic.
     pub topic: Topic,
@@ -82,8 +82,8 @@ pub struct Answer {
     pub value: Value,
 }
 
-/// The release of the questions that nodes answer: see [`About::level`].
-pub(crate) const LEVEL: u16 = 1;
+/// The release of the questions that nodes answer: see [`NodeDescription::level`].
+pub(crate) const QUERY_FEATURE_LEVEL: u16 = 1;
 
 impl Query {
     pub(crate) fn new(asked: &tidings_core::Query, nth: u32, commands: mpsc::WeakSender<Command>) -> Self {
@@ -103,76 +103,80 @@ impl Query {
     /// The answer is too long ([`Error::Publish`]), or the node has stopped.
     pub async fn answer(&self, value: impl Into<Value>) -> Result<bool, Error> {
         let commands = self.commands.upgrade().ok_or(Error::Stopped)?;
-        answer(&commands, &self.id, value.into()).await
+        send_answer(&commands, &self.id, value.into()).await
     }
 }
 
 /// Answers the query that `id` names. Returns whether its node still waits.
-pub(crate) async fn answer(commands: &mpsc::Sender<Command>, id: &str, value: Value) -> Result<bool, Error> {
-    let Some((query, nth)) = read(id) else { return Ok(false) };
+pub(crate) async fn send_answer(
+    commands: &mpsc::Sender<Command>,
+    id: &str,
+    value: Value,
+) -> Result<bool, Error> {
+    let Some((query, nth)) = parse_query_id(id) else { return Ok(false) };
     let (reply, answer) = oneshot::channel();
-    commands.send(Command::Answer(query, nth, value, reply)).await.map_err(|_| Error::Stopped)?;
+    commands.send(Command::AnswerQuery(query, nth, value, reply)).await.map_err(|_| Error::Stopped)?;
     answer.await.map_err(|_| Error::Stopped)?
 }
 
-fn read(id: &str) -> Option<(QueryId, u32)> {
+fn parse_query_id(id: &str) -> Option<(QueryId, u32)> {
     let (query, nth) = id.split_once('-')?;
     Some((QueryId(u64::from_str_radix(query, 16).ok()?), nth.parse().ok()?))
 }
 
 /// The queries of this node that are under way, and where their answers go.
 #[derive(Debug, Default)]
-pub(crate) struct Queries(BTreeMap<QueryId, mpsc::UnboundedSender<Reply>>);
+pub(crate) struct PendingQueries(BTreeMap<QueryId, mpsc::UnboundedSender<QueryReply>>);
 
 /// A query under way.
 #[derive(Debug)]
-pub(crate) struct Asked(mpsc::UnboundedReceiver<Reply>);
+pub(crate) struct QueryReplies(mpsc::UnboundedReceiver<QueryReply>);
 
-impl Queries {
-    pub(crate) fn ask(
+impl PendingQueries {
+    pub(crate) fn start_query(
         &mut self,
         core: &mut Gossiper,
         now: Time,
         topic: &Topic,
         value: Value,
         wait: Duration,
-    ) -> Result<Asked, Error> {
-        Ok(self.await_replies(core.query(now, topic, value, wait)?))
+    ) -> Result<QueryReplies, Error> {
+        Ok(self.register(core.query(now, topic, value, wait)?))
     }
 
-    pub(crate) fn ask_views(
+    pub(crate) fn start_views_query(
         &mut self,
         core: &mut Gossiper,
         now: Time,
         wait: Duration,
-    ) -> Result<Asked, Error> {
-        Ok(self.await_replies(core.ask_views(now, wait)?))
+    ) -> Result<QueryReplies, Error> {
+        Ok(self.register(core.query_views(now, wait)?))
     }
 
     /// Writes, and asks all nodes how the write came to them. Returns its version, too.
-    pub(crate) fn trace(
+    pub(crate) fn start_trace(
         &mut self,
         core: &mut Gossiper,
         now: Time,
         request: Request,
         wait: Duration,
-    ) -> Result<(Asked, Version), Error> {
-        let (id, version) = core.trace(now, request, wait)?;
-        Ok((self.await_replies(id), version))
+    ) -> Result<(QueryReplies, Version), Error> {
+        let (id, version) = core.trace_write(now, request, wait)?;
+        Ok((self.register(id), version))
     }
 
-    fn await_replies(&mut self, id: QueryId) -> Asked {
+    fn register(&mut self, id: QueryId) -> QueryReplies {
         // The core bounds what can come in.
         let (told, replies) = mpsc::unbounded_channel();
         self.0.insert(id, told);
-        Asked(replies)
+        QueryReplies(replies)
     }
 
     /// Hands on what came in.
-    pub(crate) fn tell(&mut self, core: &mut Gossiper, now: Time) {
+    pub(crate) fn dispatch_replies(&mut self, core: &mut Gossiper, now: Time) {
         while let Some((id, reply)) = core.poll_reply() {
             let Some(told) = self.0.get(&id) else { continue };
-            let is_over = reply == Reply::Over;
+            let is_over = reply == QueryReply::Over;
             if told.send(reply).is_err() && !is_over {
                 // The caller has gone.
                 core.cancel_query(now, id);
@@ -184,31 +188,31 @@ impl Queries {
     }
 }
 
-impl Asked {
+impl QueryReplies {
     /// Waits until the query is over.
-    pub(crate) async fn gather(mut self) -> (Answers, BTreeSet<NodeName>) {
+    pub(crate) async fn collect_answers(mut self) -> (Answers, BTreeSet<NodeName>) {
         let mut all = Answers::default();
         let mut heard = BTreeSet::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
-                Reply::Subscribers { node, count } => {
+                QueryReply::Subscribers { node, count } => {
                     if count > 0 {
                         all.missing.insert(node.clone(), count);
                     }
                     heard.insert(node);
                 }
-                Reply::Answer { node, value, .. } => {
+                QueryReply::Answer { node, value, .. } => {
                     if let Some(missing) = all.missing.get_mut(&node) {
                         *missing -= 1;
                     }
                     all.answers.push(Answer { node, value });
                 }
-                Reply::Over => break,
+                QueryReply::Over => break,
                 // What such a node lacks is missing, or the node counts as silent.
-                Reply::NotUnderstood { .. }
-                | Reply::Dropped { .. }
-                | Reply::View(_)
-                | Reply::Arrival(_)
+                QueryReply::NotUnderstood { .. }
+                | QueryReply::Dropped { .. }
+                | QueryReply::View(_)
+                | QueryReply::Arrival(_)
                 | _ => {}
             }
         }
@@ -217,18 +221,18 @@ impl Asked {
     }
 
     /// Waits until a question about views is over.
-    pub(crate) async fn gather_views(mut self) -> Vec<View> {
+    pub(crate) async fn collect_views(mut self) -> Vec<NodeView> {
         let mut views = Vec::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
-                Reply::View(view) => views.push(view),
-                Reply::Over => break,
+                QueryReply::View(view) => views.push(view),
+                QueryReply::Over => break,
                 // Such a node counts as silent.
-                Reply::Subscribers { .. }
-                | Reply::Answer { .. }
-                | Reply::NotUnderstood { .. }
-                | Reply::Dropped { .. }
-                | Reply::Arrival(_)
+                QueryReply::Subscribers { .. }
+                | QueryReply::Answer { .. }
+                | QueryReply::NotUnderstood { .. }
+                | QueryReply::Dropped { .. }
+                | QueryReply::Arrival(_)
                 | _ => {}
             }
         }
@@ -237,40 +241,41 @@ impl Asked {
     }
 }
 
-impl Asked {
+impl QueryReplies {
     /// Waits until a trace is over. Returns how the write came to the nodes, and which ones don't know traces.
-    pub(crate) async fn gather_arrivals(mut self) -> (Vec<Arrival>, BTreeSet<NodeName>) {
+    pub(crate) async fn collect_arrivals(mut self) -> (Vec<TraceArrival>, BTreeSet<NodeName>) {
         let mut arrivals = Vec::new();
         let mut older = BTreeSet::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
-                Reply::Arrival(arrival) => arrivals.push(arrival),
-                Reply::NotUnderstood { node } => drop(older.insert(node)),
-                Reply::Over => break,
+                QueryReply::Arrival(arrival) => arrivals.push(arrival),
+                QueryReply::NotUnderstood { node } => drop(older.insert(node)),
+                QueryReply::Over => break,
                 // Such a node counts as silent.
-                Reply::Subscribers { .. }
-                | Reply::Answer { .. }
-                | Reply::Dropped { .. }
-                | Reply::View(_)
+                QueryReply::Subscribers { .. }
+                | QueryReply::Answer { .. }
+                | QueryReply::Dropped { .. }
+                | QueryReply::View(_)
                 | _ => {}
             }
         }
         arrivals.sort_by(|a, b| {
-            (a.way != Way::Own, a.after, &a.node).cmp(&(b.way != Way::Own, b.after, &b.node))
+            (a.way != ArrivalPath::Own, a.after, &a.node).cmp(&(b.way != ArrivalPath::Own, b.after, &b.node))
         });
         (arrivals, older)
     }
 }
 
 /// The live nodes that are not among `heard`: those that know queries, and those whose release does not.
-pub(crate) fn unheard(
+pub(crate) fn classify_non_responders(
     core: &Gossiper,
     now: Time,
     heard: &BTreeSet<NodeName>,
 ) -> (Vec<NodeName>, Vec<NodeName>) {
     let said = core.descriptions();
-    let knows_queries =
-        |name: &NodeName| said.get(name).is_some_and(|about| About::read(about).level >= LEVEL);
+    let knows_queries = |name: &NodeName| {
+        said.get(name).is_some_and(|about| NodeDescription::from_value(about).level >= QUERY_FEATURE_LEVEL)
+    };
     let live = core.members(now.moment).into_iter().filter(|member| member.standing == MemberState::Live);
     live.map(|member| member.name).filter(|name| !heard.contains(name)).partition(knows_queries)
 }

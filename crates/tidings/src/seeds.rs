@@ -3,8 +3,8 @@
 
 pub(crate) mod attempts;
 mod resolver_files;
-pub(crate) mod silence;
 mod srv;
+pub(crate) mod warnings;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tidings_core::{Gossiper, Reach, Time};
+use tidings_core::{AddressFamily, Gossiper, Time};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::error::Error;
-use crate::network::Network;
+use crate::memory_network::Network;
 
 /// The port that nodes listen on by default, and the port of seeds that are given without one.
-pub(crate) const PORT: u16 = 8434;
+pub(crate) const DEFAULT_PORT: u16 = 8434;
 
 /// The name or the address of a seed.
 ///
@@ -33,18 +33,18 @@ pub(crate) struct Seed(String);
 impl Seed {
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
         let refuse = || Error::Seed { seed: text.to_owned() };
-        if let Some(address) = read_address(text, PORT) {
+        if let Some(address) = parse_address(text, DEFAULT_PORT) {
             return if address.port() == 0 { Err(refuse()) } else { Ok(Self(address.to_string())) };
         }
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) => (host, port.parse().map_err(|_| refuse())?),
-            None => (text, PORT),
+            None => (text, DEFAULT_PORT),
         };
         // Numbers and dots alone are an IP address with a mistake. No host has such a name.
         if host.chars().all(|c| c.is_ascii_digit() || c == '.') {
             return Err(refuse());
         }
-        let is_service = host == text && srv::is_service(host);
+        let is_service = host == text && srv::is_srv_name(host);
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
         if host.is_empty() || port == 0 || !host.chars().all(plain) {
             return Err(refuse());
@@ -61,7 +61,7 @@ impl Seed {
 /// assert_eq!(tidings::read_address("[::1]", 8434), "[::1]:8434".parse().ok());
 /// ```
 #[must_use]
-pub fn read_address(text: &str, port: u16) -> Option<SocketAddr> {
+pub fn parse_address(text: &str, port: u16) -> Option<SocketAddr> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return Some(address);
     }
@@ -75,12 +75,12 @@ pub fn read_address(text: &str, port: u16) -> Option<SocketAddr> {
 }
 
 /// Reads seeds. In a `network` in memory, they may be names of nodes.
-pub(crate) fn read<S: AsRef<str>>(
+pub(crate) fn parse_seeds<S: AsRef<str>>(
     seeds: impl IntoIterator<Item = S>,
     network: Option<&Network>,
 ) -> Result<Vec<Seed>, Error> {
     let read = |seed: &str| match network {
-        Some(network) => Ok(Seed(network.locate(seed).to_string())),
+        Some(network) => Ok(Seed(network.resolve_seed(seed).to_string())),
         None => Seed::new(seed),
     };
     seeds.into_iter().map(|seed| read(seed.as_ref())).collect()
@@ -88,46 +88,46 @@ pub(crate) fn read<S: AsRef<str>>(
 
 /// What is known of the seeds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Found {
+pub(crate) struct ResolvedSeeds {
     /// Each seed as it was given, with its addresses. It has none while its name is unknown.
     pub seeds: Vec<(String, Vec<SocketAddr>)>,
     /// Whether each seed was looked up at least once, with or without success.
     pub is_complete: bool,
 }
 
-impl Found {
+impl ResolvedSeeds {
     /// The seeds as they were given.
-    pub(crate) fn given(&self) -> Vec<Seed> {
+    pub(crate) fn configured_seeds(&self) -> Vec<Seed> {
         self.seeds.iter().map(|(seed, _)| Seed(seed.clone())).collect()
     }
 
     /// The addresses of all seeds, in order, and as many as count.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        self.seeds.iter().flat_map(|(_, addresses)| addresses).copied().take(MOST).collect()
+        self.seeds.iter().flat_map(|(_, addresses)| addresses).copied().take(MAX_SEED_ADDRESSES).collect()
     }
 }
 
 /// The seeds or the neighbours of a node.
 #[derive(Debug)]
-pub(crate) struct Contacts {
+pub(crate) struct ContactPoints {
     pub are_neighbours: bool,
     /// Their addresses, which are looked up again and again. `None` if there are no seeds and no neighbours.
-    pub found: Option<watch::Receiver<Found>>,
-    pub alone: Alone,
+    pub resolved: Option<watch::Receiver<ResolvedSeeds>>,
+    pub isolation: IsolationFlag,
 }
 
 /// Whether the node knows no other one that runs. Then names are looked up more often: others may just be starting, and the
 /// name server learns of them one by one.
 #[derive(Debug, Clone)]
-pub(crate) struct Alone(Arc<AtomicBool>);
+pub(crate) struct IsolationFlag(Arc<AtomicBool>);
 
-impl Default for Alone {
+impl Default for IsolationFlag {
     fn default() -> Self {
         Self(Arc::new(AtomicBool::new(true)))
     }
 }
 
-impl Alone {
+impl IsolationFlag {
     pub(crate) fn set(&self, is_alone: bool) {
         self.0.store(is_alone, Ordering::Relaxed);
     }
@@ -137,9 +137,9 @@ impl Alone {
     }
 }
 
-impl Contacts {
+impl ContactPoints {
     /// Tells `core` their addresses, as far as its socket can send there.
-    pub(crate) fn tell(&self, core: &mut Gossiper, now: Time, addresses: Vec<SocketAddr>) {
+    pub(crate) fn apply_to_core(&self, core: &mut Gossiper, now: Time, addresses: Vec<SocketAddr>) {
         let reach = core.config().reach;
         let addresses = addresses.into_iter().filter(|address| reach.covers(*address)).collect();
         if self.are_neighbours {
@@ -151,59 +151,63 @@ impl Contacts {
 }
 
 /// How many addresses count at most.
-const MOST: usize = 1_024;
+const MAX_SEED_ADDRESSES: usize = 1_024;
 /// How long a start waits for the first name, and how long it then waits for the others.
-const FIRST: Duration = Duration::from_secs(2);
-const OTHERS: Duration = Duration::from_millis(200);
+const FIRST_SEED_TIMEOUT: Duration = Duration::from_secs(2);
+const REMAINING_SEEDS_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to wait before a name that was found is looked up again, and before a name that was not, or that did not lead a
 /// node to others. The second time doubles from look-up to look-up, until it is as long as the first.
-const CALM: Duration = Duration::from_secs(30);
-const EAGER: Duration = Duration::from_secs(1);
+const MAX_RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+const MIN_RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the log says that a name is not found.
-const SAID: Duration = Duration::from_secs(3_600);
+const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 /// How long a node that looks for its own address waits for more names, once it has found a seed that is itself.
-const PATIENT: Duration = Duration::from_secs(10);
+const REMOTE_SEED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The addresses of the seeds at the start. The node asks them about its own name before it takes part. A name server
 /// that does not answer delays that by 2.2 seconds at most, and by less if another seed is known.
-pub(crate) async fn first(found: &mut watch::Receiver<Found>) -> Vec<SocketAddr> {
-    let any =
-        |found: &Found| found.is_complete || found.seeds.iter().any(|(_, addresses)| !addresses.is_empty());
+pub(crate) async fn initial_addresses(found: &mut watch::Receiver<ResolvedSeeds>) -> Vec<SocketAddr> {
+    let any = |found: &ResolvedSeeds| {
+        found.is_complete || found.seeds.iter().any(|(_, addresses)| !addresses.is_empty())
+    };
     // The addresses that were found in this time count.
-    let _ = timeout(FIRST, found.wait_for(any)).await;
-    let _ = timeout(OTHERS, found.wait_for(|found| found.is_complete)).await;
+    let _ = timeout(FIRST_SEED_TIMEOUT, found.wait_for(any)).await;
+    let _ = timeout(REMAINING_SEEDS_TIMEOUT, found.wait_for(|found| found.is_complete)).await;
     found.borrow_and_update().addresses()
 }
 
 /// Looks up the seeds from now on, until the receiver is dropped.
-pub(crate) fn find(seeds: Vec<Seed>, alone: &Alone) -> watch::Receiver<Found> {
-    let (sender, found) = watch::channel(unknown(&seeds));
+pub(crate) fn spawn_resolver(seeds: Vec<Seed>, alone: &IsolationFlag) -> watch::Receiver<ResolvedSeeds> {
+    let (sender, found) = watch::channel(unresolved_seeds(&seeds));
     if !seeds.is_empty() {
-        tokio::spawn(look_up_by(seeds, sender, alone.clone(), resolve));
+        tokio::spawn(run_resolver(seeds, sender, alone.clone(), resolve));
     }
     found
 }
 
 /// The addresses of a seed. If it has none for certain, the error is [`io::ErrorKind::NotFound`].
 async fn resolve(seed: String) -> io::Result<Vec<SocketAddr>> {
-    if srv::is_service(&seed) && !seed.contains(':') {
-        return srv::look_up(&seed).await;
+    if srv::is_srv_name(&seed) && !seed.contains(':') {
+        return srv::resolve(&seed).await;
     }
     let found = tokio::net::lookup_host(seed).await;
-    let kind = |error| if says_no(&error) { io::Error::new(io::ErrorKind::NotFound, error) } else { error };
+    let kind = |error| {
+        if is_name_not_found(&error) { io::Error::new(io::ErrorKind::NotFound, error) } else { error }
+    };
     found.map(Iterator::collect).map_err(kind)
 }
 
 /// Whether the system says that a name does not exist, or has no address. A name server that does not answer says
 /// nothing. There is only the text to go by: that of glibc, macOS and the BSDs, or musl.
-fn says_no(error: &io::Error) -> bool {
-    const NO: [&str; 4] = ["not known", "No address associated", "does not resolve", "no usable address"];
+fn is_name_not_found(error: &io::Error) -> bool {
+    const NOT_FOUND_MESSAGES: [&str; 4] =
+        ["not known", "No address associated", "does not resolve", "no usable address"];
     let text = error.to_string();
-    NO.iter().any(|no| text.contains(no))
+    NOT_FOUND_MESSAGES.iter().any(|no| text.contains(no))
 }
 
 /// Looks up `seeds` once, side by side, for as long as `patience`. Returns what came of each, in order.
-pub(crate) async fn look_up_once(
+pub(crate) async fn resolve_once(
     seeds: Vec<Seed>,
     patience: Duration,
 ) -> Vec<(String, io::Result<Vec<SocketAddr>>)> {
@@ -218,24 +222,29 @@ pub(crate) async fn look_up_once(
             Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::TimedOut, "no name server answers")),
             Err(error) => Err(error.into()),
         };
-        found.push((seed, addresses.map(|all| all.into_iter().map(canonical).collect())));
+        found.push((seed, addresses.map(|all| all.into_iter().map(canonical_address).collect())));
     }
     found
 }
 
 /// Looks up all seeds again and again, side by side, and publishes what it finds, until the receiver is dropped. A name
 /// keeps its last addresses while nobody says which it has, or that it has none.
-async fn look_up_by<R>(
+async fn run_resolver<R>(
     seeds: Vec<Seed>,
-    found: watch::Sender<Found>,
-    alone: Alone,
+    found: watch::Sender<ResolvedSeeds>,
+    alone: IsolationFlag,
     resolve: impl Fn(String) -> R,
 ) where
     R: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
 {
     let mut names: Vec<_> = seeds
         .iter()
-        .map(|_| Name { due: Some(Instant::now()), wait: EAGER, next: EAGER, said: None })
+        .map(|_| ResolveSchedule {
+            next_lookup_at: Some(Instant::now()),
+            retry_delay: MIN_RESOLVE_INTERVAL,
+            next_delay_while_alone: MIN_RESOLVE_INTERVAL,
+            warned_at: None,
+        })
         .collect();
     let mut running = JoinSet::new();
     let has_names = seeds.iter().any(|Seed(seed)| seed.parse::<SocketAddr>().is_err());
@@ -246,22 +255,23 @@ async fn look_up_by<R>(
         }
         let now = Instant::now();
         for (place, name) in
-            names.iter_mut().enumerate().filter(|(_, name)| name.due.is_some_and(|due| due <= now))
+            names.iter_mut().enumerate().filter(|(_, name)| name.next_lookup_at.is_some_and(|due| due <= now))
         {
-            name.due = None;
+            name.next_lookup_at = None;
             let looked_up = resolve(seeds[place].0.clone());
             running.spawn(async move { (place, looked_up.await) });
         }
-        let next = names.iter().filter_map(|name| name.due).min().unwrap_or(now + CALM);
+        let next =
+            names.iter().filter_map(|name| name.next_lookup_at).min().unwrap_or(now + MAX_RESOLVE_INTERVAL);
         tokio::select! {
             Some(Ok((place, result))) = running.join_next() => {
-                names[place].note(&seeds[place], &result, alone.get());
-                let is_complete = names.iter().all(|name| name.due.is_some());
+                names[place].record_result(&seeds[place], &result, alone.get());
+                let is_complete = names.iter().all(|name| name.next_lookup_at.is_some());
                 found.send_if_modified(|known| {
                     let before = known.clone();
                     let known_of = known.seeds.get_mut(place).map(|(_, known)| known);
                     match (result, known_of) {
-                        (Ok(found), Some(known)) => *known = found.into_iter().map(canonical).collect(),
+                        (Ok(found), Some(known)) => *known = found.into_iter().map(canonical_address).collect(),
                         (Err(error), Some(known)) if error.kind() == io::ErrorKind::NotFound => known.clear(),
                         _ => {}
                     }
@@ -276,55 +286,62 @@ async fn look_up_by<R>(
 }
 
 /// When a name is looked up next, and when the log last said that it is not found.
-struct Name {
+struct ResolveSchedule {
     /// `None` while it is being looked up.
-    due: Option<Instant>,
-    wait: Duration,
+    next_lookup_at: Option<Instant>,
+    retry_delay: Duration,
     /// How long to wait next after a look-up that succeeds while the node is alone.
-    next: Duration,
-    said: Option<Instant>,
+    next_delay_while_alone: Duration,
+    warned_at: Option<Instant>,
 }
 
-impl Name {
-    fn note(&mut self, Seed(seed): &Seed, result: &io::Result<Vec<SocketAddr>>, is_alone: bool) {
+impl ResolveSchedule {
+    fn record_result(&mut self, Seed(seed): &Seed, result: &io::Result<Vec<SocketAddr>>, is_alone: bool) {
         let now = Instant::now();
         match result {
             Ok(_) if is_alone => {
-                self.wait = self.next;
-                self.next = (2 * self.next).min(CALM);
-                self.said = None;
+                self.retry_delay = self.next_delay_while_alone;
+                self.next_delay_while_alone = (2 * self.next_delay_while_alone).min(MAX_RESOLVE_INTERVAL);
+                self.warned_at = None;
             }
-            Ok(_) => (self.wait, self.next, self.said) = (CALM, EAGER, None),
+            Ok(_) => {
+                (self.retry_delay, self.next_delay_while_alone, self.warned_at) =
+                    (MAX_RESOLVE_INTERVAL, MIN_RESOLVE_INTERVAL, None);
+            }
             Err(error) => {
-                self.wait =
-                    if self.wait == CALM && self.said.is_none() { EAGER } else { (2 * self.wait).min(CALM) };
-                if self.said.is_none_or(|said| now - said >= SAID) {
+                self.retry_delay = if self.retry_delay == MAX_RESOLVE_INTERVAL && self.warned_at.is_none() {
+                    MIN_RESOLVE_INTERVAL
+                } else {
+                    (2 * self.retry_delay).min(MAX_RESOLVE_INTERVAL)
+                };
+                if self.warned_at.is_none_or(|said| now - said >= LOG_INTERVAL) {
                     tracing::warn!(%seed, %error, "the name of a seed was not found: it is looked up again later");
-                    self.said = Some(now);
+                    self.warned_at = Some(now);
                 }
             }
         }
-        self.due = Some(now + self.wait);
+        self.next_lookup_at = Some(now + self.retry_delay);
     }
 }
 
 /// What is known of `seeds` before the first look-up: the addresses that were given as such.
-fn unknown(seeds: &[Seed]) -> Found {
-    let known =
-        |Seed(seed): &Seed| (seed.clone(), seed.parse().into_iter().map(canonical).collect::<Vec<_>>());
-    Found { seeds: seeds.iter().map(known).collect(), is_complete: false }
+fn unresolved_seeds(seeds: &[Seed]) -> ResolvedSeeds {
+    let known = |Seed(seed): &Seed| {
+        (seed.clone(), seed.parse().into_iter().map(canonical_address).collect::<Vec<_>>())
+    };
+    ResolvedSeeds { seeds: seeds.iter().map(known).collect(), is_complete: false }
 }
 
 /// The address, in the form of IPv4 if it is one. A socket for both kinds of IP shows it in the form of IPv6.
-pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
+pub(crate) fn canonical_address(address: SocketAddr) -> SocketAddr {
     if address.is_ipv4() { address } else { with_canonical_ip(address) }
 }
 
 /// The address `to` in the form that this node's socket takes. A socket for both kinds of IP needs IPv4 addresses in
 /// the form of IPv6.
-pub(crate) fn as_sent(to: SocketAddr, reach: Reach) -> SocketAddr {
+pub(crate) fn to_socket_family(to: SocketAddr, reach: AddressFamily) -> SocketAddr {
     match to {
-        SocketAddr::V4(v4) if reach == Reach::All => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
+        SocketAddr::V4(v4) if reach == AddressFamily::All => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
         SocketAddr::V4(_) | SocketAddr::V6(_) => to,
     }
 }
@@ -339,24 +356,28 @@ fn with_canonical_ip(address: SocketAddr) -> SocketAddr {
 /// machine. Waits for names that are not known yet. If no seed is on another machine, this is the address of this
 /// machine that a seed names, or else 127.0.0.1. If it `waits`, it also waits for a way to the seeds: a machine may
 /// start its programs before its network.
-pub(crate) async fn own_address(found: &mut watch::Receiver<Found>, waits: bool) -> SocketAddr {
+pub(crate) async fn default_listen_address(
+    found: &mut watch::Receiver<ResolvedSeeds>,
+    waits: bool,
+) -> SocketAddr {
     let begun = Instant::now();
     let mut is_told = false;
     loop {
         let known = found.borrow_and_update().clone();
         let elsewhere: Vec<_> = known.addresses().into_iter().filter(|to| !to.ip().is_loopback()).collect();
-        if let Some(ip) = elsewhere.iter().find_map(|to| way_to(*to).filter(|from| *from != to.ip())) {
-            return (ip, PORT).into();
+        if let Some(ip) = elsewhere.iter().find_map(|to| source_ip_for(*to).filter(|from| *from != to.ip())) {
+            return (ip, DEFAULT_PORT).into();
         }
         let has_names = known.seeds.iter().any(|(_, addresses)| addresses.is_empty());
         // If a seed's address is the one from which this machine sends there, the seed is on this machine.
-        let myself = elsewhere.iter().find(|to| way_to(**to) == Some(to.ip()));
-        let has_no_way = !elsewhere.is_empty() && elsewhere.iter().all(|to| way_to(*to).is_none());
+        let myself = elsewhere.iter().find(|to| source_ip_for(**to) == Some(to.ip()));
+        let has_no_way = !elsewhere.is_empty() && elsewhere.iter().all(|to| source_ip_for(*to).is_none());
         let is_waiting = has_names || waits && has_no_way;
-        if !is_waiting || myself.is_some() && begun.elapsed() >= PATIENT {
-            return myself.map_or((Ipv4Addr::LOCALHOST, PORT).into(), |to| (to.ip(), PORT).into());
+        if !is_waiting || myself.is_some() && begun.elapsed() >= REMOTE_SEED_TIMEOUT {
+            return myself
+                .map_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into(), |to| (to.ip(), DEFAULT_PORT).into());
         }
-        if !is_told && begun.elapsed() >= FIRST {
+        if !is_told && begun.elapsed() >= FIRST_SEED_TIMEOUT {
             let what = if has_no_way { "a network that leads to the seeds" } else { "the name of a seed" };
             tracing::warn!(
                 "waiting for {what}, to find the address at which others reach this node; `listen` can set it"
@@ -368,7 +389,7 @@ pub(crate) async fn own_address(found: &mut watch::Receiver<Found>, waits: bool)
 }
 
 /// The address from which this machine sends to `to`. Nothing is sent to find that out.
-pub(crate) fn way_to(to: SocketAddr) -> Option<IpAddr> {
+pub(crate) fn source_ip_for(to: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;
@@ -376,11 +397,11 @@ pub(crate) fn way_to(to: SocketAddr) -> Option<IpAddr> {
 }
 
 /// The addresses that a socket at `local` can send to.
-pub(crate) fn reach_of(local: SocketAddr) -> Reach {
+pub(crate) fn socket_address_family(local: SocketAddr) -> AddressFamily {
     match local {
-        SocketAddr::V4(_) => Reach::V4,
-        SocketAddr::V6(v6) if v6.ip().is_unspecified() => Reach::All,
-        SocketAddr::V6(_) => Reach::V6,
+        SocketAddr::V4(_) => AddressFamily::V4,
+        SocketAddr::V6(v6) if v6.ip().is_unspecified() => AddressFamily::All,
+        SocketAddr::V6(_) => AddressFamily::V6,
     }
 }
 
@@ -413,18 +434,18 @@ mod tests {
                 }
             }
         };
-        let (sender, mut found) = watch::channel(unknown(&seeds));
-        tokio::spawn(look_up_by(seeds, sender, Alone::default(), resolve));
+        let (sender, mut found) = watch::channel(unresolved_seeds(&seeds));
+        tokio::spawn(run_resolver(seeds, sender, IsolationFlag::default(), resolve));
         let begun = Instant::now();
-        assert!(!first(&mut found).await.is_empty());
+        assert!(!initial_addresses(&mut found).await.is_empty());
         assert!(begun.elapsed() < Duration::from_secs(1), "a silent name delays nobody");
         for round in 1..=2 {
             turn.store(round, Ordering::SeqCst);
-            let has_ended = |found: &Found| found.seeds[4].1.is_empty() == (round > 1);
-            let moved = |found: &Found| found.seeds[1].1 == [at(round), at(9)] && has_ended(found);
+            let has_ended = |found: &ResolvedSeeds| found.seeds[4].1.is_empty() == (round > 1);
+            let moved = |found: &ResolvedSeeds| found.seeds[1].1 == [at(round), at(9)] && has_ended(found);
             let known = found.wait_for(moved).await.unwrap().clone();
             assert_eq!((known.seeds[0].1.len(), known.seeds[2].1.as_slice()), (0, &[at(200)][..]));
-            assert_eq!(known.addresses().len(), MOST);
+            assert_eq!(known.addresses().len(), MAX_SEED_ADDRESSES);
         }
     }
 
@@ -432,7 +453,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_that_is_alone_soon_looks_up_its_seeds_again() {
         let begun = Instant::now();
-        let alone = Alone::default();
+        let alone = IsolationFlag::default();
         let asked = Arc::new(std::sync::Mutex::new(Vec::new()));
         let noted = Arc::clone(&asked);
         let resolve = move |_| {
@@ -440,8 +461,8 @@ mod tests {
             async { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]) }
         };
         let seeds = vec![Seed::new("all:1").unwrap()];
-        let (sender, found) = watch::channel(unknown(&seeds));
-        tokio::spawn(look_up_by(seeds, sender, alone.clone(), resolve));
+        let (sender, found) = watch::channel(unresolved_seeds(&seeds));
+        tokio::spawn(run_resolver(seeds, sender, alone.clone(), resolve));
         tokio::time::sleep(Duration::from_secs(8)).await;
         alone.set(false);
         tokio::time::sleep(Duration::from_secs(70)).await;
@@ -452,18 +473,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn seeds_that_are_all_addresses_are_looked_up_once() {
         for (seeds, times) in [(["10.0.0.1:1", "[::1]:1"], 2), (["10.0.0.1:1", "name:1"], 4)] {
-            let seeds = read(seeds, None).unwrap();
+            let seeds = parse_seeds(seeds, None).unwrap();
             let asked = Arc::new(AtomicU8::new(0));
             let noted = Arc::clone(&asked);
             let resolve = move |_| {
                 noted.fetch_add(1, Ordering::SeqCst);
                 async { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]) }
             };
-            let (sender, found) = watch::channel(unknown(&seeds));
-            let alone = Alone::default();
+            let (sender, found) = watch::channel(unresolved_seeds(&seeds));
+            let alone = IsolationFlag::default();
             alone.set(false);
-            let mut task = tokio::spawn(look_up_by(seeds, sender, alone, resolve));
-            assert!(timeout(CALM + EAGER, &mut task).await.is_err(), "it lasts as long as the receiver");
+            let mut task = tokio::spawn(run_resolver(seeds, sender, alone, resolve));
+            assert!(
+                timeout(MAX_RESOLVE_INTERVAL + MIN_RESOLVE_INTERVAL, &mut task).await.is_err(),
+                "it lasts as long as the receiver"
+            );
             assert_eq!((asked.load(Ordering::SeqCst), found.borrow().is_complete), (times, true));
             drop(found);
             task.await.unwrap();
@@ -509,8 +533,11 @@ mod tests {
     async fn a_node_whose_seeds_are_all_here_is_on_loopback() {
         for seeds in [&[][..], &["127.0.0.1:1", "[::1]:1"]] {
             let seeds: Vec<_> = seeds.iter().map(|seed| Seed::new(seed).unwrap()).collect();
-            let (_sender, mut found) = watch::channel(unknown(&seeds));
-            assert_eq!(own_address(&mut found, true).await, SocketAddr::from((Ipv4Addr::LOCALHOST, PORT)));
+            let (_sender, mut found) = watch::channel(unresolved_seeds(&seeds));
+            assert_eq!(
+                default_listen_address(&mut found, true).await,
+                SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT))
+            );
         }
     }
 
@@ -518,12 +545,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_without_a_network_waits_for_it() {
         let nowhere = [Seed::new("[fe80::7]:1").unwrap()];
-        let (sender, mut found) = watch::channel(unknown(&nowhere));
-        let asked = timeout(Duration::from_secs(60), own_address(&mut found, true));
+        let (sender, mut found) = watch::channel(unresolved_seeds(&nowhere));
+        let asked = timeout(Duration::from_secs(60), default_listen_address(&mut found, true));
         assert!(asked.await.is_err());
-        let here = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
-        assert_eq!(own_address(&mut found, false).await, here, "the doctor tells it");
-        sender.send_replace(unknown(&[Seed::new("127.0.0.1:1").unwrap()]));
-        assert_eq!(own_address(&mut found, true).await, here);
+        let here = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT));
+        assert_eq!(default_listen_address(&mut found, false).await, here, "the doctor tells it");
+        sender.send_replace(unresolved_seeds(&[Seed::new("127.0.0.1:1").unwrap()]));
+        assert_eq!(default_listen_address(&mut found, true).await, here);
     }
 }

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::{EventKind, Key, NodeName, Silence, Value, WriteError};
-use tidings_services::{About, Directory, Instance, Label, Registration, Ring, instances, load_key};
+use tidings_core::{EventKind, Key, NodeName, UnresponsiveNodes, Value, WriteError};
+use tidings_services::{
+    Directory, Instance, Label, NodeDescription, Registration, Ring, collect_instances, load_key,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::driver::Command;
 use crate::error::Error;
-use crate::node::{Hold, Node, WRITE_PATIENCE, WeakNode};
+use crate::node::{KeepAlive, Node, WRITE_RETRY_TIMEOUT, WeakNode};
 
 /// The instances of all services, as a node knows them. [`Node::services`] makes one.
 ///
@@ -23,21 +25,21 @@ use crate::node::{Hold, Node, WRITE_PATIENCE, WeakNode};
 #[derive(Debug)]
 pub struct Services {
     node: WeakNode,
-    _hold: Option<Hold>,
+    _keep_alive: Option<KeepAlive>,
     /// Signals events that may concern services. A receiver of the events themselves would keep their values alive for
     /// as long as nobody reads this.
     changes: watch::Receiver<()>,
-    known: Arc<Directory>,
+    cached_directory: Arc<Directory>,
     /// When the node was last asked.
-    looked: Instant,
+    refreshed_at: Instant,
     /// The instances that were returned last as a change, and whether there were any.
-    told: Arc<[Instance]>,
-    has_told: bool,
+    last_returned: Arc<[Instance]>,
+    has_returned: bool,
 }
 
 /// How long an answer of the node is used at most. Events mostly show earlier that it is old, but no event tells that a
 /// live node no longer answers.
-const FRESH: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 
 impl Node {
     /// Registers an instance of a service at this node, or changes its registration. All nodes then see it. The `id`
@@ -67,7 +69,7 @@ impl Node {
         let id = Label::new(id)?;
         registration.check()?;
         let key = Registration::key(&service, &id);
-        let value = registration.value();
+        let value = registration.to_value();
         let found = self.get(self.name().as_str(), key.as_str()).await?;
         if found
             .is_some_and(|found| found.value == value && found.lifetime == tidings_core::Lifetime::default())
@@ -80,8 +82,8 @@ impl Node {
     /// Says something of this node's present, which all nodes learn whatever the disk does. Returns once that is saved, or
     /// the disk is in trouble.
     async fn announce(&self, pairs: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
-        self.patiently(WRITE_PATIENCE, |reply| Command::Announce(pairs.clone(), reply)).await?;
-        self.command(Command::Saved).await
+        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply)).await?;
+        self.call_driver(Command::WaitUntilSaved).await
     }
 
     /// Removes an instance of a service from this node. All nodes then see that. Returns whether there was such an
@@ -94,7 +96,7 @@ impl Node {
         let id = Label::new(id)?;
         let load = load_key(&service, &id);
         let key = Registration::key(&service, &id);
-        self.loads().forget(&load);
+        self.load_reports().remove(&load);
         let was_there = self.get(self.name().as_str(), key.as_str()).await?.is_some();
         match self.announce(vec![(load, None), (key, None)]).await {
             Ok(()) => Ok(was_there),
@@ -114,8 +116,10 @@ impl Node {
         // Its load stands below it.
         let name = self.name().clone();
         let key = Registration::key(&service, &id);
-        let state = self.ask(move |view| view.core.state_under(&name, key.as_str(), view.now.moment)).await?;
-        let own = instances(state.as_slice(), &Silence::default());
+        let state = self
+            .inspect(move |view| view.core.state_with_prefix(&name, key.as_str(), view.now.moment))
+            .await?;
+        let own = collect_instances(state.as_slice(), &UnresponsiveNodes::default());
         Ok(own.into_iter().find(|one| (&one.service, &one.id) == (&service, &id)))
     }
 
@@ -125,13 +129,21 @@ impl Node {
     /// The node has stopped.
     pub async fn services(&self) -> Result<Services, Error> {
         // This comes first, so that no event is missed between the two.
-        let changes = self.ask(|view| view.books.service_changes.subscribe()).await?;
-        let known = self.look_for_services(false).await?;
+        let changes = self.inspect(|view| view.stats.service_changes.subscribe()).await?;
+        let known = self.build_directory(false).await?;
         let told = Arc::clone(known.instances());
         let node = self.downgrade();
-        let hold = Some(self.hold());
+        let hold = Some(self.keep_alive());
         let looked = Instant::now();
-        Ok(Services { node, _hold: hold, changes, known, looked, told, has_told: false })
+        Ok(Services {
+            node,
+            _keep_alive: hold,
+            changes,
+            cached_directory: known,
+            refreshed_at: looked,
+            last_returned: told,
+            has_returned: false,
+        })
     }
 
     /// What each node publishes about itself: its release, its zone, its weight, and where it serves HTTP. Nodes of
@@ -139,9 +151,9 @@ impl Node {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn about(&self) -> Result<BTreeMap<NodeName, About>, Error> {
-        let all = self.ask(|view| view.core.descriptions()).await?;
-        Ok(all.into_iter().map(|(name, about)| (name, About::read(&about))).collect())
+    pub async fn descriptions(&self) -> Result<BTreeMap<NodeName, NodeDescription>, Error> {
+        let all = self.inspect(|view| view.core.descriptions()).await?;
+        Ok(all.into_iter().map(|(name, about)| (name, NodeDescription::from_value(&about))).collect())
     }
 
     /// A ring of the nodes that are live now, which says which of them own a key. Each node has the weight and the zone
@@ -151,22 +163,26 @@ impl Node {
     /// # Errors
     /// The node has stopped.
     pub async fn ring(&self) -> Result<Ring<NodeName>, Error> {
-        let about = self.about().await?;
-        let (members, silence) =
-            self.ask(|view| (view.core.members(view.now.moment), view.core.silent(view.now.moment))).await?;
-        Ok(Ring::of_nodes(&members, &about, &silence))
+        let about = self.descriptions().await?;
+        let (members, silence) = self
+            .inspect(|view| {
+                (view.core.members(view.now.moment), view.core.unresponsive_nodes(view.now.moment))
+            })
+            .await?;
+        Ok(Ring::from_nodes(&members, &about, &silence))
     }
 
     /// What this node knows of services. Once it has joined, it knows its cluster, whatever becomes of its seeds.
-    async fn look_for_services(&self, had_joined: bool) -> Result<Arc<Directory>, Error> {
+    async fn build_directory(&self, had_joined: bool) -> Result<Arc<Directory>, Error> {
         let (snapshot, silence, about, has_joined) = self
-            .ask(|view| {
+            .inspect(|view| {
                 let now = view.now.moment;
-                let nodes = view.core.snapshot_under(Registration::PREFIX, now);
-                (nodes, view.core.silent(now), view.core.descriptions(), view.has_joined())
+                let nodes = view.core.snapshot_with_prefix(Registration::PREFIX, now);
+                (nodes, view.core.unresponsive_nodes(now), view.core.descriptions(), view.has_joined())
             })
             .await?;
-        let about = about.into_iter().map(|(name, about)| (name, About::read(&about))).collect();
+        let about =
+            about.into_iter().map(|(name, about)| (name, NodeDescription::from_value(&about))).collect();
         Ok(Directory::new(&snapshot.nodes, &silence, &about, had_joined || has_joined).into())
     }
 }
@@ -199,16 +215,19 @@ impl Services {
     /// The node has stopped.
     pub async fn directory(&mut self) -> Result<Arc<Directory>, Error> {
         // No event says that the node has joined.
-        if self.has_news() || self.looked.elapsed() > FRESH || !self.known.has_joined() {
-            self.known = self.look().await?;
+        if self.take_change_flag()
+            || self.refreshed_at.elapsed() > CACHE_TTL
+            || !self.cached_directory.has_joined()
+        {
+            self.cached_directory = self.refresh_directory().await?;
         }
-        Ok(Arc::clone(&self.known))
+        Ok(Arc::clone(&self.cached_directory))
     }
 
     /// The same reader, which no longer keeps the node running.
     #[must_use]
     pub fn detached(self) -> Self {
-        Self { _hold: None, ..self }
+        Self { _keep_alive: None, ..self }
     }
 
     /// Returns all instances: at once when it is called first, and then whenever they differ from those that this or
@@ -229,12 +248,12 @@ impl Services {
     /// # Errors
     /// The node has stopped.
     pub async fn next(&mut self) -> Result<Arc<[Instance]>, Error> {
-        if self.has_told {
+        if self.has_returned {
             return self.changed().await;
         }
         let now = self.current().await?;
-        self.told = Arc::clone(&now);
-        self.has_told = true;
+        self.last_returned = Arc::clone(&now);
+        self.has_returned = true;
         Ok(now)
     }
 
@@ -246,49 +265,50 @@ impl Services {
     /// # Errors
     /// The node has stopped.
     pub async fn changed(&mut self) -> Result<Arc<[Instance]>, Error> {
-        let told = Arc::clone(&self.told);
-        let now =
-            self.until(|known| Some(known.instances()).filter(|now| !are_alike(now, &told)).cloned()).await?;
-        self.told = Arc::clone(&now);
-        self.has_told = true;
+        let told = Arc::clone(&self.last_returned);
+        let now = self
+            .wait_for(|known| Some(known.instances()).filter(|now| !eq_ignoring_loads(now, &told)).cloned())
+            .await?;
+        self.last_returned = Arc::clone(&now);
+        self.has_returned = true;
         Ok(now)
     }
 
     /// Waits until `look` finds something in what the node knows.
-    pub(crate) async fn until<T>(&mut self, look: impl Fn(&Directory) -> Option<T>) -> Result<T, Error> {
+    pub(crate) async fn wait_for<T>(&mut self, look: impl Fn(&Directory) -> Option<T>) -> Result<T, Error> {
         loop {
             if let Some(found) = look(&*self.directory().await?) {
                 return Ok(found);
             }
-            if let Ok(Err(_)) = timeout(FRESH, self.changes.changed()).await {
+            if let Ok(Err(_)) = timeout(CACHE_TTL, self.changes.changed()).await {
                 return Err(Error::Stopped);
             }
-            self.known = self.look().await?;
+            self.cached_directory = self.refresh_directory().await?;
         }
     }
 
-    async fn look(&mut self) -> Result<Arc<Directory>, Error> {
+    async fn refresh_directory(&mut self) -> Result<Arc<Directory>, Error> {
         let node = self.node.upgrade().ok_or(Error::Stopped)?;
-        let known = node.look_for_services(self.known.has_joined()).await?;
-        self.looked = Instant::now();
+        let known = node.build_directory(self.cached_directory.has_joined()).await?;
+        self.refreshed_at = Instant::now();
         // The same one keeps its pointer, by which readers see that nothing has changed.
-        Ok(if known == self.known { Arc::clone(&self.known) } else { known })
+        Ok(if known == self.cached_directory { Arc::clone(&self.cached_directory) } else { known })
     }
 
     /// Whether an event since the last call may have changed the instances.
-    fn has_news(&mut self) -> bool {
+    fn take_change_flag(&mut self) -> bool {
         // If the node has ended, no list of it holds any more.
         self.changes.has_changed().is_err() || self.changes.borrow_and_update().has_changed()
     }
 }
 
 /// Whether these differ in nothing but their loads.
-pub(crate) fn are_alike(some: &[Instance], others: &[Instance]) -> bool {
-    some.len() == others.len() && some.iter().zip(others).all(|(one, other)| one.is_like(other))
+pub(crate) fn eq_ignoring_loads(some: &[Instance], others: &[Instance]) -> bool {
+    some.len() == others.len() && some.iter().zip(others).all(|(one, other)| one.eq_ignoring_load(other))
 }
 
 /// Whether an event may change the instances of services.
-pub(crate) fn concerns(kind: &EventKind) -> bool {
+pub(crate) fn affects_services(kind: &EventKind) -> bool {
     match kind {
         EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => {
             key.as_str().starts_with(Registration::PREFIX)

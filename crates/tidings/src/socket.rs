@@ -10,13 +10,13 @@ use tokio::io::{Interest, unix::AsyncFd};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use crate::transport::{AnyTransport, ByteStream, Incoming};
+use crate::transport::{ByteStream, DynTransport, Incoming};
 
 /// A socket for datagrams.
 #[derive(Debug)]
-pub(crate) enum Socket {
+pub(crate) enum DatagramSocket {
     Udp(Udp),
-    Own(Arc<dyn AnyTransport>, Incoming<(Vec<u8>, SocketAddr)>),
+    Custom(Arc<dyn DynTransport>, Incoming<(Vec<u8>, SocketAddr)>),
 }
 
 /// A UDP socket that wakes its node only for what comes in. One of tokio also does so for each datagram that has left.
@@ -33,29 +33,33 @@ pub(crate) type Udp = UdpSocket;
 
 /// A socket on which other nodes open streams.
 #[derive(Debug)]
-pub(crate) enum Listener {
+pub(crate) enum StreamListener {
     Tcp(TcpListener),
-    Own(Incoming<(ByteStream, SocketAddr)>),
+    Custom(Incoming<(ByteStream, SocketAddr)>),
 }
 
 /// Opens streams to other nodes.
 #[derive(Debug, Clone)]
-pub(crate) enum Connector {
+pub(crate) enum StreamConnector {
     Tcp,
-    Own(Arc<dyn AnyTransport>),
+    Custom(Arc<dyn DynTransport>),
 }
 
 /// What a node sends and receives with.
-pub(crate) type Sockets = (Socket, Listener, Connector);
+pub(crate) type Sockets = (DatagramSocket, StreamListener, StreamConnector);
 
 /// How long a transport may take to send a datagram.
-const SEND: Duration = Duration::from_millis(100);
+const TRANSPORT_SEND_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Sends and receives by `transport`.
-pub(crate) fn over(transport: Arc<dyn AnyTransport>) -> Sockets {
-    let datagrams = Incoming::new(&transport, <dyn AnyTransport>::receive);
-    let streams = Incoming::new(&transport, <dyn AnyTransport>::accept);
-    (Socket::Own(Arc::clone(&transport), datagrams), Listener::Own(streams), Connector::Own(transport))
+pub(crate) fn from_transport(transport: Arc<dyn DynTransport>) -> Sockets {
+    let datagrams = Incoming::new(&transport, <dyn DynTransport>::receive);
+    let streams = Incoming::new(&transport, <dyn DynTransport>::accept);
+    (
+        DatagramSocket::Custom(Arc::clone(&transport), datagrams),
+        StreamListener::Custom(streams),
+        StreamConnector::Custom(transport),
+    )
 }
 
 #[cfg(unix)]
@@ -92,19 +96,19 @@ impl Udp {
     }
 }
 
-impl Socket {
+impl DatagramSocket {
     /// Opens another socket of the same IP address, at any port.
-    pub(crate) async fn another(&self) -> io::Result<Self> {
+    pub(crate) async fn bind_ephemeral_port(&self) -> io::Result<Self> {
         match self {
             Self::Udp(socket) => Ok(Self::Udp(Udp::bind((socket.local_addr()?.ip(), 0)).await?)),
-            Self::Own(..) => Err(io::ErrorKind::Unsupported.into()),
+            Self::Custom(..) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Udp(socket) => socket.local_addr(),
-            Self::Own(transport, _) => Ok(transport.address()),
+            Self::Custom(transport, _) => Ok(transport.address()),
         }
     }
 
@@ -112,7 +116,7 @@ impl Socket {
     pub(crate) async fn readable(&self) -> io::Result<()> {
         match self {
             Self::Udp(socket) => socket.readable().await,
-            Self::Own(_, datagrams) => {
+            Self::Custom(_, datagrams) => {
                 datagrams.ready().await;
                 Ok(())
             }
@@ -122,8 +126,8 @@ impl Socket {
     pub(crate) fn try_recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         match self {
             Self::Udp(socket) => socket.try_recv_from(buffer),
-            Self::Own(_, datagrams) => {
-                let (bytes, from) = datagrams.take().ok_or(io::ErrorKind::WouldBlock)??;
+            Self::Custom(_, datagrams) => {
+                let (bytes, from) = datagrams.try_next().ok_or(io::ErrorKind::WouldBlock)??;
                 let len = bytes.len().min(buffer.len());
                 buffer[..len].copy_from_slice(&bytes[..len]);
                 Ok((len, from))
@@ -134,31 +138,31 @@ impl Socket {
     pub(crate) async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         match self {
             Self::Udp(socket) => socket.send_to(bytes, to).await.map(drop),
-            Self::Own(transport, _) => {
+            Self::Custom(transport, _) => {
                 let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the transport takes too long"));
-                timeout(SEND, transport.send(bytes, to)).await.unwrap_or_else(late)
+                timeout(TRANSPORT_SEND_TIMEOUT, transport.send(bytes, to)).await.unwrap_or_else(late)
             }
         }
     }
 }
 
-impl Listener {
+impl StreamListener {
     /// Waits for the next stream that another node opens.
     pub(crate) async fn accept(&self) -> io::Result<(ByteStream, SocketAddr)> {
         match self {
             Self::Tcp(listener) => {
                 listener.accept().await.map(|(stream, from)| (ByteStream::new(stream), from))
             }
-            Self::Own(streams) => streams.next().await,
+            Self::Custom(streams) => streams.next().await,
         }
     }
 }
 
-impl Connector {
+impl StreamConnector {
     pub(crate) async fn connect(&self, to: SocketAddr) -> io::Result<ByteStream> {
         match self {
             Self::Tcp => TcpStream::connect(to).await.map(ByteStream::new),
-            Self::Own(transport) => transport.connect(to).await,
+            Self::Custom(transport) => transport.connect(to).await,
         }
     }
 }

@@ -23,7 +23,7 @@ pub struct Status {
     pub generation: Generation,
     /// How many nodes are live, this one included.
     pub live: usize,
-    /// How many of the live nodes do not answer: see [`Node::silent`](crate::Node::silent).
+    /// How many of the live nodes do not answer: see [`Node::unresponsive_nodes`](crate::Node::unresponsive_nodes).
     pub silent: usize,
     /// How many nodes are unreachable: they crashed, or are cut off.
     pub unreachable: usize,
@@ -93,7 +93,7 @@ pub struct Counters {
 pub struct Contact {
     /// How long ago the other node last showed that it runs, to this node or to one that this node had contact with.
     pub quiet: Duration,
-    /// For how long the other node has been suspected. `None` if it is not: see [`Node::silent`](crate::Node::silent).
+    /// For how long the other node has been suspected. `None` if it is not: see [`Node::unresponsive_nodes`](crate::Node::unresponsive_nodes).
     pub suspected_for: Option<Duration>,
 }
 
@@ -204,7 +204,7 @@ pub struct Traffic {
 
 impl Traffic {
     /// Counts a datagram of this many bytes.
-    pub(crate) fn datagram(&mut self, bytes: usize) {
+    pub(crate) fn record_datagram(&mut self, bytes: usize) {
         self.datagrams += 1;
         self.datagram_bytes += bytes as u64;
     }

@@ -29,29 +29,29 @@ pub enum Delivery {
 /// It does not keep the node running: keep a [`Node`](crate::Node).
 #[derive(Debug)]
 pub struct Subscription {
-    reading: Arc<Mutex<Reading>>,
+    inbox: Arc<Mutex<SubscriptionInbox>>,
     /// How far the caller got.
-    given: TopicReader,
-    news: mpsc::Receiver<()>,
-    node: mpsc::WeakSender<Command>,
+    delivered_cursor: TopicReader,
+    wakeup: mpsc::Receiver<()>,
+    commands: mpsc::WeakSender<Command>,
 }
 
 /// What a subscription and the node's task share.
 #[derive(Debug)]
-pub(crate) struct Reading {
+pub(crate) struct SubscriptionInbox {
     reader: TopicReader,
     /// What was read and not given yet.
-    ready: VecDeque<Found>,
+    buffered: VecDeque<Found>,
     /// Nodes that published something since they were last read.
-    unread: BTreeSet<NodeId>,
+    unread_publishers: BTreeSet<NodeId>,
     /// Whether the subscription answers queries, and those that it was not given yet.
-    answers: bool,
+    answers_queries: bool,
     queries: VecDeque<Query>,
 }
 
 /// Where a subscription begins.
 #[derive(Debug)]
-pub(crate) enum Start {
+pub(crate) enum StartPosition {
     /// At what was published so long ago.
     Since(Duration),
     /// Where another one ended.
@@ -59,27 +59,27 @@ pub(crate) enum Start {
 }
 
 /// Once so many messages are ready, the rest stays unread until they were given.
-const READY: usize = 256;
+const MAX_BUFFERED_MESSAGES: usize = 256;
 /// The same limit in bytes. Each subscription has its own copy of the messages that are ready.
-const READY_BYTES: usize = 128 << 10;
+const MAX_BUFFERED_BYTES: usize = 128 << 10;
 /// A batch has at least this fraction of a publisher's backlog, because each batch decodes the whole backlog again.
-const BATCH_DIVISOR: usize = 16;
+const MIN_BATCH_DIVISOR: usize = 16;
 /// How many queries wait for a subscription at most. It does not answer the others.
-const QUERIES: usize = 64;
+const MAX_QUEUED_QUERIES: usize = 64;
 
 impl Subscription {
     pub(crate) async fn new(
         node: mpsc::WeakSender<Command>,
         topic: Topic,
-        start: Start,
+        start: StartPosition,
     ) -> Result<Self, Error> {
         let (reply, answer) = oneshot::channel();
         let commands = node.upgrade().ok_or(Error::Stopped)?;
         commands.send(Command::Subscribe(topic, start, reply)).await.map_err(|_| Error::Stopped)?;
         drop(commands);
         let (reading, news) = answer.await.map_err(|_| Error::Stopped)??;
-        let given = lock(&reading).reader.clone();
-        Ok(Self { reading, given, news, node })
+        let given = lock_inbox(&reading).reader.clone();
+        Ok(Self { inbox: reading, delivered_cursor: given, wakeup: news, commands: node })
     }
 
     /// Waits for the next message, or for the notice that some are missing. `None` once the node has stopped and all
@@ -90,14 +90,14 @@ impl Subscription {
     pub async fn next(&mut self) -> Option<Delivery> {
         loop {
             let (found, has_more) = {
-                let mut reading = lock(&self.reading);
+                let mut reading = lock_inbox(&self.inbox);
                 if let Some(query) = reading.queries.pop_front() {
                     return Some(Delivery::Query(query));
                 }
-                (reading.ready.pop_front(), !reading.unread.is_empty())
+                (reading.buffered.pop_front(), !reading.unread_publishers.is_empty())
             };
             if let Some(found) = found {
-                self.given.pass(&found);
+                self.delivered_cursor.advance_past(&found);
                 return Some(match found {
                     Found::Message(message) => Delivery::Message(message),
                     Found::Gap(gap) => Delivery::Gap(gap),
@@ -106,9 +106,9 @@ impl Subscription {
                 });
             }
             if has_more {
-                self.read().await?;
+                self.request_refill().await?;
             } else {
-                self.news.recv().await?;
+                self.wakeup.recv().await?;
             }
         }
     }
@@ -116,70 +116,77 @@ impl Subscription {
     /// Lets this reader answer the queries on its topic from now on. It gets them as [`Delivery::Query`]. The nodes that ask
     /// wait for it.
     pub fn answer_queries(&self) {
-        lock(&self.reading).answers = true;
+        lock_inbox(&self.inbox).answers_queries = true;
     }
 
     /// Lets the node's task read on. `None` if the node has stopped.
-    async fn read(&self) -> Option<()> {
+    async fn request_refill(&self) -> Option<()> {
         let (reply, answer) = oneshot::channel();
-        let reading = Arc::clone(&self.reading);
-        let question = Command::Ask(Box::new(move |view| {
-            lock(&reading).read(view.core, view.now);
+        let reading = Arc::clone(&self.inbox);
+        let question = Command::Inspect(Box::new(move |view| {
+            lock_inbox(&reading).refill(view.core, view.now);
             // The caller may have gone.
             let _ = reply.send(());
         }));
-        self.node.upgrade()?.send(question).await.ok()?;
+        self.commands.upgrade()?.send(question).await.ok()?;
         answer.await.ok()
     }
 
-    /// How far the caller got, as bytes with which [`Node::resume`](crate::Node::resume) goes on, at this node or at another
+    /// How far the caller got, as bytes with which [`Node::resume_subscription`](crate::Node::resume_subscription) goes on, at this node or at another
     /// one. They take some 16 bytes for each node that published.
     #[must_use]
     pub fn position(&self) -> Vec<u8> {
-        self.given.position(clock::wall())
+        self.delivered_cursor.position(clock::wall_clock_now())
     }
 
     /// The topic that is read.
     #[must_use]
     pub fn topic(&self) -> &Topic {
-        self.given.topic()
+        self.delivered_cursor.topic()
     }
 }
 
-impl Reading {
+impl SubscriptionInbox {
     fn new(reader: TopicReader, unread: BTreeSet<NodeId>) -> Self {
-        Self { reader, ready: VecDeque::new(), unread, answers: false, queries: VecDeque::new() }
+        Self {
+            reader,
+            buffered: VecDeque::new(),
+            unread_publishers: unread,
+            answers_queries: false,
+            queries: VecDeque::new(),
+        }
     }
 
-    fn read(&mut self, core: &Gossiper, now: Time) {
-        let mut ready_bytes: usize = self.ready.iter().map(size).sum();
-        while self.ready.len() < READY
-            && ready_bytes < READY_BYTES
-            && let Some(publisher) = self.unread.pop_first()
+    fn refill(&mut self, core: &Gossiper, now: Time) {
+        let mut ready_bytes: usize = self.buffered.iter().map(buffered_size).sum();
+        while self.buffered.len() < MAX_BUFFERED_MESSAGES
+            && ready_bytes < MAX_BUFFERED_BYTES
+            && let Some(publisher) = self.unread_publishers.pop_first()
         {
-            let backlog = core.read(now, &mut self.reader, publisher);
-            let max_bytes = READY_BYTES.max(backlog.iter().map(size).sum::<usize>() / BATCH_DIVISOR);
+            let backlog = core.read_topic(now, &mut self.reader, publisher);
+            let max_bytes =
+                MAX_BUFFERED_BYTES.max(backlog.iter().map(buffered_size).sum::<usize>() / MIN_BATCH_DIVISOR);
             let mut backlog = backlog.into_iter().peekable();
             while let Some(found) = backlog.next() {
-                ready_bytes += size(&found);
+                ready_bytes += buffered_size(&found);
                 let is_cut = ready_bytes >= max_bytes
                     && matches!(found, Found::Message(_))
                     && backlog.peek().is_some();
                 if is_cut {
                     // Rewind the reader to this message. The rest stays in the node's state until it is needed.
-                    self.reader.pass(&found);
-                    self.unread.insert(publisher);
-                    self.ready.push_back(found);
+                    self.reader.advance_past(&found);
+                    self.unread_publishers.insert(publisher);
+                    self.buffered.push_back(found);
                     return;
                 }
-                self.ready.push_back(found);
+                self.buffered.push_back(found);
             }
         }
     }
 }
 
 /// The memory that a delivery takes while it is ready.
-fn size(found: &Found) -> usize {
+fn buffered_size(found: &Found) -> usize {
     let content = if let Found::Message(message) = found { message.value.as_bytes().len() } else { 0 };
     size_of::<Found>() + content
 }
@@ -190,12 +197,12 @@ pub(crate) struct Subscriptions(BTreeMap<Topic, Vec<Subscriber>>);
 
 #[derive(Debug)]
 struct Subscriber {
-    reading: Arc<Mutex<Reading>>,
-    news: mpsc::Sender<()>,
+    inbox: Arc<Mutex<SubscriptionInbox>>,
+    wakeup: mpsc::Sender<()>,
 }
 
 /// The node's half of a new subscription.
-pub(crate) type Subscribed = (Arc<Mutex<Reading>>, mpsc::Receiver<()>);
+pub(crate) type SubscriptionParts = (Arc<Mutex<SubscriptionInbox>>, mpsc::Receiver<()>);
 
 impl Subscriptions {
     /// Begins a subscription.
@@ -204,31 +211,31 @@ impl Subscriptions {
         core: &Gossiper,
         now: Time,
         topic: Topic,
-        start: Start,
-    ) -> Result<Subscribed, Error> {
+        start: StartPosition,
+    ) -> Result<SubscriptionParts, Error> {
         let reader = match start {
-            Start::Since(since) => core.reader(now, topic.clone(), since),
-            Start::Position(position) => {
-                core.resumed_reader(now, topic.clone(), &position).map_err(|_| Error::Position)?
+            StartPosition::Since(since) => core.topic_reader(now, topic.clone(), since),
+            StartPosition::Position(position) => {
+                core.resume_topic_reader(now, topic.clone(), &position).map_err(|_| Error::Position)?
             }
         };
-        let unread = core.ids().iter().copied().collect();
-        let reading = Arc::new(Mutex::new(Reading::new(reader, unread)));
+        let unread = core.node_ids().iter().copied().collect();
+        let reading = Arc::new(Mutex::new(SubscriptionInbox::new(reader, unread)));
         let (news, read) = mpsc::channel(1);
         let all = self.0.entry(topic).or_default();
-        all.retain(|subscriber| !subscriber.news.is_closed());
-        all.push(Subscriber { reading: Arc::clone(&reading), news });
+        all.retain(|subscriber| !subscriber.wakeup.is_closed());
+        all.push(Subscriber { inbox: Arc::clone(&reading), wakeup: news });
         Ok((reading, read))
     }
 
     /// Tells the subscriptions what the core has to read.
-    pub(crate) fn tell(&mut self, core: &mut Gossiper) {
-        while let Some((publisher, topic)) = core.poll_published() {
+    pub(crate) fn notify_subscribers(&mut self, core: &mut Gossiper) {
+        while let Some((publisher, topic)) = core.poll_topic_update() {
             let is_of = |of: &Topic| topic.as_ref().is_none_or(|topic| topic == of);
             for (_, all) in self.0.iter_mut().filter(|(of, _)| is_of(of)) {
-                all.retain(|subscriber| !subscriber.news.is_closed());
-                for Subscriber { reading, news } in all.iter() {
-                    lock(reading).unread.insert(publisher);
+                all.retain(|subscriber| !subscriber.wakeup.is_closed());
+                for Subscriber { inbox: reading, wakeup: news } in all.iter() {
+                    lock_inbox(reading).unread_publishers.insert(publisher);
                     // If there is no room, the subscription has not seen the last news yet.
                     let _ = news.try_send(());
                 }
@@ -240,15 +247,21 @@ impl Subscriptions {
 
 impl Subscriptions {
     /// Hands the questions of nodes to the subscriptions that answer some, and says how many these are.
-    pub(crate) fn ask(&mut self, core: &mut Gossiper, now: Time, commands: &mpsc::WeakSender<Command>) {
+    pub(crate) fn dispatch_queries(
+        &mut self,
+        core: &mut Gossiper,
+        now: Time,
+        commands: &mpsc::WeakSender<Command>,
+    ) {
         while let Some(query) = core.poll_query() {
             let all = self.0.get(&query.topic).into_iter().flatten();
-            let answering = all.filter(|one| !one.news.is_closed() && lock(&one.reading).answers);
+            let answering =
+                all.filter(|one| !one.wakeup.is_closed() && lock_inbox(&one.inbox).answers_queries);
             let answering: Vec<_> = answering.collect();
-            core.handle_subscribers(now, query.id, u32::try_from(answering.len()).unwrap_or(u32::MAX));
-            for (nth, Subscriber { reading, news }) in (0..).zip(answering) {
-                let mut reading = lock(reading);
-                if reading.queries.len() < QUERIES {
+            core.handle_subscriber_count(now, query.id, u32::try_from(answering.len()).unwrap_or(u32::MAX));
+            for (nth, Subscriber { inbox: reading, wakeup: news }) in (0..).zip(answering) {
+                let mut reading = lock_inbox(reading);
+                if reading.queries.len() < MAX_QUEUED_QUERIES {
                     reading.queries.push_back(Query::new(&query, nth, commands.clone()));
                 }
                 // If there is no room, the subscription has not seen the last news yet.
@@ -258,7 +271,7 @@ impl Subscriptions {
     }
 }
 
-fn lock(reading: &Mutex<Reading>) -> MutexGuard<'_, Reading> {
+fn lock_inbox(reading: &Mutex<SubscriptionInbox>) -> MutexGuard<'_, SubscriptionInbox> {
     // A panic while it was locked leaves nothing half done.
     reading.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,7 +13,7 @@ use futures_core::Stream as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
-use crate::as_stream::Items;
+use crate::reader_stream::ReaderStream;
 
 /// Carries what a node sends, in the place of UDP and TCP: over a relay, over Unix sockets, through a simulated network.
 /// [`Builder::transport`](crate::Builder::transport) takes one. The example `relay` shows a whole one.
@@ -117,40 +117,40 @@ impl fmt::Debug for ByteStream {
 }
 
 /// What a call of a transport will return.
-type Soon<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
+type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
 /// A [`Transport`] of any type.
-pub(crate) trait AnyTransport: Send + Sync {
+pub(crate) trait DynTransport: Send + Sync {
     fn address(&self) -> SocketAddr;
-    fn send<'a>(&'a self, datagram: &'a [u8], to: SocketAddr) -> Soon<'a, ()>;
-    fn receive(&self) -> Soon<'_, (Vec<u8>, SocketAddr)>;
-    fn connect(&self, to: SocketAddr) -> Soon<'_, ByteStream>;
-    fn accept(&self) -> Soon<'_, (ByteStream, SocketAddr)>;
+    fn send<'a>(&'a self, datagram: &'a [u8], to: SocketAddr) -> IoFuture<'a, ()>;
+    fn receive(&self) -> IoFuture<'_, (Vec<u8>, SocketAddr)>;
+    fn connect(&self, to: SocketAddr) -> IoFuture<'_, ByteStream>;
+    fn accept(&self) -> IoFuture<'_, (ByteStream, SocketAddr)>;
 }
 
-impl<T: Transport> AnyTransport for T {
+impl<T: Transport> DynTransport for T {
     fn address(&self) -> SocketAddr {
         Transport::address(self)
     }
 
-    fn send<'a>(&'a self, datagram: &'a [u8], to: SocketAddr) -> Soon<'a, ()> {
+    fn send<'a>(&'a self, datagram: &'a [u8], to: SocketAddr) -> IoFuture<'a, ()> {
         Box::pin(Transport::send(self, datagram, to))
     }
 
-    fn receive(&self) -> Soon<'_, (Vec<u8>, SocketAddr)> {
+    fn receive(&self) -> IoFuture<'_, (Vec<u8>, SocketAddr)> {
         Box::pin(Transport::receive(self))
     }
 
-    fn connect(&self, to: SocketAddr) -> Soon<'_, ByteStream> {
+    fn connect(&self, to: SocketAddr) -> IoFuture<'_, ByteStream> {
         Box::pin(Transport::connect(self, to))
     }
 
-    fn accept(&self) -> Soon<'_, (ByteStream, SocketAddr)> {
+    fn accept(&self) -> IoFuture<'_, (ByteStream, SocketAddr)> {
         Box::pin(Transport::accept(self))
     }
 }
 
-impl fmt::Debug for dyn AnyTransport {
+impl fmt::Debug for dyn DynTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Transport({})", self.address())
     }
@@ -158,14 +158,14 @@ impl fmt::Debug for dyn AnyTransport {
 
 /// A transport for one node. Clones of a builder share it, and the first one that starts takes it.
 #[derive(Debug, Clone)]
-pub(crate) struct ForOne {
+pub(crate) struct SingleUseTransport {
     address: SocketAddr,
-    transport: Arc<Mutex<Option<Arc<dyn AnyTransport>>>>,
+    transport: Arc<Mutex<Option<Arc<dyn DynTransport>>>>,
 }
 
-impl ForOne {
+impl SingleUseTransport {
     pub(crate) fn new(transport: impl Transport) -> Self {
-        let transport: Arc<dyn AnyTransport> = Arc::new(transport);
+        let transport: Arc<dyn DynTransport> = Arc::new(transport);
         Self { address: transport.address(), transport: Arc::new(Mutex::new(Some(transport))) }
     }
 
@@ -173,7 +173,7 @@ impl ForOne {
         self.address
     }
 
-    pub(crate) fn take(&self) -> io::Result<Arc<dyn AnyTransport>> {
+    pub(crate) fn take(&self) -> io::Result<Arc<dyn DynTransport>> {
         let taken = self.transport.lock().unwrap_or_else(PoisonError::into_inner).take();
         taken.ok_or_else(|| {
             io::Error::new(io::ErrorKind::ResourceBusy, "this transport was given to another node")
@@ -182,69 +182,69 @@ impl ForOne {
 }
 
 /// A call of a transport that waits for something.
-type Call<T> = for<'a> fn(&'a (dyn AnyTransport + 'static)) -> Soon<'a, T>;
+type ReceiveFn<T> = for<'a> fn(&'a (dyn DynTransport + 'static)) -> IoFuture<'a, T>;
 
 /// What comes in by a transport. A call goes on while nobody waits for it here, so that nothing is lost.
 #[derive(Debug)]
-pub(crate) struct Incoming<T>(Mutex<Calls<T>>);
+pub(crate) struct Incoming<T>(Mutex<IncomingState<T>>);
 
-type Caller<T> = (Arc<dyn AnyTransport>, Call<T>);
+type BoundReceiveFn<T> = (Arc<dyn DynTransport>, ReceiveFn<T>);
 
 #[derive(Debug)]
-struct Calls<T> {
-    results: Items<Caller<T>, io::Result<T>>,
+struct IncomingState<T> {
+    results: ReaderStream<BoundReceiveFn<T>, io::Result<T>>,
     /// The next result, once it is there.
-    next: Option<io::Result<T>>,
+    ready_result: Option<io::Result<T>>,
 }
 
 /// How long to wait after an error before the transport is called again.
-const REST: Duration = Duration::from_secs(1);
+const ERROR_BACKOFF: Duration = Duration::from_secs(1);
 
 impl<T: Send + 'static> Incoming<T> {
-    pub(crate) fn new(transport: &Arc<dyn AnyTransport>, call: Call<T>) -> Self {
-        let results = Items::new((Arc::clone(transport), call), |(transport, call)| {
+    pub(crate) fn new(transport: &Arc<dyn DynTransport>, call: ReceiveFn<T>) -> Self {
+        let results = ReaderStream::new((Arc::clone(transport), call), |(transport, call)| {
             Box::pin(async move {
                 let result = call(&*transport).await;
                 if result.is_err() {
-                    sleep(REST).await;
+                    sleep(ERROR_BACKOFF).await;
                 }
                 Some((result, (transport, call)))
             })
         });
-        Self(Mutex::new(Calls { results, next: None }))
+        Self(Mutex::new(IncomingState { results, ready_result: None }))
     }
 
     /// Waits until there is a result to take.
     pub(crate) async fn ready(&self) {
-        poll_fn(|context| self.poll(context)).await;
+        poll_fn(|context| self.poll_ready(context)).await;
     }
 
     /// The next result. None is lost if this future is dropped.
     pub(crate) async fn next(&self) -> io::Result<T> {
         loop {
             self.ready().await;
-            if let Some(result) = self.take() {
+            if let Some(result) = self.try_next() {
                 return result;
             }
         }
     }
 
     /// Takes a result, if there is one.
-    pub(crate) fn take(&self) -> Option<io::Result<T>> {
+    pub(crate) fn try_next(&self) -> Option<io::Result<T>> {
         // Whoever waits for the next one asks again, and is woken.
-        let _ = self.poll(&mut Context::from_waker(Waker::noop()));
-        self.calls().next.take()
+        let _ = self.poll_ready(&mut Context::from_waker(Waker::noop()));
+        self.lock_state().ready_result.take()
     }
 
-    fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
-        let Calls { results, next } = &mut *self.calls();
+    fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
+        let IncomingState { results, ready_result: next } = &mut *self.lock_state();
         if next.is_none() {
             *next = ready!(Pin::new(results).poll_next(context));
         }
         Poll::Ready(())
     }
 
-    fn calls(&self) -> MutexGuard<'_, Calls<T>> {
+    fn lock_state(&self) -> MutexGuard<'_, IncomingState<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -78,7 +78,7 @@ fn smoke(target: &Target, seeds: Vec<Vec<u8>>, seed: u64, span: Duration) -> Res
         if is_understood && pool.len() < POOL {
             pool.push(bytes);
         } else if is_understood {
-            let at = rng.below(POOL);
+            let at = rng.random_below(POOL);
             pool[at] = bytes;
         }
     }

@@ -4,57 +4,57 @@ use std::net::SocketAddr;
 
 use clap::Args;
 use serde::Serialize;
-use tidings_api::failure::Failure;
-use tidings_api::text::visible;
+use tidings_api::error::CliError;
+use tidings_api::text::escape_for_terminal;
 use tidings_api::time;
-use tidings_cassandra::{Change, Event, Member, SILENCE, Status};
-use tidings_cli::output::{self, Print};
-use tidings_daemon::cassandra::driver::Driver;
-use tidings_daemon::cassandra::name_of;
-use tidings_daemon::config::cassandra::Cluster;
+use tidings_cassandra::{Change, Event, Member, SILENCE_TIMEOUT, Status};
+use tidings_cli::output::{self, OutputArgs};
+use tidings_daemon::cassandra::driver::ObserverDriver;
+use tidings_daemon::cassandra::format_node_address;
+use tidings_daemon::config::cassandra::CassandraConfig;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cassandra::connect;
-use crate::cassandra::status::NodeBody;
+use crate::cassandra::status::CassandraNodeBody;
 
 /// Which cluster to watch, and how to print it.
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: CassandraConfig,
     #[command(flatten)]
-    print: Print,
+    print: OutputArgs,
 }
 
 /// A change as JSON.
 #[derive(Debug, Serialize)]
-struct EventBody {
+struct CassandraEventBody {
     at: String,
     #[serde(rename = "type")]
     kind: &'static str,
     /// Null for `synced`, `disconnected` and `reconnected`, which are about the observer.
     node: Option<SocketAddr>,
     /// What the node tells of itself. Null if it is forgotten.
-    state: Option<NodeBody>,
+    state: Option<CassandraNodeBody>,
 }
 
-impl EventBody {
+impl CassandraEventBody {
     /// An event about the observer itself.
     fn without_node(kind: &'static str) -> Self {
-        Self { at: time::now(), kind, node: None, state: None }
+        Self { at: time::timestamp_now(), kind, node: None, state: None }
     }
 }
 
 /// `tidings cassandra watch`.
-pub(super) async fn run(args: &WatchArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &WatchArgs) -> Result<(), CliError> {
     tokio::select! {
-        result = follow(args) => result,
-        () = ended() => Ok(()),
+        result = watch_cluster(args) => result,
+        () = wait_for_shutdown_signal() => Ok(()),
     }
 }
 
 /// Returns once a signal asks for the end.
-async fn ended() {
+async fn wait_for_shutdown_signal() {
     let Ok(mut terminate) = signal(SignalKind::terminate()) else { return std::future::pending().await };
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
@@ -62,17 +62,17 @@ async fn ended() {
     }
 }
 
-async fn follow(args: &WatchArgs) -> Result<(), Failure> {
-    let is_for_people = args.print.output.is_for_people();
+async fn watch_cluster(args: &WatchArgs) -> Result<(), CliError> {
+    let is_for_people = args.print.output.is_human_readable();
     let mut driver = connect(&args.cluster).await?;
     if is_for_people {
-        output::line("now:")?;
+        output::print_line("now:")?;
     }
     print_changes(&mut driver, is_for_people)?;
     if is_for_people {
-        output::line("changes:")?;
+        output::print_line("changes:")?;
     } else {
-        print_json(&EventBody::without_node("synced"))?;
+        print_json(&CassandraEventBody::without_node("synced"))?;
     }
     loop {
         let was_connected = driver.observer.is_connected();
@@ -80,38 +80,52 @@ async fn follow(args: &WatchArgs) -> Result<(), Failure> {
         match (was_connected, driver.observer.is_connected()) {
             (true, false) => {
                 let detail = "no node answers, so the state of the cluster is unknown".to_owned();
-                print(&EventBody::without_node("disconnected"), Some(detail), is_for_people)?;
+                print_event(&CassandraEventBody::without_node("disconnected"), Some(detail), is_for_people)?;
             }
-            (false, true) => print(&EventBody::without_node("reconnected"), None, is_for_people)?,
+            (false, true) => {
+                print_event(&CassandraEventBody::without_node("reconnected"), None, is_for_people)?;
+            }
             _ => {}
         }
         print_changes(&mut driver, is_for_people)?;
     }
 }
 
-fn print_changes(driver: &mut Driver, is_for_people: bool) -> Result<(), Failure> {
+fn print_changes(driver: &mut ObserverDriver, is_for_people: bool) -> Result<(), CliError> {
     while let Some(event) = driver.observer.poll_event() {
         let member = driver.observer.members().get(&event.node);
-        let state = member.map(|member| NodeBody::new(event.node, member, driver.now(), SILENCE));
+        let state =
+            member.map(|member| CassandraNodeBody::new(event.node, member, driver.now(), SILENCE_TIMEOUT));
         let status = member.map(Member::status_text).unwrap_or_default();
-        let detail = status.strip_prefix("BOOT_REPLACE,").map(|node| format!("replaces {}", visible(node)));
-        let body = EventBody { at: time::now(), kind: kind(&event), node: Some(event.node), state };
-        print(&body, detail, is_for_people)?;
+        let detail = status
+            .strip_prefix("BOOT_REPLACE,")
+            .map(|node| format!("replaces {}", escape_for_terminal(node)));
+        let body = CassandraEventBody {
+            at: time::timestamp_now(),
+            kind: event_type_name(&event),
+            node: Some(event.node),
+            state,
+        };
+        print_event(&body, detail, is_for_people)?;
     }
     Ok(())
 }
 
 /// Prints an event. Only the line for people has the `detail`.
-fn print(body: &EventBody, detail: Option<String>, is_for_people: bool) -> Result<(), Failure> {
-    if is_for_people { output::line(&sentence(body, detail)) } else { print_json(body) }
+fn print_event(
+    body: &CassandraEventBody,
+    detail: Option<String>,
+    is_for_people: bool,
+) -> Result<(), CliError> {
+    if is_for_people { output::print_line(&format_event_line(body, detail)) } else { print_json(body) }
 }
 
-fn print_json(body: &EventBody) -> Result<(), Failure> {
-    output::line(&serde_json::to_string(body).expect("text and numbers are JSON"))
+fn print_json(body: &CassandraEventBody) -> Result<(), CliError> {
+    output::print_line(&serde_json::to_string(body).expect("text and numbers are JSON"))
 }
 
 /// The word for a change.
-fn kind(event: &Event) -> &'static str {
+fn event_type_name(event: &Event) -> &'static str {
     match event.change {
         Change::Restarted => "restarted",
         Change::Silent => "down",
@@ -134,9 +148,9 @@ fn kind(event: &Event) -> &'static str {
 }
 
 /// A change as a line for people.
-fn sentence(body: &EventBody, detail: Option<String>) -> String {
+fn format_event_line(body: &CassandraEventBody, detail: Option<String>) -> String {
     let mut parts = vec![format!("{:<24}", body.at), format!("{:<12}", body.kind)];
-    parts.extend(body.node.as_ref().map(name_of));
+    parts.extend(body.node.as_ref().map(format_node_address));
     if let Some(state) = &body.state {
         let place =
             [&state.datacenter, &state.rack].map(|part| part.clone().unwrap_or_else(|| "?".to_owned()));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, access};
 
 /// What to know of a key file that can't be replaced. If that is not sure, this says nothing.
-pub(super) fn warn(path: &Path) -> Option<String> {
+pub(super) fn unreplaceable_key_file_warning(path: &Path) -> Option<String> {
     // If the path is a link, the file that it leads to is replaced. That there is no such file is told as a fault.
     let file = path.canonicalize().ok()?;
     let why = if is_mount(&file) {

@@ -10,30 +10,33 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Serialize, Serializer};
 use tidings::Mode;
-use tidings_api::failure::{Exit, Failure};
-use tidings_api::text::{count, share};
-use tidings_cli::output::{self, Column, Format, Print};
-use tidings_sim::lab::{Experiment, Findings, Lab, Param, Progress, Row, Spread, book, pictures, report};
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::text::{format_count, parse_loss_rate};
+use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
+use tidings_sim::lab::{
+    Experiment, Findings, Lab, Param, Progress, Row, SpreadSettings, render_html_report,
+    render_markdown_page, render_page_figures,
+};
 
-use super::FOLDER;
+use super::DEFAULT_OUTPUT_DIR;
 
 /// The flags of `sim lab`.
 #[derive(Debug, Args)]
 pub(crate) struct LabArgs {
     /// The experiment, or all of them
-    #[arg(value_parser = names())]
-    name: Name,
+    #[arg(value_parser = experiment_name_parser())]
+    name: ExperimentSelection,
     /// Of `spread`: in which directions nodes exchange updates
-    #[arg(long, value_name = "MODE", value_delimiter = ',', value_parser = mode)]
+    #[arg(long, value_name = "MODE", value_delimiter = ',', value_parser = parse_mode)]
     mode: Vec<Mode>,
     /// Of `spread`: how many nodes there are
-    #[arg(long, value_name = "NUMBER", value_delimiter = ',', value_parser = nodes)]
+    #[arg(long, value_name = "NUMBER", value_delimiter = ',', value_parser = parse_node_count)]
     nodes: Vec<usize>,
     /// Of `spread`: with how many others a node gossips in a round [default: 1]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=32))]
     fanout: Option<u8>,
     /// Of `spread`: lose this share of all messages at random, from 0 to 0.9 [default: 0]
-    #[arg(long, value_name = "SHARE", value_parser = share, allow_negative_numbers = true)]
+    #[arg(long, value_name = "SHARE", value_parser = parse_loss_rate, allow_negative_numbers = true)]
     loss: Option<f64>,
     /// How often to repeat each measurement; by default as often as its accepted range needs
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
@@ -51,12 +54,12 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "FILE", hide = true)]
     docs: Option<PathBuf>,
     #[command(flatten)]
-    print: Print,
+    print: OutputArgs,
 }
 
 /// Which experiments to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Name {
+enum ExperimentSelection {
     /// One experiment.
     One(Experiment),
     /// All experiments, one after the other.
@@ -67,7 +70,7 @@ enum Name {
 #[derive(Debug, Serialize)]
 struct RowBody<'a> {
     experiment: &'static str,
-    #[serde(serialize_with = "params")]
+    #[serde(serialize_with = "serialize_params")]
     params: &'a Row,
     measured: f64,
     expected: Option<f64>,
@@ -77,62 +80,65 @@ struct RowBody<'a> {
 }
 
 /// The name that stands for all experiments.
-const ALL: &str = "all";
+const ALL_EXPERIMENTS_NAME: &str = "all";
 
-fn names() -> impl clap::builder::TypedValueParser<Value = Name> {
-    let names = Experiment::ALL.map(Experiment::name).into_iter().chain([ALL]);
-    PossibleValuesParser::new(names).map(|name| name.parse().map_or(Name::All, Name::One))
+fn experiment_name_parser() -> impl clap::builder::TypedValueParser<Value = ExperimentSelection> {
+    let names = Experiment::ALL.map(Experiment::name).into_iter().chain([ALL_EXPERIMENTS_NAME]);
+    PossibleValuesParser::new(names)
+        .map(|name| name.parse().map_or(ExperimentSelection::All, ExperimentSelection::One))
 }
 
-fn mode(text: &str) -> Result<Mode, String> {
+fn parse_mode(text: &str) -> Result<Mode, String> {
     text.parse().map_err(|error| format!("{error}, or several with commas"))
 }
 
-fn nodes(text: &str) -> Result<usize, String> {
+fn parse_node_count(text: &str) -> Result<usize, String> {
     let nodes = text.parse().ok().filter(|nodes| (2..=10_000_000).contains(nodes));
     nodes.ok_or_else(|| "give a number from 2 to 10000000, or several with commas".to_owned())
 }
 
 /// `tidings sim lab`.
-pub(crate) fn run(args: &LabArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
     let experiments = match args.name {
-        Name::One(experiment) => vec![experiment],
-        Name::All => Experiment::ALL.to_vec(),
+        ExperimentSelection::One(experiment) => vec![experiment],
+        ExperimentSelection::All => Experiment::ALL.to_vec(),
     };
-    let asked = asked(args)?;
+    let asked = spread_settings(args)?;
     // The folder is made before anything is measured. So if that fails, it fails at once and not after a long time.
-    let folder = folder(args);
-    folder.into_iter().try_for_each(|folder| write(folder, || fs::create_dir_all(folder)))?;
-    let findings = measure(args, &experiments, &asked)?;
-    if args.print.output == Format::Json {
+    let folder = report_dir(args);
+    folder
+        .into_iter()
+        .try_for_each(|folder| with_write_error_context(folder, || fs::create_dir_all(folder)))?;
+    let findings = run_experiments(args, &experiments, &asked)?;
+    if args.print.output == OutputFormat::Json {
         let rows: Vec<_> = findings.iter().flat_map(|findings| &findings.rows).map(RowBody::from).collect();
-        output::line(&json(&rows)?)?;
+        output::print_line(&to_json(&rows)?)?;
     }
     if let Some(folder) = folder {
-        let path = write_report(folder, args, &findings)?;
-        if args.print.output.is_for_people() {
-            output::line(&format!("report: {}, plots beside it", path.display()))?;
+        let path = write_html_report(folder, args, &findings)?;
+        if args.print.output.is_human_readable() {
+            output::print_line(&format!("report: {}, plots beside it", path.display()))?;
         }
     }
     if let Some(file) = &args.docs {
-        write_book(file, args, &findings)?;
+        write_markdown_page(file, args, &findings)?;
     }
-    judge(&findings)
+    check_accepted_ranges(&findings)
 }
 
 /// The options of the experiment `spread`.
-fn asked(args: &LabArgs) -> Result<Spread, Failure> {
+fn spread_settings(args: &LabArgs) -> Result<SpreadSettings, CliError> {
     let LabArgs { mode, nodes, fanout, loss, .. } = args;
     let is_plain = mode.is_empty() && nodes.is_empty() && fanout.is_none() && loss.is_none();
-    if args.name != Name::One(Experiment::Spread) && !is_plain {
-        return Err(Failure::new(
-            Exit::Usage,
+    if args.name != ExperimentSelection::One(Experiment::Spread) && !is_plain {
+        return Err(CliError::new(
+            ExitKind::Usage,
             "--mode, --nodes, --fanout and --loss are only for the experiment spread",
             "leave them out, or experiment with `tidings sim lab spread`",
         ));
     }
-    let default = Spread::default();
-    Ok(Spread {
+    let default = SpreadSettings::default();
+    Ok(SpreadSettings {
         modes: if mode.is_empty() { default.modes } else { mode.clone() },
         nodes: if nodes.is_empty() { default.nodes } else { nodes.clone() },
         fanout: fanout.map_or(default.fanout, usize::from),
@@ -142,14 +148,18 @@ fn asked(args: &LabArgs) -> Result<Spread, Failure> {
 
 /// The folder for the report. `None` if there is to be no report. By default, there is none with JSON output, so that
 /// scripts do not write files by surprise.
-fn folder(args: &LabArgs) -> Option<&Path> {
-    let usual = !args.no_report && args.print.output.is_for_people();
-    args.out.as_deref().or_else(|| usual.then_some(Path::new(FOLDER)))
+fn report_dir(args: &LabArgs) -> Option<&Path> {
+    let usual = !args.no_report && args.print.output.is_human_readable();
+    args.out.as_deref().or_else(|| usual.then_some(Path::new(DEFAULT_OUTPUT_DIR)))
 }
 
 /// Runs the experiments, and prints the results of each one as soon as it is done. Only a JSON document is printed
 /// later, since it has the results of all.
-fn measure(args: &LabArgs, experiments: &[Experiment], asked: &Spread) -> Result<Vec<Findings>, Failure> {
+fn run_experiments(
+    args: &LabArgs,
+    experiments: &[Experiment],
+    asked: &SpreadSettings,
+) -> Result<Vec<Findings>, CliError> {
     let bar = ProgressBar::new(1);
     let style = ProgressStyle::with_template("{elapsed:>4} {bar:24} {pos}/{len} {msg}");
     bar.set_style(style.expect("the template is right"));
@@ -165,98 +175,103 @@ fn measure(args: &LabArgs, experiments: &[Experiment], asked: &Spread) -> Result
     let mut all = Vec::new();
     for &experiment in experiments {
         let is_spread = experiment == Experiment::Spread;
-        let findings = if is_spread { lab.spread(asked) } else { lab.run(experiment) };
-        bar.suspend(|| show(args.print.output, &findings))?;
+        let findings = if is_spread { lab.run_spread(asked) } else { lab.run(experiment) };
+        bar.suspend(|| print_findings(args.print.output, &findings))?;
         all.push(findings);
     }
     bar.finish_and_clear();
     Ok(all)
 }
 
-fn show(format: Format, findings: &Findings) -> Result<(), Failure> {
+fn print_findings(format: OutputFormat, findings: &Findings) -> Result<(), CliError> {
     match format {
-        Format::Table | Format::Wide => output::line(&table(findings)),
-        Format::Json => Ok(()),
-        Format::Jsonl => findings.rows.iter().try_for_each(|row| output::line(&json(&RowBody::from(row))?)),
+        OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_findings(findings)),
+        OutputFormat::Json => Ok(()),
+        OutputFormat::Jsonl => {
+            findings.rows.iter().try_for_each(|row| output::print_line(&to_json(&RowBody::from(row))?))
+        }
     }
 }
 
-fn table(findings: &Findings) -> String {
-    let columns = findings.columns();
+fn format_findings(findings: &Findings) -> String {
+    let columns = findings.column_names();
     let column = |title: &&'static str| match *title {
-        "measured" | "expected" | "nodes" | "fanout" | "loss" => Column::Right(title),
-        title => Column::Left(title),
+        "measured" | "expected" | "nodes" | "fanout" | "loss" => Column::RightAligned(title),
+        title => Column::LeftAligned(title),
     };
     let columns: Vec<_> = columns.iter().map(column).collect();
-    let judged = findings.rows.iter().filter(|row| row.is_judged()).count();
-    let verdict = match (judged, findings.failures()) {
+    let judged = findings.rows.iter().filter(|row| row.has_accepted_range()).count();
+    let verdict = match (judged, findings.failure_count()) {
         (0, _) => "none of them judged: there were too few runs or nodes to compare with theory".to_owned(),
         (_, 0) => format!("{judged} of them judged, all ok"),
         (_, failures) => format!("{judged} of them judged, {failures} NOT OK"),
     };
-    let summary = summary::result(findings).map(|lines| lines.join("\n") + "\n\n").unwrap_or_default();
+    let summary =
+        summary::summarise_findings(findings).map(|lines| lines.join("\n") + "\n\n").unwrap_or_default();
     format!(
         "{summary}{}: {}\n\n{}\n\n{}: {}, {verdict}\n",
         findings.experiment,
-        findings.experiment.text().what,
-        output::table(&columns, findings.lines()),
+        findings.experiment.description().what,
+        output::format_table(&columns, findings.formatted_rows()),
         findings.experiment,
-        count(findings.rows.len(), "row"),
+        format_count(findings.rows.len(), "row"),
     )
 }
 
-fn write_report(folder: &Path, args: &LabArgs, findings: &[Findings]) -> Result<PathBuf, Failure> {
-    for (name, svg) in findings.iter().flat_map(Findings::pictures) {
+fn write_html_report(folder: &Path, args: &LabArgs, findings: &[Findings]) -> Result<PathBuf, CliError> {
+    for (name, svg) in findings.iter().flat_map(Findings::render_figures) {
         let path = folder.join(name);
-        write(&path, || fs::write(&path, svg))?;
+        with_write_error_context(&path, || fs::write(&path, svg))?;
     }
     let name = match args.name {
-        Name::One(experiment) => experiment.name(),
-        Name::All => ALL,
+        ExperimentSelection::One(experiment) => experiment.name(),
+        ExperimentSelection::All => ALL_EXPERIMENTS_NAME,
     };
     let path = folder.join(name).with_extension("html");
-    write(&path, || fs::write(&path, report(findings, args.seed_number)))?;
+    with_write_error_context(&path, || fs::write(&path, render_html_report(findings, args.seed_number)))?;
     Ok(path)
 }
 
-fn write_book(file: &Path, args: &LabArgs, findings: &[Findings]) -> Result<(), Failure> {
+fn write_markdown_page(file: &Path, args: &LabArgs, findings: &[Findings]) -> Result<(), CliError> {
     let folder = file.with_extension("");
-    write(&folder, || fs::create_dir_all(&folder))?;
-    for (name, svg) in pictures(findings) {
+    with_write_error_context(&folder, || fs::create_dir_all(&folder))?;
+    for (name, svg) in render_page_figures(findings) {
         let path = folder.join(name);
-        write(&path, || fs::write(&path, svg))?;
+        with_write_error_context(&path, || fs::write(&path, svg))?;
     }
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
-    write(file, || fs::write(file, book(findings, args.seed_number, &name)))
+    with_write_error_context(file, || {
+        fs::write(file, render_markdown_page(findings, args.seed_number, &name))
+    })
 }
 
-fn write(path: &Path, how: impl FnOnce() -> io::Result<()>) -> Result<(), Failure> {
+fn with_write_error_context(path: &Path, how: impl FnOnce() -> io::Result<()>) -> Result<(), CliError> {
     how().map_err(|error| {
-        Failure::new(
-            Exit::Refused,
+        CliError::new(
+            ExitKind::Failed,
             format!("{} can't be written: {error}", path.display()),
             "name another place with --out or --docs, or use --no-report",
         )
     })
 }
 
-fn judge(findings: &[Findings]) -> Result<(), Failure> {
+fn check_accepted_ranges(findings: &[Findings]) -> Result<(), CliError> {
     let rows: usize = findings.iter().map(|findings| findings.rows.len()).sum();
-    match findings.iter().map(Findings::failures).sum() {
+    match findings.iter().map(Findings::failure_count).sum() {
         0 => Ok(()),
-        failures => Err(Failure::new(
-            Exit::Refused,
-            format!("{failures} of {} are outside of the accepted range", count(rows, "row")),
+        failures => Err(CliError::new(
+            ExitKind::Failed,
+            format!("{failures} of {} are outside of the accepted range", format_count(rows, "row")),
             "see those that are not ok. With few --runs, they may be chance: try another --seed-number",
         )),
     }
 }
 
-fn json(body: &impl Serialize) -> Result<String, Failure> {
-    serde_json::to_string(body).map_err(|error| Failure::from(io::Error::from(error)))
+fn to_json(body: &impl Serialize) -> Result<String, CliError> {
+    serde_json::to_string(body).map_err(|error| CliError::from(io::Error::from(error)))
 }
 
-fn params<S: Serializer>(row: &Row, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_params<S: Serializer>(row: &Row, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(row.params.iter().map(|(name, param)| (name, ParamBody::from(param))))
 }
 
@@ -288,7 +303,7 @@ impl<'a> From<&'a Row> for RowBody<'a> {
             expected: row.expected,
             low: row.low,
             high: row.high,
-            ok: row.ok(),
+            ok: row.is_accepted(),
         }
     }
 }

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
-use tidings_api::failure::{Exit, Failure};
-use tidings_api::text::visible;
-use tidings_cli::output::{self, Column, Format, Print};
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::text::escape_for_terminal;
+use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioFile};
 use tidings_sim::swarm;
 
-use super::{broken_body, hash, tell};
+use super::{format_trace_hash, format_violation, violation_json};
 
 /// The flags of `sim run`.
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
     #[command(flatten)]
-    print: Print,
+    print: OutputArgs,
 }
 
 /// The flags of `sim replay`.
@@ -49,19 +49,19 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_name = "NUMBER")]
     node: Option<usize>,
     #[command(flatten)]
-    print: Print,
+    print: OutputArgs,
 }
 
 /// Reads the scenario in `file`.
-pub(super) fn read(file: &Path) -> Result<ScenarioFile, Failure> {
+pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
     let text = fs::read_to_string(file).map_err(|error| {
         let fact = format!("{} can't be read: {error}", file.display());
-        Failure::new(Exit::Usage, fact, "name a scenario's file; there are some in the folder scenarios")
+        CliError::new(ExitKind::Usage, fact, "name a scenario's file; there are some in the folder scenarios")
     })?;
     ScenarioFile::parse(&text).map_err(|error| {
         let fact = format!("{} is not a scenario: {error}", file.display());
-        Failure::new(
-            Exit::Usage,
+        CliError::new(
+            ExitKind::Usage,
             fact,
             "correct the file; those in the folder scenarios show how it is written",
         )
@@ -69,27 +69,27 @@ pub(super) fn read(file: &Path) -> Result<ScenarioFile, Failure> {
 }
 
 /// `tidings sim run`.
-pub(crate) fn run(args: &RunArgs) -> Result<(), Failure> {
-    let mut file = read(Path::new(&args.file))?;
+pub(crate) fn run(args: &RunArgs) -> Result<(), CliError> {
+    let mut file = read_scenario(Path::new(&args.file))?;
     file.scenario.seed = args.seed.unwrap_or(file.scenario.seed);
     let (outcome, measured) = file.run();
     let scenario = &file.scenario;
     let report = match args.print.output {
-        Format::Table | Format::Wide => format!(
+        OutputFormat::Table | OutputFormat::Wide => format!(
             "{}\n\n{}\n\n{}",
-            summary::result(scenario, &outcome, &measured).join("\n"),
-            summary::traffic(&measured).join("\n"),
-            table(scenario, &outcome)
+            summary::summarise_outcome(scenario, &outcome, &measured).join("\n"),
+            summary::summarise_traffic(&measured).join("\n"),
+            format_counts_table(scenario, &outcome)
         ),
-        Format::Json | Format::Jsonl => body(scenario, &outcome, &measured).to_string(),
+        OutputFormat::Json | OutputFormat::Jsonl => report_json(scenario, &outcome, &measured).to_string(),
     };
-    output::line(&report)?;
-    tell_idle(scenario, &outcome);
-    judge(scenario, &outcome, &again(&args.file, args.seed))
+    output::print_line(&report)?;
+    warn_about_skipped_steps(scenario, &outcome);
+    fail_on_violation(scenario, &outcome, &replay_command(&args.file, args.seed))
 }
 
 /// The command that runs the scenario of a file again, and tells what happens.
-pub(super) fn again(file: &str, seed: Option<u64>) -> String {
+pub(super) fn replay_command(file: &str, seed: Option<u64>) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
     let file = if !file.is_empty() && file.chars().all(is_plain) {
         file.to_owned()
@@ -103,7 +103,7 @@ pub(super) fn again(file: &str, seed: Option<u64>) -> String {
 }
 
 /// Says which steps did nothing.
-fn tell_idle(scenario: &Scenario, outcome: &Outcome) {
+fn warn_about_skipped_steps(scenario: &Scenario, outcome: &Outcome) {
     for step in outcome.idle.iter().filter_map(|number| scenario.steps.get(*number)) {
         let name = step.action.name();
         let at = humantime::format_duration(step.at);
@@ -115,7 +115,7 @@ fn tell_idle(scenario: &Scenario, outcome: &Outcome) {
     }
 }
 
-fn body(scenario: &Scenario, outcome: &Outcome, measured: &Measurements) -> Value {
+fn report_json(scenario: &Scenario, outcome: &Outcome, measured: &Measurements) -> Value {
     let counts = outcome.counts;
     json!({
         "name": scenario.name,
@@ -137,14 +137,14 @@ fn body(scenario: &Scenario, outcome: &Outcome, measured: &Measurements) -> Valu
         "refused": counts.refused,
         "lost": counts.lost,
         "coverage": outcome.coverage,
-        "broken": outcome.broken.as_ref().map(broken_body),
-        "trace_hash": hash(outcome.trace_hash),
-        "summary": summary::result(scenario, outcome, measured),
-        "measured": json::measurements(measured),
+        "broken": outcome.broken.as_ref().map(violation_json),
+        "trace_hash": format_trace_hash(outcome.trace_hash),
+        "summary": summary::summarise_outcome(scenario, outcome, measured),
+        "measured": json::measurements_json(measured),
     })
 }
 
-fn table(scenario: &Scenario, outcome: &Outcome) -> String {
+fn format_counts_table(scenario: &Scenario, outcome: &Outcome) -> String {
     let counts = outcome.counts;
     let totals = [
         ("nodes at the start", scenario.nodes as u64),
@@ -158,17 +158,17 @@ fn table(scenario: &Scenario, outcome: &Outcome) -> String {
     let events = outcome.coverage.iter().map(|(name, count)| (event_label(name), *count));
     let rows = totals.into_iter().chain(events).filter(|(_, count)| *count > 0);
     let rows = rows.map(|(label, count)| vec![count.to_string(), label.to_owned()]);
-    let columns = [Column::Right("COUNT"), Column::Left("WHAT")];
+    let columns = [Column::RightAligned("COUNT"), Column::LeftAligned("WHAT")];
     let verdict = outcome
         .broken
         .as_ref()
-        .map_or("all promises kept".to_owned(), |broken| format!("breaks {}", tell(broken)));
+        .map_or("all promises kept".to_owned(), |broken| format!("breaks {}", format_violation(broken)));
     format!(
         "{}, seed {}\n\n{}\n\n{verdict}, trace {}",
-        visible(&scenario.name),
+        escape_for_terminal(&scenario.name),
         scenario.seed,
-        output::table(&columns, rows),
-        hash(outcome.trace_hash)
+        output::format_table(&columns, rows),
+        format_trace_hash(outcome.trace_hash)
     )
 }
 
@@ -191,21 +191,21 @@ fn event_label(name: &str) -> &str {
     }
 }
 
-pub(super) fn judge(scenario: &Scenario, outcome: &Outcome, again: &str) -> Result<(), Failure> {
+pub(super) fn fail_on_violation(scenario: &Scenario, outcome: &Outcome, again: &str) -> Result<(), CliError> {
     let Some(broken) = &outcome.broken else { return Ok(()) };
-    let fact = format!("{} breaks {}", visible(&scenario.name), tell(broken));
-    Err(Failure::new(Exit::Refused, fact, format!("`{again}` prints what happened before")))
+    let fact = format!("{} breaks {}", escape_for_terminal(&scenario.name), format_violation(broken));
+    Err(CliError::new(ExitKind::Failed, fact, format!("`{again}` prints what happened before")))
 }
 
 /// `tidings sim replay`.
-pub(crate) fn replay(args: &ReplayArgs) -> Result<(), Failure> {
+pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
     let mut file = match args.what.parse() {
-        Ok(drawn) if args.seed.is_none() => swarm::draw(drawn).into(),
+        Ok(drawn) if args.seed.is_none() => swarm::generate_scenario(drawn).into(),
         Ok(_) => {
             let fact = format!("{} is a seed already", args.what);
-            return Err(Failure::new(Exit::Usage, fact, "leave out --seed, or name a scenario's file"));
+            return Err(CliError::new(ExitKind::Usage, fact, "leave out --seed, or name a scenario's file"));
         }
-        Err(_) => read(Path::new(&args.what))?,
+        Err(_) => read_scenario(Path::new(&args.what))?,
     };
     file.scenario.seed = args.seed.unwrap_or(file.scenario.seed);
     let (outcome, trace) = file.run_with_trace();
@@ -219,23 +219,26 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), Failure> {
     };
     let lines: Vec<&str> = trace.lines().filter(shown).collect();
     match args.print.output {
-        Format::Table | Format::Wide => {
+        OutputFormat::Table | OutputFormat::Wide => {
             // A seed draws its scenario, which no file shows.
             if args.what.parse::<u64>().is_ok() {
-                output::line(&file.scenario.to_toml())?;
+                output::print_line(&file.scenario.to_toml())?;
             }
-            output::line("          us NODE WHAT HAPPENS")?;
-            lines.iter().try_for_each(|line| output::line(&visible(line)))?;
+            output::print_line("          us NODE WHAT HAPPENS")?;
+            lines.iter().try_for_each(|line| output::print_line(&escape_for_terminal(line)))?;
             let kept = || "all promises kept".to_owned();
-            output::line(
-                &outcome.broken.as_ref().map_or_else(kept, |broken| format!("breaks {}", tell(broken))),
+            output::print_line(
+                &outcome
+                    .broken
+                    .as_ref()
+                    .map_or_else(kept, |broken| format!("breaks {}", format_violation(broken))),
             )?;
         }
-        Format::Json | Format::Jsonl => {
-            let broken = outcome.broken.as_ref().map(broken_body);
-            let body = json!({ "trace_hash": hash(outcome.trace_hash), "broken": broken, "lines": lines });
-            output::line(&body.to_string())?;
+        OutputFormat::Json | OutputFormat::Jsonl => {
+            let broken = outcome.broken.as_ref().map(violation_json);
+            let body = json!({ "trace_hash": format_trace_hash(outcome.trace_hash), "broken": broken, "lines": lines });
+            output::print_line(&body.to_string())?;
         }
     }
-    judge(&file.scenario, &outcome, &again(&args.what, args.seed))
+    fail_on_violation(&file.scenario, &outcome, &replay_command(&args.what, args.seed))
 }

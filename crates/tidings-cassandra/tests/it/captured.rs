@@ -1,6 +1,8 @@
 //! What real nodes sent, byte for byte.
 
-use tidings_cassandra::{Accept, Body, Frames, Framing, Initiate, Invalid, Message, Text, frame};
+use tidings_cassandra::{
+    Accept, Body, DecodeError, FrameDecoder, Framing, Initiate, JavaString, Message, encode_frame,
+};
 
 /// The captured bytes of these kinds, with their names.
 pub(crate) fn captured(kinds: &[&str]) -> Vec<(&'static str, Vec<u8>)> {
@@ -17,8 +19,8 @@ fn one(name: &str) -> Vec<u8> {
 }
 
 /// All messages in the bytes of a connection.
-pub(crate) fn messages(framing: Framing, bytes: &[u8]) -> Result<Vec<Message>, Invalid> {
-    let mut frames = Frames::new(framing);
+pub(crate) fn messages(framing: Framing, bytes: &[u8]) -> Result<Vec<Message>, DecodeError> {
+    let mut frames = FrameDecoder::new(framing);
     frames.push(bytes);
     std::iter::from_fn(|| frames.next_message().transpose()).collect()
 }
@@ -31,13 +33,13 @@ pub(crate) fn message(name: &str) -> Message {
 fn frames_and_messages_are_written_as_they_were_read() {
     let framed = captured(&["crc"])
         .into_iter()
-        .chain(captured(&["message"]).into_iter().map(|(name, message)| (name, frame(&message))));
+        .chain(captured(&["message"]).into_iter().map(|(name, message)| (name, encode_frame(&message))));
     let mut number = 0;
     for (name, bytes) in framed {
         let all = messages(Framing::Crc, &bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         let [message] = &all[..] else { panic!("{name}: {} messages", all.len()) };
         assert!(!matches!(message.body, Body::Other { .. }), "{name}: {message:?}");
-        assert_eq!(frame(&message.encode(13)), bytes, "{name}");
+        assert_eq!(encode_frame(&message.encode(13)), bytes, "{name}");
         number += 1;
     }
     assert_eq!(number, 37);
@@ -47,9 +49,9 @@ fn frames_and_messages_are_written_as_they_were_read() {
 fn handshakes_are_written_as_they_were_read() {
     for (name, bytes) in captured(&["initiate"]) {
         let refused = match name {
-            "hs_badcrc" => Some(Invalid::Checksum),
-            "hs_badmagic" => Some(Invalid::Malformed("no handshake")),
-            "hs_framing3" => Some(Invalid::Malformed("an unknown framing")),
+            "hs_badcrc" => Some(DecodeError::Checksum),
+            "hs_badmagic" => Some(DecodeError::Malformed("no handshake")),
+            "hs_framing3" => Some(DecodeError::Malformed("an unknown framing")),
             _ => None,
         };
         let read = Initiate::decode(&bytes);
@@ -57,7 +59,7 @@ fn handshakes_are_written_as_they_were_read() {
         if let Ok(initiate) = read {
             assert_eq!(initiate.encode(), bytes, "{name}");
             let speaks = initiate.highest >= 12;
-            assert_eq!(Accept::to(&initiate).is_ok(), speaks, "{name}");
+            assert_eq!(Accept::negotiate(&initiate).is_ok(), speaks, "{name}");
         }
     }
     for (name, bytes) in captured(&["accept"]) {
@@ -80,7 +82,7 @@ fn what_breaks_a_message_does_not_break_the_connection() {
         let read = messages(Framing::Crc, &bytes);
         match name {
             "malformed_bad_payload_crc" | "malformed_bad_header_crc" => {
-                assert_eq!(read, Err(Invalid::Checksum), "{name}");
+                assert_eq!(read, Err(DecodeError::Checksum), "{name}");
             }
             "malformed_two_msgs_one_frame" => assert_eq!(read.map(|all| all.len()), Ok(2)),
             _ => {
@@ -103,7 +105,7 @@ fn a_large_message_comes_in_parts() {
     let mut sent = Vec::new();
     for message in [&large, &other] {
         for part in message.encode(12).chunks(100_000) {
-            let mut part = frame(part);
+            let mut part = encode_frame(part);
             // These parts are no whole messages.
             part[2] &= !2;
             let sum = sum_of(&part[..3]);
@@ -111,7 +113,7 @@ fn a_large_message_comes_in_parts() {
             sent.extend(part);
         }
     }
-    sent.extend(frame(&last.encode(12)));
+    sent.extend(encode_frame(&last.encode(12)));
     let all = messages(Framing::Crc, &sent).expect("all can be read");
     assert!(all == [large, last], "what an observer does not read is skipped");
 }
@@ -132,6 +134,6 @@ fn texts_are_those_of_java() {
     let Body::Syn { cluster, partitioner, digests } = message("node_gossip_digest_syn_0").body else {
         panic!("a SYN")
     };
-    assert_eq!((cluster, digests.len()), (Text::from("Test Cluster"), 4));
+    assert_eq!((cluster, digests.len()), (JavaString::from("Test Cluster"), 4));
     assert_eq!(partitioner.to_string(), "org.apache.cassandra.dht.Murmur3Partitioner");
 }

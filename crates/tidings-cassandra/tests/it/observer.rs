@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidings_cassandra::{
-    Behind, Body, Change, DISCONNECT_AFTER, Identity, Message, Observer, SILENCE, Status, value,
+    Body, Change, DISCONNECT_AFTER, Identity, Message, Observer, ReplicaLag, SILENCE_TIMEOUT, Status, value,
 };
 
 use crate::captured::message;
@@ -30,9 +30,9 @@ fn a_full_fetch_reveals_all_members() {
     let first = &observer.members()[&node(1)];
     assert_eq!(first.value(value::DC).as_deref(), Some("datacenter1"));
     assert_eq!(first.value(value::NATIVE_ADDRESS).as_deref(), Some("127.0.0.1:9042"));
-    assert_eq!((first.tokens(), first.is_up(Duration::ZERO, SILENCE)), (1, Some(true)));
+    assert_eq!((first.token_count(), first.is_up(Duration::ZERO, SILENCE_TIMEOUT)), (1, Some(true)));
     let second = &observer.members()[&node(2)];
-    assert_eq!(second.is_up(Duration::ZERO, SILENCE), None, "its heartbeat may be an old one");
+    assert_eq!(second.is_up(Duration::ZERO, SILENCE_TIMEOUT), None, "its heartbeat may be an old one");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_survey_polls_a_thousand_nodes_within_five_seconds() {
     for number in 901..=1_000 {
         ring.kill(number);
     }
-    ring.observer.survey();
+    ring.observer.start_survey();
     ring.run(5);
     assert_eq!(ring.observer.members().values().filter(|member| member.has_answered()).count(), 900);
 }
@@ -90,7 +90,7 @@ fn a_crash_is_reported_once_after_the_silence() {
     for size in [2, 3, 100] {
         let mut ring = Ring::observed(size);
         ring.kill(1);
-        assert_eq!(ring.run(SILENCE.as_secs() - 2), [], "{size} nodes");
+        assert_eq!(ring.run(SILENCE_TIMEOUT.as_secs() - 2), [], "{size} nodes");
         assert_eq!(ring.run(3), [(node(1), Change::Silent)], "{size} nodes");
         assert_eq!(ring.run(60), [], "{size} nodes");
         // The node was only paused.
@@ -183,16 +183,16 @@ fn a_node_with_outdated_state_is_behind() {
     ring.overrides.insert((node(3), node(2)), Some(frozen));
     ring.overrides.insert((node(3), node(1)), None);
     ring.run(40);
-    let [unknown, Behind { on, versions: Some(versions) }] = ring.member(3).behind() else {
-        panic!("{:?}", ring.member(3).behind())
+    let [unknown, ReplicaLag { on, versions: Some(versions) }] = ring.member(3).replica_lags() else {
+        panic!("{:?}", ring.member(3).replica_lags())
     };
-    assert_eq!((unknown, *on), (&Behind { on: node(1), versions: None }, node(2)));
+    assert_eq!((unknown, *on), (&ReplicaLag { on: node(1), versions: None }, node(2)));
     assert!((36..=40).contains(versions), "{versions}");
-    assert_eq!(ring.member(1).behind(), []);
+    assert_eq!(ring.member(1).replica_lags(), []);
 
     ring.overrides.clear();
     ring.run(4);
-    assert_eq!(ring.member(3).behind(), []);
+    assert_eq!(ring.member(3).replica_lags(), []);
 }
 
 #[test]
@@ -200,9 +200,9 @@ fn a_node_that_is_down_since_the_ring_restarted_is_in_the_ring() {
     let mut ring = Ring::new(3, 4);
     ring.lose_state(3);
     ring.run(5);
-    assert_eq!((ring.member(3).status(), ring.member(3).tokens()), (Status::Normal, 4));
+    assert_eq!((ring.member(3).status(), ring.member(3).token_count()), (Status::Normal, 4));
     assert_eq!(ring.is_up(3), None);
-    assert_eq!([ring.member(1).behind(), ring.member(2).behind()], [[], []]);
+    assert_eq!([ring.member(1).replica_lags(), ring.member(2).replica_lags()], [[], []]);
     assert_eq!(ring.run(60), [(node(3), Change::Silent)]);
     ring.start(3, 3, "NORMAL,1");
     assert_eq!(ring.run(3), [(node(3), Change::Heard)]);
@@ -235,7 +235,7 @@ fn an_observer_that_is_cut_off_declares_nobody_down() {
     ring.cut_off.clear();
     assert_eq!(ring.run(3), []);
     assert_eq!([1, 2, 3].map(|number| ring.is_up(number)), [Some(true), Some(true), None]);
-    assert_eq!(ring.run(SILENCE.as_secs()), [(node(3), Change::Silent)]);
+    assert_eq!(ring.run(SILENCE_TIMEOUT.as_secs()), [(node(3), Change::Silent)]);
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn the_observer_reconnects_after_the_whole_ring_was_stopped() {
     assert_eq!(ring.run(3), [(node(2), Change::Restarted)]);
     assert_eq!(ring.run(200), []);
     assert_eq!([1, 2, 3].map(|number| ring.is_up(number)), [Some(false), Some(true), Some(false)]);
-    assert_eq!(ring.member(2).behind(), []);
+    assert_eq!(ring.member(2).replica_lags(), []);
     ring.start(1, 1, "NORMAL,1");
     assert_eq!(ring.run(30), [(node(1), Change::Restarted)]);
 }

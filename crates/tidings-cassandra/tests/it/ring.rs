@@ -8,7 +8,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tidings_cassandra::{
-    Body, Change, Digest, Identity, Member, Message, Observer, SILENCE, State, Text, frame, value,
+    Body, Change, Digest, Identity, JavaString, Member, Message, Observer, SILENCE_TIMEOUT, State,
+    encode_frame, value,
 };
 
 /// The wall clock at the start of a test. The captured nodes ran shortly before.
@@ -88,7 +89,7 @@ impl Ring {
     }
 
     pub(crate) fn is_up(&self, number: u16) -> Option<bool> {
-        self.member(number).is_up(self.now, SILENCE)
+        self.member(number).is_up(self.now, SILENCE_TIMEOUT)
     }
 
     /// Starts a new generation of a node that has announced nothing yet.
@@ -114,7 +115,7 @@ impl Ring {
         let state = self.state(number);
         state.heartbeat += 1;
         state.values.retain(|(other, ..)| *other != key);
-        state.values.push((key, Text::from(text), state.heartbeat));
+        state.values.push((key, JavaString::from(text), state.heartbeat));
     }
 
     /// Eight-byte tokens, each with its length in front.
@@ -133,7 +134,7 @@ impl Ring {
         let state = self.state(number);
         state.heartbeat = i32::MAX;
         state.values.retain(|(key, ..)| *key != value::STATUS_WITH_PORT);
-        state.values.push((value::STATUS_WITH_PORT, Text::from("shutdown,true"), 1));
+        state.values.push((value::STATUS_WITH_PORT, JavaString::from("shutdown,true"), 1));
     }
 
     /// Leaves only the placeholder that restarted nodes have for a peer that is down.
@@ -143,7 +144,7 @@ impl Ring {
     }
 
     pub(crate) fn placeholder(&self, number: u16) -> State {
-        let tokens = (value::TOKENS, Text::from(self.tokens(number).as_str()), 500);
+        let tokens = (value::TOKENS, JavaString::from(self.tokens(number).as_str()), 500);
         State { generation: 0, heartbeat: -1, values: vec![tokens] }
     }
 
@@ -171,7 +172,8 @@ impl Ring {
         assert!(digests.iter().all(|digest| digest.node != identity().address), "it lists itself");
 
         let is_full_fetch = digests.is_empty();
-        let mut syn = SentSyn { to, is_full_fetch, bytes: frame(&message.encode(13)).len(), reply_bytes: 0 };
+        let mut syn =
+            SentSyn { to, is_full_fetch, bytes: encode_frame(&message.encode(13)).len(), reply_bytes: 0 };
         if is_full_fetch && self.lost_full_fetches > 0 {
             self.lost_full_fetches -= 1;
         } else if self.running.contains(&to) && !self.cut_off.contains(&to) {

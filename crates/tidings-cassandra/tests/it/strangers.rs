@@ -6,7 +6,7 @@ use std::time::Duration;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use tidings_cassandra::{Framing, Initiate, MEMBERS, Observer, frame};
+use tidings_cassandra::{Framing, Initiate, MAX_MEMBERS, Observer, encode_frame};
 
 use crate::captured::{captured, messages};
 use crate::observer::connected;
@@ -14,7 +14,9 @@ use crate::ring::node;
 
 /// The bytes that go out, but for the rounds.
 fn sent(observer: &mut Observer) -> usize {
-    std::iter::from_fn(|| observer.poll_send()).map(|(_, message)| frame(&message.encode(13)).len()).sum()
+    std::iter::from_fn(|| observer.poll_send())
+        .map(|(_, message)| encode_frame(&message.encode(13)).len())
+        .sum()
 }
 
 static CAPTURED: LazyLock<Vec<(&str, Vec<u8>)>> =
@@ -40,16 +42,16 @@ proptest! {
         let _ = Initiate::decode(&bytes);
         let _ = messages(framing, &bytes);
         // With the right checksums, the content is reached.
-        let framed = frame(&bytes);
+        let framed = encode_frame(&bytes);
         let mut observer = connected();
         observer.handle_timeout(Duration::from_secs(1));
         sent(&mut observer);
         for message in messages(Framing::Crc, &framed).unwrap_or_default() {
-            let again = messages(Framing::Crc, &frame(&message.encode(13))).expect("it was written here");
+            let again = messages(Framing::Crc, &encode_frame(&message.encode(13))).expect("it was written here");
             prop_assert_eq!(&again[..], std::slice::from_ref(&message));
             observer.handle_message(Duration::from_secs(1), node(from), message);
         }
         prop_assert_eq!(sent(&mut observer), 0);
-        prop_assert!(observer.members().len() <= MEMBERS);
+        prop_assert!(observer.members().len() <= MAX_MEMBERS);
     }
 }

@@ -4,10 +4,10 @@ use super::{Comparison, Expression, Operator};
 
 /// How deeply parentheses and `not` may nest. This bounds the recursion of the parser and the evaluator.
 const MAX_DEPTH: usize = 32;
-const INCOMPLETE: &str = "a comparison is not complete";
+const INCOMPLETE_COMPARISON_ERROR: &str = "a comparison is not complete";
 
 /// The error says what is wrong with the expression.
-type Parsed<T> = Result<T, &'static str>;
+type ParseResult<T> = Result<T, &'static str>;
 
 #[derive(Debug)]
 enum Token<'a> {
@@ -17,14 +17,14 @@ enum Token<'a> {
     Symbol(&'static str),
 }
 
-pub(super) fn parse(text: &str) -> Parsed<Expression> {
+pub(super) fn parse(text: &str) -> ParseResult<Expression> {
     let tokens = tokenize(text)?;
     let mut parser = Parser { tokens: &tokens };
-    let expression = parser.disjunction(0)?;
+    let expression = parser.parse_disjunction(0)?;
     if parser.tokens.is_empty() { Ok(expression) } else { Err("something is left over") }
 }
 
-fn tokenize(text: &str) -> Parsed<Vec<Token<'_>>> {
+fn tokenize(text: &str) -> ParseResult<Vec<Token<'_>>> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
@@ -36,14 +36,14 @@ fn tokenize(text: &str) -> Parsed<Vec<Token<'_>>> {
 }
 
 /// The token at the start of `text`, and its length in bytes.
-fn first_token(text: &str) -> Parsed<(Token<'_>, usize)> {
-    const UNCLOSED: &str = "a quote is not closed";
+fn first_token(text: &str) -> ParseResult<(Token<'_>, usize)> {
+    const UNCLOSED_QUOTE_ERROR: &str = "a quote is not closed";
     if let Some(symbol) = ["==", "!=", "(", ")", "[", "]"].into_iter().find(|symbol| text.starts_with(symbol))
     {
         return Ok((Token::Symbol(symbol), symbol.len()));
     }
     if let Some(raw) = text.strip_prefix('`') {
-        let (content, _) = raw.split_once('`').ok_or(UNCLOSED)?;
+        let (content, _) = raw.split_once('`').ok_or(UNCLOSED_QUOTE_ERROR)?;
         return Ok((Token::Quoted(content.to_owned()), content.len() + 2));
     }
     if text.starts_with('"') {
@@ -52,7 +52,7 @@ fn first_token(text: &str) -> Parsed<(Token<'_>, usize)> {
         return match strings.next() {
             Some(Ok(content)) => Ok((Token::Quoted(content), strings.byte_offset())),
             Some(Err(error)) if !error.is_eof() => Err("a string has an unsupported escape sequence"),
-            _ => Err(UNCLOSED),
+            _ => Err(UNCLOSED_QUOTE_ERROR),
         };
     }
     let is_end = |c: char| c.is_whitespace() || "()[]\"`=!".contains(c);
@@ -66,7 +66,7 @@ struct Parser<'a> {
 
 impl Parser<'_> {
     /// Consumes the next token if it is this keyword or symbol.
-    fn accept(&mut self, expected: &str) -> bool {
+    fn consume_if(&mut self, expected: &str) -> bool {
         match self.tokens {
             [Token::Word(next) | Token::Symbol(next), rest @ ..] if *next == expected => {
                 self.tokens = rest;
@@ -76,83 +76,83 @@ impl Parser<'_> {
         }
     }
 
-    fn expect(&mut self, expected: &str) -> Parsed<()> {
-        if self.accept(expected) { Ok(()) } else { Err(INCOMPLETE) }
+    fn expect(&mut self, expected: &str) -> ParseResult<()> {
+        if self.consume_if(expected) { Ok(()) } else { Err(INCOMPLETE_COMPARISON_ERROR) }
     }
 
-    fn disjunction(&mut self, depth: usize) -> Parsed<Expression> {
-        let mut terms = vec![self.conjunction(depth)?];
-        while self.accept("or") {
-            terms.push(self.conjunction(depth)?);
+    fn parse_disjunction(&mut self, depth: usize) -> ParseResult<Expression> {
+        let mut terms = vec![self.parse_conjunction(depth)?];
+        while self.consume_if("or") {
+            terms.push(self.parse_conjunction(depth)?);
         }
         Ok(Expression::Or(terms))
     }
 
-    fn conjunction(&mut self, depth: usize) -> Parsed<Expression> {
-        let mut terms = vec![self.term(depth)?];
-        while self.accept("and") {
-            terms.push(self.term(depth)?);
+    fn parse_conjunction(&mut self, depth: usize) -> ParseResult<Expression> {
+        let mut terms = vec![self.parse_term(depth)?];
+        while self.consume_if("and") {
+            terms.push(self.parse_term(depth)?);
         }
         Ok(Expression::And(terms))
     }
 
-    fn term(&mut self, depth: usize) -> Parsed<Expression> {
+    fn parse_term(&mut self, depth: usize) -> ParseResult<Expression> {
         if depth >= MAX_DEPTH {
             Err("the expression is nested too deeply")
-        } else if self.accept("not") {
-            Ok(Expression::Not(Box::new(self.term(depth + 1)?)))
-        } else if self.accept("(") {
-            let inner = self.disjunction(depth + 1)?;
+        } else if self.consume_if("not") {
+            Ok(Expression::Not(Box::new(self.parse_term(depth + 1)?)))
+        } else if self.consume_if("(") {
+            let inner = self.parse_disjunction(depth + 1)?;
             self.expect(")")?;
             Ok(inner)
         } else {
-            self.comparison().map(Expression::Match)
+            self.parse_comparison().map(Expression::Match)
         }
     }
 
-    fn comparison(&mut self) -> Parsed<Comparison> {
+    fn parse_comparison(&mut self) -> ParseResult<Comparison> {
         // `in` is the only operator that has the value on its left.
         if let [_, Token::Word("in"), ..] | [_, Token::Word("not"), Token::Word("in"), ..] = self.tokens {
-            let operator = Operator::Contains(self.value()?);
-            let is_negated = self.accept("not");
+            let operator = Operator::Contains(self.parse_value()?);
+            let is_negated = self.consume_if("not");
             self.expect("in")?;
-            return Ok(Comparison { selector: self.selector()?, operator, is_negated });
+            return Ok(Comparison { selector: self.parse_selector()?, operator, is_negated });
         }
-        let selector = self.selector()?;
-        let (operator, is_negated) = if self.accept("==") {
-            (Operator::Equals(self.value()?), false)
-        } else if self.accept("!=") {
-            (Operator::Equals(self.value()?), true)
-        } else if self.accept("is") {
-            let is_negated = self.accept("not");
+        let selector = self.parse_selector()?;
+        let (operator, is_negated) = if self.consume_if("==") {
+            (Operator::Equals(self.parse_value()?), false)
+        } else if self.consume_if("!=") {
+            (Operator::Equals(self.parse_value()?), true)
+        } else if self.consume_if("is") {
+            let is_negated = self.consume_if("not");
             self.expect("empty")?;
             (Operator::IsEmpty, is_negated)
         } else {
-            let is_negated = self.accept("not");
-            if self.accept("matches") {
+            let is_negated = self.consume_if("not");
+            if self.consume_if("matches") {
                 return Err(
                     "this agent has no regular expressions, and so no `matches`: use ==, in or contains",
                 );
             }
             self.expect("contains")?;
-            (Operator::Contains(self.value()?), is_negated)
+            (Operator::Contains(self.parse_value()?), is_negated)
         };
         Ok(Comparison { selector, operator, is_negated })
     }
 
-    fn value(&mut self) -> Parsed<String> {
+    fn parse_value(&mut self) -> ParseResult<String> {
         let (value, rest) = match self.tokens {
             [Token::Word(value), rest @ ..] => (*value, rest),
             [Token::Quoted(value), rest @ ..] => (value.as_str(), rest),
-            _ => return Err(INCOMPLETE),
+            _ => return Err(INCOMPLETE_COMPARISON_ERROR),
         };
         self.tokens = rest;
         Ok(value.to_owned())
     }
 
     /// The names in `Service.Meta.owner` or `Service.Meta["owner"]`.
-    fn selector(&mut self) -> Parsed<Vec<String>> {
-        let [Token::Word(first), rest @ ..] = self.tokens else { return Err(INCOMPLETE) };
+    fn parse_selector(&mut self) -> ParseResult<Vec<String>> {
+        let [Token::Word(first), rest @ ..] = self.tokens else { return Err(INCOMPLETE_COMPARISON_ERROR) };
         self.tokens = rest;
         let mut names: Vec<_> = first.split('.').map(str::to_owned).collect();
         loop {

@@ -1,13 +1,13 @@
 //! The fields that filters may select, for each kind of item in an answer.
 //!
-//! These include fields that are always empty here, such as `Kind` and `Proxy`, because clients use them to exclude
-//! mesh proxies. A check's `Type` is left out: agents do not gossip it, so a filter on it would select the wrong checks.
+//! These include fields that are always empty here, such as `CheckKind` and `Proxy`, because clients use them to exclude
+//! mesh proxies. A check's `FieldType` is left out: agents do not gossip it, so a filter on it would select the wrong checks.
 
-use Type::{Bool, Integer, List, Map, String, Struct};
+use FieldType::{Bool, Integer, List, Map, String, Struct};
 
 /// The type of a field in Consul's API.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Type {
+pub(crate) enum FieldType {
     String,
     Integer,
     Bool,
@@ -17,24 +17,24 @@ pub(crate) enum Type {
     Struct(&'static [(&'static str, Self)]),
 }
 
-impl Type {
+impl FieldType {
     /// The type that `name` selects in a value of this type. In a list, it selects a field of the items.
-    pub(super) fn child(self, name: &str) -> Option<Self> {
+    pub(super) fn child_type(self, name: &str) -> Option<Self> {
         match self {
             String | Integer | Bool => None,
-            List(item) => item.child(name),
+            List(item) => item.child_type(name),
             Map(value) => Some(*value),
             Struct(fields) => fields.iter().find(|(field, _)| *field == name).map(|(_, child)| *child),
         }
     }
 }
 
-const TAGGED_ADDRESSES: Type = Map(&Struct(&[("Address", String), ("Port", Integer)]));
-const WEIGHTS: Type = Struct(&[("Passing", Integer), ("Warning", Integer)]);
-const CONNECT: Type = Struct(&[("Native", Bool)]);
-const MESH_GATEWAY: Type = Struct(&[("Mode", String)]);
+const TAGGED_ADDRESSES: FieldType = Map(&Struct(&[("Address", String), ("Port", Integer)]));
+const WEIGHTS: FieldType = Struct(&[("Passing", Integer), ("Warning", Integer)]);
+const CONNECT: FieldType = Struct(&[("Native", Bool)]);
+const MESH_GATEWAY: FieldType = Struct(&[("Mode", String)]);
 
-const UPSTREAM: Type = Struct(&[
+const UPSTREAM: FieldType = Struct(&[
     ("Datacenter", String),
     ("DestinationName", String),
     ("DestinationNamespace", String),
@@ -44,7 +44,7 @@ const UPSTREAM: Type = Struct(&[
     ("MeshGateway", MESH_GATEWAY),
 ]);
 
-const PROXY: Type = Struct(&[
+const PROXY: FieldType = Struct(&[
     ("DestinationServiceID", String),
     ("DestinationServiceName", String),
     ("LocalServiceAddress", String),
@@ -56,7 +56,7 @@ const PROXY: Type = Struct(&[
 ]);
 
 /// An item of `catalog/nodes`.
-pub(crate) const NODE: Type = Struct(&[
+pub(crate) const NODE: FieldType = Struct(&[
     ("Address", String),
     ("Datacenter", String),
     ("ID", String),
@@ -67,7 +67,7 @@ pub(crate) const NODE: Type = Struct(&[
 ]);
 
 /// An instance in `agent/services` and `catalog/node/NAME`.
-pub(crate) const SERVICE: Type = Struct(&[
+pub(crate) const SERVICE: FieldType = Struct(&[
     ("Address", String),
     ("Connect", CONNECT),
     ("Datacenter", String),
@@ -85,7 +85,7 @@ pub(crate) const SERVICE: Type = Struct(&[
 ]);
 
 /// An item of `agent/checks`, `health/checks/NAME`, `health/node/NAME` and `health/state/STATUS`.
-pub(crate) const CHECK: Type = Struct(&[
+pub(crate) const CHECK: FieldType = Struct(&[
     ("CheckID", String),
     ("Name", String),
     ("Node", String),
@@ -98,11 +98,11 @@ pub(crate) const CHECK: Type = Struct(&[
 ]);
 
 /// An item of `health/service/NAME`.
-pub(crate) const HEALTH_ENTRY: Type =
+pub(crate) const HEALTH_ENTRY: FieldType =
     Struct(&[("Checks", List(&CHECK)), ("Node", NODE), ("Service", SERVICE)]);
 
 /// An item of `catalog/service/NAME`. `catalog/services` filters these too, before it groups them by name.
-pub(crate) const CATALOG_ENTRY: Type = Struct(&[
+pub(crate) const CATALOG_ENTRY: FieldType = Struct(&[
     ("Address", String),
     ("Datacenter", String),
     ("ID", String),

@@ -1,30 +1,30 @@
 //! Decides when this node has joined its cluster (PROTOCOL.md, "Joining").
 
 use super::Gossiper;
-use super::exchange::line_of;
-use crate::protocol::peers::contacts::Contacts;
-use crate::protocol::peers::joining::{Joining, SEEDS_PER_ROUND};
-use crate::protocol::peers::pending::Exchange;
-use crate::protocol::transfer::rejections::Rejections;
+use super::exchange::sender_digest_entry;
+use crate::protocol::peers::address_book::AddressBook;
+use crate::protocol::peers::joining::{JoinProgress, SEEDS_PER_ROUND};
+use crate::protocol::peers::pending_exchanges::PendingExchange;
+use crate::protocol::transfer::rejections::RejectedOwners;
 use crate::protocol::transfer::streams::Streams;
 use crate::state::cluster::Cluster;
-use crate::types::bounds;
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::name::NodeId;
+use crate::types::plausibility;
 use crate::types::time::Time;
-use crate::wire::message::{Ack, Newcomer, Sender};
+use crate::wire::message::{Ack, JoinStatus, Sender};
 
 impl Gossiper {
     /// Borrows what joining may change.
-    pub(super) fn join(&mut self) -> Join<'_> {
-        Join {
+    pub(super) fn join_tracker(&mut self) -> JoinTracker<'_> {
+        JoinTracker {
             config: &self.config,
             cluster: &self.cluster,
             contacts: &self.contacts,
             rejections: &self.rejections,
             streams: &self.streams,
-            wide: self.wide,
+            needs_deep_digest: self.needs_deep_digest,
             joining: &mut self.joining,
         }
     }
@@ -45,52 +45,54 @@ impl Gossiper {
 
     /// Asks some seeds in turn, while only newcomers answer. A round's own partners would find the few informed nodes
     /// among many newcomers too late.
-    pub(super) fn search_for_informed_node(&mut self, now: Time) {
+    pub(super) fn search_for_joined_node(&mut self, now: Time) {
         let Some(round) = self.joining.begin_round(now.moment, &self.config) else { return };
-        let seeds = [self.contacts.seeds(), self.contacts.remembered()].concat();
+        let seeds = [self.contacts.usable_seeds(), self.contacts.remembered_addresses()].concat();
         // Each newcomer starts at another seed, so that together they cover a long list soon.
-        let offset = usize::try_from(self.cluster.me().0 >> 48).unwrap_or_default() + round * SEEDS_PER_ROUND;
+        let offset =
+            usize::try_from(self.cluster.local_id().0 >> 48).unwrap_or_default() + round * SEEDS_PER_ROUND;
         for turn in 0..seeds.len().min(SEEDS_PER_ROUND) {
             let seed = seeds[(offset + turn) % seeds.len()];
             // A SYN to a known live node is much shorter than one to a bare address.
-            let is_there = |id: &NodeId| self.routes().address_of(*id) == Some(seed);
-            let node = self.cluster.live().iter().copied().find(is_there);
+            let is_there = |id: &NodeId| self.routes().sendable_address(*id) == Some(seed);
+            let node = self.cluster.live_members().iter().copied().find(is_there);
             self.begin_exchange(now, seed, node);
         }
     }
 }
 
 /// Tracks a newcomer's progress towards an informed node's state.
-pub(super) struct Join<'a> {
+pub(super) struct JoinTracker<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    contacts: &'a Contacts,
-    rejections: &'a Rejections,
+    contacts: &'a AddressBook,
+    rejections: &'a RejectedOwners,
     streams: &'a Streams,
-    wide: bool,
-    joining: &'a mut Joining,
+    needs_deep_digest: bool,
+    joining: &'a mut JoinProgress,
 }
 
-impl Join<'_> {
+impl JoinTracker<'_> {
     /// What this node's ACKs say while it has not joined. A founder joins with its first ACK.
-    pub(super) fn newcomer_section(&mut self, now: Time) -> Option<Newcomer> {
-        let has_no_contacts = || self.contacts.seeds().is_empty() && self.contacts.remembered().is_empty();
+    pub(super) fn join_status_for_ack(&mut self, now: Time) -> Option<JoinStatus> {
+        let has_no_contacts =
+            || self.contacts.usable_seeds().is_empty() && self.contacts.remembered_addresses().is_empty();
         if !self.joining.has_joined()
             && !self.joining.is_fetching()
             && self.joining.is_founder.unwrap_or_else(has_no_contacts)
         {
-            self.joining.finish();
+            self.joining.mark_joined();
         }
-        self.joining.newcomer(now.moment, self.config)
+        self.joining.join_status(now.moment, self.config)
     }
 
     /// Takes an ACK whose deltas are not applied yet, after `explain` has looked at it. Returns whether to fetch
     /// everything from its sender by stream.
-    pub(super) fn on_join_answer(
+    pub(super) fn on_ack(
         &mut self,
         now: Time,
         sender: Sender,
-        exchange: &Exchange,
+        exchange: &PendingExchange,
         ack: &Ack,
     ) -> bool {
         if self.joining.has_joined() {
@@ -98,11 +100,11 @@ impl Join<'_> {
         }
         let source = (sender.id, sender.head.generation);
         if let Some(newcomer) = ack.newcomer {
-            let seeds = self.contacts.seeds().len() + self.contacts.remembered().len();
-            if !self.joining.on_newcomer_answer(
+            let seeds = self.contacts.usable_seeds().len() + self.contacts.remembered_addresses().len();
+            if !self.joining.on_unjoined_peer_answer(
                 source,
                 newcomer,
-                exchange.sent,
+                exchange.sent_at,
                 now.moment,
                 seeds,
                 self.config,
@@ -110,24 +112,33 @@ impl Join<'_> {
                 return false;
             }
         } else {
-            self.joining.on_informed_answer(source, now.moment);
+            self.joining.on_joined_peer_answer(source, now.moment);
         }
         // If the ACK explains the difference of the summaries, it names every owner in which the sender is ahead.
-        if !self.wide {
-            let of_deltas = ack.deltas.iter().map(|delta| DigestEntry { max: delta.max, ..delta.line() });
-            let named = ack.lines.iter().chain(&ack.large).copied().chain(of_deltas).chain([line_of(sender)]);
+        if !self.needs_deep_digest {
+            let of_deltas =
+                ack.deltas.iter().map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() });
+            let named = ack
+                .lines
+                .iter()
+                .chain(&ack.large)
+                .copied()
+                .chain(of_deltas)
+                .chain([sender_digest_entry(sender)]);
             let is_needed = |entry: &DigestEntry| {
-                entry.id != self.cluster.me()
-                    && entry.certificate().is_none()
-                    && bounds::is_believable_line(now.wall, entry)
+                entry.id != self.cluster.local_id()
+                    && entry.certificate_heartbeat().is_none()
+                    && plausibility::is_plausible_digest_entry(now.wall, entry)
             };
-            self.joining.add_target(named.filter(is_needed).collect());
+            self.joining.add_sync_target(named.filter(is_needed).collect());
         }
-        self.joining.is_overdue(now.moment, self.config) && self.streams.is_idle()
+        self.joining.is_sync_overdue(now.moment, self.config) && self.streams.is_idle()
     }
 
     /// Joins if this node holds all that a source held. Owners that it rejects do not keep it from that.
-    pub(super) fn check_join_targets(&mut self) {
-        self.joining.advance(|entry| self.cluster.compare(entry).is_ge() || self.rejections.is_own(entry.id));
+    pub(super) fn join_if_caught_up(&mut self) {
+        self.joining.prune_reached_targets(|entry| {
+            self.cluster.compare_digest_entry(entry).is_ge() || self.rejections.is_rejected_locally(entry.id)
+        });
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Gossiper;
-use crate::protocol::peers::choice::RoundTargets;
-use crate::state::cluster::warm_start::{Acquaintances, Interner};
+use crate::protocol::peers::selection::RoundTargets;
+use crate::state::cluster::warm_start::{Interner, PreloadedMembers};
 use crate::state::phi::HeartbeatHistory;
 use crate::state::replica::Replica;
 use crate::types::name::NodeId;
@@ -15,7 +15,7 @@ use crate::wire::message::{Body, Message};
 
 /// What a node keeps beside the states of nodes. All of it is bounded, and is dropped once it has served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Load {
+pub struct BookkeepingStats {
     /// Exchanges that are not over.
     pub exchanges: usize,
     /// How long ago the oldest of these exchanges began.
@@ -58,14 +58,14 @@ impl Gossiper {
             return news
                 .deltas
                 .first()
-                .is_some_and(|delta| self.rumors.is_offered(delta.owner, message.exchange));
+                .is_some_and(|delta| self.rumors.has_offer(delta.owner, message.exchange));
         }
         matches!(message.body, Body::Rumor(_))
     }
 
     /// The ids of all known nodes, this one included, in rising order.
     #[must_use]
-    pub fn ids(&self) -> &[NodeId] {
+    pub fn node_ids(&self) -> &[NodeId] {
         self.cluster.endpoints().ids()
     }
 
@@ -77,51 +77,51 @@ impl Gossiper {
 
     /// The newest known heartbeat of `id`.
     #[must_use]
-    pub fn head(&self, id: NodeId) -> Option<HeartbeatState> {
-        Some(self.cluster.endpoint(id)?.head())
+    pub fn heartbeat_state(&self, id: NodeId) -> Option<HeartbeatState> {
+        Some(self.cluster.endpoint(id)?.heartbeat_state())
     }
 
     /// What is believed of `id`. `None` for this node itself, and for an unknown node.
     #[must_use]
-    pub fn standing(&self, id: NodeId) -> Option<MemberState> {
-        self.cluster.standing(id)
+    pub fn member_state(&self, id: NodeId) -> Option<MemberState> {
+        self.cluster.member_state(id)
     }
 
     /// The latest time at which silence alone will have marked `id` as unreachable. This node may have reckoned with
     /// half as many heartbeats when it last looked at `id`. It looks again once in three times the spacing of
     /// heartbeats. After a pause, it first waits until it may mark nodes as unreachable again.
     #[must_use]
-    pub fn silent_until(&self, id: NodeId) -> Option<Moment> {
-        self.rules(self.clock.now).silent_until(id)
+    pub fn silence_deadline(&self, id: NodeId) -> Option<Moment> {
+        self.detection_rules(self.schedule.now).silence_verdict_deadline(id)
     }
 
     /// Since when `id` had not answered when it was marked as unreachable, if it was. It is live again only if it ran
     /// after that.
     #[must_use]
     pub fn unanswered_since(&self, id: NodeId) -> Option<Moment> {
-        self.detector.company.unanswered_since(id)
+        self.detector.recent_contacts.unanswered_since(id)
     }
 
     /// What this node keeps at `now` beside the states of nodes.
     #[must_use]
-    pub fn load(&self, now: Moment) -> Load {
-        Load {
+    pub fn bookkeeping_stats(&self, now: Moment) -> BookkeepingStats {
+        BookkeepingStats {
             exchanges: self.exchanges.len(),
-            oldest_exchange: self.exchanges.oldest().map_or(Duration::ZERO, |sent| now.since(sent)),
+            oldest_exchange: self.exchanges.oldest_sent_at().map_or(Duration::ZERO, |sent| now.since(sent)),
             accused: self.detector.suspected().len(),
-            acquitted: self.detector.refuted().len(),
-            recent: self.cluster.recent().len(),
+            acquitted: self.detector.refutations().len(),
+            recent: self.cluster.recent_changes().len(),
             certificates: self.cluster.certificates().len(),
-            fetching: self.streams.fetching.len(),
-            serving: self.streams.serving.len(),
+            fetching: self.streams.outbound.len(),
+            serving: self.streams.inbound.len(),
             queued: self.outbox.transmits.len()
                 + self.outbox.events.len()
-                + self.programs.requests.unpolled()
-                + self.programs.queries.unpolled(),
+                + self.programs.requests.unpolled_count()
+                + self.programs.queries.unpolled_count(),
             requests: self.programs.requests.len(),
             queries: self.programs.queries.len(),
-            hot: self.rumors.len().0,
-            wanted: self.rumors.len().1,
+            hot: self.rumors.hot_and_awaited_counts().0,
+            wanted: self.rumors.hot_and_awaited_counts().1,
         }
     }
 }
@@ -129,31 +129,35 @@ impl Gossiper {
 impl Gossiper {
     /// Lets this node share equal records of nodes with all cores in this process that have the same `interner`. This
     /// saves memory, and changes nothing else. A core that has a process of its own does not need it.
-    pub fn share(&mut self, interner: Interner) {
-        self.cluster.share(interner);
+    pub fn set_interner(&mut self, interner: Interner) {
+        self.cluster.set_interner(interner);
     }
 
     /// These nodes as they are now, to be made known to each of them: see [`acquaint`](Self::acquaint).
     #[must_use]
-    pub fn acquaintances<'a>(nodes: impl IntoIterator<Item = &'a Self>) -> Acquaintances {
-        Acquaintances::new(nodes.into_iter().map(|node| (node.cluster.me(), node.cluster.own())))
+    pub fn warm_start_nodes<'a>(nodes: impl IntoIterator<Item = &'a Self>) -> PreloadedMembers {
+        PreloadedMembers::new(
+            nodes.into_iter().map(|node| (node.cluster.local_id(), node.cluster.own_endpoint())),
+        )
     }
 
     /// Makes all nodes in `with` known from `now` on, as if this node had known them for long. They are live for it,
     /// and it has no events and no updates of them. Simulations that begin with a large cluster use this. Nodes that
     /// are known already stay as they are.
-    pub fn acquaint(&mut self, now: Time, with: &Acquaintances) {
-        self.enter(now);
-        let floor = self.rules(now.moment).floor_among(self.cluster.live().len() + with.all().len());
+    pub fn warm_start(&mut self, now: Time, with: &PreloadedMembers) {
+        self.begin_call(now);
+        let floor = self
+            .detection_rules(now.moment)
+            .expected_heartbeat_interval_for(self.cluster.live_members().len() + with.members().len());
         let mut pulse = HeartbeatHistory::new(now.moment, floor);
-        pulse.look_at = pulse.silent_until(self.config.threshold, floor);
-        self.cluster.acquaint(with, now.moment, &pulse);
+        pulse.next_check_at = pulse.silence_deadline(self.config.threshold, floor);
+        self.cluster.preload_members(with, now.moment, &pulse);
         // All nodes have the same list of live nodes. Each should relay other heartbeats.
-        self.head_from = self.rng.below(self.cluster.live().len().max(1));
-        self.beat_from = self.head_from;
-        self.wide = false;
-        self.is_settled = true;
-        self.joining.finish();
-        self.settle(now);
+        self.heartbeat_cursor = self.rng.random_below(self.cluster.live_members().len().max(1));
+        self.short_heartbeat_cursor = self.heartbeat_cursor;
+        self.needs_deep_digest = false;
+        self.has_caught_up = true;
+        self.joining.mark_joined();
+        self.end_call(now);
     }
 }

@@ -1,12 +1,12 @@
 //! Notices owners whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
 
 use super::Gossiper;
-use super::rejection::{REPORTED, lacks};
-use crate::protocol::failure::rules::Rules;
-use crate::protocol::failure::silence::ONE_WAY;
-use crate::protocol::peers::contacts::Contacts;
-use crate::protocol::transfer::rejections::Rejections;
-use crate::protocol::transfer::staleness::{Lag, Staleness};
+use super::rejection::{MAX_REPORTED_OWNERS, is_replica_behind};
+use crate::protocol::failure::rules::DetectionRules;
+use crate::protocol::failure::unresponsive::ONE_WAY_MISSED_ANSWERS;
+use crate::protocol::peers::address_book::AddressBook;
+use crate::protocol::transfer::rejections::RejectedOwners;
+use crate::protocol::transfer::staleness::{ReplicaLag, StaleOwners};
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
 use crate::types::config::Config;
@@ -18,9 +18,9 @@ use crate::wire::message::Ack;
 use crate::wire::size;
 
 /// How many intervals gossip gets to bring an owner's updates, or to show that there are some.
-const GRACE: u32 = 3;
+const GRACE_INTERVALS: u32 = 3;
 /// How many owners are asked for their missing updates in a round.
-const PROBES: usize = 4;
+const MAX_PROBES_PER_ROUND: usize = 4;
 
 impl Gossiper {
     /// Borrows what the tracking of outdated owners may change.
@@ -35,15 +35,15 @@ impl Gossiper {
     }
 
     /// Returns the known gaps in this node's state.
-    pub(super) fn gaps(&self) -> Gaps<'_> {
-        Gaps {
+    pub(super) fn missing_updates(&self) -> MissingUpdates<'_> {
+        MissingUpdates {
             config: &self.config,
             cluster: &self.cluster,
             contacts: &self.contacts,
             rejections: &self.rejections,
             staleness: &self.staleness,
-            rules: Rules {
-                now: self.clock.now,
+            rules: DetectionRules {
+                now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
                 contacts: &self.contacts,
@@ -56,16 +56,16 @@ impl Gossiper {
     /// that they can't.
     pub(super) fn probe_lagging_owners(&mut self, now: Time) {
         self.staleness.expire(&self.cluster, self.has_joined(), now.moment);
-        let is_due = |&(id, lag): &(NodeId, Lag)| {
+        let is_due = |&(id, lag): &(NodeId, ReplicaLag)| {
             let is_overdue = match lag {
-                Lag::Unrequested { since, .. } => now.moment.since(since) >= self.config.interval,
-                Lag::Reported { .. } => true,
-                Lag::Unconfirmed { .. } | Lag::CatchingUp { .. } => false,
+                ReplicaLag::Unrequested { since, .. } => now.moment.since(since) >= self.config.interval,
+                ReplicaLag::Reported { .. } => true,
+                ReplicaLag::Unconfirmed { .. } | ReplicaLag::CatchingUp { .. } => false,
             };
-            is_overdue && self.contacts.allows(id) && !self.gaps().is_one_way(id)
+            is_overdue && self.contacts.can_gossip_with(id) && !self.missing_updates().is_one_way(id)
         };
-        let due = self.staleness.current(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
-        let due: Vec<_> = due.take(PROBES).collect();
+        let due = self.staleness.lagging_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
+        let due: Vec<_> = due.take(MAX_PROBES_PER_ROUND).collect();
         for id in due {
             self.detection(now).request_probe(id);
         }
@@ -74,8 +74,9 @@ impl Gossiper {
     /// Takes an answer of `id`, before that resets its count of missed probes.
     pub(super) fn on_lagging_owner_answer(&mut self, now: Time, id: NodeId) {
         if self.staleness.is_tracked(id) {
-            let is_outdated = self.gaps().outdated(now.moment).any(|(outdated, _)| outdated == id);
-            self.staleness.on_answer(id, is_outdated);
+            let is_outdated =
+                self.missing_updates().outdated_lags(now.moment).any(|(outdated, _)| outdated == id);
+            self.staleness.on_owner_answer(id, is_outdated);
         }
     }
 
@@ -83,35 +84,37 @@ impl Gossiper {
     pub(super) fn compare_with_owner(&mut self, now: Time, entry: DigestEntry) {
         self.staleness_tracker().compare_with_peer(now, entry.id, [&entry]);
         if self.staleness.is_tracked(entry.id)
-            && self.cluster.compare(&entry).is_eq()
-            && !self.backlog.is_pending(now.moment, &self.config)
+            && self.cluster.compare_digest_entry(&entry).is_eq()
+            && !self.socket_backlog.is_pending(now.moment, &self.config)
         {
-            self.staleness.confirm(entry.id);
+            self.staleness.confirm_up_to_date(entry.id);
         }
     }
 }
 
 /// Answers which updates this node lacks because it rejects them or cannot request them.
-pub(super) struct Gaps<'a> {
+pub(super) struct MissingUpdates<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    contacts: &'a Contacts,
-    rejections: &'a Rejections,
-    staleness: &'a Staleness,
-    rules: Rules<'a>,
+    contacts: &'a AddressBook,
+    rejections: &'a RejectedOwners,
+    staleness: &'a StaleOwners,
+    rules: DetectionRules<'a>,
 }
 
-impl Gaps<'_> {
+impl MissingUpdates<'_> {
     /// Returns the live owners whose copies can't be relied on at `now`, sorted by name.
     pub(super) fn outdated_owners(&self, now: Moment) -> Vec<NodeName> {
-        self.rules.sorted_names(self.outdated(now).map(|(id, _)| id))
+        self.rules.sorted_names(self.outdated_lags(now).map(|(id, _)| id))
     }
 
-    fn outdated(&self, now: Moment) -> impl Iterator<Item = (NodeId, Lag)> {
-        self.staleness.current(self.cluster, now).filter(move |&(id, lag)| match lag {
-            Lag::Unconfirmed { .. } | Lag::CatchingUp { .. } | Lag::Reported { .. } => true,
-            Lag::Unrequested { since, .. } => {
-                self.is_one_way(id) && now.since(since) >= GRACE * self.config.interval
+    fn outdated_lags(&self, now: Moment) -> impl Iterator<Item = (NodeId, ReplicaLag)> {
+        self.staleness.lagging_owners(self.cluster, now).filter(move |&(id, lag)| match lag {
+            ReplicaLag::Unconfirmed { .. } | ReplicaLag::CatchingUp { .. } | ReplicaLag::Reported { .. } => {
+                true
+            }
+            ReplicaLag::Unrequested { since, .. } => {
+                self.is_one_way(id) && now.since(since) >= GRACE_INTERVALS * self.config.interval
             }
         })
     }
@@ -121,16 +124,18 @@ impl Gaps<'_> {
     /// An owner that can't receive only shows its version to the nodes that it already knows. All others, and newcomers in
     /// particular, get nothing but its relayed heartbeats.
     pub(super) fn outdated_to_report(&self, now: Moment, room: usize) -> (Vec<DigestEntry>, usize) {
-        let missing = self.outdated(now).filter_map(|(id, lag)| match lag {
-            Lag::Unrequested { missing, .. } | Lag::Reported { missing } => Some(missing),
-            Lag::CatchingUp { missing } => (self.contacts.astray(id).missed > 0).then_some(missing),
-            Lag::Unconfirmed { .. } => None,
+        let missing = self.outdated_lags(now).filter_map(|(id, lag)| match lag {
+            ReplicaLag::Unrequested { missing, .. } | ReplicaLag::Reported { missing } => Some(missing),
+            ReplicaLag::CatchingUp { missing } => {
+                (self.contacts.address_doubt(id).missed_answers > 0).then_some(missing)
+            }
+            ReplicaLag::Unconfirmed { .. } => None,
         });
         self.select_reports(missing.collect(), room)
     }
 
     fn is_one_way(&self, id: NodeId) -> bool {
-        self.contacts.astray(id).missed >= ONE_WAY
+        self.contacts.address_doubt(id).missed_answers >= ONE_WAY_MISSED_ANSWERS
     }
 
     /// Returns those of `entries` whose turn it is, unless they would crowd a message of `room` bytes, and the room left.
@@ -143,8 +148,8 @@ impl Gaps<'_> {
             return (entries, room);
         };
         entries.rotate_left(usize::try_from(turn).unwrap_or_default());
-        entries.truncate(REPORTED);
-        let len = size::LIST + entries.iter().map(size::line).sum::<usize>();
+        entries.truncate(MAX_REPORTED_OWNERS);
+        let len = size::LIST_OVERHEAD + entries.iter().map(size::digest_entry_len).sum::<usize>();
         if len <= room / 3 { (entries, room - len) } else { (Vec::new(), room) }
     }
 
@@ -153,16 +158,17 @@ impl Gaps<'_> {
     /// Nodes do not relay what they reject. Without these reports, a node would notice the fault only when it happens
     /// to gossip with the owner, which takes minutes in a large cluster.
     pub(super) fn rejections_to_report(&self, room: usize) -> (Vec<DigestEntry>, usize) {
-        let current = self.rejections.current(self.cluster, self.rules.now).map(|(_, missing)| missing);
+        let current =
+            self.rejections.active_rejections(self.cluster, self.rules.now).map(|(_, missing)| missing);
         self.select_reports(current.filter(|entry| self.cluster.endpoint(entry.id).is_some()).collect(), room)
     }
 
     /// The owners to fetch by stream after `ack`. A rejected owner may fit again only as a whole, and not datagram by
     /// datagram: see [`Backlog`](crate::protocol::transfer::backlog::Backlog).
-    pub(super) fn large_or_rejected(&self, ack: &Ack) -> Vec<DigestEntry> {
+    pub(super) fn owners_to_stream(&self, ack: &Ack) -> Vec<DigestEntry> {
         let is_rejected = |delta: &&Delta| {
             delta.through < delta.max
-                && self.rejections.is_own(delta.owner)
+                && self.rejections.is_rejected_locally(delta.owner)
                 && self.cluster.endpoint(delta.owner).is_some()
                 && ack.large.iter().all(|large| large.id != delta.owner)
         };
@@ -170,7 +176,7 @@ impl Gaps<'_> {
         ack.large
             .iter()
             .copied()
-            .chain(rejected.map(|delta| DigestEntry { max: delta.max, ..delta.line() }))
+            .chain(rejected.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }))
             .collect()
     }
 }
@@ -179,26 +185,26 @@ impl Gaps<'_> {
 pub(super) struct StalenessTracker<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    contacts: &'a Contacts,
-    staleness: &'a mut Staleness,
+    contacts: &'a AddressBook,
+    staleness: &'a mut StaleOwners,
     outbox: &'a mut Outbox,
 }
 
 impl StalenessTracker<'_> {
     /// Takes the versions that a peer can't get.
     pub(super) fn on_reported_outdated(&mut self, now: Time, reported: &[DigestEntry]) {
-        self.track_returns(now);
-        for entry in reported.iter().take(REPORTED) {
-            if lacks(self.cluster, now, entry) {
-                self.staleness.on_report(self.cluster, *entry);
+        self.track_returned_nodes(now);
+        for entry in reported.iter().take(MAX_REPORTED_OWNERS) {
+            if is_replica_behind(self.cluster, now, entry) {
+                self.staleness.on_peer_report(self.cluster, *entry);
             }
         }
     }
 
     /// Puts the copies of the nodes in doubt with which contact has just resumed.
-    pub(super) fn track_returns(&mut self, now: Time) {
-        for id in std::mem::take(&mut self.outbox.returned) {
-            self.staleness.on_return(id, now.moment + GRACE * self.config.interval);
+    pub(super) fn track_returned_nodes(&mut self, now: Time) {
+        for id in std::mem::take(&mut self.outbox.reconnected_nodes) {
+            self.staleness.on_contact_resumed(id, now.moment + GRACE_INTERVALS * self.config.interval);
         }
     }
 
@@ -209,17 +215,17 @@ impl StalenessTracker<'_> {
         peer: NodeId,
         entries: impl IntoIterator<Item = &'a DigestEntry>,
     ) {
-        self.track_returns(now);
-        let is_unanswered = self.contacts.astray(peer).missed > 0;
+        self.track_returned_nodes(now);
+        let is_unanswered = self.contacts.address_doubt(peer).missed_answers > 0;
         if !is_unanswered && self.staleness.is_empty() {
             return;
         }
         for entry in entries {
             if (is_unanswered || self.staleness.is_tracked(entry.id))
                 && self.cluster.endpoint(entry.id).is_some()
-                && lacks(self.cluster, now, entry)
+                && is_replica_behind(self.cluster, now, entry)
             {
-                self.staleness.on_missing(*entry, now.moment);
+                self.staleness.on_missing_version(*entry, now.moment);
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::Gossiper;
 use crate::programs::request::Request;
-use crate::state::owner::{PersistMark, Write};
+use crate::state::owner::{PersistMark, WriteBatch};
 use crate::types::entry::{Entry, Key, Lifetime, Value, WriteError};
 use crate::types::time::Time;
 use crate::types::version::Version;
@@ -19,22 +19,22 @@ impl Gossiper {
         now: Time,
         pairs: impl IntoIterator<Item = (Key, Value)>,
     ) -> Result<Version, WriteError> {
-        self.set_for(now, pairs, Lifetime::default())
+        self.set_with_lifetime(now, pairs, Lifetime::default())
     }
 
     /// Sets keys of this node to values that stay for a `lifetime`. Otherwise it does the same as [`set`](Self::set).
     ///
     /// # Errors
     /// As for [`set`](Self::set), or the time to live is out of its range. Nothing has changed.
-    pub fn set_for(
+    pub fn set_with_lifetime(
         &mut self,
         now: Time,
         pairs: impl IntoIterator<Item = (Key, Value)>,
         lifetime: Lifetime,
     ) -> Result<Version, WriteError> {
-        lifetime.check()?;
-        let entry = |value| Entry::write(Some(value), lifetime, now.moment);
-        self.write(now, pairs.into_iter().map(|(key, value)| (key, entry(value))).collect())
+        lifetime.validate()?;
+        let entry = |value| Entry::new_unversioned(Some(value), lifetime, now.moment);
+        self.run_user_write(now, pairs.into_iter().map(|(key, value)| (key, entry(value))).collect())
     }
 
     /// Says something of this node's present, such as the health of a service: sets keys, or deletes those whose value
@@ -50,27 +50,30 @@ impl Gossiper {
         now: Time,
         pairs: impl IntoIterator<Item = (Key, Option<Value>)>,
     ) -> Result<Version, WriteError> {
-        self.enter(now);
+        self.begin_call(now);
         let pairs: Vec<_> = pairs.into_iter().collect();
-        let own = self.own_state().own_draft();
-        let is_change = |(key, value): &&(Key, Option<Value>)| value.is_some() || own.shows(key);
+        let own = self.own_state().staged_replica();
+        let is_change = |(key, value): &&(Key, Option<Value>)| value.is_some() || own.has_value(key);
         let write: Vec<_> = pairs.iter().filter(is_change).cloned().collect();
         let announced = match (pairs.first(), pairs.iter().find(|(key, _)| key.is_reserved())) {
             (_, Some((key, _))) => Err(WriteError::Reserved { key: key.clone() }),
             (Some((key, _)), None) if write.is_empty() => Err(WriteError::Absent { key: key.clone() }),
             _ => {
-                let entry = |value| Entry::write(value, Lifetime::default(), now.moment);
-                self.put_present(now, write.into_iter().map(|(key, value)| (key, entry(value))).collect())
+                let entry = |value| Entry::new_unversioned(value, Lifetime::default(), now.moment);
+                self.write_announcement(
+                    now,
+                    write.into_iter().map(|(key, value)| (key, entry(value))).collect(),
+                )
             }
         };
-        self.settle(now);
+        self.end_call(now);
         announced
     }
 
-    /// The mark of the [`Persist`](crate::Persist) with which all is saved that shows now. `None` if it is saved, or there is no disk.
+    /// The mark of the [`PersistRequest`](crate::PersistRequest) with which all is saved that shows now. `None` if it is saved, or there is no disk.
     #[must_use]
-    pub fn unsaved(&self) -> Option<PersistMark> {
-        self.owner.saving.unsaved()
+    pub fn pending_persist_mark(&self) -> Option<PersistMark> {
+        self.owner.persistence.unsaved_mark()
     }
 
     /// Deletes a key of this node, in the same way as [`set`](Self::set).
@@ -78,39 +81,38 @@ impl Gossiper {
     /// # Errors
     /// There is no such key, or the write would break a bound. Nothing has changed.
     pub fn delete(&mut self, now: Time, key: Key) -> Result<Version, WriteError> {
-        self.write(now, vec![(key, Entry::delete())])
+        self.run_user_write(now, vec![(key, Entry::new_tombstone())])
     }
 
     /// Sets or deletes a key of this node, if the key shows the expected write. Otherwise it does the same as
-    /// [`set_for`](Self::set_for).
+    /// [`set_with_lifetime`](Self::set_with_lifetime).
     ///
     /// # Errors
     /// The key shows another write, or the change would break a bound. Nothing has changed.
-    pub fn change(&mut self, now: Time, request: Request) -> Result<Version, WriteError> {
+    pub fn compare_and_write(&mut self, now: Time, request: Request) -> Result<Version, WriteError> {
         let Request { key, value, lifetime, expected } = request;
-        lifetime.check()?;
-        self.enter(now);
-        let written = self
-            .own_state()
-            .expect(&key, expected)
-            .and_then(|()| self.put_for_user(now, vec![(key, Entry::write(value, lifetime, now.moment))]));
-        self.settle(now);
+        lifetime.validate()?;
+        self.begin_call(now);
+        let written = self.own_state().check_revision(&key, expected).and_then(|()| {
+            self.write_user_keys(now, vec![(key, Entry::new_unversioned(value, lifetime, now.moment))])
+        });
+        self.end_call(now);
         written
     }
 
     /// Writes for the user, as a call of its own.
-    fn write(&mut self, now: Time, write: Write) -> Result<Version, WriteError> {
-        self.enter(now);
-        let written = self.put_for_user(now, write);
-        self.settle(now);
+    fn run_user_write(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
+        self.begin_call(now);
+        let written = self.write_user_keys(now, write);
+        self.end_call(now);
         written
     }
 
     /// Writes what a user may write: no reserved keys.
-    fn put_for_user(&mut self, now: Time, write: Write) -> Result<Version, WriteError> {
+    fn write_user_keys(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
         if let Some((key, _)) = write.iter().find(|(key, _)| key.is_reserved()) {
             return Err(WriteError::Reserved { key: key.clone() });
         }
-        self.put(now, write)
+        self.write_keys(now, write)
     }
 }

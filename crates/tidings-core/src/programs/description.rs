@@ -1,8 +1,8 @@
 //! What nodes say of themselves, in bytes that mean something to the programs around the protocol.
 //!
-//! This is the smallest program on the protocol, and shows how one is made: see [`Kernel`](crate::gossiper::kernel::Kernel).
+//! This is the smallest program on the protocol, and shows how one is made: see [`ProgramKernel`](crate::gossiper::kernel::ProgramKernel).
 
-mod calls;
+mod api;
 
 use std::collections::BTreeSet;
 
@@ -12,17 +12,17 @@ use crate::types::name::{NodeId, NodeName};
 
 /// The nodes that said something new of themselves.
 #[derive(Debug, Default)]
-pub(crate) struct Descriptions(BTreeSet<NodeId>);
+pub(crate) struct DescriptionChanges(BTreeSet<NodeId>);
 
-impl Descriptions {
+impl DescriptionChanges {
     /// `id` said something new of itself.
-    pub(crate) fn hear(&mut self, id: NodeId) {
+    pub(crate) fn record_change(&mut self, id: NodeId) {
         self.0.insert(id);
     }
 }
 
-fn description(cluster: &Cluster, id: NodeId) -> Option<(NodeName, Value)> {
+fn read_description(cluster: &Cluster, id: NodeId) -> Option<(NodeName, Value)> {
     let endpoint = cluster.endpoint(id)?;
-    let value = endpoint.replica().entry(Key::ABOUT)?.value.clone()?;
+    let value = endpoint.replica().entry(Key::DESCRIPTION_KEY)?.value.clone()?;
     Some((endpoint.name().clone(), value))
 }

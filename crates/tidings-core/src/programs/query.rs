@@ -4,11 +4,11 @@
 //! node answers is a row of bytes. It goes to the asker in parts, until the asker has confirmed them (PROTOCOL.md,
 //! "Queries").
 
-mod calls;
-mod incoming;
-mod outgoing;
-mod own;
-mod questions;
+mod api;
+mod incoming_replies;
+mod outgoing_replies;
+mod own_queries;
+mod received_queries;
 mod trace;
 mod views;
 
@@ -18,53 +18,53 @@ use std::time::Duration;
 use crate::programs::topic::Topic;
 use crate::types::delta::Delta;
 use crate::types::entry::{Key, Value};
-use crate::types::name::{NodeId, NodeName, first_word};
+use crate::types::name::{NodeId, NodeName, sha256_prefix_u64};
 use crate::types::time::Moment;
 use crate::wire::message::QueryId;
-use crate::wire::{Reader, WireError, Writer, read_lines, write_lines};
-use own::OwnQueries;
-use questions::Questions;
-use views::Baseline;
+use crate::wire::{Reader, WireError, Writer, read_digest_entries, write_digest_entries};
+use own_queries::OwnQueries;
+use received_queries::ReceivedQueries;
+use views::ViewBaseline;
 
-pub use trace::{Arrival, Way};
-pub use views::View;
+pub use trace::{ArrivalPath, TraceArrival};
+pub use views::NodeView;
 
 /// What this node keeps of queries, its own and those of others.
 #[derive(Debug, Default)]
-pub(crate) struct Queries {
+pub(crate) struct QueriesState {
     own: OwnQueries,
-    heard: Questions,
+    received: ReceivedQueries,
 }
 
-impl Queries {
+impl QueriesState {
     /// How many are not over.
     pub(crate) fn len(&self) -> usize {
-        self.own.len() + self.heard.len()
+        self.own.len() + self.received.len()
     }
 
     /// How many questions and replies wait to be polled.
-    pub(crate) fn unpolled(&self) -> usize {
-        self.own.unpolled() + self.heard.unpolled()
+    pub(crate) fn unpolled_count(&self) -> usize {
+        self.own.unpolled_count() + self.received.unpolled_count()
     }
 
     /// When the next query of this node is over.
-    pub(crate) fn next_end(&self) -> Moment {
-        self.own.next_end()
+    pub(crate) fn next_expiry(&self) -> Moment {
+        self.own.next_expiry()
     }
 
     /// When there is something to do.
-    pub(crate) fn due(&self) -> Moment {
-        self.own.next_end().min(self.heard.next_part())
+    pub(crate) fn next_deadline(&self) -> Moment {
+        self.own.next_expiry().min(self.received.next_deadline())
     }
 
     /// Counts `delta` as a copy of each write in it that is traced.
-    pub(crate) fn count_copy(&mut self, delta: &Delta, way: Way) {
-        self.heard.count_copy(delta, way);
+    pub(crate) fn count_traced_copies(&mut self, delta: &Delta, way: ArrivalPath) {
+        self.received.count_traced_copies(delta, way);
     }
 }
 
 /// How many queries of its own a node may have under way.
-pub(crate) const SLOTS: u8 = 16;
+pub(crate) const MAX_OWN_QUERIES: u8 = 16;
 
 /// A question that a node asks the subscribers of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +85,7 @@ pub struct Query {
 /// What a query of this node led to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Reply {
+pub enum QueryReply {
     /// A node has the question, and says how many of its subscribers may answer. Each node says so once, before its
     /// answers.
     Subscribers {
@@ -104,9 +104,9 @@ pub enum Reply {
         value: Value,
     },
     /// How a node sees the others.
-    View(View),
+    View(NodeView),
     /// How a traced write came to a node.
-    Arrival(Arrival),
+    Arrival(TraceArrival),
     /// A node has the question, and its release does not understand it.
     NotUnderstood {
         /// The node.
@@ -125,8 +125,8 @@ pub enum Reply {
 impl QueryId {
     /// The number of the query that `asker` made with this random `word`. It depends on both, so that no node can ask in
     /// the place of another one.
-    fn of(asker: NodeId, word: u64) -> Self {
-        Self(first_word(&[b"tidings query ", &asker.0.to_be_bytes(), &word.to_be_bytes()]))
+    fn from_nonce(asker: NodeId, word: u64) -> Self {
+        Self(sha256_prefix_u64(&[b"tidings query ", &asker.0.to_be_bytes(), &word.to_be_bytes()]))
     }
 }
 
@@ -138,69 +138,69 @@ impl fmt::Display for QueryId {
 
 /// A question as an entry of its asker's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Question {
+pub(crate) struct QueryEntry {
     /// A random number.
-    pub word: u64,
+    pub nonce: u64,
     /// What is asked. `None` if this release does not understand it.
-    pub content: Option<Content>,
+    pub payload: Option<QueryPayload>,
 }
 
 /// What is asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum QueryPayload {
     /// The subscribers of a topic are asked this.
     Topic(Topic, Value),
     /// All nodes are asked how they see the others. The asker knows this.
-    Views(Baseline),
+    Views(ViewBaseline),
     /// All nodes are asked how the version of the question came to them.
     Trace,
 }
 
 /// The kind of a question to the subscribers of a topic.
-const TOPIC: u8 = 1;
+const KIND_TOPIC: u8 = 1;
 /// The kind of a question to all nodes how they see the others.
-const VIEWS: u8 = 2;
+const KIND_VIEWS: u8 = 2;
 /// The kind of a question to all nodes how this version of the asker came to them.
-const TRACE: u8 = 3;
+const KIND_TRACE: u8 = 3;
 
-impl Question {
+impl QueryEntry {
     /// The most bytes that the entry's value has beside the content.
-    pub(crate) const MORE: usize = 1 + 8 + (2 + Topic::MAX_LEN) + 3;
+    pub(crate) const MAX_OVERHEAD_BYTES: usize = 1 + 8 + (2 + Topic::MAX_LEN) + 3;
 
     /// The key of the entry in `slot`.
-    pub(crate) fn key(slot: u8) -> Key {
-        Key::of_protocol(&format!("{}{slot}", Key::QUERY))
+    pub(crate) fn slot_key(slot: u8) -> Key {
+        Key::new_reserved(&format!("{}{slot}", Key::QUERY_PREFIX))
     }
 
     /// The slot of an entry with such a key.
-    pub(crate) fn slot(key: &Key) -> Option<u8> {
-        let slot = key.as_str().strip_prefix(Key::QUERY)?.parse().ok()?;
-        Some(slot).filter(|slot| *slot < SLOTS && Self::key(*slot) == *key)
+    pub(crate) fn parse_slot(key: &Key) -> Option<u8> {
+        let slot = key.as_str().strip_prefix(Key::QUERY_PREFIX)?.parse().ok()?;
+        Some(slot).filter(|slot| *slot < MAX_OWN_QUERIES && Self::slot_key(*slot) == *key)
     }
 
     /// The number of this query, if `asker` asks.
     pub(crate) fn id(&self, asker: NodeId) -> QueryId {
-        QueryId::of(asker, self.word)
+        QueryId::from_nonce(asker, self.nonce)
     }
 
     /// The value of an entry that asks `content`.
-    pub(crate) fn encode(word: u64, content: &Content) -> Value {
+    pub(crate) fn encode(word: u64, content: &QueryPayload) -> Value {
         let mut out = Writer::default();
         match content {
-            Content::Topic(topic, value) => {
-                out.byte(TOPIC);
-                out.word(word);
-                out.counted(topic.as_str().as_bytes());
-                out.counted(value.as_bytes());
+            QueryPayload::Topic(topic, value) => {
+                out.write_u8(KIND_TOPIC);
+                out.write_u64(word);
+                out.write_length_prefixed(topic.as_str().as_bytes());
+                out.write_length_prefixed(value.as_bytes());
             }
-            Content::Views(known) => {
-                out.byte(VIEWS);
-                out.word(word);
-                write_lines(&mut out, &known.lines);
+            QueryPayload::Views(known) => {
+                out.write_u8(KIND_VIEWS);
+                out.write_u64(word);
+                write_digest_entries(&mut out, &known.digest_entries);
             }
-            Content::Trace => {
-                out.byte(TRACE);
-                out.word(word);
+            QueryPayload::Trace => {
+                out.write_u8(KIND_TRACE);
+                out.write_u64(word);
             }
         }
         Value::from(out.into_bytes())
@@ -209,38 +209,40 @@ impl Question {
     /// The question in the value of an entry. If only its number can be read, a later release may have asked it.
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(value.as_bytes());
-        let kind = bytes.byte()?;
-        let word = bytes.word()?;
+        let kind = bytes.read_u8()?;
+        let word = bytes.read_u64()?;
         let content = match kind {
-            TOPIC => read_topic(bytes).ok(),
-            VIEWS => read_known(bytes).ok(),
-            TRACE if bytes.is_empty() => Some(Content::Trace),
+            KIND_TOPIC => decode_topic_payload(bytes).ok(),
+            KIND_VIEWS => decode_views_payload(bytes).ok(),
+            KIND_TRACE if bytes.is_empty() => Some(QueryPayload::Trace),
             _ => None,
         };
-        Ok(Self { word, content })
+        Ok(Self { nonce: word, payload: content })
     }
 }
 
-fn read_known(bytes: &mut Reader<'_>) -> Result<Content, WireError> {
-    let lines = read_lines(bytes)?;
+fn decode_views_payload(bytes: &mut Reader<'_>) -> Result<QueryPayload, WireError> {
+    let lines = read_digest_entries(bytes)?;
     if bytes.is_empty() {
-        Ok(Content::Views(Baseline { lines }))
+        Ok(QueryPayload::Views(ViewBaseline { digest_entries: lines }))
     } else {
         Err(WireError::Malformed("a question with a rest"))
     }
 }
 
-fn read_topic(bytes: &mut Reader<'_>) -> Result<Content, WireError> {
-    let name = std::str::from_utf8(bytes.counted()?)
+fn decode_topic_payload(bytes: &mut Reader<'_>) -> Result<QueryPayload, WireError> {
+    let name = std::str::from_utf8(bytes.read_length_prefixed()?)
         .map_err(|_| WireError::Malformed("a text that is not UTF-8"))?;
     let topic = Topic::new(name).map_err(|_| WireError::Malformed("a topic out of bounds"))?;
-    let value = Value::from(bytes.counted()?);
+    let value = Value::from(bytes.read_length_prefixed()?);
     if bytes.is_empty() {
-        Ok(Content::Topic(topic, value))
+        Ok(QueryPayload::Topic(topic, value))
     } else {
         Err(WireError::Malformed("a question with a rest"))
     }
 }
+
+// Earlier names, which programs may still use.
 
 #[cfg(test)]
 mod tests {
@@ -250,29 +252,32 @@ mod tests {
     fn a_question_is_read_as_it_was_written_or_is_not_understood() {
         let topic = Topic::new("news").unwrap();
         let value = Value::from("who is there?");
-        let content = Content::Topic(topic, value);
-        let bytes = Question::encode(7, &content);
-        assert_eq!(Question::decode(&bytes), Ok(Question { word: 7, content: Some(content) }));
-        let not_understood = Ok(Question { word: 7, content: None });
+        let content = QueryPayload::Topic(topic, value);
+        let bytes = QueryEntry::encode(7, &content);
+        assert_eq!(QueryEntry::decode(&bytes), Ok(QueryEntry { nonce: 7, payload: Some(content) }));
+        let not_understood = Ok(QueryEntry { nonce: 7, payload: None });
         for len in 0..bytes.as_bytes().len() {
-            let read = Question::decode(&Value::from(&bytes.as_bytes()[..len]));
+            let read = QueryEntry::decode(&Value::from(&bytes.as_bytes()[..len]));
             assert!(if len < 9 { read.is_err() } else { read == not_understood }, "cut at {len}: {read:?}");
         }
-        assert_eq!(Question::decode(&Value::from([bytes.as_bytes(), &[0]].concat())), not_understood);
+        assert_eq!(QueryEntry::decode(&Value::from([bytes.as_bytes(), &[0]].concat())), not_understood);
         let mut later = bytes.as_bytes().to_vec();
         later[0] = 200;
-        assert_eq!(Question::decode(&Value::from(later)), not_understood);
+        assert_eq!(QueryEntry::decode(&Value::from(later)), not_understood);
     }
 
     #[test]
     fn a_question_has_a_slot_and_a_number_of_its_asker() {
-        assert!((0..SLOTS).all(|slot| Question::slot(&Question::key(slot)) == Some(slot)));
+        assert!(
+            (0..MAX_OWN_QUERIES)
+                .all(|slot| QueryEntry::parse_slot(&QueryEntry::slot_key(slot)) == Some(slot))
+        );
         for key in
             ["tidings/query/16", "tidings/query/01", "tidings/query/", "tidings/query/x", "tidings/msg/1"]
         {
-            assert_eq!(Question::slot(&Key::new(key).unwrap()), None, "{key}");
+            assert_eq!(QueryEntry::parse_slot(&Key::new(key).unwrap()), None, "{key}");
         }
-        assert_ne!(QueryId::of(NodeId(1), 7), QueryId::of(NodeId(2), 7));
+        assert_ne!(QueryId::from_nonce(NodeId(1), 7), QueryId::from_nonce(NodeId(2), 7));
         assert_eq!(QueryId(0xab).to_string(), "00000000000000ab");
     }
 }

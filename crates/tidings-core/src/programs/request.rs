@@ -4,11 +4,11 @@
 //! state, `tidings/ack/REQUESTER`. The owner writes it in the same version as the change itself (PROTOCOL.md, "Asking
 //! the owner").
 
-mod acknowledged;
-mod asking;
-mod calls;
-mod granting;
-mod program;
+mod acknowledgement;
+mod api;
+mod incoming;
+mod outgoing;
+mod state;
 
 use std::fmt;
 use std::time::Duration;
@@ -16,16 +16,16 @@ use std::time::Duration;
 use crate::state::replica::Replica;
 use crate::types::entry::{Key, KeyError, Lifetime, Value, WriteError};
 use crate::types::name::{NodeId, NodeName};
-use crate::types::time::{Moment, millis};
+use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::{Generation, Revision, Version};
 use crate::wire::{Reader, WireError, Writer};
 
-pub(crate) use program::{Requests, corrected};
+pub(crate) use state::{RequestsState, remap_acknowledged_versions};
 
 /// How many requests a node may have under way, to all owners together.
-pub(crate) const OUTSTANDING: usize = 64;
+pub(crate) const MAX_PENDING_REQUESTS: usize = 64;
 /// How many requesters an owner remembers.
-pub(crate) const REQUESTERS: usize = 1_024;
+pub(crate) const MAX_REQUESTERS: usize = 1_024;
 
 /// The number of a request. A node's numbers rise from request to request, also over restarts, as long as the node
 /// remembers its requests.
@@ -46,7 +46,7 @@ pub struct Request {
     pub value: Option<Value>,
     /// How long the value should stay, from when the owner grants the request.
     pub lifetime: Lifetime,
-    /// The write that the key has to show until then, or [`NOTHING`](crate::NOTHING). `None` if that does not matter.
+    /// The write that the key has to show until then, or [`ABSENT_REVISION`](crate::ABSENT_REVISION). `None` if that does not matter.
     /// It may be a write of an earlier incarnation of the owner, if the owner kept its state over the restart.
     pub expected: Option<Revision>,
 }
@@ -54,7 +54,7 @@ pub struct Request {
 /// The owner's answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "the owner may have refused"]
-pub enum Outcome {
+pub enum RequestOutcome {
     /// The owner made the change, as this write.
     Applied(Revision),
     /// The owner did not make the change: its policy allows nobody to ask for changes of this key.
@@ -67,7 +67,7 @@ pub enum Outcome {
     Conflict(Option<Revision>),
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for RequestOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Applied((_, version)) => write!(f, "the owner made the change, as version {version}"),
@@ -82,7 +82,7 @@ impl fmt::Display for Outcome {
 
 /// Why a request has no outcome. The owner may have made the change all the same, or may still make it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unanswered {
+pub enum UnansweredReason {
     /// No outcome came in time, and the request was withdrawn.
     Late,
     /// No outcome came before this node left, and the request was withdrawn.
@@ -91,9 +91,9 @@ pub enum Unanswered {
     Unsaved,
 }
 
-/// A request of another node on which the user of this node decides: see [`Policy::Decided`](crate::Policy::Decided).
+/// A request of another node on which the user of this node decides: see [`RequestPolicy::Decided`](crate::RequestPolicy::Decided).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Question {
+pub struct IncomingRequest {
     /// The node that asks.
     pub requester: NodeName,
     /// The number of its request.
@@ -112,7 +112,7 @@ pub enum RequestError {
         owner: NodeName,
     },
     /// Too many requests are under way.
-    #[error("this node waits for the answers to {OUTSTANDING} requests: that is the limit")]
+    #[error("this node waits for the answers to {MAX_PENDING_REQUESTS} requests: that is the limit")]
     TooMany,
     /// The request cannot be written.
     #[error(transparent)]
@@ -155,11 +155,11 @@ impl Request {
 
     /// Sets how long the value should stay.
     #[must_use]
-    pub fn lasting(self, lifetime: Lifetime) -> Self {
+    pub fn with_lifetime(self, lifetime: Lifetime) -> Self {
         Self { lifetime, ..self }
     }
 
-    /// Asks for the change only if the key shows this write, or [`NOTHING`](crate::NOTHING).
+    /// Asks for the change only if the key shows this write, or [`ABSENT_REVISION`](crate::ABSENT_REVISION).
     #[must_use]
     pub fn expecting(self, write: Revision) -> Self {
         Self { expected: Some(write), ..self }
@@ -177,27 +177,27 @@ impl RequestId {
     /// rise all the same.
     pub(crate) fn next(self, generation: Generation) -> Self {
         let later = Self { epoch: generation.max(Generation(self.epoch.0.saturating_add(1))), sequence: 1 };
-        let goes_on = generation <= self.epoch && self.sequence < Self::HIGHEST;
+        let goes_on = generation <= self.epoch && self.sequence < Self::MAX_SEQUENCE;
         if goes_on { Self { epoch: self.epoch, sequence: self.sequence + 1 } } else { later }
     }
 
     /// The highest valid sequence: no node asks that often.
-    const HIGHEST: u64 = 1 << 62;
+    const MAX_SEQUENCE: u64 = 1 << 62;
 
     /// Whether a node can go on from this number, if an owner says that it heard of it. `highest` is the highest
     /// believable generation.
-    pub(crate) fn is_believable(self, highest: Generation) -> bool {
-        self.epoch <= highest && self.sequence <= Self::HIGHEST / 2
+    pub(crate) fn is_plausible(self, highest: Generation) -> bool {
+        self.epoch <= highest && self.sequence <= Self::MAX_SEQUENCE / 2
     }
 
-    fn write(self, out: &mut Writer) {
-        out.varint(self.epoch.0);
-        out.varint(self.sequence);
+    fn encode(self, out: &mut Writer) {
+        out.write_varint(self.epoch.0);
+        out.write_varint(self.sequence);
     }
 
-    fn read(bytes: &mut Reader<'_>) -> Result<Self, WireError> {
-        let id = Self { epoch: Generation(bytes.varint()?), sequence: bytes.varint()? };
-        if id.epoch > Generation(0) && (1..=Self::HIGHEST).contains(&id.sequence) {
+    fn decode(bytes: &mut Reader<'_>) -> Result<Self, WireError> {
+        let id = Self { epoch: Generation(bytes.read_varint()?), sequence: bytes.read_varint()? };
+        if id.epoch > Generation(0) && (1..=Self::MAX_SEQUENCE).contains(&id.sequence) {
             Ok(id)
         } else {
             Err(WireError::Malformed("a request without a number"))
@@ -213,97 +213,101 @@ pub(crate) struct RequestEntry {
     pub request: Request,
 }
 
-const DELETE: u8 = 0b01;
-const EXPECTED: u8 = 0b10;
-const EPHEMERAL: u8 = 0b100;
-const TTL: u8 = 0b1000;
+const FLAG_DELETE: u8 = 0b01;
+const FLAG_EXPECTED_REVISION: u8 = 0b10;
+const FLAG_EPHEMERAL: u8 = 0b100;
+const FLAG_TTL: u8 = 0b1000;
 
 impl RequestEntry {
     /// The key of the entry in `slot`.
-    pub(crate) fn key(slot: u8) -> Key {
-        Key::of_protocol(&format!("{}{slot:02}", Key::REQUEST))
+    pub(crate) fn slot_key(slot: u8) -> Key {
+        Key::new_reserved(&format!("{}{slot:02}", Key::REQUEST_PREFIX))
     }
 
     /// The value of the entry.
     pub(crate) fn encode(&self) -> Value {
         let Request { key, value, lifetime, expected } = &self.request;
         let mut out = Writer::default();
-        out.word(self.owner.0);
-        self.id.write(&mut out);
+        out.write_u64(self.owner.0);
+        self.id.encode(&mut out);
         let flags = [
-            (value.is_none(), DELETE),
-            (expected.is_some(), EXPECTED),
-            (lifetime.is_ephemeral, EPHEMERAL),
-            (lifetime.ttl.is_some(), TTL),
+            (value.is_none(), FLAG_DELETE),
+            (expected.is_some(), FLAG_EXPECTED_REVISION),
+            (lifetime.is_ephemeral, FLAG_EPHEMERAL),
+            (lifetime.ttl.is_some(), FLAG_TTL),
         ];
-        out.byte(flags.iter().filter(|(is_so, _)| *is_so).map(|(_, flag)| flag).sum());
-        out.counted(key.as_str().as_bytes());
-        value.iter().for_each(|value| out.counted(value.as_bytes()));
-        expected.iter().for_each(|stamp| write_stamp(&mut out, *stamp));
-        lifetime.ttl.iter().for_each(|ttl| out.varint(millis(*ttl)));
+        out.write_u8(flags.iter().filter(|(is_so, _)| *is_so).map(|(_, flag)| flag).sum());
+        out.write_length_prefixed(key.as_str().as_bytes());
+        value.iter().for_each(|value| out.write_length_prefixed(value.as_bytes()));
+        expected.iter().for_each(|stamp| write_revision(&mut out, *stamp));
+        lifetime.ttl.iter().for_each(|ttl| out.write_varint(saturating_millis(*ttl)));
         Value::from(out.into_bytes())
     }
 
     /// The request in the value of an entry.
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(value.as_bytes());
-        let owner = NodeId(bytes.word()?);
-        let id = RequestId::read(bytes)?;
-        let flags = bytes.byte()?;
-        if flags & !(DELETE | EXPECTED | EPHEMERAL | TTL) != 0 {
+        let owner = NodeId(bytes.read_u64()?);
+        let id = RequestId::decode(bytes)?;
+        let flags = bytes.read_u8()?;
+        if flags & !(FLAG_DELETE | FLAG_EXPECTED_REVISION | FLAG_EPHEMERAL | FLAG_TTL) != 0 {
             return Err(WireError::Malformed("an unknown kind of request"));
         }
-        let key =
-            Key::new(text(bytes.counted()?)?).map_err(|_| WireError::Malformed("a key out of bounds"))?;
-        let value = if flags & DELETE == 0 { Some(Value::from(bytes.counted()?)) } else { None };
-        let expected = if flags & EXPECTED == 0 { None } else { Some(read_stamp(bytes)?) };
-        let ttl = if flags & TTL == 0 { None } else { Some(Duration::from_millis(bytes.varint()?)) };
-        let lifetime = Lifetime { ttl, is_ephemeral: flags & EPHEMERAL != 0 };
+        let key = Key::new(decode_utf8(bytes.read_length_prefixed()?)?)
+            .map_err(|_| WireError::Malformed("a key out of bounds"))?;
+        let value =
+            if flags & FLAG_DELETE == 0 { Some(Value::from(bytes.read_length_prefixed()?)) } else { None };
+        let expected = if flags & FLAG_EXPECTED_REVISION == 0 { None } else { Some(read_revision(bytes)?) };
+        let ttl =
+            if flags & FLAG_TTL == 0 { None } else { Some(Duration::from_millis(bytes.read_varint()?)) };
+        let lifetime = Lifetime { ttl, is_ephemeral: flags & FLAG_EPHEMERAL != 0 };
         // An owner that granted such a life would send an entry that no node reads.
-        lifetime.check().map_err(|_| WireError::Malformed("a life out of bounds"))?;
-        whole(bytes, Self { owner, id, request: Request { key, value, lifetime, expected } })
+        lifetime.validate().map_err(|_| WireError::Malformed("a life out of bounds"))?;
+        reject_trailing_bytes(bytes, Self { owner, id, request: Request { key, value, lifetime, expected } })
     }
 
     /// The requests in `replica`.
-    pub(crate) fn places(replica: &Replica) -> impl Iterator<Item = Place<'_>> {
-        replica.entries_under(Key::REQUEST).take(OUTSTANDING).filter_map(|(key, entry)| {
-            let slot = key.as_str().strip_prefix(Key::REQUEST)?.parse().ok()?;
-            let value = entry.value.as_ref()?;
-            let bytes = &mut Reader::new(value.as_bytes());
-            let owner = NodeId(bytes.word().ok()?);
-            let id = RequestId::read(bytes).ok()?;
-            Some(Place { slot, owner, id, until: entry.expires, value })
-        })
+    pub(crate) fn occupied_slots(replica: &Replica) -> impl Iterator<Item = RequestSlot<'_>> {
+        replica.entries_with_prefix(Key::REQUEST_PREFIX).take(MAX_PENDING_REQUESTS).filter_map(
+            |(key, entry)| {
+                let slot = key.as_str().strip_prefix(Key::REQUEST_PREFIX)?.parse().ok()?;
+                let value = entry.value.as_ref()?;
+                let bytes = &mut Reader::new(value.as_bytes());
+                let owner = NodeId(bytes.read_u64().ok()?);
+                let id = RequestId::decode(bytes).ok()?;
+                Some(RequestSlot { slot, owner, id, expires_at: entry.expires, encoded_request: value })
+            },
+        )
     }
 }
 
 /// Where a request stands in its requester's state, and the part of it that is read before it is answered.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct RequestSlot<'a> {
     pub slot: u8,
     pub owner: NodeId,
     pub id: RequestId,
     /// When it expires.
-    pub until: Moment,
+    pub expires_at: Moment,
     /// The whole request: see [`RequestEntry::decode`].
-    pub value: &'a Value,
+    pub encoded_request: &'a Value,
 }
 
-fn write_stamp(out: &mut Writer, (generation, version): Revision) {
-    out.varint(generation.0);
-    out.varint(version.0);
+fn write_revision(out: &mut Writer, (generation, version): Revision) {
+    out.write_varint(generation.0);
+    out.write_varint(version.0);
 }
 
-fn read_stamp(bytes: &mut Reader<'_>) -> Result<Revision, WireError> {
-    Ok((Generation(bytes.varint()?), Version(bytes.varint()?)))
+fn read_revision(bytes: &mut Reader<'_>) -> Result<Revision, WireError> {
+    Ok((Generation(bytes.read_varint()?), Version(bytes.read_varint()?)))
 }
 
-fn text(bytes: &[u8]) -> Result<&str, WireError> {
+fn decode_utf8(bytes: &[u8]) -> Result<&str, WireError> {
     std::str::from_utf8(bytes).map_err(|_| WireError::Malformed("text that is not UTF-8"))
 }
 
 /// `read`, if no bytes are left.
-fn whole<T>(bytes: &Reader<'_>, read: T) -> Result<T, WireError> {
+fn reject_trailing_bytes<T>(bytes: &Reader<'_>, read: T) -> Result<T, WireError> {
     if bytes.is_empty() { Ok(read) } else { Err(WireError::Malformed("an entry with a rest")) }
 }
 
@@ -342,8 +346,8 @@ mod tests {
         assert_eq!(id(9, 1).next(life), id(9, 2));
         assert_eq!(id(8, 7).next(life), id(9, 1));
         assert_eq!(id(12, 7).next(life), id(12, 8));
-        assert_eq!(id(12, RequestId::HIGHEST).next(life), id(13, 1));
-        assert_eq!(id(8, RequestId::HIGHEST).next(life), id(9, 1));
+        assert_eq!(id(12, RequestId::MAX_SEQUENCE).next(life), id(13, 1));
+        assert_eq!(id(8, RequestId::MAX_SEQUENCE).next(life), id(9, 1));
     }
 
     #[test]
@@ -359,10 +363,10 @@ mod tests {
             (id(10, 1), true, false),
         ] {
             let mut bytes = Writer::default();
-            number.write(&mut bytes);
-            let read = RequestId::read(&mut Reader::new(&bytes.into_bytes()));
+            number.encode(&mut bytes);
+            let read = RequestId::decode(&mut Reader::new(&bytes.into_bytes()));
             assert_eq!(read.ok(), is_one.then_some(number), "{number}");
-            assert_eq!(number.is_believable(Generation(9)), is_believable, "{number}");
+            assert_eq!(number.is_plausible(Generation(9)), is_believable, "{number}");
         }
         assert_eq!(id(9, 300).to_string(), "9:300");
     }
@@ -376,17 +380,17 @@ mod tests {
         let until = Moment::from_micros(5);
         let entry = |value| Entry { expires: until, ..Entry::new(value, Version(0)) };
         let writes = [
-            (RequestEntry::key(3), entry(Some(posted.encode()))),
-            (RequestEntry::key(4), Entry::delete()),
-            (RequestEntry::key(5), entry(Some(Value::from("none")))),
+            (RequestEntry::slot_key(3), entry(Some(posted.encode()))),
+            (RequestEntry::slot_key(4), Entry::new_tombstone()),
+            (RequestEntry::slot_key(5), entry(Some(Value::from("none")))),
             (Key::new("tidings/req/x").unwrap(), entry(Some(posted.encode()))),
             (Key::new("config/a").unwrap(), entry(Some(posted.encode()))),
         ];
         replica.write(replica.next_version(), writes);
-        let places: Vec<_> = RequestEntry::places(&replica).collect();
+        let places: Vec<_> = RequestEntry::occupied_slots(&replica).collect();
         let [place] = places[..] else { panic!("{places:?}") };
-        assert_eq!((place.slot, place.owner, place.id, place.until), (3, NodeId(7), id(9, 300), until));
-        assert_eq!(RequestEntry::decode(place.value), Ok(posted));
+        assert_eq!((place.slot, place.owner, place.id, place.expires_at), (3, NodeId(7), id(9, 300), until));
+        assert_eq!(RequestEntry::decode(place.encoded_request), Ok(posted));
     }
 
     pub(super) fn are_strict(bytes: &[u8], is_read: impl Fn(&Value) -> bool) {

@@ -2,50 +2,52 @@
 //! filled to the size of a datagram and no further.
 
 mod compare;
-mod marks;
+mod fingerprints;
 mod pack;
-pub(crate) mod unreachable;
+pub(crate) mod unreachable_sums;
 
 use crate::state::cluster::Cluster;
-use crate::state::cluster::recent::Item;
+use crate::state::cluster::recent_changes::RecentChange;
 use crate::state::cluster::sketch::Sketch;
-use crate::types::digest_entry::{Cell, DigestEntry, HeartbeatEntry};
+use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
 use crate::types::name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
 use crate::types::summary::Summary;
 use crate::types::time::Moment;
-use crate::wire::message::{Ack, Cookie, Evidence, News, Push, Share, ShortHeartbeats, Syn, Window};
+use crate::wire::message::{
+    Ack, Cookie, DeltaBatch, DigestWindow, Evidence, Push, ShortHeartbeats, Syn, WriteQuota,
+};
 use crate::wire::size;
-use compare::{Found, Named, examine, young_news};
-pub(crate) use compare::{besides, lacks};
-pub(crate) use marks::{are_used as has_marks, missing};
-use pack::{MUCH, Packed, Portion, Queue, take_lines};
+use compare::{DigestComparison, PeerDigest, compare_syn, unlisted_recent_changes};
+pub(crate) use compare::{find_peer_lacks, infer_unlisted_differences};
+pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprints as has_marks};
+use pack::{DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_fitting_entries};
 
 /// News of nodes' lives, which goes with an exchange whatever that is about.
 #[derive(Debug, Default)]
-pub(crate) struct LivenessNews {
-    pub heads: Vec<HeartbeatEntry>,
+pub(crate) struct LivenessPiggyback {
+    pub heartbeats: Vec<HeartbeatEntry>,
     pub evidence: Vec<Evidence>,
     /// Short heartbeats. They replace `heads`, for a node that holds the same.
-    pub beats: Option<ShortHeartbeats>,
+    pub short_heartbeats: Option<ShortHeartbeats>,
     /// How much this node may write, if that is limited.
-    pub share: Option<Share>,
+    pub write_quota: Option<WriteQuota>,
 }
 
 /// The kind of a SYN, apart from the news in it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SynKind {
+pub(crate) struct SynOptions {
     pub is_pull: bool,
     pub cookie: Option<Cookie>,
-    pub depth: Depth,
+    pub digest_scope: DigestScope,
 }
 
 /// How much a SYN tells of what is held here, beyond recent changes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Depth {
+pub(crate) enum DigestScope {
     /// Nothing more.
-    Recent,
+    RecentChanges,
     /// A sketch of at most this many cells.
     Sketch(usize),
     /// A window that begins at this id.
@@ -53,39 +55,53 @@ pub(crate) enum Depth {
 }
 
 /// A SYN of at most `datagram` bytes.
-pub(crate) fn syn(cluster: &Cluster, signs: LivenessNews, kind: SynKind, datagram: usize) -> Syn {
-    let SynKind { is_pull, cookie, depth } = kind;
-    let of_cookie = if cookie.is_some() { size::COOKIE } else { 0 };
-    let mut room = datagram.saturating_sub(size::GREETING + size::LIST + of_cookie);
-    let unreachable = unreachable::sums(cluster.roll(MemberState::Unreachable));
-    room = room.saturating_sub(size::sums(&unreachable));
-    let LivenessNews { heads, evidence, share, .. } = fitting(signs, &mut room);
+pub(crate) fn build_syn(
+    cluster: &Cluster,
+    signs: LivenessPiggyback,
+    kind: SynOptions,
+    datagram: usize,
+) -> Syn {
+    let SynOptions { is_pull, cookie, digest_scope: depth } = kind;
+    let of_cookie = if cookie.is_some() { size::COOKIE_SECTION_LEN } else { 0 };
+    let mut room = datagram.saturating_sub(size::MESSAGE_OVERHEAD + size::LIST_OVERHEAD + of_cookie);
+    let unreachable = unreachable_sums::xor_sums(cluster.members_in(MemberState::Unreachable));
+    room = room.saturating_sub(size::unreachable_sums_len(&unreachable));
+    let LivenessPiggyback { heartbeats: heads, evidence, write_quota: share, .. } =
+        trim_piggyback(signs, &mut room);
     let mut lines = Vec::new();
     let mut marks = None;
     let mut sketch = Vec::new();
     let mut window = None;
     let mut list = room;
     match depth {
-        Depth::Recent => marks = marks::of_recent(cluster, room.saturating_sub(size::LIST + 1) / size::MARK),
-        // If the receiver can read the sketch, it needs nothing else.
-        Depth::Sketch(most) => {
-            sketch = self::sketch(cluster, most, room);
-            list = list.saturating_sub(size::LIST + sketch.iter().map(size::cell).sum::<usize>());
+        DigestScope::RecentChanges => {
+            marks = fingerprints::recent_change_fingerprints(
+                cluster,
+                room.saturating_sub(size::LIST_OVERHEAD + 1) / size::FINGERPRINT_LEN,
+            );
         }
-        Depth::Window(_) => list = room / 2,
+        // If the receiver can read the sketch, it needs nothing else.
+        DigestScope::Sketch(most) => {
+            sketch = fitting_sketch_cells(cluster, most, room);
+            list = list.saturating_sub(
+                size::LIST_OVERHEAD + sketch.iter().map(size::sketch_cell_len).sum::<usize>(),
+            );
+        }
+        DigestScope::Window(_) => list = room / 2,
     }
-    list = list.saturating_sub(size::marks(marks.as_ref()));
-    room = room.saturating_sub(size::marks(marks.as_ref()));
-    let is_listed = |item: &&Item| item.id != cluster.me() && (marks.is_none() || !item.is_new());
-    for item in cluster.recent().newest_first().filter(is_listed) {
-        let line = cluster.line(item.id);
-        let Some(left) = list.checked_sub(size::line(&line)) else { break };
+    list = list.saturating_sub(size::fingerprints_len(marks.as_ref()));
+    room = room.saturating_sub(size::fingerprints_len(marks.as_ref()));
+    let is_listed =
+        |item: &&RecentChange| item.id != cluster.local_id() && (marks.is_none() || !item.is_new_owner());
+    for item in cluster.recent_changes().newest_first().filter(is_listed) {
+        let line = cluster.digest_entry(item.id);
+        let Some(left) = list.checked_sub(size::digest_entry_len(&line)) else { break };
         list = left;
-        room -= size::line(&line);
+        room -= size::digest_entry_len(&line);
         lines.push(line);
     }
-    if let Depth::Window(first) = depth {
-        window = self::window(cluster, first, room);
+    if let DigestScope::Window(first) = depth {
+        window = build_window(cluster, first, room);
     }
     Syn {
         is_pull,
@@ -104,10 +120,10 @@ pub(crate) fn syn(cluster: &Cluster, signs: LivenessNews, kind: SynKind, datagra
 }
 
 /// The first cells of this node's sketch: `most` of them, or as many as fit in `room`.
-fn sketch(cluster: &Cluster, most: usize, room: usize) -> Vec<Cell> {
-    let mut room = room.saturating_sub(size::LIST);
-    let fits = |cell: &&Cell| {
-        let left = room.checked_sub(size::cell(cell));
+fn fitting_sketch_cells(cluster: &Cluster, most: usize, room: usize) -> Vec<SketchCell> {
+    let mut room = room.saturating_sub(size::LIST_OVERHEAD);
+    let fits = |cell: &&SketchCell| {
+        let left = room.checked_sub(size::sketch_cell_len(cell));
         left.inspect(|left| room = *left).is_some()
     };
     let cells = cluster.sketch().map_or(&[][..], Sketch::cells);
@@ -116,141 +132,174 @@ fn sketch(cluster: &Cluster, most: usize, room: usize) -> Vec<Cell> {
 
 /// How many digest entries the window of a push has. Pushes go through all nodes in turn, so that a thousand nodes take
 /// 125 rounds.
-const PUSHED_LINES: usize = 8;
+const PUSH_WINDOW_ENTRIES: usize = 8;
 
 /// A push of at most `room` bytes of a datagram of `datagram`, with a window that begins at `window`. `outdone` is the
 /// digest entry of a receiver of which a later life is known here. Then the push tells of that life alone: no other
 /// node might tell the receiver of it, or where the other process of its name is.
-pub(crate) fn push(
+pub(crate) fn build_push(
     cluster: &Cluster,
-    signs: LivenessNews,
+    signs: LivenessPiggyback,
     window: NodeId,
     outdone: Option<DigestEntry>,
     now: Moment,
     room: usize,
     datagram: usize,
 ) -> Push {
-    let mut room = room.saturating_sub(size::GREETING + 4 * size::LIST + size::WINDOW);
-    let LivenessNews { heads, evidence, .. } = fitting(signs, &mut room);
-    let most = if outdone.is_some() { 0 } else { size::WINDOW + PUSHED_LINES * size::LONGEST_LINE };
+    let mut room =
+        room.saturating_sub(size::MESSAGE_OVERHEAD + 4 * size::LIST_OVERHEAD + size::WINDOW_OVERHEAD);
+    let LivenessPiggyback { heartbeats: heads, evidence, .. } = trim_piggyback(signs, &mut room);
+    let most = if outdone.is_some() {
+        0
+    } else {
+        size::WINDOW_OVERHEAD + PUSH_WINDOW_ENTRIES * size::MAX_DIGEST_ENTRY_LEN
+    };
     let of_window = room.min(most);
-    let window = self::window(cluster, window, of_window);
+    let window = build_window(cluster, window, of_window);
     room -= of_window;
-    let news = outdone.map_or_else(|| young_news(cluster, &Named::new()), |outdone| vec![outdone]);
-    let mut queue = Queue::new(cluster, &news, now, room, datagram);
-    let Packed { deltas, spent } = queue.fill(room, Portion::Half);
-    let rest = queue.rest(&deltas);
+    let news =
+        outdone.map_or_else(|| unlisted_recent_changes(cluster, &PeerDigest::new()), |outdone| vec![outdone]);
+    let mut queue = DeltaPacker::new(cluster, &news, now, room, datagram);
+    let PackedDeltas { deltas, used_bytes: spent } =
+        queue.pack_message(room, OwnerSpaceLimit::HalfOfRemaining);
+    let rest = queue.remainder(&deltas);
     room -= spent;
     let mut lines = Vec::new();
     let mut large = Vec::new();
-    take_lines(&rest.large, &mut large, &mut room);
-    take_lines(&rest.unsent, &mut lines, &mut room);
+    append_fitting_entries(&rest.oversized_owners, &mut large, &mut room);
+    append_fitting_entries(&rest.unsent_owners, &mut lines, &mut room);
     Push { summary: cluster.summary(), heads, evidence, lines, window, deltas, large }
 }
 
 /// All digest entries from `first` on that fit in `room`, and the ids between which these are all.
-pub(crate) fn window(cluster: &Cluster, first: NodeId, room: usize) -> Option<Window> {
-    let mut room = room.checked_sub(size::WINDOW)?;
+pub(crate) fn build_window(cluster: &Cluster, first: NodeId, room: usize) -> Option<DigestWindow> {
+    let mut room = room.checked_sub(size::WINDOW_OVERHEAD)?;
     let mut lines = Vec::new();
-    for line in cluster.lines_since(first) {
-        match room.checked_sub(size::line(&line)) {
+    for line in cluster.digest_entries_from(first) {
+        match room.checked_sub(size::digest_entry_len(&line)) {
             Some(left) => room = left,
             None if lines.is_empty() => return None,
-            None => return Some(Window { first, last: NodeId(line.id.0 - 1), lines }),
+            None => return Some(DigestWindow { first, last: NodeId(line.id.0 - 1), lines }),
         }
         lines.push(line);
     }
-    Some(Window { first, last: NodeId(u64::MAX), lines })
+    Some(DigestWindow { first, last: NodeId(u64::MAX), lines })
 }
 
 /// How large an answer may be.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Room {
+pub(crate) struct AckLimits {
     /// The bytes of the ACK.
-    pub ack: usize,
+    pub max_ack_bytes: usize,
     /// The bytes of a datagram.
-    pub datagram: usize,
+    pub datagram_size: usize,
     /// How many datagrams with news may go before the ACK.
-    pub before: usize,
+    pub max_preceding_datagrams: usize,
 }
 
 /// An answer, and what it shows.
-pub(crate) struct Answer {
+pub(crate) struct SynResponse {
     /// News that goes before the ACK. So what the ACK says of the rest is true when it arrives.
-    pub before: Vec<News>,
+    pub preceding_batches: Vec<DeltaBatch>,
     pub ack: Ack,
     /// Whether the SYN shows that this node lacks something.
-    pub is_behind: bool,
+    pub is_responder_behind: bool,
     /// Whether something was left out for lack of room.
-    pub is_cut: bool,
+    pub is_truncated: bool,
     /// Whether much was left out in which the initiator said that it is behind, of owners whose lives it knows. Then
     /// the initiator is late, and not a newcomer.
-    pub is_late: bool,
+    pub is_initiator_lagging: bool,
 }
 
 /// The answer to `syn`. `sender` is the digest entry that its sender gives of itself.
-pub(crate) fn ack(
+pub(crate) fn build_ack(
     cluster: &Cluster,
     sender: &DigestEntry,
     syn: &Syn,
-    mut signs: LivenessNews,
+    mut signs: LivenessPiggyback,
     rng: &mut Rng,
     now: Moment,
-    room: Room,
-) -> Answer {
-    let Room { ack: room, datagram, before } = room;
-    let room = if flaw!(Oversized) { room.saturating_add(400) } else { room };
+    room: AckLimits,
+) -> SynResponse {
+    let AckLimits { max_ack_bytes: room, datagram_size: datagram, max_preceding_datagrams: before } = room;
+    let room = if planted!(OverfillsDatagrams) { room.saturating_add(400) } else { room };
     let summary = cluster.summary();
     if summary == syn.summary {
-        let mut room = room.saturating_sub(size::GREETING);
-        let LivenessNews { heads, evidence, beats, share } = fitting(signs, &mut room);
-        let beats = beats.filter(|beats| size::beats(beats) <= room);
+        let mut room = room.saturating_sub(size::MESSAGE_OVERHEAD);
+        let LivenessPiggyback { heartbeats: heads, evidence, short_heartbeats: beats, write_quota: share } =
+            trim_piggyback(signs, &mut room);
+        let beats = beats.filter(|beats| size::short_heartbeats_len(beats) <= room);
         let ack = Ack { heads, beats, evidence, share, ..empty_ack(summary) };
-        return Answer { before: Vec::new(), ack, is_behind: false, is_cut: false, is_late: false };
+        return SynResponse {
+            preceding_batches: Vec::new(),
+            ack,
+            is_responder_behind: false,
+            is_truncated: false,
+            is_initiator_lagging: false,
+        };
     }
-    let of_share = size::share(signs.share.as_ref());
+    let of_share = size::quota_len(signs.write_quota.as_ref());
     let all = room.saturating_sub(
-        size::GREETING + 4 * size::LIST + size::VARINT + size::SECTION + size::COOKIE + of_share,
+        size::MESSAGE_OVERHEAD
+            + 4 * size::LIST_OVERHEAD
+            + size::MAX_VARINT_LEN
+            + size::SECTION_OVERHEAD
+            + size::COOKIE_SECTION_LEN
+            + of_share,
     );
-    let Found { mut wants, lacks, is_certain, named, mut missing } = examine(cluster, sender, syn, rng);
+    let DigestComparison {
+        local_lacks: mut wants,
+        peer_lacks: lacks,
+        is_peer_lack_certain: is_certain,
+        peer_digest: named,
+        missing_fingerprints: mut missing,
+    } = compare_syn(cluster, sender, syn, rng);
     let is_behind = !wants.is_empty() || !missing.is_empty();
     if syn.is_pull {
         wants.clear();
         missing.clear();
     }
-    let known = cluster.line(sender.id);
+    let known = cluster.digest_entry(sender.id);
     if known.generation > sender.generation {
         // A node that leaves must not take this for a confirmation.
         wants.push(known);
     }
-    let of_missing = if missing.is_empty() { 0 } else { size::LIST + size::MARK * missing.len() };
-    let reserved = (wants.iter().map(size::line).sum::<usize>() + of_missing).min(all / 3);
-    let mut queue = Queue::new(cluster, &lacks, now, all - reserved, datagram);
+    let of_missing =
+        if missing.is_empty() { 0 } else { size::LIST_OVERHEAD + size::FINGERPRINT_LEN * missing.len() };
+    let reserved = (wants.iter().map(size::digest_entry_len).sum::<usize>() + of_missing).min(all / 3);
+    let mut queue = DeltaPacker::new(cluster, &lacks, now, all - reserved, datagram);
     let before = if is_certain { before } else { 0 };
-    let before = fill_before(&mut queue, before, all - reserved, datagram);
-    let mut packed = queue.fill(all - reserved, Portion::Half);
+    let before = pack_preceding_batches(&mut queue, before, all - reserved, datagram);
+    let mut packed = queue.pack_message(all - reserved, OwnerSpaceLimit::HalfOfRemaining);
     if packed.deltas.is_empty() {
         // A delta that fills a datagram on its own must not wait for an answer in which this node wants nothing.
-        packed = queue.fill(all, Portion::Half);
+        packed = queue.pack_message(all, OwnerSpaceLimit::HalfOfRemaining);
     }
-    let Packed { deltas, spent } = packed;
-    let rest = queue.rest(&deltas);
+    let PackedDeltas { deltas, used_bytes: spent } = packed;
+    let rest = queue.remainder(&deltas);
     let mut room = all - spent;
     let mut lines = Vec::new();
     let mut large = Vec::new();
     // The room that was kept for these entries is theirs. A leaving node relies on that.
-    take_lines(&wants, &mut lines, &mut room);
-    missing.truncate(room.saturating_sub(size::LIST) / size::MARK);
-    room -= if missing.is_empty() { 0 } else { size::LIST + size::MARK * missing.len() };
-    take_lines(&rest.large, &mut large, &mut room);
-    let share = signs.share.take();
-    let LivenessNews { heads, evidence, .. } = fitting(signs, &mut room);
-    let is_cut = rest.left > 0 || lines.len() < wants.len() || large.len() < rest.large.len();
-    take_lines(&rest.unsent, &mut lines, &mut room);
-    let has_much = rest.left > MUCH * datagram;
-    let is_late = rest.is_late(|id| named.contains_key(&id), datagram);
+    append_fitting_entries(&wants, &mut lines, &mut room);
+    missing.truncate(room.saturating_sub(size::LIST_OVERHEAD) / size::FINGERPRINT_LEN);
+    room -= if missing.is_empty() { 0 } else { size::LIST_OVERHEAD + size::FINGERPRINT_LEN * missing.len() };
+    append_fitting_entries(&rest.oversized_owners, &mut large, &mut room);
+    let share = signs.write_quota.take();
+    let LivenessPiggyback { heartbeats: heads, evidence, .. } = trim_piggyback(signs, &mut room);
+    let is_cut =
+        rest.remaining_bytes > 0 || lines.len() < wants.len() || large.len() < rest.oversized_owners.len();
+    append_fitting_entries(&rest.unsent_owners, &mut lines, &mut room);
+    let has_much = rest.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram;
+    let is_late = rest.is_receiver_lagging(|id| named.contains_key(&id), datagram);
     let ack = Ack { heads, evidence, lines, missing, deltas, large, has_much, share, ..empty_ack(summary) };
-    Answer { before, ack, is_behind, is_cut, is_late }
+    SynResponse {
+        preceding_batches: before,
+        ack,
+        is_responder_behind: is_behind,
+        is_truncated: is_cut,
+        is_initiator_lagging: is_late,
+    }
 }
 
 fn empty_ack(summary: Summary) -> Ack {
@@ -272,95 +321,106 @@ fn empty_ack(summary: Summary) -> Ack {
 }
 
 /// The news that goes before an ACK with `room` for deltas, in at most `most` datagrams.
-fn fill_before(queue: &mut Queue<'_>, most: usize, room: usize, datagram: usize) -> Vec<News> {
+fn pack_preceding_batches(
+    queue: &mut DeltaPacker<'_>,
+    most: usize,
+    room: usize,
+    datagram: usize,
+) -> Vec<DeltaBatch> {
     let mut before = Vec::new();
-    while before.len() < most && queue.exceeds(room) {
-        let Packed { deltas, .. } = queue.fill(room_of_ack2(datagram), Portion::All);
+    while before.len() < most && queue.has_more_bytes_than(room) {
+        let PackedDeltas { deltas, .. } =
+            queue.pack_message(ack2_capacity(datagram), OwnerSpaceLimit::WholeMessage);
         if deltas.is_empty() {
             break;
         }
-        before.push(News { deltas, ..News::default() });
+        before.push(DeltaBatch { deltas, ..DeltaBatch::default() });
     }
     before
 }
 
-fn room_of_ack2(datagram: usize) -> usize {
-    datagram.saturating_sub(size::GREETING + 2 * size::LIST)
+fn ack2_capacity(datagram: usize) -> usize {
+    datagram.saturating_sub(size::MESSAGE_OVERHEAD + 2 * size::LIST_OVERHEAD)
 }
 
 /// What a node at `lines` lacks, in at most `most` datagrams of `datagram` bytes. Also returns whether much is left, of
 /// owners whose lives the node knows.
-pub(crate) fn ack2s(
+pub(crate) fn build_ack2s(
     cluster: &Cluster,
     lines: &[DigestEntry],
     now: Moment,
     datagram: usize,
     most: usize,
-) -> (Vec<News>, bool) {
-    let room = room_of_ack2(datagram);
-    let mut queue = Queue::new(cluster, &behind(cluster, lines), now, room, datagram);
+) -> (Vec<DeltaBatch>, bool) {
+    let room = ack2_capacity(datagram);
+    let mut queue = DeltaPacker::new(cluster, &outdated_digest_entries(cluster, lines), now, room, datagram);
     let mut all = Vec::new();
     let mut left = room;
     while all.len() < most {
-        let portion = if all.len() + 1 < most { Portion::All } else { Portion::Half };
-        let Packed { deltas, spent } = queue.fill(room, portion);
+        let portion = if all.len() + 1 < most {
+            OwnerSpaceLimit::WholeMessage
+        } else {
+            OwnerSpaceLimit::HalfOfRemaining
+        };
+        let PackedDeltas { deltas, used_bytes: spent } = queue.pack_message(room, portion);
         if deltas.is_empty() {
             break;
         }
         left = room - spent;
-        all.push(News { deltas, ..News::default() });
+        all.push(DeltaBatch { deltas, ..DeltaBatch::default() });
     }
-    let rest = queue.rest(&[]);
-    let large = &rest.large;
+    let rest = queue.remainder(&[]);
+    let large = &rest.oversized_owners;
     if all.is_empty() && !large.is_empty() {
-        all.push(News::default());
+        all.push(DeltaBatch::default());
     }
     if let Some(last) = all.last_mut() {
-        last.has_much = rest.left > MUCH * datagram;
-        take_lines(large, &mut last.large, &mut left);
+        last.has_much = rest.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram;
+        append_fitting_entries(large, &mut last.large, &mut left);
     }
-    let is_late = rest.is_late(|_| true, datagram);
+    let is_late = rest.is_receiver_lagging(|_| true, datagram);
     (all, is_late)
 }
 
 /// Those of `lines` above which more is known here.
-fn behind(cluster: &Cluster, lines: &[DigestEntry]) -> Vec<DigestEntry> {
-    lines.iter().filter(|line| cluster.compare(line).is_gt()).copied().collect()
+fn outdated_digest_entries(cluster: &Cluster, lines: &[DigestEntry]) -> Vec<DigestEntry> {
+    lines.iter().filter(|line| cluster.compare_digest_entry(line).is_gt()).copied().collect()
 }
 
 /// What a node at `lines` lacks, in at most `room` bytes of a datagram of `datagram`. Also returns those of `lines` of
 /// which the news tells nothing.
-pub(crate) fn news(
+pub(crate) fn build_delta_batch(
     cluster: &Cluster,
     lines: &[DigestEntry],
     now: Moment,
     room: usize,
     datagram: usize,
-) -> (News, Vec<DigestEntry>) {
-    let lacks = behind(cluster, lines);
-    let mut queue = Queue::new(cluster, &lacks, now, room, datagram);
-    let Packed { deltas, spent } = queue.fill(room, Portion::Half);
+) -> (DeltaBatch, Vec<DigestEntry>) {
+    let lacks = outdated_digest_entries(cluster, lines);
+    let mut queue = DeltaPacker::new(cluster, &lacks, now, room, datagram);
+    let PackedDeltas { deltas, used_bytes: spent } =
+        queue.pack_message(room, OwnerSpaceLimit::HalfOfRemaining);
     let mut large = Vec::new();
     let mut room = room - spent;
-    take_lines(&queue.rest(&deltas).large, &mut large, &mut room);
+    append_fitting_entries(&queue.remainder(&deltas).oversized_owners, &mut large, &mut room);
     let is_told = |line: &DigestEntry| deltas.iter().any(|delta| delta.owner == line.id);
     let left = lacks.into_iter().filter(|line| !is_told(line)).collect();
-    (News { deltas, large, has_much: false }, left)
+    (DeltaBatch { deltas, large, has_much: false }, left)
 }
 
 /// As much of `signs` as there is room for: first the share, then evidence, then heartbeats.
-fn fitting(mut signs: LivenessNews, room: &mut usize) -> LivenessNews {
-    let left = room.checked_sub(size::share(signs.share.as_ref()));
-    signs.share.take_if(|_| left.is_none());
+fn trim_piggyback(mut signs: LivenessPiggyback, room: &mut usize) -> LivenessPiggyback {
+    let left = room.checked_sub(size::quota_len(signs.write_quota.as_ref()));
+    signs.write_quota.take_if(|_| left.is_none());
     *room = left.unwrap_or(*room);
-    shorten(&mut signs.evidence, size::evidence, room);
-    shorten(&mut signs.heads, size::head, room);
+    truncate_to_fit(&mut signs.evidence, size::evidence_len, room);
+    truncate_to_fit(&mut signs.heartbeats, size::heartbeat_len, room);
     signs
 }
 
 /// Drops the last of `items` until the rest fits in `room` as a section. Takes what the section needs off `room`.
-fn shorten<T>(items: &mut Vec<T>, size: impl Fn(&T) -> usize, room: &mut usize) {
-    let mut sum = size::LIST + size::VARINT + items.iter().map(&size).sum::<usize>();
+fn truncate_to_fit<T>(items: &mut Vec<T>, size: impl Fn(&T) -> usize, room: &mut usize) {
+    let mut sum = size::LIST_OVERHEAD + size::MAX_VARINT_LEN + items.iter().map(&size).sum::<usize>();
     while sum > *room {
         let Some(last) = items.pop() else { return };
         sum -= size(&last);
@@ -373,14 +433,14 @@ fn shorten<T>(items: &mut Vec<T>, size: impl Fn(&T) -> usize, room: &mut usize) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::cluster::endpoint::{EndpointState, Record};
+    use crate::state::cluster::endpoint::{EndpointState, NodeRecord};
     use crate::state::cluster::endpoints::tests::touched;
-    use crate::state::cluster::warm_start::Acquaintances;
+    use crate::state::cluster::warm_start::PreloadedMembers;
     use crate::state::phi::HeartbeatHistory;
     use crate::state::replica::Replica;
     use crate::types::entry::{Entry, Key, Value};
-    use crate::types::limits::Limits;
     use crate::types::name::NodeName;
+    use crate::types::state_size::StateSize;
     use crate::types::version::{Generation, Heartbeat, Version};
 
     fn state(name: &str, generation: u64, writes: usize) -> (NodeId, EndpointState) {
@@ -393,13 +453,13 @@ mod tests {
         }
         let pulse = HeartbeatHistory::new(now, std::time::Duration::from_secs(1));
         let id = name.id();
-        let record = Record { replica, address: ([10, 0, 0, 1], 1).into(), name };
+        let record = NodeRecord { replica, address: ([10, 0, 0, 1], 1).into(), name };
         (id, EndpointState::new(record, Heartbeat(1), now, pulse))
     }
 
     /// A node that knows `known` others, of which the first `changed` ones wrote again. It has a sketch.
     fn view(me: &str, known: u32, changed: u32) -> Cluster {
-        let limits = Limits { keys: 99, bytes: 9_999 };
+        let limits = StateSize { keys: 99, bytes: 9_999 };
         let (id, own) = state(me, 1, 1);
         let mut view = Cluster::new(id, own, limits, 1 << 24);
         let other = |n: u32| {
@@ -407,9 +467,9 @@ mod tests {
         };
         let others: Vec<_> = (0..known).map(other).collect();
         let pulse = HeartbeatHistory::new(Moment::default(), std::time::Duration::from_secs(1));
-        let all = Acquaintances::new(others.iter().map(|(id, other)| (*id, other)));
-        view.acquaint(&all, Moment::default(), &pulse);
-        view.keep_sketch(Sketch::MOST);
+        let all = PreloadedMembers::new(others.iter().map(|(id, other)| (*id, other)));
+        view.preload_members(&all, Moment::default(), &pulse);
+        view.enable_sketch(Sketch::MAX_CELLS);
         view
     }
 
@@ -419,16 +479,26 @@ mod tests {
         for known in [1_000, 10_000, 100_000] {
             let ours = view("ann", known, 10);
             let theirs = view("ann", known, 0);
-            for (depth, differ) in [(Depth::Recent, 0), (Depth::Sketch(Sketch::MOST), 10)] {
-                let kind = SynKind { is_pull: false, cookie: None, depth };
+            for (depth, differ) in
+                [(DigestScope::RecentChanges, 0), (DigestScope::Sketch(Sketch::MAX_CELLS), 10)]
+            {
+                let kind = SynOptions { is_pull: false, cookie: None, digest_scope: depth };
                 touched();
-                let syn = syn(&theirs, LivenessNews::default(), kind, 1_200);
-                let sender = theirs.line(theirs.me());
+                let syn = build_syn(&theirs, LivenessPiggyback::default(), kind, 1_200);
+                let sender = theirs.digest_entry(theirs.local_id());
                 let rng = &mut Rng::new(9);
                 let responder = if differ == 0 { &theirs } else { &ours };
-                let room = Room { ack: 1_200, datagram: 1_200, before: 0 };
-                let answer =
-                    ack(responder, &sender, &syn, LivenessNews::default(), rng, Moment::default(), room);
+                let room =
+                    AckLimits { max_ack_bytes: 1_200, datagram_size: 1_200, max_preceding_datagrams: 0 };
+                let answer = build_ack(
+                    responder,
+                    &sender,
+                    &syn,
+                    LivenessPiggyback::default(),
+                    rng,
+                    Moment::default(),
+                    room,
+                );
                 assert_eq!(answer.ack.deltas.len(), differ);
                 let most = 5 + 12 * differ;
                 let touched = touched();

@@ -1,18 +1,18 @@
 //! Failure detection: which nodes run.
 //!
-//! It is a part of its own. [`Detector`](detector::Detector) is its state. [`Rules`](rules::Rules) is all that its rules read,
-//! and [`Detection`](detection::Detection) all that it may change. The state machine tells it what happened, and sends the
+//! It is a part of its own. [`DetectorState`](detector::DetectorState) is its state. [`DetectionRules`](rules::DetectionRules) is all that its rules read,
+//! and [`FailureDetection`](detection::FailureDetection) all that it may change. The state machine tells it what happened, and sends the
 //! probes that it wants.
 
-mod alarm;
-mod company;
-mod contact;
+mod convict;
 pub(crate) mod detection;
 pub(crate) mod detector;
-pub(crate) mod indirect;
-mod judge;
+mod evidence_broadcast;
+pub(crate) mod indirect_probes;
+mod liveness;
+pub(crate) mod local_health;
 mod probes;
+mod recent_contacts;
 pub(crate) mod rules;
-pub(crate) mod silence;
-pub(crate) mod strain;
+pub(crate) mod unresponsive;
 pub(crate) mod verdict;

@@ -27,7 +27,7 @@ pub struct Event {
 impl Event {
     /// Events that the queue keeps room for while it is empty. A newcomer has thousands of events at once, and never
     /// again.
-    pub(crate) const FEW: usize = 16;
+    pub(crate) const IDLE_QUEUE_CAPACITY: usize = 16;
 }
 
 /// What happened to a node, or to one of its keys.
@@ -44,7 +44,7 @@ pub enum EventKind {
         /// The suspicion when the node was marked as unreachable: see [`Member::phi`](crate::Member).
         phi: f64,
         /// The evidence that decided it.
-        cause: Cause,
+        cause: UnreachableCause,
     },
     /// The node announced that it leaves.
     Departed,
@@ -83,15 +83,16 @@ pub enum EventKind {
 /// Which evidence declared a node unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(rename = "Cause"))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
-pub enum Cause {
+pub enum UnreachableCause {
     /// No newer heartbeat of it came for too long.
     Silence,
     /// It did not answer probes of this node or of others.
     Attempts,
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for UnreachableCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Silence => "silence",

@@ -18,62 +18,62 @@ pub(crate) struct Outbox {
     /// What users are to be told, in order.
     pub events: VecDeque<Event>,
     /// How many messages, or parts of them, were refused, by the reason.
-    pub dropped: BTreeMap<&'static str, u64>,
+    pub drop_counts: BTreeMap<&'static str, u64>,
     /// Reports to other nodes.
-    pub reports: Vec<Report>,
+    pub alive_reports: Vec<AliveReport>,
     /// Nodes to ask whether they run.
-    pub probes: Vec<NodeId>,
+    pub probe_targets: Vec<NodeId>,
     /// Nodes with which contact has resumed, so that their updates may have been missed.
-    pub returned: Vec<NodeId>,
+    pub reconnected_nodes: Vec<NodeId>,
     /// Nodes that wait for what this one wrote.
-    pub concerned: BTreeSet<NodeId>,
+    pub nodes_awaiting_writes: BTreeSet<NodeId>,
 }
 
 /// Tells the node `to` that the node `of` ran at `at`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Report {
-    pub to: NodeId,
-    pub of: NodeId,
-    pub at: Moment,
+pub(crate) struct AliveReport {
+    pub recipient: NodeId,
+    pub subject: NodeId,
+    pub alive_at: Moment,
 }
 
 impl Outbox {
     /// Sends `body` to the address `to`, as part of an exchange.
-    pub(crate) fn send(&mut self, cluster: &Cluster, to: SocketAddr, exchange: u32, body: Body) {
-        let message = message(cluster, exchange, body);
+    pub(crate) fn send_datagram(&mut self, cluster: &Cluster, to: SocketAddr, exchange: u32, body: Body) {
+        let message = build_message(cluster, exchange, body);
         self.transmits.push_back(Transmit::Datagram { to, message });
     }
 
     /// Tells users what happened to `id`, if that is known.
-    pub(crate) fn say(&mut self, cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) {
-        if let Some(event) = event(cluster, at, id, kind) {
+    pub(crate) fn emit_event(&mut self, cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) {
+        if let Some(event) = build_event(cluster, at, id, kind) {
             self.events.push_back(event);
         }
     }
 
     /// The next event for the user.
-    pub(crate) fn next_event(&mut self) -> Option<Event> {
+    pub(crate) fn pop_event(&mut self) -> Option<Event> {
         if self.events.is_empty() {
-            self.events.shrink_to(Event::FEW);
+            self.events.shrink_to(Event::IDLE_QUEUE_CAPACITY);
         }
         self.events.pop_front()
     }
 
     /// Counts something that was dropped, by the `reason`.
-    pub(crate) fn drop_for(&mut self, reason: &'static str) {
-        *self.dropped.entry(reason).or_default() += 1;
+    pub(crate) fn count_drop(&mut self, reason: &'static str) {
+        *self.drop_counts.entry(reason).or_default() += 1;
     }
 }
 
 /// `body` in a message from this node.
-pub(crate) fn message(cluster: &Cluster, exchange: u32, body: Body) -> Message {
-    let own = cluster.own();
-    let sender = Sender { id: cluster.me(), head: own.head(), max: own.max_version() };
+pub(crate) fn build_message(cluster: &Cluster, exchange: u32, body: Body) -> Message {
+    let own = cluster.own_endpoint();
+    let sender = Sender { id: cluster.local_id(), head: own.heartbeat_state(), max: own.max_version() };
     Message { sender, exchange, body }
 }
 
 /// What users are told of `id`. `None` if it is not known.
-pub(crate) fn event(cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) -> Option<Event> {
+pub(crate) fn build_event(cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) -> Option<Event> {
     let endpoint = cluster.endpoint(id)?;
     let node = endpoint.name().clone();
     let generation = endpoint.generation();

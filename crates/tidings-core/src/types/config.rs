@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::types::config::rumors::RumorSpread;
 use crate::types::entry::Value;
-use crate::types::limits::Limits;
-use crate::types::policy::Policy;
+use crate::types::request_policy::RequestPolicy;
+use crate::types::state_size::StateSize;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -91,16 +91,16 @@ pub struct Config {
     /// all nodes' state grow ever staler for as long as it lasts.
     pub flow_control: bool,
     /// Keys of this node that other nodes may ask it to change. The default is none: the user has to allow it.
-    pub requests: Policy,
+    pub requests: RequestPolicy,
     /// When a round adds an exchange with a seed.
     pub seed_rule: SeedRule,
     /// Addresses that this node's socket can send to. This node knows nodes at other addresses through third nodes.
-    pub reach: Reach,
+    pub reach: AddressFamily,
 }
 
 /// Addresses that a socket can send to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Reach {
+pub enum AddressFamily {
     /// All addresses.
     #[default]
     All,
@@ -110,7 +110,7 @@ pub enum Reach {
     V6,
 }
 
-impl Reach {
+impl AddressFamily {
     /// Whether a datagram can be sent to `address`.
     #[must_use]
     pub fn covers(self, address: SocketAddr) -> bool {
@@ -148,18 +148,18 @@ impl fmt::Display for Mode {
 }
 
 impl FromStr for Mode {
-    type Err = UnknownMode;
+    type Err = ParseModeError;
 
-    fn from_str(text: &str) -> Result<Self, UnknownMode> {
+    fn from_str(text: &str) -> Result<Self, ParseModeError> {
         let named = |mode: &Self| mode.to_string().eq_ignore_ascii_case(text);
-        [Self::PushPull, Self::Push, Self::Pull].into_iter().find(named).ok_or(UnknownMode)
+        [Self::PushPull, Self::Push, Self::Pull].into_iter().find(named).ok_or(ParseModeError)
     }
 }
 
 /// A text that names no [`Mode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("give push, pull or push-pull")]
-pub struct UnknownMode;
+pub struct ParseModeError;
 
 /// When a round adds an exchange with a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -193,31 +193,31 @@ pub enum ConfigError {
 
 impl Config {
     /// The shortest interval. It limits how fast a heartbeat can grow, and so gives the bound on believable heartbeats.
-    pub const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
+    pub const MIN_INTERVAL: Duration = Duration::from_millis(10);
     /// How long an [`interval`](Self::interval) may be.
-    pub const INTERVAL: RangeInclusive<Duration> = Self::SHORTEST_INTERVAL..=HOUR;
+    pub const INTERVAL_RANGE: RangeInclusive<Duration> = Self::MIN_INTERVAL..=HOUR;
     /// How long updates may be [held](Self::hold).
-    pub const HOLD: RangeInclusive<Duration> = Duration::ZERO..=HOUR;
+    pub const HOLD_RANGE: RangeInclusive<Duration> = Duration::ZERO..=HOUR;
     /// How long the [`grace`](Self::grace) of tombstones may be.
-    pub const GRACE: RangeInclusive<Duration> = Self::SHORTEST_INTERVAL..=YEAR;
+    pub const GRACE_RANGE: RangeInclusive<Duration> = Self::MIN_INTERVAL..=YEAR;
     /// After how long a node may be [forgotten](Self::forget_after).
-    pub const FORGET_AFTER: RangeInclusive<Duration> = Self::SHORTEST_INTERVAL..=YEAR.saturating_mul(10);
+    pub const FORGET_AFTER_RANGE: RangeInclusive<Duration> = Self::MIN_INTERVAL..=YEAR.saturating_mul(10);
     /// How large the [`fanout`](Self::fanout) may be.
-    pub const FANOUT: RangeInclusive<usize> = 1..=32;
+    pub const FANOUT_RANGE: RangeInclusive<usize> = 1..=32;
     /// How large a [`datagram`](Self::datagram) may be.
-    pub const DATAGRAM: RangeInclusive<usize> = 512..=65_507;
+    pub const DATAGRAM_SIZE_RANGE: RangeInclusive<usize> = 512..=65_507;
     /// How much [`patience`](field@Self::patience) there may be.
-    pub const PATIENCE: RangeInclusive<u32> = 0..=1_000;
+    pub const PATIENCE_RANGE: RangeInclusive<u32> = 0..=1_000;
     /// How many [keys](Self::max_keys) an owner may be allowed.
-    pub const MAX_KEYS: RangeInclusive<usize> = 1..=1 << 24;
+    pub const MAX_KEYS_RANGE: RangeInclusive<usize> = 1..=1 << 24;
     /// How many [bytes](Self::max_bytes) an owner may be allowed.
-    pub const MAX_BYTES: RangeInclusive<usize> = 1..=1 << 32;
+    pub const MAX_BYTES_RANGE: RangeInclusive<usize> = 1..=1 << 32;
     /// How long publications may be [kept](Self::retention).
-    pub const RETENTION: RangeInclusive<Duration> = Duration::from_millis(100)..=HOUR;
+    pub const RETENTION_RANGE: RangeInclusive<Duration> = Duration::from_millis(100)..=HOUR;
     /// How many [datagrams](Self::rumor_datagrams) rumors may be allowed in a second.
-    pub const RUMOR_DATAGRAMS: RangeInclusive<u32> = 1..=100_000;
+    pub const RUMOR_DATAGRAMS_RANGE: RangeInclusive<u32> = 1..=100_000;
     /// How many [bytes](Self::rumor_bytes) rumors may be allowed in a second.
-    pub const RUMOR_BYTES: RangeInclusive<u32> = 1 << 10..=1 << 24;
+    pub const RUMOR_BYTES_RANGE: RangeInclusive<u32> = 1 << 10..=1 << 24;
 
     /// The recommended configuration for the cluster named `cluster`.
     #[must_use]
@@ -248,26 +248,26 @@ impl Config {
             topic_bytes: 2 << 20,
             durable: false,
             flow_control: true,
-            requests: Policy::Keys(Vec::new()),
+            requests: RequestPolicy::Keys(Vec::new()),
             seed_rule: SeedRule::NoSeedOrFewLive,
-            reach: Reach::All,
+            reach: AddressFamily::All,
         }
     }
 
     /// The most keys and bytes that all topics of this node may have.
-    pub(crate) fn most_of_topics(&self) -> Limits {
+    pub(crate) fn topic_limits(&self) -> StateSize {
         let keys = self.topic_keys.min(self.max_keys / 2);
-        Limits { keys, bytes: self.topic_bytes.min(self.max_bytes / 2) }
+        StateSize { keys, bytes: self.topic_bytes.min(self.max_bytes / 2) }
     }
 
     /// How long publications are kept if there is room. That is more than is promised, since a node that comes back needs
     /// some rounds to learn of them.
-    pub(crate) fn keeps_for(&self) -> Duration {
+    pub(crate) fn retention_with_margin(&self) -> Duration {
         self.retention + self.retention / 4
     }
 
     /// The patience as a time.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn patience_duration(&self) -> Duration {
         self.interval * self.patience
     }
 
@@ -283,7 +283,7 @@ impl Config {
 
     /// How long a node that is gone stays known. Sixty intervals at least make sure that it is declared unreachable
     /// before it is forgotten.
-    pub(crate) fn forgets_after(&self) -> Duration {
+    pub(crate) fn effective_forget_after(&self) -> Duration {
         self.forget_after.max(60 * self.interval)
     }
 
@@ -296,11 +296,15 @@ impl Config {
         if cluster.is_empty() || cluster.len() > 64 || cluster.chars().any(char::is_control) {
             return Err(ConfigError::Cluster(cluster.clone()));
         }
-        within("the interval", &self.interval, &Self::INTERVAL)?;
-        within("the time that news is held", &self.hold, &Self::HOLD)?;
-        within("the grace of tombstones", &self.grace, &Self::GRACE)?;
-        within("the time after which a node is forgotten", &self.forget_after, &Self::FORGET_AFTER)?;
-        if !self.mongering.is_possible() {
+        check_in_range("the interval", &self.interval, &Self::INTERVAL_RANGE)?;
+        check_in_range("the time that news is held", &self.hold, &Self::HOLD_RANGE)?;
+        check_in_range("the grace of tombstones", &self.grace, &Self::GRACE_RANGE)?;
+        check_in_range(
+            "the time after which a node is forgotten",
+            &self.forget_after,
+            &Self::FORGET_AFTER_RANGE,
+        )?;
+        if !self.mongering.is_valid() {
             let least = "one partner, one to stop".to_owned();
             let most = "32 of them, a hundred to stop".to_owned();
             return Err(ConfigError::Range {
@@ -310,25 +314,33 @@ impl Config {
                 most,
             });
         }
-        within("the fan-out", &self.fanout, &Self::FANOUT)?;
-        within("the datagram size", &self.datagram, &Self::DATAGRAM)?;
-        within("the number of heads", &self.heads, &(1..=16))?;
-        within("the longest value", &self.max_value, &(1..=Value::MAX_LEN))?;
-        within("the number of keys", &self.max_keys, &Self::MAX_KEYS)?;
-        within("the bytes of an owner", &self.max_bytes, &Self::MAX_BYTES)?;
-        within("the retention of what is published", &self.retention, &Self::RETENTION)?;
-        within("the number of nodes", &self.max_nodes, &(2..=1 << 24))?;
-        within("the patience", &self.patience, &Self::PATIENCE)?;
-        within("the datagrams of rumors in a second", &self.rumor_datagrams, &Self::RUMOR_DATAGRAMS)?;
-        within("the bytes of rumors in a second", &self.rumor_bytes, &Self::RUMOR_BYTES)?;
-        within("the datagrams of topics in a second", &self.topic_datagrams, &Self::RUMOR_DATAGRAMS)?;
-        within("the bytes of topics in a second", &self.topic_rate, &Self::RUMOR_BYTES)?;
-        within("the threshold", &self.threshold, &(1.0..=100.0))
+        check_in_range("the fan-out", &self.fanout, &Self::FANOUT_RANGE)?;
+        check_in_range("the datagram size", &self.datagram, &Self::DATAGRAM_SIZE_RANGE)?;
+        check_in_range("the number of heads", &self.heads, &(1..=16))?;
+        check_in_range("the longest value", &self.max_value, &(1..=Value::MAX_LEN))?;
+        check_in_range("the number of keys", &self.max_keys, &Self::MAX_KEYS_RANGE)?;
+        check_in_range("the bytes of an owner", &self.max_bytes, &Self::MAX_BYTES_RANGE)?;
+        check_in_range("the retention of what is published", &self.retention, &Self::RETENTION_RANGE)?;
+        check_in_range("the number of nodes", &self.max_nodes, &(2..=1 << 24))?;
+        check_in_range("the patience", &self.patience, &Self::PATIENCE_RANGE)?;
+        check_in_range(
+            "the datagrams of rumors in a second",
+            &self.rumor_datagrams,
+            &Self::RUMOR_DATAGRAMS_RANGE,
+        )?;
+        check_in_range("the bytes of rumors in a second", &self.rumor_bytes, &Self::RUMOR_BYTES_RANGE)?;
+        check_in_range(
+            "the datagrams of topics in a second",
+            &self.topic_datagrams,
+            &Self::RUMOR_DATAGRAMS_RANGE,
+        )?;
+        check_in_range("the bytes of topics in a second", &self.topic_rate, &Self::RUMOR_BYTES_RANGE)?;
+        check_in_range("the threshold", &self.threshold, &(1.0..=100.0))
     }
 }
 
 /// Refuses a setting outside its range.
-fn within<T: fmt::Debug + PartialOrd>(
+fn check_in_range<T: fmt::Debug + PartialOrd>(
     what: &'static str,
     given: &T,
     range: &RangeInclusive<T>,

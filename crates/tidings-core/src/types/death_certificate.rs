@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::types::digest_entry::DigestEntry;
 use crate::types::name::{NodeId, NodeName};
-use crate::types::time::{Moment, millis};
+use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 
 /// Says that a node was forgotten, and up to which heartbeat.
@@ -30,17 +30,17 @@ pub struct DeathCertificate {
 
 impl DeathCertificate {
     /// How long a certificate can last.
-    pub const LONGEST: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
+    pub const MAX_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
 
     /// Whether a heartbeat that was authored at `authored` is no sign that the node is back.
-    pub(crate) fn covers(&self, head: HeartbeatState, authored: Moment) -> bool {
+    pub(crate) fn covers_heartbeat(&self, head: HeartbeatState, authored: Moment) -> bool {
         let is_of_its_life = head.generation <= self.head.generation;
         head <= self.head || is_of_its_life && authored <= self.entered
     }
 
     /// Whether the node departed in the life of `generation`, and so ended it itself.
-    pub(crate) fn ends(&self, generation: Generation) -> bool {
-        self.head == HeartbeatState { generation, heartbeat: DigestEntry::HIGHEST }
+    pub(crate) fn is_departure_in_generation(&self, generation: Generation) -> bool {
+        self.head == HeartbeatState { generation, heartbeat: DigestEntry::DEPARTED_HEARTBEAT }
     }
 
     /// One certificate for both. The result is the same in any order, and however often they are merged. It covers what
@@ -59,21 +59,21 @@ impl DeathCertificate {
     }
 
     /// Whether the certificate is told to all nodes at `now`: in the first half of its life.
-    pub(crate) fn is_young(&self, now: Moment) -> bool {
+    pub(crate) fn should_gossip(&self, now: Moment) -> bool {
         self.until.since(now) > now.since(self.entered)
     }
 
     /// The certificate as it is sent at `now`. Its times are on a clock that begins then.
-    pub(crate) fn told(&self, now: Moment) -> Self {
+    pub(crate) fn to_relative_time(&self, now: Moment) -> Self {
         let origin = Moment::default();
-        let whole = |span: Duration| Duration::from_millis(millis(span));
+        let whole = |span: Duration| Duration::from_millis(saturating_millis(span));
         let age = whole(now.since(self.entered));
         let left = whole(self.until.since(now));
         Self { entered: origin - age, until: origin + left, ..self.clone() }
     }
 
     /// The certificate as this node holds it, if it came in at `now`.
-    pub(crate) fn heard(&self, now: Moment) -> Self {
+    pub(crate) fn to_local_time(&self, now: Moment) -> Self {
         let origin = Moment::default();
         let age = origin.since(self.entered);
         let left = self.until.since(origin);
@@ -84,48 +84,49 @@ impl DeathCertificate {
 impl DigestEntry {
     /// This bit makes a version higher than any node believes. It says that the entry is that of a certificate, and
     /// that the other bits are the heartbeat.
-    const MARK: u64 = 1 << 63;
+    const CERTIFICATE_BIT: u64 = 1 << 63;
 
     /// The highest heartbeat in the entry of a certificate. The certificate of a departed node has it, so that it
     /// covers all of that incarnation.
-    pub const HIGHEST: Heartbeat = Heartbeat(Self::MARK - 1);
+    pub const DEPARTED_HEARTBEAT: Heartbeat = Heartbeat(Self::CERTIFICATE_BIT - 1);
 
     /// The entry of a forgotten node. It is above all others of that incarnation, and below those of any later one.
     #[must_use]
-    pub fn certified(id: NodeId, head: HeartbeatState) -> Self {
-        let max = Version(Self::MARK | head.heartbeat.min(Self::HIGHEST).0);
+    pub fn for_certificate(id: NodeId, head: HeartbeatState) -> Self {
+        let max = Version(Self::CERTIFICATE_BIT | head.heartbeat.min(Self::DEPARTED_HEARTBEAT).0);
         Self { id, generation: head.generation, max }
     }
 
     /// The heartbeat up to which the node is forgotten, if this is the entry of a certificate.
     #[must_use]
-    pub fn certificate(&self) -> Option<HeartbeatState> {
-        let is_certified = self.max.0 & Self::MARK != 0 && self.generation > Generation(0);
-        let heartbeat = Heartbeat(self.max.0 & !Self::MARK);
+    pub fn certificate_heartbeat(&self) -> Option<HeartbeatState> {
+        let is_certified = self.max.0 & Self::CERTIFICATE_BIT != 0 && self.generation > Generation(0);
+        let heartbeat = Heartbeat(self.max.0 & !Self::CERTIFICATE_BIT);
         is_certified.then_some(HeartbeatState { generation: self.generation, heartbeat })
     }
 
     /// How far the node's life and state have come at least, by this entry.
-    pub(crate) fn claim(&self) -> (HeartbeatState, Version) {
+    pub(crate) fn claimed_progress(&self) -> (HeartbeatState, Version) {
         let of_state = HeartbeatState { generation: self.generation, heartbeat: Heartbeat(0) };
-        let ended = |head: HeartbeatState| if head.heartbeat == Self::HIGHEST { of_state } else { head };
-        self.certificate().map_or((of_state, self.max), |head| (ended(head), Version(0)))
+        let ended =
+            |head: HeartbeatState| if head.heartbeat == Self::DEPARTED_HEARTBEAT { of_state } else { head };
+        self.certificate_heartbeat().map_or((of_state, self.max), |head| (ended(head), Version(0)))
     }
 
     /// The state that the entry says is known. `None` if it is the entry of a certificate.
-    pub(crate) fn state(&self) -> Option<(Generation, Version)> {
-        self.known().filter(|_| self.certificate().is_none())
+    pub(crate) fn replica_revision(&self) -> Option<(Generation, Version)> {
+        self.known_revision().filter(|_| self.certificate_heartbeat().is_none())
     }
 }
 
 /// A certificate that is held.
 #[derive(Debug, Clone)]
-pub(crate) struct Held {
+pub(crate) struct StoredCertificate {
     pub certificate: DeathCertificate,
     /// Whether a heartbeat came that the certificate does not cover. Then it is sent to no node.
     pub is_refuted: bool,
     /// Whether the summary covers it.
-    pub is_told: bool,
+    pub is_gossiped: bool,
 }
 
 /// All certificates that are held.
@@ -133,103 +134,113 @@ pub(crate) struct Held {
 /// Invariant: nothing is to be done with any of them before `next`.
 #[derive(Debug)]
 pub(crate) struct DeathCertificates {
-    all: BTreeMap<NodeId, Held>,
-    next: Moment,
+    by_node: BTreeMap<NodeId, StoredCertificate>,
+    next_deadline: Moment,
 }
 
 impl Default for DeathCertificates {
     fn default() -> Self {
-        Self { all: BTreeMap::new(), next: Moment::NEVER }
+        Self { by_node: BTreeMap::new(), next_deadline: Moment::NEVER }
     }
 }
 
 impl DeathCertificates {
     /// How many there are.
     pub(crate) fn len(&self) -> usize {
-        self.all.len()
+        self.by_node.len()
     }
 
     /// The certificate of `id`.
-    pub(crate) fn get(&self, id: NodeId) -> Option<&Held> {
-        if self.all.is_empty() {
+    pub(crate) fn get(&self, id: NodeId) -> Option<&StoredCertificate> {
+        if self.by_node.is_empty() {
             return None; // As mostly.
         }
-        self.all.get(&id)
+        self.by_node.get(&id)
     }
 
     /// All of them, by id.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &DeathCertificate> {
-        self.all.values().map(|held| &held.certificate)
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &DeathCertificate> {
+        self.by_node.values().map(|held| &held.certificate)
     }
 
     /// Holds `certificate` of `id`, in the place of an earlier one.
-    pub(crate) fn hold(&mut self, id: NodeId, certificate: DeathCertificate, is_refuted: bool, now: Moment) {
-        let is_told = !is_refuted && certificate.is_young(now);
-        let held = Held { certificate, is_refuted, is_told };
-        self.next = self.next.min(held.due(now));
-        self.all.insert(id, held);
+    pub(crate) fn insert(
+        &mut self,
+        id: NodeId,
+        certificate: DeathCertificate,
+        is_refuted: bool,
+        now: Moment,
+    ) {
+        let is_told = !is_refuted && certificate.should_gossip(now);
+        let held = StoredCertificate { certificate, is_refuted, is_gossiped: is_told };
+        self.next_deadline = self.next_deadline.min(held.next_deadline(now));
+        self.by_node.insert(id, held);
     }
 
     /// Drops the certificate of `id`, which is back.
     pub(crate) fn remove(&mut self, id: NodeId) {
-        self.all.remove(&id);
+        self.by_node.remove(&id);
     }
 
     /// Marks the certificate of `id` as refuted. Returns whether it was not refuted before.
-    pub(crate) fn refute(&mut self, id: NodeId) -> bool {
-        let Some(held) = self.all.get_mut(&id) else { return false };
-        held.is_told = false;
+    pub(crate) fn mark_refuted(&mut self, id: NodeId) -> bool {
+        let Some(held) = self.by_node.get_mut(&id) else { return false };
+        held.is_gossiped = false;
         !std::mem::replace(&mut held.is_refuted, true)
     }
 
     /// Drops certificates that have ended by `now`, and no longer tells those in the second half of their lives.
     /// Returns the digest entries that are no longer told.
     pub(crate) fn expire(&mut self, now: Moment) -> Vec<DigestEntry> {
-        if self.next > now {
+        if self.next_deadline > now {
             return Vec::new(); // As mostly.
         }
         let mut untold = Vec::new();
-        self.all.retain(|&id, held| {
-            let ends = held.is_told && !held.certificate.is_young(now);
+        self.by_node.retain(|&id, held| {
+            let ends = held.is_gossiped && !held.certificate.should_gossip(now);
             if ends {
-                untold.push(DigestEntry::certified(id, held.certificate.head));
-                held.is_told = false;
+                untold.push(DigestEntry::for_certificate(id, held.certificate.head));
+                held.is_gossiped = false;
             }
             held.certificate.until > now
         });
-        self.next = self.all.values().map(|held| held.due(now)).min().unwrap_or(Moment::NEVER);
+        self.next_deadline =
+            self.by_node.values().map(|held| held.next_deadline(now)).min().unwrap_or(Moment::NEVER);
         untold
     }
 
     /// The digest entries of certificates that are told, from `first` on, by id.
-    pub(crate) fn lines_since(&self, first: NodeId) -> impl Iterator<Item = DigestEntry> {
-        self.lines(self.all.range((Bound::Included(first), Bound::Unbounded)))
+    pub(crate) fn digest_entries_from(&self, first: NodeId) -> impl Iterator<Item = DigestEntry> {
+        self.gossiped_digest_entries(self.by_node.range((Bound::Included(first), Bound::Unbounded)))
     }
 
     /// The digest entries of certificates that are told, between two ids, both included.
-    pub(crate) fn lines_between(&self, bounds: RangeInclusive<NodeId>) -> impl Iterator<Item = DigestEntry> {
-        self.lines(self.all.range(bounds))
+    pub(crate) fn digest_entries_in_range(
+        &self,
+        bounds: RangeInclusive<NodeId>,
+    ) -> impl Iterator<Item = DigestEntry> {
+        self.gossiped_digest_entries(self.by_node.range(bounds))
     }
 
-    fn lines<'a>(
+    fn gossiped_digest_entries<'a>(
         &self,
-        held: impl Iterator<Item = (&'a NodeId, &'a Held)>,
+        held: impl Iterator<Item = (&'a NodeId, &'a StoredCertificate)>,
     ) -> impl Iterator<Item = DigestEntry> {
-        held.filter_map(|(&id, held)| held.line(id))
+        held.filter_map(|(&id, held)| held.digest_entry(id))
     }
 }
 
-impl Held {
+impl StoredCertificate {
     /// The digest entry of the certificate, while it is told.
-    pub(crate) fn line(&self, id: NodeId) -> Option<DigestEntry> {
-        self.is_told.then(|| DigestEntry::certified(id, self.certificate.head))
+    pub(crate) fn digest_entry(&self, id: NodeId) -> Option<DigestEntry> {
+        self.is_gossiped.then(|| DigestEntry::for_certificate(id, self.certificate.head))
     }
 
     /// When the next step is due: it is no longer told, or it ends.
-    fn due(&self, now: Moment) -> Moment {
+    fn next_deadline(&self, now: Moment) -> Moment {
         let DeathCertificate { entered, until, .. } = self.certificate;
         let half = now + until.since(now).saturating_sub(now.since(entered)) / 2;
-        if self.is_told { half } else { until }
+        if self.is_gossiped { half } else { until }
     }
 }
 
@@ -263,7 +274,7 @@ mod tests {
             (head(5, 101), 50, true),
             (head(6, 0), 40, false),
         ] {
-            assert_eq!(entered.covers(told, at(authored)), is_covered, "{told:?} of {authored}");
+            assert_eq!(entered.covers_heartbeat(told, at(authored)), is_covered, "{told:?} of {authored}");
         }
     }
 
@@ -272,10 +283,10 @@ mod tests {
     fn r31_merging_is_commutative_associative_and_idempotent() {
         let mut rng = crate::types::rng::Rng::new(31);
         let mut some = || {
-            let generation = 1 + rng.below(2) as u64;
-            let heartbeat = rng.below(3) as u64;
-            let entered = rng.below(5).cast_signed() as i64;
-            let left = rng.below(5).cast_signed() as i64;
+            let generation = 1 + rng.random_below(2) as u64;
+            let heartbeat = rng.random_below(3) as u64;
+            let entered = rng.random_below(5).cast_signed() as i64;
+            let left = rng.random_below(5).cast_signed() as i64;
             certificate(head(generation, heartbeat), entered, 10 + left)
         };
         for _ in 0..2_000 {
@@ -285,8 +296,11 @@ mod tests {
             assert_eq!(a.merged(&b), b.merged(&a));
             assert_eq!(a.merged(&b).merged(&c), a.merged(&b.merged(&c)));
             for (told, authored) in [(a.head, b.entered), (b.head, a.entered), (head(1, 9), a.entered)] {
-                let either = a.covers(told, authored) || b.covers(told, authored);
-                assert!(!either || a.merged(&b).covers(told, authored), "{a:?} {b:?} {told:?} {authored:?}");
+                let either = a.covers_heartbeat(told, authored) || b.covers_heartbeat(told, authored);
+                assert!(
+                    !either || a.merged(&b).covers_heartbeat(told, authored),
+                    "{a:?} {b:?} {told:?} {authored:?}"
+                );
             }
             assert_eq!(a.merged(&b).merged(&b), a.merged(&b));
         }
@@ -296,20 +310,20 @@ mod tests {
     fn a_certificate_is_told_for_half_its_life_and_then_kept_to_its_end() {
         let mut all = DeathCertificates::default();
         let id = NodeId(7);
-        all.hold(id, certificate(head(5, 100), 0, 40), false, at(0));
-        let line = DigestEntry::certified(id, head(5, 100));
-        assert!(all.lines_since(NodeId(0)).eq([line]));
-        assert_eq!(line.certificate(), Some(head(5, 100)));
+        all.insert(id, certificate(head(5, 100), 0, 40), false, at(0));
+        let line = DigestEntry::for_certificate(id, head(5, 100));
+        assert!(all.digest_entries_from(NodeId(0)).eq([line]));
+        assert_eq!(line.certificate_heartbeat(), Some(head(5, 100)));
         assert_eq!(all.expire(at(19)), []);
         assert_eq!(all.expire(at(20)), [line]);
-        assert_eq!(all.lines_since(NodeId(0)).count(), 0);
+        assert_eq!(all.digest_entries_from(NodeId(0)).count(), 0);
         assert_eq!((all.expire(at(39)), all.len()), (Vec::new(), 1));
         assert_eq!((all.expire(at(40)), all.len()), (Vec::new(), 0));
     }
 
     #[test]
     fn what_travels_keeps_its_age_and_what_is_left() {
-        let told = certificate(head(5, 100), 30, 90).told(at(40));
-        assert_eq!(told.heard(at(1_000)), certificate(head(5, 100), 990, 1_050));
+        let told = certificate(head(5, 100), 30, 90).to_relative_time(at(40));
+        assert_eq!(told.to_local_time(at(1_000)), certificate(head(5, 100), 990, 1_050));
     }
 }

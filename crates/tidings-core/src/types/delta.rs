@@ -9,7 +9,7 @@ use crate::types::entry::{Entry, Key};
 use crate::types::name::{NodeId, NodeName};
 use crate::types::version::{Generation, Heartbeat, Version};
 
-/// Updates of one owner, made by [`Replica::cut`](crate::state::replica::Replica::cut).
+/// Updates of one owner, made by [`Replica::build_delta`](crate::state::replica::Replica::build_delta).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delta {
     /// The owner.
@@ -19,7 +19,7 @@ pub struct Delta {
     /// Who the owner is. It is there if, and only if, the delta has the owner's state from its beginning.
     pub introduction: Option<Introduction>,
     /// Which versions the entries cover.
-    pub span: Span,
+    pub span: DeltaSpan,
     /// The version up to which the owner is known once this delta was applied.
     pub through: Version,
     /// The sender's `gc_version` of this owner.
@@ -32,7 +32,7 @@ pub struct Delta {
 
 /// Which versions the entries of a delta cover.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Span {
+pub enum DeltaSpan {
     /// All versions above this one.
     After(Version),
     /// All versions. The entries replace all that the receiver has of this owner.
@@ -58,9 +58,9 @@ pub struct Introduction {
     pub is_unreachable: bool,
 }
 
-impl Span {
+impl DeltaSpan {
     /// The version that the entries build upon.
-    pub(crate) fn after(&self) -> Version {
+    pub(crate) fn base_version(&self) -> Version {
         match self {
             Self::After(version) => *version,
             Self::Reset | Self::Forgotten(_) => Version(0),
@@ -71,23 +71,23 @@ impl Span {
 impl Delta {
     /// The version that this delta builds upon. Zero if it builds upon nothing.
     #[must_use]
-    pub fn after(&self) -> Version {
-        self.span.after()
+    pub fn base_version(&self) -> Version {
+        self.span.base_version()
     }
 
     /// A delta which says that `owner` was forgotten.
     #[must_use]
     pub fn forgotten(owner: NodeId, certificate: DeathCertificate) -> Self {
-        let DigestEntry { generation, max, .. } = DigestEntry::certified(owner, certificate.head);
+        let DigestEntry { generation, max, .. } = DigestEntry::for_certificate(owner, certificate.head);
         let introduction = None;
-        let span = Span::Forgotten(certificate);
+        let span = DeltaSpan::Forgotten(certificate);
         let gc = Version(0);
         Self { owner, generation, introduction, span, through: max, gc, max, entries: Vec::new() }
     }
 
     /// The digest entry of a node to which this delta was applied.
     #[must_use]
-    pub fn line(&self) -> DigestEntry {
+    pub fn digest_entry(&self) -> DigestEntry {
         DigestEntry { id: self.owner, generation: self.generation, max: self.through }
     }
 }

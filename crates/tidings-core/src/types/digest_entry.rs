@@ -25,7 +25,7 @@ impl DigestEntry {
 
     /// The known generation and version. `None` if the owner is unknown.
     #[must_use]
-    pub fn known(&self) -> Option<(Generation, Version)> {
+    pub fn known_revision(&self) -> Option<(Generation, Version)> {
         (self.generation > Generation(0)).then_some((self.generation, self.max))
     }
 }
@@ -45,7 +45,7 @@ pub struct HeartbeatEntry {
 
 /// One sum of a sketch, over some of the digest entries that a node holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Cell {
+pub struct SketchCell {
     /// The exclusive or of their ids.
     pub id: u64,
     /// The exclusive or of their generations.

@@ -7,8 +7,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::types::name::as_text;
-use crate::types::time::{Moment, millis};
+use crate::types::name::impl_str_traits;
+use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::{Revision, Version};
 
 /// The name of a value in its owner's state.
@@ -35,7 +35,7 @@ impl Key {
     /// How long a key may be, in bytes.
     pub const MAX_LEN: usize = 256;
     /// Prefix of the keys that belong to the protocol. Applications can't write them.
-    pub const RESERVED: &'static str = "tidings/";
+    pub const RESERVED_PREFIX: &'static str = "tidings/";
 
     /// Makes a key of the text `key`.
     ///
@@ -55,55 +55,55 @@ impl Key {
     }
 
     /// The reserved key that an owner writes when it departs.
-    pub(crate) const DEPARTED: &'static str = "tidings/departed";
+    pub(crate) const DEPARTED_KEY: &'static str = "tidings/departed";
 
-    /// [`DEPARTED`](Self::DEPARTED) as a key.
-    pub(crate) fn departed() -> Self {
-        Self(Self::DEPARTED.into())
+    /// [`DEPARTED_KEY`](Self::DEPARTED_KEY) as a key.
+    pub(crate) fn departed_key() -> Self {
+        Self(Self::DEPARTED_KEY.into())
     }
 
     /// The reserved key under which a node saves which lives it had. No other node gets it.
-    pub(crate) const LIVES: &'static str = "tidings/lives";
+    pub(crate) const PAST_GENERATIONS_KEY: &'static str = "tidings/lives";
 
     /// The reserved key under which a node says what it is.
-    pub(crate) const ABOUT: &'static str = "tidings/about";
+    pub(crate) const DESCRIPTION_KEY: &'static str = "tidings/about";
 
     /// Prefix of the keys that hold a node's requests to others, and of the keys that hold its answers to others.
-    pub(crate) const REQUEST: &'static str = "tidings/req/";
-    pub(crate) const ACKNOWLEDGED: &'static str = "tidings/ack/";
+    pub(crate) const REQUEST_PREFIX: &'static str = "tidings/req/";
+    pub(crate) const ACK_PREFIX: &'static str = "tidings/ack/";
 
     /// Prefix of the keys that hold what a node published, and of the keys that hold the numbers which it gave.
-    pub(crate) const MESSAGE: &'static str = "tidings/msg/";
-    pub(crate) const TOPIC: &'static str = "tidings/topic/";
+    pub(crate) const PUBLICATION_PREFIX: &'static str = "tidings/msg/";
+    pub(crate) const TOPIC_PREFIX: &'static str = "tidings/topic/";
 
     /// The key by which a node that leaves says that its messages go on in its next life. It is none of those above: others
     /// should have what that life began with until the end.
-    pub(crate) const ENDED: &'static str = "tidings/ended";
+    pub(crate) const TOPICS_ENDED_KEY: &'static str = "tidings/ended";
 
     /// Prefix of the keys that hold a node's questions to all nodes.
-    pub(crate) const QUERY: &'static str = "tidings/query/";
+    pub(crate) const QUERY_PREFIX: &'static str = "tidings/query/";
 
     /// Whether the key holds something that a node published.
-    pub(crate) fn is_message(&self) -> bool {
-        self.0.starts_with(Self::MESSAGE)
+    pub(crate) fn is_publication(&self) -> bool {
+        self.0.starts_with(Self::PUBLICATION_PREFIX)
     }
 
     /// Whether the key is of topics, or of questions to their subscribers.
-    pub(crate) fn is_of_topics(&self) -> bool {
-        self.is_message()
-            || self.0.starts_with(Self::TOPIC)
-            || self.0.starts_with(Self::QUERY)
-            || *self.0 == *Self::ENDED
+    pub(crate) fn is_topic_or_query_key(&self) -> bool {
+        self.is_publication()
+            || self.0.starts_with(Self::TOPIC_PREFIX)
+            || self.0.starts_with(Self::QUERY_PREFIX)
+            || *self.0 == *Self::TOPICS_ENDED_KEY
     }
 
     /// A key of the protocol's own.
-    pub(crate) fn of_protocol(key: &str) -> Self {
-        debug_assert!(key.starts_with(Self::RESERVED) && key.len() <= Self::MAX_LEN);
+    pub(crate) fn new_reserved(key: &str) -> Self {
+        debug_assert!(key.starts_with(Self::RESERVED_PREFIX) && key.len() <= Self::MAX_LEN);
         Self(key.into())
     }
 
     /// A value that sorts before every key. It is no valid key itself, and takes no memory.
-    pub(crate) fn least() -> Self {
+    pub(crate) fn lower_bound() -> Self {
         Self(Arc::default())
     }
 
@@ -116,7 +116,7 @@ impl Key {
     /// Whether the key belongs to the protocol.
     #[must_use]
     pub fn is_reserved(&self) -> bool {
-        self.0.starts_with(Self::RESERVED)
+        self.0.starts_with(Self::RESERVED_PREFIX)
     }
 }
 
@@ -134,7 +134,7 @@ impl FromStr for Key {
     }
 }
 
-as_text!(Key);
+impl_str_traits!(Key);
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -316,7 +316,7 @@ pub enum WriteError {
         key: Key,
     },
     /// The key does not show the expected write.
-    #[error("the key {key} shows {}, and not the write that was expected", shown(*current))]
+    #[error("the key {key} shows {}, and not the write that was expected", format_revision(*current))]
     Conflict {
         /// The key.
         key: Key,
@@ -339,15 +339,15 @@ pub enum WriteError {
     Leaving,
 }
 
-fn shown(current: Option<Revision>) -> String {
+fn format_revision(current: Option<Revision>) -> String {
     current.map_or("nothing".to_owned(), |(generation, version)| format!("version {generation}:{version}"))
 }
 
 impl Lifetime {
     /// The shortest time to live.
-    pub const SHORTEST: Duration = Duration::from_millis(1);
+    pub const MIN_TTL: Duration = Duration::from_millis(1);
     /// The longest time to live: ten years. It limits the numbers that forged messages can have.
-    pub const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
+    pub const MAX_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 
     /// A value that stays until `ttl` has passed.
     #[must_use]
@@ -362,8 +362,8 @@ impl Lifetime {
     }
 
     /// Refuses a time to live that is out of its range.
-    pub(crate) fn check(self) -> Result<(), WriteError> {
-        let wrong = self.ttl.filter(|ttl| !(Self::SHORTEST..=Self::LONGEST).contains(ttl));
+    pub(crate) fn validate(self) -> Result<(), WriteError> {
+        let wrong = self.ttl.filter(|ttl| !(Self::MIN_TTL..=Self::MAX_TTL).contains(ttl));
         wrong.map_or(Ok(()), |ttl| Err(WriteError::Lifetime { ttl }))
     }
 }
@@ -376,12 +376,12 @@ impl Entry {
     }
 
     /// A delete. It gets its version when it takes effect.
-    pub(crate) fn delete() -> Self {
+    pub(crate) fn new_tombstone() -> Self {
         Self::new(None, Version(0))
     }
 
     /// A write at `now`: a value, or a delete. It gets its version when it takes effect.
-    pub(crate) fn write(value: Option<Value>, lifetime: Lifetime, now: Moment) -> Self {
+    pub(crate) fn new_unversioned(value: Option<Value>, lifetime: Lifetime, now: Moment) -> Self {
         let expires = lifetime.ttl.filter(|_| value.is_some()).map_or(Moment::NEVER, |ttl| now + ttl);
         let is_ephemeral = lifetime.is_ephemeral && value.is_some();
         Self { value, version: Version(0), expires, is_ephemeral }
@@ -389,40 +389,40 @@ impl Entry {
 
     /// The tombstone that replaces a value that expired, or that ended with its owner's life.
     #[must_use]
-    pub(crate) fn buried(&self) -> Self {
+    pub(crate) fn to_tombstone(&self) -> Self {
         Self::new(None, self.version)
     }
 
     /// The entry as it is sent or saved at `now`. Its deadline is on a clock that begins then, in whole milliseconds. A
     /// value that has expired becomes a tombstone.
-    pub(crate) fn told(&self, now: Moment) -> Self {
+    pub(crate) fn to_relative_time(&self, now: Moment) -> Self {
         if self.expires == Moment::NEVER {
             return self.clone();
         }
         if self.expires <= now {
-            return self.buried();
+            return self.to_tombstone();
         }
-        let left = millis(self.expires.since(now)).max(1);
+        let left = saturating_millis(self.expires.since(now)).max(1);
         Self { expires: Moment::default() + Duration::from_millis(left), ..self.clone() }
     }
 
     /// An entry that was sent or saved, if it is sent again after `age`.
-    pub(crate) fn aged(&self, age: Duration) -> Self {
-        self.told(Moment::default() + age)
+    pub(crate) fn with_ttl_reduced_by(&self, age: Duration) -> Self {
+        self.to_relative_time(Moment::default() + age)
     }
 
     /// The entry as this node holds it, if it came in at `now`.
-    pub(crate) fn heard(&self, now: Moment) -> Self {
+    pub(crate) fn to_local_time(&self, now: Moment) -> Self {
         if self.expires == Moment::NEVER {
             return self.clone();
         }
         let left = self.expires.since(Moment::default());
-        let left = if flaw!(Curtailed) { left / 2 } else { left };
+        let left = if planted!(HalvesTtl) { left / 2 } else { left };
         Self { expires: now + left, ..self.clone() }
     }
 
     /// How long the value stays from `now` on.
-    pub(crate) fn lifetime(&self, now: Moment) -> Lifetime {
+    pub(crate) fn remaining_lifetime(&self, now: Moment) -> Lifetime {
         let ttl = (self.expires != Moment::NEVER).then(|| self.expires.since(now));
         Lifetime { ttl, is_ephemeral: self.is_ephemeral }
     }
@@ -438,7 +438,7 @@ mod tests {
         assert_eq!(Key::new(""), Err(KeyError::Empty));
         assert_eq!(Key::new("a\nb"), Err(KeyError::Control('\n')));
         assert_eq!(Key::new(&"k".repeat(257)), Err(KeyError::TooLong(257)));
-        assert!(Key::departed().is_reserved());
-        assert_eq!(Key::new(Key::departed().as_str()).unwrap(), Key::departed());
+        assert!(Key::departed_key().is_reserved());
+        assert_eq!(Key::new(Key::departed_key().as_str()).unwrap(), Key::departed_key());
     }
 }

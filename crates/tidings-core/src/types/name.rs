@@ -59,12 +59,12 @@ impl NodeName {
     /// The id that belongs to this name: the first 64 bits of its SHA-256.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        NodeId(first_word(&[b"tidings node ", self.0.as_bytes()]))
+        NodeId(sha256_prefix_u64(&[b"tidings node ", self.0.as_bytes()]))
     }
 }
 
 /// Lets a type that holds text be used and compared as text.
-macro_rules! as_text {
+macro_rules! impl_str_traits {
     ($type:ty) => {
         impl std::ops::Deref for $type {
             type Target = str;
@@ -105,9 +105,9 @@ macro_rules! as_text {
         }
     };
 }
-pub(crate) use as_text;
+pub(crate) use impl_str_traits;
 
-as_text!(NodeName);
+impl_str_traits!(NodeName);
 
 impl Borrow<str> for NodeName {
     fn borrow(&self) -> &str {
@@ -149,12 +149,12 @@ impl fmt::Debug for NodeId {
 
 /// Takes all ids out of `set`. Mostly there are none, and taking even an empty tree apart costs more than a look.
 #[inline]
-pub(crate) fn take_all(set: &mut BTreeSet<NodeId>) -> Vec<NodeId> {
+pub(crate) fn drain_ids(set: &mut BTreeSet<NodeId>) -> Vec<NodeId> {
     if set.is_empty() { Vec::new() } else { std::mem::take(set).into_iter().collect() }
 }
 
 /// The first 64 bits of the SHA-256 over `parts`, one after the other.
-pub(crate) fn first_word(parts: &[&[u8]]) -> u64 {
+pub(crate) fn sha256_prefix_u64(parts: &[&[u8]]) -> u64 {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update(part);

@@ -20,7 +20,7 @@ impl Rng {
     }
 
     /// Sixty-four random bits.
-    pub fn word(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 
@@ -28,12 +28,12 @@ impl Rng {
     ///
     /// # Panics
     /// If `bound` is zero: there is no such number.
-    pub fn below(&mut self, bound: usize) -> usize {
+    pub fn random_below(&mut self, bound: usize) -> usize {
         assert!(bound > 0, "no number is below zero");
         let bound = bound as u64;
         let unfair = bound.wrapping_neg() % bound;
         loop {
-            let product = u128::from(self.word()) * u128::from(bound);
+            let product = u128::from(self.next_u64()) * u128::from(bound);
             let high = (product >> 64) as u64;
             let low = product & u128::from(u64::MAX);
             if low >= u128::from(unfair) {
@@ -43,24 +43,24 @@ impl Rng {
     }
 
     /// True `part` times out of `whole`; always if `part >= whole`.
-    pub fn chance(&mut self, part: usize, whole: usize) -> bool {
-        part >= whole || self.below(whole) < part
+    pub fn random_ratio(&mut self, part: usize, whole: usize) -> bool {
+        part >= whole || self.random_below(whole) < part
     }
 
     /// A random part of `span`.
-    pub(crate) fn part_of(&mut self, span: Duration) -> Duration {
-        span * u32::try_from(self.below(1_000)).expect("below a thousand") / 1_000
+    pub(crate) fn random_fraction_of(&mut self, span: Duration) -> Duration {
+        span * u32::try_from(self.random_below(1_000)).expect("below a thousand") / 1_000
     }
 
     /// One of `items`, each equally likely; `None` if there are none.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
-        if items.is_empty() { None } else { items.get(self.below(items.len())) }
+        if items.is_empty() { None } else { items.get(self.random_below(items.len())) }
     }
 
     /// Puts `items` in random order, each order equally likely.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
-            items.swap(last, self.below(last + 1));
+            items.swap(last, self.random_below(last + 1));
         }
     }
 }
@@ -77,7 +77,7 @@ mod tests {
             let mut rng = Rng::new(n as u64);
             let mut seen = vec![0_u32; n];
             for _ in 0..80_000 {
-                seen[rng.below(n)] += 1;
+                seen[rng.random_below(n)] += 1;
             }
             let expected = 80_000.0 / n as f64;
             let off = |&s| f64::from(s) - expected;
@@ -92,7 +92,7 @@ mod tests {
             (0..8)
                 .map({
                     let mut rng = Rng::new(seed);
-                    move |_| rng.word()
+                    move |_| rng.next_u64()
                 })
                 .collect::<Vec<_>>()
         };

@@ -48,7 +48,8 @@ pub struct Member {
 /// A forgotten node. All that is left of it is its death certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Forgotten {
+#[cfg_attr(feature = "serde", serde(rename = "Forgotten"))]
+pub struct ForgottenNode {
     /// Its name.
     pub name: NodeName,
     /// The incarnation in which it was forgotten.
@@ -68,16 +69,17 @@ pub struct NodeState {
     /// The node.
     pub member: Member,
     /// Its keys and what they show. Deleted keys are absent.
-    pub entries: BTreeMap<Key, Shown>,
+    pub entries: BTreeMap<Key, VersionedValue>,
     /// What its phi is made of. `None` for the node that answers and for a departed node, since these are never
     /// suspected.
-    pub suspected: Option<Suspected>,
+    pub suspected: Option<PhiBreakdown>,
 }
 
 /// The parts of phi: it is the larger one of `silence` and `attempts`.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Suspected {
+#[cfg_attr(feature = "serde", serde(rename = "Suspected"))]
+pub struct PhiBreakdown {
     /// The phi that its silence gives.
     pub silence: f64,
     /// The phi that failed probes give. It is zero until they are spread over the patience.
@@ -94,7 +96,8 @@ pub struct Suspected {
 /// The value that a key shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Shown {
+#[cfg_attr(feature = "serde", serde(rename = "Shown"))]
+pub struct VersionedValue {
     /// The value.
     pub value: Value,
     /// The version of the write.
@@ -103,11 +106,11 @@ pub struct Shown {
     pub lifetime: Lifetime,
 }
 
-impl Shown {
+impl VersionedValue {
     /// What `entry` shows at `now`. `None` for a tombstone.
-    pub(crate) fn of(entry: &Entry, now: Moment) -> Option<Self> {
+    pub(crate) fn from_entry(entry: &Entry, now: Moment) -> Option<Self> {
         let value = entry.value.clone()?;
-        Some(Self { value, version: entry.version, lifetime: entry.lifetime(now) })
+        Some(Self { value, version: entry.version, lifetime: entry.remaining_lifetime(now) })
     }
 }
 

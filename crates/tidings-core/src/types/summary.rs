@@ -1,7 +1,7 @@
 //! A hash of all that a node holds: two nodes with equal summaries hold the same.
 
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::{NodeId, first_word};
+use crate::types::name::{NodeId, sha256_prefix_u64};
 use crate::types::version::{Generation, Version};
 
 /// A sum of one hash for each known owner, over (id, generation, `max_version`).
@@ -14,14 +14,14 @@ pub struct Summary(pub u64);
 impl Summary {
     /// The part of one owner in the sum.
     #[must_use]
-    pub fn of(id: NodeId, generation: Generation, max: Version) -> Self {
+    pub fn for_owner(id: NodeId, generation: Generation, max: Version) -> Self {
         let words = [id.0, generation.0, max.0].map(u64::to_be_bytes);
-        Self(first_word(&[b"tidings line", words.as_flattened()]))
+        Self(sha256_prefix_u64(&[b"tidings line", words.as_flattened()]))
     }
 
     /// The part of the owner in a digest entry. `None` if the entry says that the owner is unknown.
-    pub(crate) fn of_line(line: &DigestEntry) -> Option<Self> {
-        line.known().map(|(generation, max)| Self::of(line.id, generation, max))
+    pub(crate) fn from_digest_entry(line: &DigestEntry) -> Option<Self> {
+        line.known_revision().map(|(generation, max)| Self::for_owner(line.id, generation, max))
     }
 
     /// The sum of both.
@@ -43,10 +43,10 @@ mod tests {
 
     #[test]
     fn a_sum_forgets_what_is_taken_off_whatever_the_order() {
-        let of = |id| Summary::of(NodeId(id), Generation(3), Version(4));
+        let of = |id| Summary::for_owner(NodeId(id), Generation(3), Version(4));
         let all = of(1).plus(of(2)).plus(of(3));
         assert_eq!(all, of(3).plus(of(1)).plus(of(2)));
         assert_eq!(all.minus(of(2)), of(1).plus(of(3)));
-        assert_ne!(of(1), Summary::of(NodeId(1), Generation(4), Version(3)));
+        assert_ne!(of(1), Summary::for_owner(NodeId(1), Generation(4), Version(3)));
     }
 }

@@ -45,7 +45,7 @@ impl Add<Duration> for Moment {
     type Output = Self;
 
     fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(micros(span)))
+        Self(self.0.saturating_add(saturating_micros(span)))
     }
 }
 
@@ -53,17 +53,17 @@ impl Sub<Duration> for Moment {
     type Output = Self;
 
     fn sub(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(micros(span)))
+        Self(self.0.saturating_sub(saturating_micros(span)))
     }
 }
 
 /// `span` in whole milliseconds, or the highest number there is.
-pub(crate) fn millis(span: Duration) -> u64 {
+pub(crate) fn saturating_millis(span: Duration) -> u64 {
     span.as_secs().saturating_mul(1_000).saturating_add(span.subsec_millis().into())
 }
 
 /// `span` in microseconds, or the highest number there is.
-fn micros(span: Duration) -> i64 {
+fn saturating_micros(span: Duration) -> i64 {
     let micros = span.as_secs().saturating_mul(1_000_000).saturating_add(span.subsec_micros().into());
     i64::try_from(micros).unwrap_or(i64::MAX)
 }
@@ -85,7 +85,7 @@ impl Add<Duration> for WallClock {
     type Output = Self;
 
     fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(millis(span)))
+        Self(self.0.saturating_add(saturating_millis(span)))
     }
 }
 

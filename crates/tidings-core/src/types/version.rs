@@ -32,9 +32,9 @@ pub struct HeartbeatState {
 pub type Revision = (Generation, Version);
 
 /// What to set as [expected](crate::Request::expected) for a key that should show nothing.
-pub const NOTHING: Revision = (Generation(0), Version(0));
+pub const ABSENT_REVISION: Revision = (Generation(0), Version(0));
 
-macro_rules! shows_its_number {
+macro_rules! impl_display_as_number {
     ($($number:ident),*) => {$(
         impl fmt::Display for $number {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -43,4 +43,4 @@ macro_rules! shows_its_number {
         }
     )*};
 }
-shows_its_number!(Generation, Heartbeat, Version);
+impl_display_as_number!(Generation, Heartbeat, Version);

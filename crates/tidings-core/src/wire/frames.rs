@@ -15,21 +15,21 @@ pub fn frame(message: &[u8]) -> Vec<u8> {
 /// Cuts the bytes of a stream into messages. It holds what came in of the next message and no more. A length alone
 /// makes it allocate nothing.
 #[derive(Debug)]
-pub struct Frames {
-    longest: usize,
-    bytes: Vec<u8>,
+pub struct FrameDecoder {
+    max_message_len: usize,
+    buffer: Vec<u8>,
 }
 
-impl Frames {
+impl FrameDecoder {
     /// For a stream on which no message is longer than `longest` bytes.
     #[must_use]
     pub fn new(longest: usize) -> Self {
-        Self { longest, bytes: Vec::new() }
+        Self { max_message_len: longest, buffer: Vec::new() }
     }
 
     /// Adds bytes that came in.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.bytes.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
     }
 
     /// The next message, as bytes, once all of it came in.
@@ -37,20 +37,20 @@ impl Frames {
     /// # Errors
     /// Its length is beyond the limit. Nothing sensible can follow.
     pub fn next_message(&mut self) -> Result<Option<Vec<u8>>, WireError> {
-        let Some((len, rest)) = self.bytes.split_first_chunk() else { return Ok(None) };
+        let Some((len, rest)) = self.buffer.split_first_chunk() else { return Ok(None) };
         let len = usize::try_from(u32::from_be_bytes(*len)).map_err(|_| WireError::TooLong)?;
-        if len > self.longest {
+        if len > self.max_message_len {
             return Err(WireError::TooLong);
         }
         let Some(message) = rest.get(..len).map(<[u8]>::to_vec) else { return Ok(None) };
-        self.bytes.drain(..4 + len);
+        self.buffer.drain(..4 + len);
         Ok(Some(message))
     }
 
     /// Whether a message has begun and not ended.
     #[must_use]
     pub fn is_mid_message(&self) -> bool {
-        !self.bytes.is_empty()
+        !self.buffer.is_empty()
     }
 }
 
@@ -62,7 +62,7 @@ mod tests {
     fn messages_come_out_whole_however_the_bytes_are_cut() {
         let stream = [frame(b"one"), frame(b""), frame(b"three")].concat();
         for cut in 1..stream.len() {
-            let mut frames = Frames::new(5);
+            let mut frames = FrameDecoder::new(5);
             let mut messages = Vec::new();
             for part in stream.chunks(cut) {
                 frames.push(part);
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_length_beyond_the_limit_is_refused_before_anything_is_kept_for_it() {
-        let mut frames = Frames::new(5);
+        let mut frames = FrameDecoder::new(5);
         frames.push(&[0, 0, 0, 6]);
         assert_eq!(frames.next_message(), Err(WireError::TooLong));
     }

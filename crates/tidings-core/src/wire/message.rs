@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::types::delta::Delta;
-use crate::types::digest_entry::{Cell, DigestEntry, HeartbeatEntry};
+use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
 use crate::types::name::NodeId;
 use crate::types::summary::Summary;
-use crate::types::time::{WallClock, millis};
+use crate::types::time::{WallClock, saturating_millis};
 use crate::types::version::{HeartbeatState, Version};
 
 /// A message of one node to another.
@@ -40,7 +40,7 @@ pub enum Body {
     /// Answers a SYN: what the initiator lacks, and what the responder lacks.
     Ack(Ack),
     /// Ends an exchange with what the responder lacked. On a stream, it brings a part of what was fetched.
-    Ack2(News),
+    Ack2(DeltaBatch),
     /// Brings updates, and wants no answer.
     Push(Push),
     /// Offers updates to a node that may lack them, or brings them.
@@ -49,7 +49,7 @@ pub enum Body {
     /// it.
     Ask(Vec<DigestEntry>),
     /// Answers a SYN whose sender claims a generation that is too high to believe.
-    Refusal(Refusal),
+    Refusal(GenerationRefusal),
     /// Asks for help: the receiver should try this node, too, and report the result.
     Help(Evidence),
     /// Reports the result of help: more evidence, or none if the node answered.
@@ -63,15 +63,15 @@ pub enum Body {
     /// Asks who uses the sender's name.
     Who(ProcessId),
     /// Answers [`Who`](Self::Who).
-    Namesake(Namesake),
+    Namesake(NameHolder),
     /// Answers a query of the receiver. A receipt confirms it.
     Reply(ReplyPart),
     /// Confirms what came in replies.
-    Receipt(Receipt),
+    Receipt(ReplyReceipt),
     /// Asks how this message arrived. Its sender need not be a node.
     Check(Padding),
     /// Answers [`Check`](Self::Check).
-    Seen(Seen),
+    Seen(CheckResponse),
 }
 
 /// The beginning of an exchange.
@@ -88,17 +88,17 @@ pub struct Syn {
     /// Digest entries of the owners that changed at the sender lately, newest first.
     pub lines: Vec<DigestEntry>,
     /// The marks of these owners. They replace `lines` where many nodes join.
-    pub marks: Option<Marks>,
+    pub marks: Option<DigestFingerprints>,
     /// A sketch of all that the sender holds. Its sums show in which owners the receiver differs. It is sent when
     /// digest entries alone did not settle that.
-    pub sketch: Vec<Cell>,
+    pub sketch: Vec<SketchCell>,
     /// A part of all that the sender knows. It is the last resort: for a receiver that is not live for the sender, or
     /// when a sketch does not show what differs.
-    pub window: Option<Window>,
+    pub window: Option<DigestWindow>,
     /// The cookie of an earlier answer. It shows that the sender is at its address.
     pub cookie: Option<Cookie>,
     /// How much the sender may write, if that is limited.
-    pub share: Option<Share>,
+    pub share: Option<WriteQuota>,
     /// Sums of the ids of the nodes that are unreachable for the sender. They show the receiver which ones the sender
     /// still takes for live.
     pub unreachable: Vec<u32>,
@@ -108,7 +108,7 @@ pub struct Syn {
 
 /// Digest entries in two bytes each. They can be compared, but not read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Marks {
+pub struct DigestFingerprints {
     /// Whether there was room for all.
     pub is_whole: bool,
     /// The marks, newest first.
@@ -143,16 +143,16 @@ pub struct Ack {
     /// The initiator gets more if it sends the cookie back in another SYN.
     pub cookie: Option<Cookie>,
     /// How much the sender may write, if that is limited.
-    pub share: Option<Share>,
+    pub share: Option<WriteQuota>,
     /// Present if the sender has not joined its cluster, so that its state may be incomplete.
-    pub newcomer: Option<Newcomer>,
+    pub newcomer: Option<JoinStatus>,
     /// Versions of live owners that the sender knows to exist, but can't request because the owners don't answer.
     pub outdated: Vec<DigestEntry>,
 }
 
 /// What a node that has not joined its cluster tells other newcomers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Newcomer {
+pub struct JoinStatus {
     /// How long ago an informed node last answered the sender, or a newcomer that the sender has heard from. `None` if
     /// none did lately. In milliseconds on the wire.
     pub informed_ago: Option<Duration>,
@@ -161,21 +161,21 @@ pub struct Newcomer {
 /// How much a node may write while the cluster gets more updates than it can spread. The unit is bytes of keys and
 /// values in an interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Share {
+pub struct WriteQuota {
     /// What the node may write.
     pub limit: u32,
     /// What the node would write without a limit.
     pub wants: u32,
 }
 
-impl Share {
+impl WriteQuota {
     /// The highest value of either number that is sent and believed.
-    pub const MOST: u32 = 1 << 24;
+    pub const MAX_RATE: u32 = 1 << 24;
 }
 
 /// Deltas, and what did not fit in them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct News {
+pub struct DeltaBatch {
     /// Deltas that the receiver lacks.
     pub deltas: Vec<Delta>,
     /// As in an [`Ack`].
@@ -198,7 +198,7 @@ pub struct Push {
     pub lines: Vec<DigestEntry>,
     /// A part of all that the sender knows. Each push has the next part, so that a node finds here what it missed long
     /// ago.
-    pub window: Option<Window>,
+    pub window: Option<DigestWindow>,
     /// Deltas of what changed lately.
     pub deltas: Vec<Delta>,
     /// As in an [`Ack`].
@@ -228,7 +228,7 @@ pub struct Fetch {
     /// Digest entries of some owners, as the sender has them.
     pub lines: Vec<DigestEntry>,
     /// All owners between two ids, as the sender has them.
-    pub window: Option<Window>,
+    pub window: Option<DigestWindow>,
 }
 
 /// Asks for pieces of a delta, as bytes: the next one for a node that is at `line`.
@@ -278,7 +278,7 @@ pub struct ReplyPart {
 
 /// Confirms what a node answered to a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Receipt {
+pub struct ReplyReceipt {
     /// The query.
     pub query: QueryId,
     /// The number from the replies.
@@ -293,7 +293,7 @@ pub struct Padding(pub u16);
 
 /// How a [check](Body::Check) arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct CheckResponse {
     /// The wall clock of the node that answers.
     pub clock: WallClock,
     /// The address that the check came from, as the node saw it.
@@ -308,7 +308,7 @@ pub struct ProcessId(pub u64);
 
 /// The process that uses the asker's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Namesake {
+pub enum NameHolder {
     /// The node that answers uses it. This is its instance.
     Me(ProcessId),
     /// As [`Me`](Self::Me). When this process began, the one that had the name until then was [gone](Self::Gone).
@@ -328,7 +328,7 @@ pub struct Cookie(pub u64);
 /// The answer to a node whose generation is too high to believe. That node falls back to a lower one once two nodes
 /// agree on that.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct GenerationRefusal {
     /// The responder's wall clock, by which the generation is too high.
     pub clock: WallClock,
     /// Addresses of some other nodes, which the receiver can ask for a second opinion.
@@ -351,19 +351,19 @@ pub struct ShortHeartbeat {
     /// The low 16 bits of the heartbeat. They are enough if the heartbeat is within 32,767 rounds of the known one.
     pub round: u16,
     /// How long ago that round began, rounded up by an eighth at most.
-    pub age: Age,
+    pub age: CompactDuration,
 }
 
 /// A time span in one byte. It is exact up to fifteen milliseconds. Above that, it has the highest bit and the three
 /// bits after it, rounded up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Age(pub u8);
+pub struct CompactDuration(pub u8);
 
-impl Age {
+impl CompactDuration {
     /// The shortest one that is not below `span`.
     #[must_use]
-    pub fn of(span: Duration) -> Self {
-        let millis = millis(span);
+    pub fn from_duration(span: Duration) -> Self {
+        let millis = saturating_millis(span);
         if millis < 8 {
             return Self(u8::try_from(millis).unwrap_or(u8::MAX));
         }
@@ -375,11 +375,11 @@ impl Age {
 
     /// The span as a duration.
     #[must_use]
-    pub fn span(self) -> Duration {
-        Duration::from_millis(self.millis())
+    pub fn to_duration(self) -> Duration {
+        Duration::from_millis(self.to_millis())
     }
 
-    fn millis(self) -> u64 {
+    fn to_millis(self) -> u64 {
         let code = u64::from(self.0);
         if code < 8 { code } else { (8 + code % 8) << (code / 8 - 1) }
     }
@@ -402,7 +402,7 @@ pub struct Evidence {
 /// All that the sender knows between two ids, both included. An owner in between without a digest entry is unknown to
 /// the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Window {
+pub struct DigestWindow {
     /// The lower bound.
     pub first: NodeId,
     /// The upper bound.
@@ -422,10 +422,13 @@ mod tests {
     fn an_age_in_a_byte_is_an_eighth_more_at_most() {
         for millis in (0..3_000).chain([70_000, 1 << 20, (1 << 30) + 1, 86_400_000]) {
             let span = Duration::from_millis(millis);
-            let age = Age::of(span).span();
+            let age = CompactDuration::from_duration(span).to_duration();
             assert!(span <= age && age <= span + span / 8, "{span:?} becomes {age:?}");
         }
-        assert_eq!(Age::of(Duration::MAX), Age(u8::MAX));
-        assert!((0..=u8::MAX).all(|code| Age::of(Age(code).span()) == Age(code)));
+        assert_eq!(CompactDuration::from_duration(Duration::MAX), CompactDuration(u8::MAX));
+        assert!(
+            (0..=u8::MAX).all(|code| CompactDuration::from_duration(CompactDuration(code).to_duration())
+                == CompactDuration(code))
+        );
     }
 }

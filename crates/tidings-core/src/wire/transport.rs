@@ -8,7 +8,7 @@ use crate::wire::message::{Message, Sender};
 
 /// Where a message came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Peer {
+pub enum MessageSource {
     /// A datagram.
     Datagram {
         /// The address that it came from.
@@ -86,9 +86,9 @@ impl fmt::Display for StreamEnd {
 }
 
 /// Why a message was refused. Nothing that this node knows or believes of others has changed. The message was counted:
-/// see [`Gossiper::dropped`](crate::Gossiper::dropped).
+/// see [`Gossiper::drop_counts`](crate::Gossiper::drop_counts).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Rejected {
+pub enum RejectedMessageError {
     /// It answers nothing that this node asked.
     #[error("it answers nothing that was asked")]
     Unsolicited,
@@ -115,7 +115,7 @@ pub enum Rejected {
     Stale,
 }
 
-impl Rejected {
+impl RejectedMessageError {
     /// The reason under which such a message is counted as dropped.
     #[must_use]
     pub fn reason(self) -> &'static str {
@@ -134,7 +134,7 @@ impl Rejected {
 
 /// A message that came as a datagram, without its body.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Received {
+pub(crate) struct Envelope {
     pub now: Time,
     /// The address that it came from. The answer goes there.
     pub from: SocketAddr,
@@ -142,5 +142,5 @@ pub(crate) struct Received {
     pub len: usize,
     pub sender: Sender,
     /// The number of the exchange that it belongs to.
-    pub exchange: u32,
+    pub exchange_id: u32,
 }

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::wire::{BARE, encode_bare, padding_to};
+use tidings_core::wire::{BARE_SAVED_BYTES, encode_bare, padding_to};
 use tidings_core::{
-    Body, Config, Generation, Gossiper, Heartbeat, HeartbeatState, Message, NodeId, Padding, Peer, Rejected,
-    Seal, Sender, Time, Transmit, Version, WallClock,
+    Body, Config, Generation, Gossiper, Heartbeat, HeartbeatState, Message, MessageCodec, MessageSource,
+    NodeId, Padding, RejectedMessageError, Sender, Time, Transmit, Version, WallClock,
 };
 
 use crate::requests::{ann, at, begin};
@@ -24,10 +24,10 @@ fn check(len: usize) -> Message {
 }
 
 /// Asks, and returns the answer.
-fn ask(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, Rejected> {
+fn ask(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, RejectedMessageError> {
     let message = check(len);
-    let len = Seal::new("test").encode(&message).len();
-    node.handle_message(now, Peer::Datagram { from: asker(), len }, message)?;
+    let len = MessageCodec::new("test").encode(&message).len();
+    node.handle_message(now, MessageSource::Datagram { from: asker(), len }, message)?;
     let Some(Transmit::Datagram { to, message }) = node.poll_transmit() else { panic!("no answer") };
     assert_eq!((to, message.exchange, node.poll_transmit()), (asker(), 9, None));
     Ok(message)
@@ -48,7 +48,7 @@ fn an_answer_has_the_address_that_was_seen_and_the_clock() {
 #[test]
 fn an_answer_is_as_long_as_the_question_and_never_longer_nor_longer_than_a_datagram() {
     let mut node = ann();
-    let seal = Seal::new("test");
+    let seal = MessageCodec::new("test");
     let mut answered = 0;
     for (second, len) in (1..).zip((50..=300).chain([1_199, 1_200, 1_201, 20_000, 65_507])) {
         match ask(&mut node, at(second), len) {
@@ -59,7 +59,7 @@ fn an_answer_is_as_long_as_the_question_and_never_longer_nor_longer_than_a_datag
                 assert!((most - 2..=most).contains(&said), "{said} bytes for {asked}");
                 answered += 1;
             }
-            Err(refused) => assert_eq!((refused, answered), (Rejected::Unproved, 0), "{len}"),
+            Err(refused) => assert_eq!((refused, answered), (RejectedMessageError::Unproved, 0), "{len}"),
         }
     }
     assert!((200..255).contains(&answered), "{answered}");
@@ -68,12 +68,12 @@ fn an_answer_is_as_long_as_the_question_and_never_longer_nor_longer_than_a_datag
 #[test]
 fn a_padding_fills_a_message_to_the_byte_or_to_one_less() {
     let bare = Message { body: Body::Check(Padding(0)), ..check(100) };
-    let least = encode_bare(&bare).len() + BARE;
+    let least = encode_bare(&bare).len() + BARE_SAVED_BYTES;
     assert_eq!(padding_to(least - 1, &bare), None);
     assert_eq!(padding_to(least, &bare), Some(Padding(0)));
     for len in least + 3..least + 20_000 {
         let padded = Message { body: Body::Check(padding_to(len, &bare).unwrap()), ..bare.clone() };
-        let is = encode_bare(&padded).len() + BARE;
+        let is = encode_bare(&padded).len() + BARE_SAVED_BYTES;
         assert!(is == len || is + 1 == len, "{is} for {len}");
     }
 }
@@ -82,11 +82,11 @@ fn a_padding_fills_a_message_to_the_byte_or_to_one_less() {
 #[test]
 fn asking_changes_nothing_and_a_flood_is_dropped() {
     let mut node = ann();
-    let before = (node.digest(), node.members(at(1).moment).len());
+    let before = (node.state_hash(), node.members(at(1).moment).len());
     let answered = (0..100).filter(|_| ask(&mut node, at(1), 1_200).is_ok()).count();
     assert_eq!(answered, 64);
-    assert_eq!(node.dropped().get("flood"), Some(&36));
-    assert_eq!((node.digest(), node.members(at(1).moment).len()), before);
+    assert_eq!(node.drop_counts().get("flood"), Some(&36));
+    assert_eq!((node.state_hash(), node.members(at(1).moment).len()), before);
     assert!(ask(&mut node, at(2), 1_200).is_ok());
 }
 
@@ -94,7 +94,7 @@ fn asking_changes_nothing_and_a_flood_is_dropped() {
 #[test]
 fn a_node_whose_life_is_not_on_disk_says_nothing() {
     let mut node = begin("ann", Vec::new(), Config { durable: true, ..Config::new("test") }, at(0));
-    assert_eq!(ask(&mut node, at(1), 200), Err(Rejected::Absent));
+    assert_eq!(ask(&mut node, at(1), 200), Err(RejectedMessageError::Absent));
     while let Some(persist) = node.poll_persist() {
         node.handle_persisted(at(1), persist.mark);
     }
@@ -107,6 +107,6 @@ fn an_answer_to_a_node_is_unsolicited() {
     let mut node = ann();
     let mut other = begin("bob", Vec::new(), Config::new("test"), at(0));
     let seen = ask(&mut other, at(1), 200).unwrap();
-    let heard = node.handle_message(at(1), Peer::Datagram { from: asker(), len: 200 }, seen);
-    assert_eq!((heard, node.poll_transmit()), (Err(Rejected::Unsolicited), None));
+    let heard = node.handle_message(at(1), MessageSource::Datagram { from: asker(), len: 200 }, seen);
+    assert_eq!((heard, node.poll_transmit()), (Err(RejectedMessageError::Unsolicited), None));
 }

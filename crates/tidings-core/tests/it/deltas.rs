@@ -7,12 +7,12 @@ use proptest::bool::weighted;
 use proptest::option;
 use proptest::prelude::*;
 use tidings_core::{
-    Applied, Delta, Entry, Generation, Heartbeat, Introduction, Key, Limits, Moment, NodeId, NodeName,
-    Replica, Span, Value, Version,
+    ApplyOutcome, Delta, DeltaSpan, Entry, Generation, Heartbeat, Introduction, Key, Moment, NodeId,
+    NodeName, Replica, StateSize, Value, Version,
 };
 
 const OWNER: NodeId = NodeId(7);
-const LIMITS: Limits = Limits { keys: 100, bytes: 10_000 };
+const LIMITS: StateSize = StateSize { keys: 100, bytes: 10_000 };
 const LIFE: Generation = Generation(5);
 const NOW: Moment = Moment::from_micros(5);
 const PLENTY: usize = 10_000;
@@ -100,14 +100,14 @@ fn live_through(deeds: &[Deed]) -> History {
 
 /// Everything that `from` can tell `to`, cut to `room`.
 fn cut(from: &Replica, to: &Replica, room: usize) -> Option<Delta> {
-    from.cut(OWNER, &who(), Some((to.generation(), to.max_version())), NOW, room)
+    from.build_delta(OWNER, &who(), Some((to.generation(), to.max_version())), NOW, room)
 }
 
 /// `to` after hearing all of `from`.
 fn merged(to: &Replica, from: &Replica) -> Replica {
     let mut to = to.clone();
     if let Some(delta) = cut(from, &to, PLENTY) {
-        assert!(matches!(to.apply(&delta, NOW, LIMITS), Applied::Taken(_)));
+        assert!(matches!(to.apply(&delta, NOW, LIMITS), ApplyOutcome::Taken(_)));
     }
     to
 }
@@ -239,12 +239,12 @@ fn a_later_life_replaces_an_earlier_one_only_from_its_beginning() {
     let new = Replica::restored(Generation(2), Version(3), Version(0), [entry(2)]);
     let delta = cut(&new, &old, PLENTY).unwrap();
     let mut replica = old.clone();
-    assert!(matches!(replica.apply(&delta, NOW, LIMITS), Applied::Taken(_)));
+    assert!(matches!(replica.apply(&delta, NOW, LIMITS), ApplyOutcome::Taken(_)));
     assert_eq!((replica.generation(), replica.max_version()), (Generation(2), Version(3)));
     let late = cut(&old, &Replica::new(Generation(1)), PLENTY).unwrap();
-    assert_eq!(replica.apply(&late, NOW, LIMITS), Applied::Ignored);
-    let tail = new.cut(OWNER, &who(), Some((Generation(2), Version(1))), NOW, PLENTY).unwrap();
-    assert_eq!(old.clone().apply(&tail, NOW, LIMITS), Applied::Gap);
+    assert_eq!(replica.apply(&late, NOW, LIMITS), ApplyOutcome::Ignored);
+    let tail = new.build_delta(OWNER, &who(), Some((Generation(2), Version(1))), NOW, PLENTY).unwrap();
+    assert_eq!(old.clone().apply(&tail, NOW, LIMITS), ApplyOutcome::Gap);
 }
 
 #[test]
@@ -253,9 +253,9 @@ fn a_reset_that_comes_late_hides_nothing() {
     // Whoever is at 3 lacks the key: it was written at 2, and again at 4.
     let ahead = Replica::restored(LIFE, Version(3), Version(1), []);
     let reset = cut(&ahead, &Replica::new(LIFE), PLENTY).unwrap();
-    assert_eq!(reset.span, Span::Reset);
+    assert_eq!(reset.span, DeltaSpan::Reset);
     let mut replica = Replica::restored(LIFE, Version(2), Version(0), [entry(2)]);
-    assert_eq!(replica.apply(&reset, NOW, LIMITS), Applied::Taken(Vec::new()));
+    assert_eq!(replica.apply(&reset, NOW, LIMITS), ApplyOutcome::Taken(Vec::new()));
     assert_eq!(replica, Replica::restored(LIFE, Version(3), Version(1), [entry(2)]));
 }
 
@@ -266,8 +266,8 @@ fn a_reset_tells_a_write_of_the_same_value_and_none_that_is_shown() {
     let owner = Replica::restored(LIFE, Version(4), Version(3), [entry(1, 1), entry(2, 4)]);
     let mut replica = Replica::restored(LIFE, Version(2), Version(0), [entry(1, 1), entry(2, 2)]);
     let reset = cut(&owner, &replica, PLENTY).unwrap();
-    assert_eq!(reset.span, Span::Reset);
-    let told = Applied::Taken(vec![(key(2), Some(Value::from("v")), Version(4))]);
+    assert_eq!(reset.span, DeltaSpan::Reset);
+    let told = ApplyOutcome::Taken(vec![(key(2), Some(Value::from("v")), Version(4))]);
     assert_eq!(replica.apply(&reset, NOW, LIMITS), told);
 }
 
@@ -277,8 +277,8 @@ fn an_owner_beyond_its_limits_is_refused_and_nothing_moves() {
     let owner = Replica::restored(LIFE, Version(5), Version(0), entries);
     let mut replica = Replica::new(LIFE);
     let delta = cut(&owner, &replica, PLENTY).unwrap();
-    for limits in [Limits { keys: 4, ..LIMITS }, Limits { bytes: 14, ..LIMITS }] {
-        assert_eq!(replica.apply(&delta, NOW, limits), Applied::TooLarge);
+    for limits in [StateSize { keys: 4, ..LIMITS }, StateSize { bytes: 14, ..LIMITS }] {
+        assert_eq!(replica.apply(&delta, NOW, limits), ApplyOutcome::TooLarge);
         assert_eq!(replica, Replica::new(LIFE));
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidings_core::wire::{Reader, Writer, read_entry};
 use tidings_core::{
-    Config, EventKind, Gossiper, Identity, Key, Lifetime, Moment, NodeName, Saved, Time, Value, Version,
+    Config, EventKind, Gossiper, Identity, Key, Lifetime, Moment, NodeName, SavedState, Time, Value, Version,
     WallClock, WriteError,
 };
 
@@ -17,7 +17,7 @@ fn at(millis: i64, ahead: i64) -> Time {
     Time { moment: Moment::from_micros(millis * 1_000), wall }
 }
 
-fn node(config: Config, saved: Option<Saved>, now: Time) -> Gossiper {
+fn node(config: Config, saved: Option<SavedState>, now: Time) -> Gossiper {
     let me = Identity { name: name(), address: ([10, 0, 0, 1], 1).into(), saved };
     Gossiper::new(config, me, 7, now).unwrap()
 }
@@ -48,7 +48,7 @@ fn durable() -> Config {
 }
 
 /// All that the node wants saved is, at that time. Returns the last of it.
-fn save(node: &mut Gossiper, now: Time) -> Option<Saved> {
+fn save(node: &mut Gossiper, now: Time) -> Option<SavedState> {
     let mut last = None;
     while let Some(persist) = node.poll_persist() {
         node.handle_persisted(now, persist.mark);
@@ -60,7 +60,7 @@ fn save(node: &mut Gossiper, now: Time) -> Option<Saved> {
 #[test]
 fn a_value_is_there_for_its_time_to_live_and_no_longer() {
     let mut node = node(Config::new("test"), None, at(0, 0));
-    let written = node.set_for(at(0, 0), pair("key", "v"), Lifetime::ttl(Duration::from_secs(5)));
+    let written = node.set_with_lifetime(at(0, 0), pair("key", "v"), Lifetime::ttl(Duration::from_secs(5)));
     node.handle_timeout(at(4_000, 0));
     let (_, shown) = node.value(&name(), "key").unwrap();
     assert_eq!(shown.lifetime, Lifetime::ttl(Duration::from_secs(1)));
@@ -78,8 +78,8 @@ fn a_value_is_there_for_its_time_to_live_and_no_longer() {
 #[test]
 fn whoever_writes_again_begins_another_life() {
     let mut node = node(Config::new("test"), None, at(0, 0));
-    node.set_for(at(0, 0), pair("key", "v"), Lifetime::ttl(Duration::from_secs(5))).unwrap();
-    node.set_for(at(4_000, 0), pair("key", "v"), Lifetime::ttl(Duration::from_secs(5))).unwrap();
+    node.set_with_lifetime(at(0, 0), pair("key", "v"), Lifetime::ttl(Duration::from_secs(5))).unwrap();
+    node.set_with_lifetime(at(4_000, 0), pair("key", "v"), Lifetime::ttl(Duration::from_secs(5))).unwrap();
     pass(&mut node, 8_000, 0);
     assert!(shows(&node, "key"));
     node.set(at(8_000, 0), pair("key", "v")).unwrap();
@@ -90,12 +90,12 @@ fn whoever_writes_again_begins_another_life() {
 #[test]
 fn a_time_to_live_is_from_a_millisecond_to_ten_years() {
     let mut node = node(Config::new("test"), None, at(0, 0));
-    let mut set = |ttl| node.set_for(at(0, 0), pair("key", "v"), Lifetime::ttl(ttl));
-    for ttl in [Duration::ZERO, Lifetime::LONGEST + Duration::from_millis(1), Duration::MAX] {
+    let mut set = |ttl| node.set_with_lifetime(at(0, 0), pair("key", "v"), Lifetime::ttl(ttl));
+    for ttl in [Duration::ZERO, Lifetime::MAX_TTL + Duration::from_millis(1), Duration::MAX] {
         assert_eq!(set(ttl), Err(WriteError::Lifetime { ttl }));
     }
-    assert_eq!(set(Lifetime::SHORTEST), Ok(Version(1)));
-    assert_eq!(set(Lifetime::LONGEST), Ok(Version(2)));
+    assert_eq!(set(Lifetime::MIN_TTL), Ok(Version(1)));
+    assert_eq!(set(Lifetime::MAX_TTL), Ok(Version(2)));
 }
 
 /// What is left after a restart is what was left when it was saved, or less: whatever became of the wall clock.
@@ -105,7 +105,7 @@ fn r51_a_restart_prolongs_no_life() {
     let year = 365 * DAY.cast_signed();
     let mut first = node(durable(), None, at(0, 0));
     save(&mut first, at(0, 0));
-    first.set_for(at(0, 0), pair("key", "v"), Lifetime::ttl(day)).unwrap();
+    first.set_with_lifetime(at(0, 0), pair("key", "v"), Lifetime::ttl(day)).unwrap();
     let saved = save(&mut first, at(2, 0)).unwrap();
     assert!(shows(&first, "key"));
     let hour = Duration::from_secs(3_600);
@@ -123,7 +123,7 @@ fn r51_a_wall_clock_that_jumps_ends_no_life_and_prolongs_none() {
     let year = 365 * DAY.cast_signed();
     for ahead in [-10 * year, 10 * year] {
         let mut node = node(Config::new("test"), None, at(0, 0));
-        node.set_for(at(0, 0), pair("key", "v"), Lifetime::ttl(Duration::from_secs(60))).unwrap();
+        node.set_with_lifetime(at(0, 0), pair("key", "v"), Lifetime::ttl(Duration::from_secs(60))).unwrap();
         pass(&mut node, 59_999, ahead);
         assert!(shows(&node, "key"), "{ahead}");
         pass(&mut node, 60_000, ahead);
@@ -136,7 +136,7 @@ fn what_is_ephemeral_is_never_on_disk() {
     let mut first = node(durable(), None, at(0, 0));
     save(&mut first, at(0, 0));
     first.set(at(0, 0), pair("key", "old")).unwrap();
-    first.set_for(at(0, 0), pair("key", "new"), Lifetime::ephemeral()).unwrap();
+    first.set_with_lifetime(at(0, 0), pair("key", "new"), Lifetime::ephemeral()).unwrap();
     first.set(at(0, 0), pair("other", "v")).unwrap();
     let saved = save(&mut first, at(2, 0)).unwrap();
     assert!(shows(&first, "key") && shows(&first, "other"));
@@ -151,7 +151,7 @@ fn what_expires_on_its_way_to_the_disk_goes_once() {
     save(&mut node, at(0, 0));
     node.set(at(0, 0), pair("key", "long")).unwrap();
     save(&mut node, at(1, 0));
-    node.set_for(at(1, 0), pair("key", "short"), Lifetime::ttl(Duration::from_millis(5))).unwrap();
+    node.set_with_lifetime(at(1, 0), pair("key", "short"), Lifetime::ttl(Duration::from_millis(5))).unwrap();
     let persist = node.poll_persist().unwrap();
     node.handle_persisted(at(4, 0), persist.mark);
     node.delete(at(5, 0), Key::new("key").unwrap()).unwrap();
@@ -215,7 +215,7 @@ fn one_collection_waits_for_a_disk() {
     let waits = node.handle_persist_late(at(110_000, 0), persist.mark)[&persist.saved.max];
     let brief = Lifetime { ttl: Some(Duration::from_secs(1)), is_ephemeral: true };
     for round in 1..10 {
-        node.set_for(at(110_000 * round, 0), pair("load", "7"), brief).unwrap();
+        node.set_with_lifetime(at(110_000 * round, 0), pair("load", "7"), brief).unwrap();
         pass(&mut node, 110_000 * (round + 1), 0);
     }
     node.handle_persisted(at(1_100_000, 0), persist.mark);
@@ -259,12 +259,12 @@ fn a_life_on_the_wire_is_believed_within_its_bounds() {
         (0b1000, None, false),
     ] {
         let mut bytes = Writer::default();
-        bytes.byte(flags);
-        bytes.varint(1);
-        life.into_iter().for_each(|life| bytes.varint(life));
-        bytes.counted(b"key");
+        bytes.write_u8(flags);
+        bytes.write_varint(1);
+        life.into_iter().for_each(|life| bytes.write_varint(life));
+        bytes.write_length_prefixed(b"key");
         if flags & 1 == 0 {
-            bytes.counted(b"value");
+            bytes.write_length_prefixed(b"value");
         }
         let bytes = bytes.into_bytes();
         let read = read_entry(&mut Reader::new(&bytes), Version(0), Version(9));

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::{
-    Acquaintances, Body, Config, Gossiper, Heartbeat, HeartbeatState, Identity, Introduction, Key, Message,
-    Moment, News, NodeName, Peer, Rng, RumorSpread, Seal, Sender, Time, Transmit, Value, Version, WallClock,
+    Body, Config, DeltaBatch, Gossiper, Heartbeat, HeartbeatState, Identity, Introduction, Key, Message,
+    MessageCodec, MessageSource, Moment, NodeName, PreloadedMembers, Rng, RumorSpread, Sender, Time,
+    Transmit, Value, Version, WallClock,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -47,7 +48,7 @@ fn write(node: &mut Gossiper, value: &str) {
 /// Two nodes that gossip with each other alone, and know many.
 struct Pair {
     nodes: [Gossiper; 2],
-    seal: Seal,
+    seal: MessageCodec,
     seconds: u32,
     /// The length of each message, in order.
     sent: Vec<usize>,
@@ -59,7 +60,7 @@ const ADDRESSES: [([u8; 4], u16); 2] = [([10, 255, 0, 1], 1), ([10, 255, 0, 2], 
 
 impl Pair {
     /// The first one knows what is in `first`, the other one what is in `second`.
-    fn new(first: &Acquaintances, second: &Acquaintances, config: &Config) -> Self {
+    fn new(first: &PreloadedMembers, second: &PreloadedMembers, config: &Config) -> Self {
         let [one, other] = ADDRESSES.map(SocketAddr::from);
         let mut nodes = [node("one", one, config.clone()), node("other", other, config.clone())];
         for (node, neighbour) in nodes.iter_mut().zip([other, one]) {
@@ -68,12 +69,13 @@ impl Pair {
             node.handle_neighbours(at(0), vec![neighbour]);
             node.set_founder(true);
         }
-        let mut pair = Self { nodes, seal: Seal::new("test"), seconds: 0, sent: Vec::new(), loses: None };
+        let mut pair =
+            Self { nodes, seal: MessageCodec::new("test"), seconds: 0, sent: Vec::new(), loses: None };
         // They meet, and hear of the others when their news of each other is long settled.
         pair.rounds(40);
         let now = at(pair.seconds);
         for (node, known) in pair.nodes.iter_mut().zip([first, second]) {
-            node.acquaint(now, known);
+            node.warm_start(now, known);
         }
         pair.sent.clear();
         pair
@@ -101,11 +103,11 @@ impl Pair {
             let Transmit::Datagram { message, .. } = transmit else { continue };
             let bytes = self.seal.encode(&message);
             self.sent.push(bytes.len());
-            if self.loses.as_mut().is_some_and(|chance| chance.chance(1, 4)) {
+            if self.loses.as_mut().is_some_and(|chance| chance.random_ratio(1, 4)) {
                 continue;
             }
             let message = self.seal.decode(&bytes).unwrap();
-            let peer = Peer::Datagram { from: ADDRESSES[from].into(), len: bytes.len() };
+            let peer = MessageSource::Datagram { from: ADDRESSES[from].into(), len: bytes.len() };
             self.nodes[1 - from].handle_message(now, peer, message).unwrap();
         }
     }
@@ -120,19 +122,21 @@ impl Pair {
             Introduction { name, address, heartbeat, age: Duration::ZERO, is_unreachable: false };
         let replica = owner.replica(id).unwrap();
         let theirs = Some((replica.generation(), Version(after)));
-        let deltas = vec![replica.cut(id, &introduction, theirs, at(self.seconds).moment, 60_000).unwrap()];
+        let deltas =
+            vec![replica.build_delta(id, &introduction, theirs, at(self.seconds).moment, 60_000).unwrap()];
         let head = HeartbeatState { generation: owner.generation(), heartbeat };
         let sender = Sender { id, head, max: replica.max_version() };
-        let message = Message { sender, exchange: 0, body: Body::Ack2(News { deltas, ..News::default() }) };
+        let message =
+            Message { sender, exchange: 0, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
         let now = at(self.seconds);
-        let peer = Peer::Datagram { from: address, len: 100 };
+        let peer = MessageSource::Datagram { from: address, len: 100 };
         self.nodes[to].handle_message(now, peer, message).unwrap();
     }
 
     fn is_equal(&self) -> bool {
         let [one, other] = &self.nodes;
-        one.ids() == other.ids()
-            && one.ids().iter().all(|&id| {
+        one.node_ids() == other.node_ids()
+            && one.node_ids().iter().all(|&id| {
                 one.replica(id).map(|replica| (replica.generation(), replica.max_version()))
                     == other.replica(id).map(|replica| (replica.generation(), replica.max_version()))
             })
@@ -158,9 +162,9 @@ fn differing(known: usize, changed: usize, config: &Config) -> Pair {
         (0..changed).filter(|n| n % 2 == from).for_each(|n| write(&mut crowd[n * step], value));
     };
     half(&mut crowd, 0, "new");
-    let first = Gossiper::acquaintances(&crowd);
+    let first = Gossiper::warm_start_nodes(&crowd);
     half(&mut others, 1, "new");
-    let second = Gossiper::acquaintances(&others);
+    let second = Gossiper::warm_start_nodes(&others);
     Pair::new(&first, &second, config)
 }
 
@@ -180,7 +184,7 @@ fn hearing(owners: usize, keys: usize, hears: impl Fn(usize, usize) -> bool) -> 
     // What is looked at is what exchanges cost, without what rumors tell before them.
     let config = Config { mongering: RumorSpread::Off, ..Config::new("test") };
     let mut crowd = crowd_of(1_000, &config);
-    let all = Gossiper::acquaintances(&crowd);
+    let all = Gossiper::warm_start_nodes(&crowd);
     let mut pair = Pair::new(&all, &all, &config);
     for (number, owner) in crowd[..owners].iter_mut().enumerate() {
         for key in 0..keys {
@@ -235,27 +239,27 @@ fn what_was_lost_of_many_datagrams_comes_with_the_next_exchanges() {
 /// The bytes of an exchange in which a node that knows so many others has nothing to tell, nor has the one that answers.
 fn idle(known: usize) -> Vec<usize> {
     let mut crowd = crowd(known);
-    let seal = Seal::new("test");
-    let all = Gossiper::acquaintances(&crowd);
+    let seal = MessageCodec::new("test");
+    let all = Gossiper::warm_start_nodes(&crowd);
     let mut sent = Vec::new();
     // Not for long: what the others send goes nowhere, and soon they suspect each other.
     for seconds in 1..4 {
         let now = at(seconds);
         crowd.iter_mut().for_each(|node| node.handle_timeout(now));
         crowd[1..].iter_mut().for_each(|node| while node.poll_transmit().is_some() {});
-        crowd[0].acquaint(now, &all);
+        crowd[0].warm_start(now, &all);
         sent.clear();
         while let Some(Transmit::Datagram { to, message }) = crowd[0].poll_transmit() {
             sent.push(seal.encode(&message).len());
             let partner = (0..known).find(|&number| address(number) == to).expect("somebody known");
             let from = address(0);
             let len = sent[0];
-            crowd[partner].acquaint(now, &all);
-            crowd[partner].handle_message(now, Peer::Datagram { from, len }, message).unwrap();
+            crowd[partner].warm_start(now, &all);
+            crowd[partner].handle_message(now, MessageSource::Datagram { from, len }, message).unwrap();
             while let Some(Transmit::Datagram { message, .. }) = crowd[partner].poll_transmit() {
                 let len = seal.encode(&message).len();
                 sent.push(len);
-                crowd[0].handle_message(now, Peer::Datagram { from: to, len }, message).unwrap();
+                crowd[0].handle_message(now, MessageSource::Datagram { from: to, len }, message).unwrap();
             }
         }
     }
@@ -279,13 +283,13 @@ fn d3_an_idle_exchange_is_as_short_however_many_are_known() {
 #[test]
 fn r59_a_bulky_owner_leaves_half_of_each_answer_to_the_small() {
     let mut crowd = crowd(60);
-    let first = Gossiper::acquaintances(&crowd);
+    let first = Gossiper::warm_start_nodes(&crowd);
     let key = |number: usize| Key::new(&format!("key-{number}")).unwrap();
     for number in 0..1_000 {
         crowd[0].set(at(0), [(key(number), Value::from("x".repeat(100).as_str()))]).unwrap();
     }
     crowd[1..41].iter_mut().for_each(|node| write(node, "new"));
-    let second = Gossiper::acquaintances(&crowd);
+    let second = Gossiper::warm_start_nodes(&crowd);
     let mut pair = Pair::new(&first, &second, &Config::new("test"));
     let max = |pair: &Pair, node: &Gossiper| {
         let id = NodeName::new(node.name().as_str()).unwrap().id();
@@ -307,10 +311,10 @@ fn r59_a_bulky_owner_leaves_half_of_each_answer_to_the_small() {
 #[test]
 fn d10_no_message_outgrows_a_datagram_among_a_hundred_thousand() {
     let mut crowd = crowd(100_000);
-    let first = Gossiper::acquaintances(&crowd);
+    let first = Gossiper::warm_start_nodes(&crowd);
     crowd[..1_000].iter_mut().for_each(|node| write(node, "new"));
-    let second = Gossiper::acquaintances(&crowd);
-    let nobody = Gossiper::acquaintances([]);
+    let second = Gossiper::warm_start_nodes(&crowd);
+    let nobody = Gossiper::warm_start_nodes([]);
     drop(crowd);
     for first in [&first, &nobody] {
         let mut pair = Pair::new(first, &second, &Config::new("test"));

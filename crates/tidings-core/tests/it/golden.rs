@@ -10,11 +10,12 @@ use std::time::Duration;
 use expect_test::expect_file;
 use tidings_core::wire::{PROTOCOL_VERSION, Reader, WireError};
 use tidings_core::{
-    Ack, Age, Body, Cell, Cookie, DeathCertificate, Delta, DigestEntry, Entry, Evidence, Fetch, FetchPieces,
-    Generation, Heartbeat, HeartbeatEntry, HeartbeatState, Instance, Introduction, Key, Marks, Message,
-    Moment, Namesake, Newcomer, News, NodeId, NodeName, Padding, Piece, Push, QueryId, Receipt, Refusal,
-    ReplyPart, Rumor, Seal, Seen, Sender, Share, ShortHeartbeat, ShortHeartbeats, Span, Summary, Syn, Value,
-    Version, WallClock, Window,
+    Ack, Body, CheckResponse, CompactDuration, Cookie, DeathCertificate, Delta, DeltaBatch, DeltaSpan,
+    DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces, Generation,
+    GenerationRefusal, Heartbeat, HeartbeatEntry, HeartbeatState, Instance, Introduction, JoinStatus, Key,
+    Message, MessageCodec, Moment, NameHolder, NodeId, NodeName, Padding, Piece, Push, QueryId, ReplyPart,
+    ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, SketchCell, Summary, Syn, Value, Version,
+    WallClock, WriteQuota,
 };
 
 const LIFE: u64 = 1_799_999_000_000;
@@ -63,17 +64,17 @@ fn acquittal() -> Evidence {
     Evidence { head: head("bob", 0, 12, 1), since, until: since, accusers: vec![] }
 }
 
-fn sketch() -> Vec<Cell> {
+fn sketch() -> Vec<SketchCell> {
     vec![
-        Cell { id: id("ann").0, generation: LIFE, max: 300, check: 0x89ab_cdef },
-        Cell { id: id("ann").0 ^ id("bob").0, generation: 0, max: 7, check: 1 },
+        SketchCell { id: id("ann").0, generation: LIFE, max: 300, check: 0x89ab_cdef },
+        SketchCell { id: id("ann").0 ^ id("bob").0, generation: 0, max: 7, check: 1 },
     ]
 }
 
-fn window() -> Window {
+fn window() -> DigestWindow {
     let mut lines = vec![line("ann", 300), line("bob", 0)];
     lines.sort_by_key(|line| line.id);
-    Window { first: NodeId(0), last: NodeId(u64::MAX), lines }
+    DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), lines }
 }
 
 fn introduction(name: &str, address: SocketAddr) -> Introduction {
@@ -103,9 +104,9 @@ fn deltas() -> Vec<Delta> {
     let next = vec![entry("é/load", Some(""), 301)];
     let first = vec![entry("a", Some("1"), 1), entry("b", Some("2"), 1)];
     vec![
-        delta("ann", Some(introduction("ann", v4())), Span::Reset, [150, 6, 150], whole),
-        delta("bob", None, Span::After(Version(300)), [301, 20, 400], next),
-        delta("dora", Some(introduction("dora", v6())), Span::After(Version(0)), [1, 0, 1], first),
+        delta("ann", Some(introduction("ann", v4())), DeltaSpan::Reset, [150, 6, 150], whole),
+        delta("bob", None, DeltaSpan::After(Version(300)), [301, 20, 400], next),
+        delta("dora", Some(introduction("dora", v6())), DeltaSpan::After(Version(0)), [1, 0, 1], first),
     ]
 }
 
@@ -151,7 +152,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
     let large = vec![line("carl", 9)];
     let some = vec![evidence(), acquittal()];
     let window = Some(window());
-    let share = Some(Share { limit: 900, wants: Share::MOST });
+    let share = Some(WriteQuota { limit: 900, wants: WriteQuota::MAX_RATE });
     let syn = |is_pull| Syn {
         is_pull,
         summary,
@@ -171,7 +172,10 @@ fn bodies() -> Vec<(&'static str, Body)> {
         heads: heads.clone(),
         beats: Some(ShortHeartbeats {
             first: 300,
-            beats: vec![ShortHeartbeat { round: 40_000, age: Age::of(Duration::from_millis(1_500)) }],
+            beats: vec![ShortHeartbeat {
+                round: 40_000,
+                age: CompactDuration::from_duration(Duration::from_millis(1_500)),
+            }],
         }),
         evidence: some.clone(),
         lines: lines.clone(),
@@ -184,7 +188,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
         newcomer: None,
         outdated: Vec::new(),
     };
-    let newcomer = Some(Newcomer { informed_ago: Some(Duration::from_millis(1_500)) });
+    let newcomer = Some(JoinStatus { informed_ago: Some(Duration::from_millis(1_500)) });
     let push = Push {
         summary,
         heads: heads.clone(),
@@ -209,7 +213,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
     let piece = Piece { line: line("ann", 300), total: 70_000, checksum, age, offset, bytes };
     let query = QueryId(0x0123_4567_89ab_cdef);
     let start = 0x0011_2233;
-    let marks = Some(Marks { is_whole: true, marks: vec![0x1234, 0xfedc] });
+    let marks = Some(DigestFingerprints { is_whole: true, marks: vec![0x1234, 0xfedc] });
     vec![
         ("syn", Body::Syn(syn(false))),
         ("syn_marks", Body::Syn(Syn { marks, ..syn(false) })),
@@ -220,11 +224,11 @@ fn bodies() -> Vec<(&'static str, Body)> {
         ("ack_newcomer", Body::Ack(Ack { newcomer, ..ack.clone() })),
         ("ack_outdated", Body::Ack(Ack { outdated: large.clone(), ..ack.clone() })),
         ("ack_missing", Body::Ack(Ack { missing: vec![0xfedc], ..ack })),
-        ("ack2", Body::Ack2(News { deltas, large, has_much: true })),
-        ("ack2_lives", Body::Ack2(News { deltas: vec![lives()], ..News::default() })),
-        ("ack2_verdicts", Body::Ack2(News { deltas: deltas_with_verdicts(), ..News::default() })),
-        ("ack2_forgotten", Body::Ack2(News { deltas: vec![forgotten()], ..News::default() })),
-        ("refusal", Body::Refusal(Refusal { clock: WallClock(LIFE), others: vec![v4(), v6()] })),
+        ("ack2", Body::Ack2(DeltaBatch { deltas, large, has_much: true })),
+        ("ack2_lives", Body::Ack2(DeltaBatch { deltas: vec![lives()], ..DeltaBatch::default() })),
+        ("ack2_verdicts", Body::Ack2(DeltaBatch { deltas: deltas_with_verdicts(), ..DeltaBatch::default() })),
+        ("ack2_forgotten", Body::Ack2(DeltaBatch { deltas: vec![forgotten()], ..DeltaBatch::default() })),
+        ("refusal", Body::Refusal(GenerationRefusal { clock: WallClock(LIFE), others: vec![v4(), v6()] })),
         ("help", Body::Help(evidence())),
         ("report", Body::Report(acquittal())),
         ("push", Body::Push(push)),
@@ -235,16 +239,16 @@ fn bodies() -> Vec<(&'static str, Body)> {
         ("fetch_pieces", Body::FetchPieces(FetchPieces { line: line("ann", 300), offset, count: 16 })),
         ("piece", Body::Piece(piece)),
         ("who", Body::Who(Instance(0x1122_3344_5566_7788))),
-        ("namesake_nobody", Body::Namesake(Namesake::Nobody)),
-        ("namesake_me", Body::Namesake(Namesake::Me(Instance(0x8877_6655_4433_2211)))),
-        ("namesake_replacement", Body::Namesake(Namesake::Replacement(Instance(0x8877_6655_4433_2211)))),
-        ("namesake_at", Body::Namesake(Namesake::At(v6()))),
-        ("namesake_gone", Body::Namesake(Namesake::Gone(Some(v6())))),
-        ("namesake_forgotten", Body::Namesake(Namesake::Gone(None))),
+        ("namesake_nobody", Body::Namesake(NameHolder::Nobody)),
+        ("namesake_me", Body::Namesake(NameHolder::Me(Instance(0x8877_6655_4433_2211)))),
+        ("namesake_replacement", Body::Namesake(NameHolder::Replacement(Instance(0x8877_6655_4433_2211)))),
+        ("namesake_at", Body::Namesake(NameHolder::At(v6()))),
+        ("namesake_gone", Body::Namesake(NameHolder::Gone(Some(v6())))),
+        ("namesake_forgotten", Body::Namesake(NameHolder::Gone(None))),
         ("reply", Body::Reply(ReplyPart { query, start, offset: 300, bytes: b"an answer".to_vec() })),
-        ("receipt", Body::Receipt(Receipt { query, start, through: 309 })),
+        ("receipt", Body::Receipt(ReplyReceipt { query, start, through: 309 })),
         ("check", Body::Check(Padding(20))),
-        ("seen", Body::Seen(Seen { clock: WallClock(LIFE), from: v4(), padding: Padding(3) })),
+        ("seen", Body::Seen(CheckResponse { clock: WallClock(LIFE), from: v4(), padding: Padding(3) })),
     ]
 }
 
@@ -262,8 +266,8 @@ fn picture(name: &str, bytes: &[u8]) -> String {
     let mut rest = Reader::new(&bytes[12..]);
     let mut at = 12;
     while !rest.is_empty() {
-        let tag = rest.byte().unwrap();
-        let content = rest.counted().unwrap();
+        let tag = rest.read_u8().unwrap();
+        let content = rest.read_length_prefixed().unwrap();
         let start = at;
         at = content.as_ptr() as usize - bytes.as_ptr() as usize + content.len();
         writeln!(text, "{} # {}", hex(&bytes[start..at]), section(tag)).unwrap();
@@ -315,7 +319,7 @@ fn bytes_of(picture: &str) -> Vec<u8> {
 
 #[test]
 fn r43_golden_messages_are_written_and_read_byte_for_byte() {
-    let seal = Seal::new("golden");
+    let seal = MessageCodec::new("golden");
     for (name, message) in messages() {
         let golden = expect_file![format!("../golden/{name}.hex")];
         golden.assert_eq(&picture(name, &seal.encode(&message)));
@@ -326,24 +330,24 @@ fn r43_golden_messages_are_written_and_read_byte_for_byte() {
 /// A later release speaks the version that both know, says that it reads a higher one, and adds sections.
 #[test]
 fn r43_golden_messages_of_a_later_release_are_understood() {
-    let seal = Seal::new("golden");
+    let seal = MessageCodec::new("golden");
     for (name, message) in messages() {
         let mut bytes = seal.encode(&message);
         bytes[2] = PROTOCOL_VERSION + 1;
         bytes.extend([100, 3, 1, 2, 3, 101, 0, 200, 1, 9]);
-        seal.reseal(&mut bytes);
+        seal.update_checksum(&mut bytes);
         assert_eq!(seal.decode(&bytes), Ok(message), "{name}");
     }
 }
 
 #[test]
 fn r43_golden_messages_in_a_later_version_are_refused_as_such() {
-    let seal = Seal::new("golden");
+    let seal = MessageCodec::new("golden");
     for (name, message) in messages() {
         let mut bytes = seal.encode(&message);
         bytes[1] = PROTOCOL_VERSION + 1;
         bytes[2] = PROTOCOL_VERSION + 1;
-        seal.reseal(&mut bytes);
+        seal.update_checksum(&mut bytes);
         let refused = seal.decode(&bytes).unwrap_err();
         assert_eq!(refused, WireError::Version(PROTOCOL_VERSION + 1), "{name}");
         assert_eq!(refused.reason(), "version");
@@ -352,7 +356,7 @@ fn r43_golden_messages_in_a_later_version_are_refused_as_such() {
 
 #[test]
 fn verdicts_must_name_introductions_in_rising_order() {
-    let seal = Seal::new("golden");
+    let seal = MessageCodec::new("golden");
     let (_, message) = messages().find(|(name, _)| *name == "ack2").unwrap();
     let introduced = deltas().iter().position(|delta| delta.introduction.is_some()).unwrap();
     let plain = deltas().iter().position(|delta| delta.introduction.is_none()).unwrap();
@@ -361,7 +365,7 @@ fn verdicts_must_name_introductions_in_rising_order() {
         bytes.extend(
             [&[29, positions.len()], positions].concat().into_iter().map(|n| u8::try_from(n).unwrap()),
         );
-        seal.reseal(&mut bytes);
+        seal.update_checksum(&mut bytes);
         seal.decode(&bytes).is_ok()
     };
     assert!(decodes(&[introduced]));

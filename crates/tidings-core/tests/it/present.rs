@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Gossiper, Key, Lifetime, Moment, Outcome, Persist, Policy, Request, Time, Value, Version,
-    WallClock, WriteError,
+    Config, Gossiper, Key, Lifetime, Moment, PersistRequest, Request, RequestOutcome, RequestPolicy, Time,
+    Value, Version, WallClock, WriteError,
 };
 
 use crate::requests::{MINUTE, ann, begin, key, tell};
@@ -20,12 +20,12 @@ fn with_disk(config: Config) -> Gossiper {
     let mut node = begin("ann", Vec::new(), Config { durable: true, ..config }, at(0));
     save(&mut node, at(0));
     node.handle_timeout(at(0));
-    assert!(node.has_begun());
+    assert!(node.has_started());
     node
 }
 
 fn save(node: &mut Gossiper, now: Time) {
-    while let Some(Persist { mark, .. }) = node.poll_persist() {
+    while let Some(PersistRequest { mark, .. }) = node.poll_persist() {
         node.handle_persisted(now, mark);
     }
 }
@@ -49,11 +49,11 @@ fn shows(node: &Gossiper, name: &str) -> Option<(String, Version)> {
 fn the_present_shows_while_the_disk_hangs() {
     let mut node = with_disk(Config::new("test"));
     announce(&mut node, "service/web/1", Some("passing")).unwrap();
-    node.set_for(at(0), pair("load", "7"), Lifetime::ephemeral()).unwrap();
+    node.set_with_lifetime(at(0), pair("load", "7"), Lifetime::ephemeral()).unwrap();
     save(&mut node, at(0));
     let promised = node.set(at(0), pair("color", "green")).unwrap();
-    let Persist { mark, .. } = node.poll_persist().unwrap();
-    let waits = node.set_for(at(0), pair("load", "8"), Lifetime::ephemeral()).unwrap();
+    let PersistRequest { mark, .. } = node.poll_persist().unwrap();
+    let waits = node.set_with_lifetime(at(0), pair("load", "8"), Lifetime::ephemeral()).unwrap();
     assert_eq!(shows(&node, "load").unwrap().0, "7", "the disk is not late yet");
     let moved = node.handle_persist_late(at(250), mark);
     assert_eq!(shows(&node, "load"), Some(("8".to_owned(), waits)));
@@ -69,7 +69,7 @@ fn the_present_shows_while_the_disk_hangs() {
     // What was on its way had the former version. It is saved again before it shows.
     node.handle_persisted(at(600), mark);
     assert!(shows(&node, "color").is_none());
-    let Persist { mark, saved } = node.poll_persist().unwrap();
+    let PersistRequest { mark, saved } = node.poll_persist().unwrap();
     let entry = saved.entries.iter().find(|(name, _)| name.as_str() == "color").unwrap();
     assert_eq!((entry.1.version, saved.max), (later, later));
     assert!(saved.entries.iter().all(|(name, entry)| name.as_str() == "color" || entry.value.is_none()));
@@ -83,19 +83,21 @@ fn the_present_shows_while_the_disk_fails() {
     let mut node = with_disk(Config::new("test"));
     let refused = node.set(at(0), pair("color", "green")).unwrap();
     let failing = announce(&mut node, "service/web/1", Some("failing")).unwrap();
-    let Persist { mark, .. } = node.poll_persist().unwrap();
+    let PersistRequest { mark, .. } = node.poll_persist().unwrap();
     node.handle_persist_failed(at(0), mark);
     assert_eq!(shows(&node, "service/web/1"), Some(("failing".to_owned(), failing)));
-    assert!(shows(&node, "color").is_none() && node.shows_write(failing) && !node.shows_write(refused));
+    assert!(
+        shows(&node, "color").is_none() && node.is_write_visible(failing) && !node.is_write_visible(refused)
+    );
     // The next write waits until the disk is tried again, and nothing waits for it.
     let promised = node.set(at(1), pair("color", "red")).unwrap();
     let passing = announce(&mut node, "service/web/1", Some("passing")).unwrap();
     assert_eq!(shows(&node, "service/web/1"), Some(("passing".to_owned(), passing)));
-    assert!(node.unsaved().is_some());
+    assert!(node.pending_persist_mark().is_some());
     node.handle_timeout(at(2_000));
     save(&mut node, at(2_000));
     assert_eq!(shows(&node, "color"), Some(("red".to_owned(), promised)));
-    assert_eq!(node.unsaved(), None);
+    assert_eq!(node.pending_persist_mark(), None);
     assert_eq!(
         node.set(at(2_001), pair("color", "blue")),
         Ok(Version(promised.0 + 1)),
@@ -109,11 +111,11 @@ fn what_ends_something_that_lasts_waits_for_the_disk() {
     let mut node = with_disk(Config::new("test"));
     node.set(at(0), pair("color", "green")).unwrap();
     save(&mut node, at(0));
-    node.set_for(at(0), pair("color", "red"), Lifetime::ephemeral()).unwrap();
+    node.set_with_lifetime(at(0), pair("color", "red"), Lifetime::ephemeral()).unwrap();
     assert_eq!(shows(&node, "color").unwrap().0, "green");
     // An announcement waits for a write of its own key, and comes after it.
     announce(&mut node, "color", Some("blue")).unwrap();
-    let Persist { mark, .. } = node.poll_persist().unwrap();
+    let PersistRequest { mark, .. } = node.poll_persist().unwrap();
     node.handle_persist_late(at(250), mark);
     assert_eq!(shows(&node, "color").unwrap().0, "green");
     save(&mut node, at(300));
@@ -125,7 +127,7 @@ fn what_ends_something_that_lasts_waits_for_the_disk() {
 /// A requester is told the version that the change has in the end.
 #[test]
 fn an_answer_has_the_version_that_its_change_got() {
-    let requests = Policy::Keys(vec!["*".to_owned()]);
+    let requests = RequestPolicy::Keys(vec!["*".to_owned()]);
     let config = Config { durable: true, requests, ..Config::new("test") };
     let mut bob = begin("bob", Vec::new(), config, at(0));
     save(&mut bob, at(0));
@@ -135,13 +137,16 @@ fn an_answer_has_the_version_that_its_change_got() {
     let green = Request::new(key("color"), Some("green".into()));
     let id = ann.request(at(0), bob.name(), green, MINUTE).unwrap();
     tell(&ann, &mut bob, at(0));
-    let Persist { mark, .. } = bob.poll_persist().expect("the change is to be saved");
+    let PersistRequest { mark, .. } = bob.poll_persist().expect("the change is to be saved");
     assert_eq!(bob.handle_persist_late(at(250), mark).len(), 1);
     bob.handle_persisted(at(300), mark);
     save(&mut bob, at(300));
     tell(&bob, &mut ann, at(300));
     let (_, version) = shows(&bob, "color").unwrap();
-    assert_eq!(ann.poll_answer(), Some((id, Ok(Outcome::Applied((bob.generation(), version))))));
+    assert_eq!(
+        ann.poll_request_outcome(),
+        Some((id, Ok(RequestOutcome::Applied((bob.generation(), version)))))
+    );
 }
 
 /// A user's keys take all that they may. What the node says of its present still has room, and what takes no more room than
@@ -157,7 +162,7 @@ fn the_present_has_room_of_its_own() {
     save(&mut node, at(0));
     let reason = "x".repeat(128);
     announce(&mut node, "service/web/1", Some(&reason)).unwrap();
-    node.set_for(at(0), pair("load", "7"), Lifetime::ephemeral()).unwrap();
+    node.set_with_lifetime(at(0), pair("load", "7"), Lifetime::ephemeral()).unwrap();
     let refused = node.set(at(0), pair("color", "green")).unwrap_err();
     assert!(matches!(refused, WriteError::TooManyBytes { .. }));
     node.set(at(0), pair("k1", "2")).expect("it takes no more room than before");
@@ -172,10 +177,10 @@ fn the_present_has_room_of_its_own() {
 fn a_departure_does_not_wait_for_a_disk_that_hangs() {
     let mut node = with_disk(Config::new("test"));
     node.set(at(0), pair("color", "green")).unwrap();
-    let Persist { mark, .. } = node.poll_persist().unwrap();
+    let PersistRequest { mark, .. } = node.poll_persist().unwrap();
     node.leave(at(0));
     (1..10).for_each(|turn| drop(node.handle_persist_late(at(250 * turn), mark)));
-    let is_departed = |node: &Gossiper| node.counts()[2].1 == 1;
+    let is_departed = |node: &Gossiper| node.member_counts()[2].1 == 1;
     assert!(!is_departed(&node) && !node.has_left(), "the last write has a while to get on the disk");
     node.handle_timeout(at(2_500));
     assert!(is_departed(&node) && shows(&node, "color").is_none());

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Config, Delta, Entry, Generation, Gossiper, Heartbeat, HeartbeatState, Identity, Introduction, Key,
-    MemberState, Message, Moment, News, NodeName, Peer, PublishError, QueryId, Receipt, Rejected, Reply,
-    ReplyPart, Rng, Seal, Sender, Span, Time, Topic, Transmit, Value, Version, WallClock, WriteError,
+    Body, Config, Delta, DeltaBatch, DeltaSpan, Entry, Generation, Gossiper, Heartbeat, HeartbeatState,
+    Identity, Introduction, Key, MemberState, Message, MessageCodec, MessageSource, Moment, NodeName,
+    PublishError, QueryId, QueryReply, RejectedMessageError, ReplyPart, ReplyReceipt, Rng, Sender, Time,
+    Topic, Transmit, Value, Version, WallClock, WriteError,
 };
 
 const LIFE: u64 = 1_800_000_000_000;
@@ -94,9 +95,9 @@ impl Net {
     }
 
     fn deliver(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
-        let message = Seal::new("test").decode(bytes).unwrap();
+        let message = MessageCodec::new("test").decode(bytes).unwrap();
         let Some(place) = self.nodes.iter().position(|node| node.address() == to) else { return };
-        let peer = Peer::Datagram { from, len: bytes.len() };
+        let peer = MessageSource::Datagram { from, len: bytes.len() };
         let copies = copies_in(&message);
         if self.nodes[place].handle_message(at(self.now), peer, message).is_ok() {
             *self.copies.entry(to).or_default() += copies;
@@ -110,28 +111,28 @@ impl Net {
         while let Some(query) = node.poll_query() {
             assert_eq!((query.topic, query.value), (topic(), Value::from("who?")));
             let Some(&(count, len)) = self.subscribers.get(node.name()) else { continue };
-            node.handle_subscribers(now, query.id, count);
+            node.handle_subscriber_count(now, query.id, count);
             for nth in 0..count {
                 let content = format!("{} {nth} {}", node.name(), "x".repeat(len));
-                assert_eq!(node.answer(now, query.id, nth, Value::from(content)), Ok(true));
-                assert!(node.answer(now, query.id, nth, Value::from("again")).is_ok());
+                assert_eq!(node.answer_query(now, query.id, nth, Value::from(content)), Ok(true));
+                assert!(node.answer_query(now, query.id, nth, Value::from("again")).is_ok());
             }
-            assert_eq!(node.answer(now, query.id, count, Value::from("of nobody")), Ok(false));
-            node.handle_subscribers(now, query.id, count + 1);
+            assert_eq!(node.answer_query(now, query.id, count, Value::from("of nobody")), Ok(false));
+            node.handle_subscriber_count(now, query.id, count + 1);
         }
         let from = node.address();
         let sent: Vec<_> = std::iter::from_fn(|| node.poll_transmit()).collect();
         for sent in sent {
             let Transmit::Datagram { to, message } = sent else { continue };
             self.replies += u64::from(matches!(message.body, Body::Reply(_) | Body::Receipt(_)));
-            let bytes = Seal::new("test").encode(&message);
+            let bytes = MessageCodec::new("test").encode(&message);
             assert!(bytes.len() <= 1_200);
             let (lost, twice, late) = self.faults;
-            if self.rng.chance(lost, 100) {
+            if self.rng.random_ratio(lost, 100) {
                 continue;
             }
-            for _ in 0..1 + usize::from(self.rng.chance(twice, 100)) {
-                let due = self.now + 1 + self.rng.below(late + 1) as u64;
+            for _ in 0..1 + usize::from(self.rng.random_ratio(twice, 100)) {
+                let due = self.now + 1 + self.rng.random_below(late + 1) as u64;
                 self.ways.insert((due, self.sent), (from, to, bytes.clone()));
                 self.sent += 1;
             }
@@ -147,7 +148,7 @@ impl Net {
     }
 
     /// What has come of the query `id` of the first node.
-    pub(crate) fn replies_to(&mut self, id: QueryId) -> Vec<Reply> {
+    pub(crate) fn replies_to(&mut self, id: QueryId) -> Vec<QueryReply> {
         let all = std::iter::from_fn(|| self.nodes[0].poll_reply());
         all.map(|(of, reply)| (assert_eq!(of, id), reply).1).collect()
     }
@@ -171,25 +172,25 @@ fn copies_in(message: &Message) -> u32 {
 }
 
 /// The replies, with the subscribers of each node and all their answers, in any order, and nothing twice.
-fn are_whole(replies: &[Reply], subscribers: &BTreeMap<NodeName, (u32, usize)>) {
+fn are_whole(replies: &[QueryReply], subscribers: &BTreeMap<NodeName, (u32, usize)>) {
     let mut said = BTreeMap::new();
     let mut answers = BTreeSet::new();
     for (place, reply) in replies.iter().enumerate() {
         match reply {
-            Reply::Subscribers { node, count } => assert_eq!(said.insert(node.clone(), *count), None),
-            Reply::Answer { node, nth, value } => {
+            QueryReply::Subscribers { node, count } => assert_eq!(said.insert(node.clone(), *count), None),
+            QueryReply::Answer { node, nth, value } => {
                 assert!(*nth < said[node] && answers.insert((node.clone(), *nth)));
                 let start = format!("{node} {nth} x");
                 assert!(value.as_bytes().starts_with(start.as_bytes()));
                 assert_eq!(value.as_bytes().len(), start.len() - 1 + subscribers[node].1);
             }
-            Reply::Over => assert_eq!(place + 1, replies.len()),
-            Reply::NotUnderstood { .. } | Reply::Dropped { .. } | _ => panic!("{reply:?}"),
+            QueryReply::Over => assert_eq!(place + 1, replies.len()),
+            QueryReply::NotUnderstood { .. } | QueryReply::Dropped { .. } | _ => panic!("{reply:?}"),
         }
     }
     assert_eq!(said, subscribers.iter().map(|(node, (count, _))| (node.clone(), *count)).collect());
     assert_eq!(answers.len(), said.values().sum::<u32>() as usize);
-    assert_eq!(replies.last(), Some(&Reply::Over));
+    assert_eq!(replies.last(), Some(&QueryReply::Over));
 }
 
 #[test]
@@ -203,7 +204,7 @@ fn each_subscriber_answers_once_and_straight_to_the_asker() {
     assert!(net.replies <= 3 * 4, "{}", net.replies);
     assert_eq!(net.nodes[1].own_version(), before, "no answer is in the state");
     net.run(1_000);
-    assert!(net.nodes.iter().all(|node| node.load(at(net.now).moment).queries == 0));
+    assert!(net.nodes.iter().all(|node| node.bookkeeping_stats(at(net.now).moment).queries == 0));
 }
 
 /// Not all answer at the same moment, and no answer is copied from node to node.
@@ -216,7 +217,7 @@ fn a_hundred_nodes_answer_soon_and_in_four_datagrams_each() {
     let id = net.ask(3_000);
     let begun = net.now;
     let mut replies = Vec::new();
-    while replies.last() != Some(&Reply::Over) {
+    while replies.last() != Some(&QueryReply::Over) {
         net.run(1);
         replies.extend(net.replies_to(id));
     }
@@ -238,7 +239,10 @@ fn answers_come_once_whatever_is_lost_doubled_or_late() {
         net.run(19_000);
         are_whole(&net.replies_to(id), &net.subscribers);
         net.run(10_000);
-        assert!(net.nodes.iter().all(|node| node.load(at(net.now).moment).queries == 0), "seed {seed}");
+        assert!(
+            net.nodes.iter().all(|node| node.bookkeeping_stats(at(net.now).moment).queries == 0),
+            "seed {seed}"
+        );
     }
 }
 
@@ -253,7 +257,7 @@ fn whoever_says_nothing_is_missing_when_the_time_is_over() {
     // A node that comes while the query lasts hears it, too.
     net.subscribers.insert(name("cid"), silent);
     net.run(200);
-    assert_eq!(net.replies_to(id), [Reply::Over]);
+    assert_eq!(net.replies_to(id), [QueryReply::Over]);
     let id = net.ask(20_000);
     net.run(200);
     are_whole(&net.replies_to(id), &net.subscribers);
@@ -284,13 +288,13 @@ fn a_query_is_over_when_its_user_says_so_and_a_seventeenth_one_waits() {
     };
     assert_eq!(ask(&mut net), Err(PublishError::Full { wait: Duration::from_secs(2) }));
     net.run(100);
-    assert_eq!(net.nodes[1].load(at(net.now).moment).queries, 16);
+    assert_eq!(net.nodes[1].bookkeeping_stats(at(net.now).moment).queries, 16);
     net.nodes[0].cancel_query(at(net.now), ids[3]);
-    assert_eq!(net.replies_to(ids[3]), [Reply::Over]);
+    assert_eq!(net.replies_to(ids[3]), [QueryReply::Over]);
     net.nodes[0].cancel_query(at(net.now), ids[3]);
     assert_eq!(net.replies_to(ids[3]), []);
     net.run(100);
-    assert_eq!(net.nodes[1].load(at(net.now).moment).queries, 15);
+    assert_eq!(net.nodes[1].bookkeeping_stats(at(net.now).moment).queries, 15);
     assert!(ask(&mut net).is_ok());
     let long = Value::from([0; Value::MAX_LEN]);
     let refused = net.nodes[0].query(at(net.now), &topic(), long, Duration::from_secs(2));
@@ -317,9 +321,9 @@ fn a_question_shows_at_once_and_is_gone_after_a_restart() {
     assert_eq!(saved.entries.len(), 4, "{:?}", saved.entries);
     // There is no other node to wait for.
     assert_eq!(ann.poll_reply(), None);
-    ann.handle_subscribers(at(2), id, 0);
+    ann.handle_subscriber_count(at(2), id, 0);
     let told: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
-    assert_eq!(told, [Reply::Subscribers { node: name("ann"), count: 0 }, Reply::Over]);
+    assert_eq!(told, [QueryReply::Subscribers { node: name("ann"), count: 0 }, QueryReply::Over]);
 }
 
 /// A message of `from`, which has just begun to live.
@@ -345,19 +349,19 @@ fn introduce(node: &mut Gossiper, now: u64, who: &str, key: &str, value: &[u8]) 
             age,
             is_unreachable: false,
         }),
-        span: Span::After(Version(0)),
+        span: DeltaSpan::After(Version(0)),
         through: Version(1),
         gc: Version(0),
         max: Version(1),
         entries: vec![(Key::new(key).unwrap(), entry)],
     };
-    let news = News { deltas: vec![delta], ..News::default() };
+    let news = DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() };
     tell(node, now, who, message(who, 0, Body::Ack2(news))).unwrap();
 }
 
-fn tell(node: &mut Gossiper, now: u64, from: &str, message: Message) -> Result<(), Rejected> {
-    let len = Seal::new("test").encode(&message).len();
-    node.handle_message(at(now), Peer::Datagram { from: address(from), len }, message)
+fn tell(node: &mut Gossiper, now: u64, from: &str, message: Message) -> Result<(), RejectedMessageError> {
+    let len = MessageCodec::new("test").encode(&message).len();
+    node.handle_message(at(now), MessageSource::Datagram { from: address(from), len }, message)
 }
 
 /// The messages of queries that `node` sends, with their lengths.
@@ -365,7 +369,7 @@ fn said(node: &mut Gossiper) -> Vec<(usize, Message)> {
     let sent = std::iter::from_fn(|| node.poll_transmit());
     let datagrams = sent.filter_map(|sent| {
         let Transmit::Datagram { message, .. } = sent else { return None };
-        Some((Seal::new("test").encode(&message).len(), message))
+        Some((MessageCodec::new("test").encode(&message).len(), message))
     });
     datagrams.filter(|(_, message)| matches!(message.body, Body::Reply(_) | Body::Receipt(_))).collect()
 }
@@ -382,9 +386,9 @@ fn an_address_that_is_not_proved_gets_ten_short_replies_at_most() {
     bob.handle_timeout(at(0));
     introduce(&mut bob, 0, "eve", "tidings/query/0", &question(1));
     let id = bob.poll_query().unwrap().id;
-    bob.handle_subscribers(at(0), id, 1_000);
-    assert!((0..100).all(|nth| bob.answer(at(0), id, nth, Value::from([0; 9_000])) == Ok(true)));
-    let too_long = bob.answer(at(0), id, 100, Value::from([0; Value::MAX_LEN + 1]));
+    bob.handle_subscriber_count(at(0), id, 1_000);
+    assert!((0..100).all(|nth| bob.answer_query(at(0), id, nth, Value::from([0; 9_000])) == Ok(true)));
+    let too_long = bob.answer_query(at(0), id, 100, Value::from([0; Value::MAX_LEN + 1]));
     assert!(matches!(too_long, Err(PublishError::TooLong { .. })));
     let mut first = Vec::new();
     for now in 0..50_000 {
@@ -395,10 +399,10 @@ fn an_address_that_is_not_proved_gets_ten_short_replies_at_most() {
     assert!(first.iter().all(|(len, _)| *len <= 80), "{first:?}");
     // Whoever shows the number got it at that address.
     let Body::Reply(ReplyPart { query, start, .. }) = first[0].1.body else { panic!("{first:?}") };
-    let receipt = |start| Body::Receipt(Receipt { query, start, through: 1 });
+    let receipt = |start| Body::Receipt(ReplyReceipt { query, start, through: 1 });
     let number = first[0].1.exchange;
     let forged = tell(&mut bob, 50_000, "eve", message("eve", number, receipt(!start)));
-    assert_eq!(forged, Err(Rejected::Unsolicited));
+    assert_eq!(forged, Err(RejectedMessageError::Unsolicited));
     tell(&mut bob, 50_000, "eve", message("eve", !number, receipt(start))).unwrap();
     assert!(said(&mut bob).is_empty());
     tell(&mut bob, 50_000, "eve", message("eve", number, receipt(start))).unwrap();
@@ -412,12 +416,12 @@ fn a_node_answers_a_thousand_questions_at_a_time() {
     for number in 0..1_030 {
         introduce(&mut bob, number, &format!("n{number}"), "tidings/query/0", &question(1));
     }
-    let load = bob.load(at(1_030).moment);
-    assert_eq!((load.queries, bob.dropped().get("query_full")), (1_024, Some(&6)));
+    let load = bob.bookkeeping_stats(at(1_030).moment);
+    assert_eq!((load.queries, bob.drop_counts().get("query_full")), (1_024, Some(&6)));
     let asked: BTreeSet<_> = std::iter::from_fn(|| bob.poll_query()).map(|query| query.id).collect();
     assert_eq!(asked.len(), 1_024, "all nodes ask with the same random number");
     bob.handle_timeout(at(70_000));
-    assert_eq!(bob.load(at(70_000).moment).queries, 0);
+    assert_eq!(bob.bookkeeping_stats(at(70_000).moment).queries, 0);
 }
 
 #[test]
@@ -470,17 +474,17 @@ fn an_asker_takes_in_sixteen_mebibytes_and_hears_all_the_same_who_is_there() {
     assert_eq!(reply(&mut ann, "cid", id, 0, &[2, 0, 1, b'x']), Some(4));
     let told: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
     let [.., dropped, count, answer] = &told[..] else { panic!("{}", told.len()) };
-    assert_eq!(*dropped, Reply::Dropped { node: name("bob") });
-    assert_eq!(*count, Reply::Subscribers { node: name("cid"), count: 1 });
-    assert_eq!(*answer, Reply::Answer { node: name("cid"), nth: 0, value: Value::from("x") });
-    assert_eq!(ann.dropped().get("query_full"), Some(&1));
+    assert_eq!(*dropped, QueryReply::Dropped { node: name("bob") });
+    assert_eq!(*count, QueryReply::Subscribers { node: name("cid"), count: 1 });
+    assert_eq!(*answer, QueryReply::Answer { node: name("cid"), nth: 0, value: Value::from("x") });
+    assert_eq!(ann.drop_counts().get("query_full"), Some(&1));
 }
 
 #[test]
 fn bytes_that_are_no_answers_end_what_a_node_says() {
-    let told = |node| Reply::Subscribers { node: name(node), count: 2 };
-    let answer = |nth, value: &str| Reply::Answer { node: name("bob"), nth, value: Value::from(value) };
-    let dropped = Reply::Dropped { node: name("bob") };
+    let told = |node| QueryReply::Subscribers { node: name(node), count: 2 };
+    let answer = |nth, value: &str| QueryReply::Answer { node: name("bob"), nth, value: Value::from(value) };
+    let dropped = QueryReply::Dropped { node: name("bob") };
     for (parts, through, expected) in [
         (vec![(0, &[3, 1, 1, b'x'][..])], Some(4), vec![told("bob"), answer(1, "x")]),
         (vec![(0, &[3, 1, 1]), (0, &[3, 1, 1, b'x'])], Some(4), vec![told("bob"), answer(1, "x")]),
@@ -492,7 +496,7 @@ fn bytes_that_are_no_answers_end_what_a_node_says() {
             vec![told("bob"), answer(1, ""), dropped.clone()],
         ),
         (vec![(0, &[3]), (1, &[0, 0x81, 0x80, 4])], Some(u32::MAX), vec![told("bob"), dropped]),
-        (vec![(0, &[0, 9, 9])], Some(u32::MAX), vec![Reply::NotUnderstood { node: name("bob") }]),
+        (vec![(0, &[0, 9, 9])], Some(u32::MAX), vec![QueryReply::NotUnderstood { node: name("bob") }]),
     ] {
         let (mut ann, id) = asker(&["bob", "cid"]);
         let last = parts.iter().map(|(offset, bytes)| reply(&mut ann, "bob", id, *offset, bytes)).last();
@@ -516,12 +520,12 @@ fn each_node_says_what_it_lacks_and_whom_it_does_not_take_for_live() {
     net.run(200);
     net.nodes.push(cid);
     let now = at(net.now);
-    let id = net.nodes[0].ask_views(now, Duration::from_secs(3)).unwrap();
+    let id = net.nodes[0].query_views(now, Duration::from_secs(3)).unwrap();
     net.drain(0);
     net.run(3_000);
     let mut views = BTreeMap::new();
     for reply in net.replies_to(id) {
-        if let Reply::View(view) = reply {
+        if let QueryReply::View(view) = reply {
             assert_eq!(view.not_live, BTreeMap::from([(dan.name().clone(), MemberState::Unreachable)]));
             views.insert(view.node.to_string(), (view.agrees, view.behind));
         }

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Gossiper, Identity, Key, Lifetime, Moment, NodeName, Peer, Replica, Rng, Saved, Seal, Time,
-    Transmit, Value, WallClock,
+    Config, Gossiper, Identity, Key, Lifetime, MessageCodec, MessageSource, Moment, NodeName, Replica, Rng,
+    SavedState, Time, Transmit, Value, WallClock,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ fn address(number: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, last], 7_000))
 }
 
-fn start(number: usize, saved: Option<Saved>, seconds: u32) -> Gossiper {
+fn start(number: usize, saved: Option<SavedState>, seconds: u32) -> Gossiper {
     let name = NodeName::new(&format!("node-{number}")).unwrap();
     let me = Identity { name, address: address(number), saved };
     let config = Config { grace: 5 * SECOND, ..Config::new("test") };
@@ -34,7 +34,7 @@ fn start(number: usize, saved: Option<Saved>, seconds: u32) -> Gossiper {
 /// What goes over a network that loses nothing, and all that ever did.
 struct World {
     nodes: Vec<Gossiper>,
-    seal: Seal,
+    seal: MessageCodec,
     seconds: u32,
     said: Vec<(usize, usize, Vec<u8>)>,
 }
@@ -60,7 +60,7 @@ impl World {
     }
 
     fn hear(&mut self, now: Time, from: usize, to: usize, bytes: &[u8]) {
-        let peer = Peer::Datagram { from: address(from), len: bytes.len() };
+        let peer = MessageSource::Datagram { from: address(from), len: bytes.len() };
         // Some are refused: they answer nothing any more.
         let _ = self.nodes[to].handle_message(now, peer, self.seal.decode(bytes).unwrap());
     }
@@ -80,7 +80,8 @@ impl World {
 
     /// All that each node holds of each.
     fn held(&self) -> Vec<Vec<Replica>> {
-        let of = |node: &Gossiper| node.ids().iter().filter_map(|&id| node.replica(id).cloned()).collect();
+        let of =
+            |node: &Gossiper| node.node_ids().iter().filter_map(|&id| node.replica(id).cloned()).collect();
         self.nodes.iter().map(of).collect()
     }
 
@@ -93,13 +94,13 @@ impl World {
 #[test]
 fn x3_all_that_was_ever_said_changes_nothing_when_it_is_said_again() {
     let nodes = (0..COUNT).map(|number| start(number, None, 0)).collect();
-    let mut world = World { nodes, seal: Seal::new("test"), seconds: 0, said: Vec::new() };
+    let mut world = World { nodes, seal: MessageCodec::new("test"), seconds: 0, said: Vec::new() };
     let key = |key: u32| Key::new(&format!("key-{}", key % 5)).unwrap();
     for turn in 0..60 {
         let writer = &mut world.nodes[turn as usize % COUNT];
         let lifetime = if turn % 7 == 0 { Lifetime::ttl(3 * SECOND) } else { Lifetime::default() };
         let now = at(world.seconds);
-        writer.set_for(now, [(key(turn), Value::from(turn.to_string()))], lifetime).unwrap();
+        writer.set_with_lifetime(now, [(key(turn), Value::from(turn.to_string()))], lifetime).unwrap();
         // Which it may not have.
         let _ = writer.delete(now, key(turn * 3));
         world.pass();

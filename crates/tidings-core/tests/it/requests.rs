@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tidings_core::wire::Writer;
 use tidings_core::{
-    Body, Config, Entry, Generation, Gossiper, Heartbeat, HeartbeatState, Identity, Introduction, Key,
-    Lifetime, Message, Moment, NOTHING, News, NodeName, Outcome, Peer, Policy, Request, RequestError, Saved,
-    Sender, Time, Unanswered, Value, Version, WallClock, WriteError,
+    ABSENT_REVISION, Body, Config, DeltaBatch, Entry, Generation, Gossiper, Heartbeat, HeartbeatState,
+    Identity, Introduction, Key, Lifetime, Message, MessageSource, Moment, NodeName, Request, RequestError,
+    RequestOutcome, RequestPolicy, SavedState, Sender, Time, UnansweredReason, Value, Version, WallClock,
+    WriteError,
 };
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
@@ -19,14 +20,14 @@ pub(crate) fn at(seconds: u64) -> Time {
     Time { moment, wall: WallClock(1_800_000_000_000 + 1_000 * seconds) }
 }
 
-pub(crate) fn node(name: &str, entries: Vec<(Key, Entry)>, requests: Policy) -> Gossiper {
+pub(crate) fn node(name: &str, entries: Vec<(Key, Entry)>, requests: RequestPolicy) -> Gossiper {
     let config = Config { requests, ..Config::new("test") };
     begin(name, entries, config, at(0))
 }
 
 /// A life of that node, which begins with `entries`, at `now`.
 pub(crate) fn begin(name: &str, entries: Vec<(Key, Entry)>, config: Config, now: Time) -> Gossiper {
-    let saved = Saved { max: Version(1), entries, wall: now.wall, ..Saved::default() };
+    let saved = SavedState { max: Version(1), entries, wall: now.wall, ..SavedState::default() };
     let me = Identity {
         name: NodeName::new(name).unwrap(),
         address: ([10, 0, 0, 1], 1).into(),
@@ -38,11 +39,11 @@ pub(crate) fn begin(name: &str, entries: Vec<(Key, Entry)>, config: Config, now:
 }
 
 pub(crate) fn ann() -> Gossiper {
-    node("ann", Vec::new(), Policy::Keys(Vec::new()))
+    node("ann", Vec::new(), RequestPolicy::Keys(Vec::new()))
 }
 
 pub(crate) fn owner(entries: Vec<(Key, Entry)>) -> Gossiper {
-    node("owner", entries, Policy::Keys(vec!["*".to_owned()]))
+    node("owner", entries, RequestPolicy::Keys(vec!["*".to_owned()]))
 }
 
 /// What `node` has of its own is told to `to`.
@@ -59,11 +60,12 @@ pub(crate) fn tell_part(node: &Gossiper, to: &mut Gossiper, now: Time, room: usi
     let introduction = Introduction { name, address, heartbeat, age: Duration::ZERO, is_unreachable: false };
     let replica = node.replica(id).unwrap();
     let theirs = to.replica(id).map(|known| (known.generation(), known.max_version()));
-    let deltas = replica.cut(id, &introduction, theirs, now.moment, room).into_iter().collect();
+    let deltas = replica.build_delta(id, &introduction, theirs, now.moment, room).into_iter().collect();
     let head = HeartbeatState { generation: node.generation(), heartbeat };
     let sender = Sender { id, head, max: replica.max_version() };
-    let message = Message { sender, exchange: 0, body: Body::Ack2(News { deltas, ..News::default() }) };
-    to.handle_message(now, Peer::Datagram { from: address, len: 100 }, message).unwrap();
+    let message =
+        Message { sender, exchange: 0, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
+    to.handle_message(now, MessageSource::Datagram { from: address, len: 100 }, message).unwrap();
 }
 
 pub(crate) fn key(key: &str) -> Key {
@@ -99,7 +101,7 @@ fn an_owner_that_remembers_enough_forgets_one_that_is_not_known_any_more() {
     let mut owner = owner(remembered((0..REQUESTERS).map(|number| format!("old-{number}"))));
     let mut ann = ann();
     ask(&mut ann, &mut owner);
-    assert!(matches!(ann.poll_answer(), Some((_, Ok(Outcome::Applied(_))))));
+    assert!(matches!(ann.poll_request_outcome(), Some((_, Ok(RequestOutcome::Applied(_))))));
     assert_eq!(shown(&owner, "tidings/ack/"), REQUESTERS);
     assert_eq!(shown(&owner, "tidings/ack/ann"), 1);
 }
@@ -111,12 +113,12 @@ fn an_owner_that_remembers_too_many_bytes_forgets_one_that_is_not_known_any_more
     let full = owner(old());
     let bytes = full.replica(full.name().id()).unwrap().bytes();
     for (max_bytes, left) in [(16 * bytes, 11), (16 * bytes - 1, 10)] {
-        let requests = Policy::Keys(vec!["*".to_owned()]);
+        let requests = RequestPolicy::Keys(vec!["*".to_owned()]);
         let config = Config { requests, max_bytes, ..Config::new("test") };
         let mut ann = ann();
         let mut owner = begin("owner", old(), config, at(0));
         ask(&mut ann, &mut owner);
-        assert!(matches!(ann.poll_answer(), Some((_, Ok(Outcome::Applied(_))))));
+        assert!(matches!(ann.poll_request_outcome(), Some((_, Ok(RequestOutcome::Applied(_))))));
         assert_eq!(shown(&owner, "tidings/ack/"), left, "{max_bytes}");
     }
 }
@@ -125,16 +127,17 @@ fn an_owner_that_remembers_too_many_bytes_forgets_one_that_is_not_known_any_more
 fn a_requester_too_many_waits_where_all_the_others_are_known() {
     let names = || (0..REQUESTERS).map(|number| format!("old-{number}"));
     let mut owner = owner(remembered(names()));
-    let others: Vec<_> = names().map(|name| node(&name, Vec::new(), Policy::Keys(Vec::new()))).collect();
-    owner.acquaint(at(0), &Gossiper::acquaintances(&others));
+    let others: Vec<_> =
+        names().map(|name| node(&name, Vec::new(), RequestPolicy::Keys(Vec::new()))).collect();
+    owner.warm_start(at(0), &Gossiper::warm_start_nodes(&others));
     let mut ann = ann();
     ask(&mut ann, &mut owner);
     owner.handle_timeout(at(2));
     tell(&owner, &mut ann, at(3));
-    assert_eq!(ann.poll_answer(), None);
+    assert_eq!(ann.poll_request_outcome(), None);
     assert_eq!((shown(&owner, "tidings/ack/"), shown(&owner, "color")), (REQUESTERS, 0));
     ann.handle_timeout(at(61));
-    assert!(matches!(ann.poll_answer(), Some((_, Err(Unanswered::Late)))));
+    assert!(matches!(ann.poll_request_outcome(), Some((_, Err(UnansweredReason::Late)))));
 }
 
 #[test]
@@ -171,16 +174,16 @@ fn a_request_beyond_belief_is_not_granted() {
     ] {
         let mut owner = owner(Vec::new());
         let mut out = Writer::default();
-        out.word(owner.name().id().0);
-        out.varint(epoch);
-        out.varint(1);
+        out.write_u64(owner.name().id().0);
+        out.write_varint(epoch);
+        out.write_varint(1);
         let has_a_life = 8;
-        out.byte(has_a_life);
-        out.counted(b"color");
-        out.counted(b"green");
-        out.varint(life);
+        out.write_u8(has_a_life);
+        out.write_length_prefixed(b"color");
+        out.write_length_prefixed(b"green");
+        out.write_varint(life);
         let posted = (key("tidings/req/00"), Entry::new(Some(Value::from(out.into_bytes())), Version(1)));
-        let mallory = node("mallory", vec![posted], Policy::Keys(Vec::new()));
+        let mallory = node("mallory", vec![posted], RequestPolicy::Keys(Vec::new()));
         tell(&mallory, &mut owner, at(1));
         assert_eq!(shown(&owner, "color"), usize::from(is_one), "{epoch} {life}");
         assert_eq!(shown(&owner, "tidings/ack/"), usize::from(epoch == believable), "{epoch} {life}");
@@ -192,11 +195,12 @@ fn a_request_beyond_belief_is_not_granted() {
 fn a_watermark_that_nobody_reaches_stops_nobody() {
     for sequence in [1 << 62, (1 << 61) + 1, u64::MAX] {
         let mut out = Writer::default();
-        out.varint(at(0).wall.0);
-        out.varint(sequence);
-        out.varint(0);
+        out.write_varint(at(0).wall.0);
+        out.write_varint(sequence);
+        out.write_varint(0);
         let watermark = Entry::new(Some(Value::from(out.into_bytes())), Version(1));
-        let forger = node("forger", vec![(key("tidings/ack/ann"), watermark)], Policy::Keys(Vec::new()));
+        let forger =
+            node("forger", vec![(key("tidings/ack/ann"), watermark)], RequestPolicy::Keys(Vec::new()));
         let mut ann = ann();
         let mut owner = owner(Vec::new());
         tell(&forger, &mut ann, at(1));
@@ -204,7 +208,9 @@ fn a_watermark_that_nobody_reaches_stops_nobody() {
         let request = || Request::new(key("color"), Some("green".into()));
         ann.request(at(1), forger.name(), request(), MINUTE).unwrap();
         ask(&mut ann, &mut owner);
-        assert!(matches!(ann.poll_answer(), Some((id, Ok(Outcome::Applied(_)))) if id.sequence == 2));
+        assert!(
+            matches!(ann.poll_request_outcome(), Some((id, Ok(RequestOutcome::Applied(_)))) if id.sequence == 2)
+        );
     }
 }
 
@@ -217,16 +223,20 @@ fn a_key_may_be_expected_to_show_nothing() {
     for (second, is_taken) in [(1, true), (2, false), (12, true)] {
         owner.handle_timeout(at(second));
         let request = Request {
-            expected: Some(NOTHING),
+            expected: Some(ABSENT_REVISION),
             lifetime: Lifetime::ttl(Duration::from_secs(10)),
             ..Request::new(key("lease"), Some("ann".into()))
         };
         ann.request(at(second), owner.name(), request, MINUTE).unwrap();
         tell(&ann, &mut owner, at(second));
         tell(&owner, &mut ann, at(second));
-        let (_, outcome) = ann.poll_answer().unwrap();
-        assert_eq!(matches!(outcome, Ok(Outcome::Applied(_))), is_taken, "{second} s: {outcome:?}");
-        assert_eq!(matches!(outcome, Ok(Outcome::Conflict(Some(_)))), !is_taken, "{second} s: {outcome:?}");
+        let (_, outcome) = ann.poll_request_outcome().unwrap();
+        assert_eq!(matches!(outcome, Ok(RequestOutcome::Applied(_))), is_taken, "{second} s: {outcome:?}");
+        assert_eq!(
+            matches!(outcome, Ok(RequestOutcome::Conflict(Some(_)))),
+            !is_taken,
+            "{second} s: {outcome:?}"
+        );
     }
 }
 
@@ -238,10 +248,13 @@ fn what_nobody_waits_for_is_withdrawn() {
     let request = Request::new(key("color"), None);
     let id = ann.request(at(1), owner.name(), request, MINUTE).unwrap();
     assert_eq!(shown(&ann, "tidings/req/"), 1);
-    ann.withdraw(at(2), id);
-    ann.withdraw(at(2), id);
-    assert_eq!((shown(&ann, "tidings/req/"), ann.poll_answer()), (0, Some((id, Err(Unanswered::Late)))));
-    assert_eq!(ann.poll_answer(), None);
+    ann.withdraw_request(at(2), id);
+    ann.withdraw_request(at(2), id);
+    assert_eq!(
+        (shown(&ann, "tidings/req/"), ann.poll_request_outcome()),
+        (0, Some((id, Err(UnansweredReason::Late))))
+    );
+    assert_eq!(ann.poll_request_outcome(), None);
 }
 
 /// Strangers that ask for what nobody may have take a part of what an owner may have, and its own writes the rest.
@@ -254,7 +267,7 @@ fn refusals_leave_an_owner_its_room() {
     let mut owner = Gossiper::new(config, me, 7, at(0)).unwrap();
     owner.handle_timeout(at(0));
     for number in 0..600 {
-        let mut stranger = node(&format!("stranger-{number}"), Vec::new(), Policy::Keys(Vec::new()));
+        let mut stranger = node(&format!("stranger-{number}"), Vec::new(), RequestPolicy::Keys(Vec::new()));
         tell(&owner, &mut stranger, at(1));
         for _ in 0..8 {
             let request = Request::new(key("color"), Some("green".into()));
@@ -270,26 +283,26 @@ fn refusals_leave_an_owner_its_room() {
 /// The user decides after the key has expired, and before this node had anything else to do.
 #[test]
 fn what_expired_while_the_user_decided_is_not_what_was_expected() {
-    let mut owner = node("owner", Vec::new(), Policy::Decided);
+    let mut owner = node("owner", Vec::new(), RequestPolicy::Decided);
     let lifetime = Lifetime::ttl(Duration::from_secs(10));
-    let version = owner.set_for(at(0), [(key("color"), Value::from("red"))], lifetime).unwrap();
+    let version = owner.set_with_lifetime(at(0), [(key("color"), Value::from("red"))], lifetime).unwrap();
     let mut ann = ann();
     tell(&owner, &mut ann, at(1));
     let expected = Some((owner.generation(), version));
     let request = Request { expected, ..Request::new(key("color"), Some("green".into())) };
     ann.request(at(1), owner.name(), request, MINUTE).unwrap();
     tell(&ann, &mut owner, at(9));
-    let question = owner.poll_question().unwrap();
+    let question = owner.poll_incoming_request().unwrap();
     owner.handle_decision(at(11), &question, Ok(()));
     tell(&owner, &mut ann, at(11));
-    assert!(matches!(ann.poll_answer(), Some((_, Ok(Outcome::Conflict(None))))));
+    assert!(matches!(ann.poll_request_outcome(), Some((_, Ok(RequestOutcome::Conflict(None))))));
 }
 
 /// Each request is asked about once, also one after the other.
 #[test]
 fn the_user_decides_each_request_once() {
     let mut ann = ann();
-    let mut owner = node("owner", Vec::new(), Policy::Decided);
+    let mut owner = node("owner", Vec::new(), RequestPolicy::Decided);
     tell(&owner, &mut ann, at(1));
     for value in ["red", "green"] {
         ann.request(at(1), owner.name(), Request::new(key("color"), Some(value.into())), MINUTE).unwrap();
@@ -297,28 +310,29 @@ fn the_user_decides_each_request_once() {
     tell(&ann, &mut owner, at(1));
     for value in ["red", "green"] {
         owner.handle_timeout(at(2));
-        let question = owner.poll_question().unwrap();
+        let question = owner.poll_incoming_request().unwrap();
         assert_eq!(question.request.value, Some(Value::from(value)));
-        assert_eq!(owner.poll_question(), None);
+        assert_eq!(owner.poll_incoming_request(), None);
         owner.handle_decision(at(2), &question, Ok(()));
         owner.handle_decision(at(2), &question, Err("too late".to_owned()));
     }
     tell(&owner, &mut ann, at(2));
-    let answers: Vec<_> = std::iter::from_fn(|| ann.poll_answer()).map(|(_, answer)| answer).collect();
-    assert!(answers.iter().all(|answer| matches!(answer, Ok(Outcome::Applied(_)))), "{answers:?}");
+    let answers: Vec<_> =
+        std::iter::from_fn(|| ann.poll_request_outcome()).map(|(_, answer)| answer).collect();
+    assert!(answers.iter().all(|answer| matches!(answer, Ok(RequestOutcome::Applied(_)))), "{answers:?}");
     assert_eq!(answers.len(), 2);
-    assert_eq!(owner.poll_question(), None);
+    assert_eq!(owner.poll_incoming_request(), None);
 }
 
 #[test]
 fn a_write_is_the_same_in_the_next_life_if_the_owner_kept_it() {
     let config = || Config::new("test");
     let holds = |value: &str, version| (key("lease"), Entry::new(Some(value.into()), Version(version)));
-    let saved = Saved {
+    let saved = SavedState {
         generation: Generation(5),
         max: Version(7),
         entries: vec![holds("ann", 7)],
-        ..Saved::default()
+        ..SavedState::default()
     };
     let me = |saved| Identity {
         name: NodeName::new("owner").unwrap(),
@@ -329,25 +343,31 @@ fn a_write_is_the_same_in_the_next_life_if_the_owner_kept_it() {
     let renew =
         |expected| Request { expected: Some(expected), ..Request::new(key("lease"), Some("ann".into())) };
     // Neither a write of a life that it does not know, nor one that is not in what it kept.
-    for other in
-        [(Generation(4), Version(7)), (Generation(5), Version(6)), (Generation(5), Version(8)), NOTHING]
-    {
-        assert!(matches!(owner.change(at(1), renew(other)), Err(WriteError::Conflict { .. })), "{other:?}");
+    for other in [
+        (Generation(4), Version(7)),
+        (Generation(5), Version(6)),
+        (Generation(5), Version(8)),
+        ABSENT_REVISION,
+    ] {
+        assert!(
+            matches!(owner.compare_and_write(at(1), renew(other)), Err(WriteError::Conflict { .. })),
+            "{other:?}"
+        );
     }
-    let renewed = owner.change(at(1), renew((Generation(5), Version(7)))).unwrap();
+    let renewed = owner.compare_and_write(at(1), renew((Generation(5), Version(7)))).unwrap();
     assert_eq!(renewed, Version(8));
     // By now the key shows another write, though the other life may have had one of that number, too.
     for version in [7, 8] {
-        let again = owner.change(at(1), renew((Generation(5), Version(version))));
+        let again = owner.compare_and_write(at(1), renew((Generation(5), Version(version))));
         assert!(matches!(again, Err(WriteError::Conflict { .. })), "{version}");
     }
     // An older copy of the disk does not have the write.
-    let copy = Saved { max: Version(3), entries: vec![holds("bob", 3)], ..saved };
+    let copy = SavedState { max: Version(3), entries: vec![holds("bob", 3)], ..saved };
     let mut owner = Gossiper::new(config(), me(copy), 7, at(0)).unwrap();
     for _ in 0..4 {
-        owner.change(at(1), Request::new(key("lease"), Some("bob".into()))).unwrap();
+        owner.compare_and_write(at(1), Request::new(key("lease"), Some("bob".into()))).unwrap();
     }
-    let late = owner.change(at(1), renew((Generation(5), Version(7))));
+    let late = owner.compare_and_write(at(1), renew((Generation(5), Version(7))));
     assert!(matches!(late, Err(WriteError::Conflict { .. })), "{late:?}");
 }
 
@@ -355,7 +375,7 @@ fn a_write_is_the_same_in_the_next_life_if_the_owner_kept_it() {
 #[test]
 fn a_write_is_the_same_after_several_lives() {
     let config = || Config { durable: true, ..Config::new("test") };
-    let mut saved: Option<Saved> = None;
+    let mut saved: Option<SavedState> = None;
     let mut lease = None;
     for life in 0..9 {
         let name = NodeName::new("owner").unwrap();
@@ -380,10 +400,13 @@ fn a_write_is_the_same_after_several_lives() {
         let renew = |expected| Request { expected: Some(expected), ..Request::new(key("lease"), None) };
         let (generation, version) = expected;
         for other in [(Generation(generation.0 + 1), version), (generation, Version(version.0 + 1))] {
-            assert!(matches!(owner.change(now, renew(other)), Err(WriteError::Conflict { .. })), "{other:?}");
+            assert!(
+                matches!(owner.compare_and_write(now, renew(other)), Err(WriteError::Conflict { .. })),
+                "{other:?}"
+            );
         }
         if life == 8 {
-            owner.change(now, renew(expected)).unwrap();
+            owner.compare_and_write(now, renew(expected)).unwrap();
         }
     }
 }

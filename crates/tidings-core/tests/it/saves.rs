@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Gossiper, Identity, Key, Lifetime, Moment, NodeName, PersistMark, Save, SaveWhat, Saved, Time,
-    Value, WallClock,
+    Config, Gossiper, Identity, Key, Lifetime, Moment, NodeName, PersistMark, SavePayload, SaveRequest,
+    SavedState, Time, Value, WallClock,
 };
 
 fn at(millis: u64) -> Time {
@@ -36,8 +36,8 @@ fn change(node: &mut Gossiper, now: Time, what: u64, key: u64) {
     let _ = match what {
         0..5 => node.set(now, pair).map(drop),
         5..7 => node.delete(now, Key::new(&format!("key-{key}")).unwrap()).map(drop),
-        7 => node.set_for(now, pair, Lifetime::ttl(Duration::from_millis(40 * key + 1))).map(drop),
-        8 => node.set_for(now, pair, Lifetime::ephemeral()).map(drop),
+        7 => node.set_with_lifetime(now, pair, Lifetime::ttl(Duration::from_millis(40 * key + 1))).map(drop),
+        8 => node.set_with_lifetime(now, pair, Lifetime::ephemeral()).map(drop),
         _ => Ok(()),
     };
 }
@@ -45,7 +45,7 @@ fn change(node: &mut Gossiper, now: Time, what: u64, key: u64) {
 /// What is being saved, and how that ends.
 struct UnderWay {
     mark: PersistMark,
-    saved: Saved,
+    saved: SavedState,
     until: u64,
     fails: bool,
 }
@@ -59,7 +59,7 @@ fn changes_lead_to_the_whole_state() {
         // Both nodes do the same. One disk is told changes, the other one whole states.
         let mut one = node();
         let mut other = node();
-        let mut disk = Saved::default();
+        let mut disk = SavedState::default();
         let mut under_way: Option<UnderWay> = None;
         for step in 1..1_500 {
             let now = at(step * 25);
@@ -91,14 +91,14 @@ fn changes_lead_to_the_whole_state() {
                 _ => 10_000,
             };
             if under_way.is_none()
-                && let Some(Save { mark, what }) = one.poll_save(room)
+                && let Some(SaveRequest { mark, what }) = one.poll_save(room)
             {
                 let whole = other.poll_persist().expect("both have something to save");
                 let saved = match what {
-                    SaveWhat::Whole(saved) => saved,
-                    SaveWhat::Changes(changes) => {
+                    SavePayload::Whole(saved) => saved,
+                    SavePayload::Changes(changes) => {
                         told_changes += 1;
-                        disk.clone().after([changes])
+                        disk.clone().with_changes([changes])
                     }
                 };
                 told_all += 1;

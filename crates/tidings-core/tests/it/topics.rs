@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Delivery, Gap, Gossiper, Identity, Moment, NodeName, Peer, PublishError, Seal, Time, Topic,
-    TopicReader, Transmit, Value, WallClock,
+    Config, Delivery, Gap, Gossiper, Identity, MessageCodec, MessageSource, Moment, NodeName, PublishError,
+    Time, Topic, TopicReader, Transmit, Value, WallClock,
 };
 
 const LIFE: u64 = 1_800_000_000_000;
@@ -14,7 +14,7 @@ fn at(millis: u64) -> Time {
     Time { moment, wall: WallClock(LIFE + millis) }
 }
 
-fn node(name: &str, saved: Option<tidings_core::Saved>, config: Config, now: Time) -> Gossiper {
+fn node(name: &str, saved: Option<tidings_core::SavedState>, config: Config, now: Time) -> Gossiper {
     let address = ([10, 0, 0, name.as_bytes()[0]], 1).into();
     Gossiper::new(config, Identity { name: NodeName::new(name).unwrap(), address, saved }, 7, now).unwrap()
 }
@@ -25,7 +25,7 @@ fn config() -> Config {
 
 /// Lets both nodes talk until neither has anything to say.
 fn talk(now: Time, nodes: &mut [Gossiper]) {
-    let seal = Seal::new("test");
+    let seal = MessageCodec::new("test");
     nodes.iter_mut().for_each(|node| node.handle_timeout(now));
     while let Some((from, sent)) =
         nodes.iter_mut().find_map(|node| Some((node.address(), node.poll_transmit()?)))
@@ -33,7 +33,7 @@ fn talk(now: Time, nodes: &mut [Gossiper]) {
         let Transmit::Datagram { to, message } = sent else { continue };
         let Some(receiver) = nodes.iter_mut().find(|node| node.address() == to) else { continue };
         let len = seal.encode(&message).len();
-        let _ = receiver.handle_message(now, Peer::Datagram { from, len }, message);
+        let _ = receiver.handle_message(now, MessageSource::Datagram { from, len }, message);
     }
 }
 
@@ -51,7 +51,7 @@ fn read(node: &Gossiper, reader: &mut TopicReader, publisher: &Gossiper, now: u6
         _ => unreachable!("there are two kinds"),
     };
     let id = publisher.name().id();
-    node.read(at(now), reader, id).iter().map(text).collect::<Vec<_>>().join(" ")
+    node.read_topic(at(now), reader, id).iter().map(text).collect::<Vec<_>>().join(" ")
 }
 
 fn publish(node: &mut Gossiper, now: u64, texts: &[&str]) {
@@ -77,8 +77,8 @@ fn each_message_comes_once_and_in_order() {
     let mut nodes = pair();
     publish(&mut nodes[0], 5_000, &["old"]);
     run(&mut nodes, 5_000, 6_000);
-    let mut new = nodes[1].reader(at(6_000), topic(), Duration::ZERO);
-    let mut since = nodes[1].reader(at(6_000), topic(), Duration::from_secs(60));
+    let mut new = nodes[1].topic_reader(at(6_000), topic(), Duration::ZERO);
+    let mut since = nodes[1].topic_reader(at(6_000), topic(), Duration::from_secs(60));
     publish(&mut nodes[0], 6_000, &["a", "b", "c"]);
     run(&mut nodes, 6_000, 7_000);
     publish(&mut nodes[0], 7_000, &["d"]);
@@ -86,7 +86,7 @@ fn each_message_comes_once_and_in_order() {
     assert_eq!(read(&nodes[1], &mut new, &nodes[0], 8_000), "a b c d");
     assert_eq!(read(&nodes[1], &mut new, &nodes[0], 8_000), "");
     assert_eq!(read(&nodes[1], &mut since, &nodes[0], 8_000), "old a b c d");
-    let mut own = nodes[0].reader(at(8_000), topic(), Duration::ZERO);
+    let mut own = nodes[0].topic_reader(at(8_000), topic(), Duration::ZERO);
     publish(&mut nodes[0], 8_000, &["e"]);
     assert_eq!(read(&nodes[0], &mut own, &nodes[0], 8_000), "e");
 }
@@ -94,7 +94,7 @@ fn each_message_comes_once_and_in_order() {
 #[test]
 fn a_reader_that_goes_on_elsewhere_gets_the_rest() {
     let mut nodes = pair();
-    let mut reader = nodes[1].reader(at(5_000), topic(), Duration::ZERO);
+    let mut reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
     publish(&mut nodes[0], 5_000, &["a", "b"]);
     run(&mut nodes, 5_000, 6_000);
     assert_eq!(read(&nodes[1], &mut reader, &nodes[0], 6_000), "a b");
@@ -102,23 +102,23 @@ fn a_reader_that_goes_on_elsewhere_gets_the_rest() {
     publish(&mut nodes[0], 6_000, &["c"]);
     publish(&mut nodes[1], 6_000, &["first"]);
     run(&mut nodes, 6_000, 7_000);
-    let mut other = nodes[0].resumed_reader(at(7_000), topic(), &position).unwrap();
+    let mut other = nodes[0].resume_topic_reader(at(7_000), topic(), &position).unwrap();
     assert_eq!(read(&nodes[0], &mut other, &nodes[0], 7_000), "c");
     assert_eq!(read(&nodes[0], &mut other, &nodes[1], 7_000), "first");
-    assert!(nodes[0].resumed_reader(at(7_000), topic(), &position[..9]).is_err());
+    assert!(nodes[0].resume_topic_reader(at(7_000), topic(), &position[..9]).is_err());
 }
 
 #[test]
 fn a_reader_that_cannot_know_how_long_it_was_away_is_told_of_a_gap() {
     let gap = |left: u64, back: u64| {
         let mut nodes = pair();
-        let reader = nodes[1].reader(at(5_000), topic(), Duration::ZERO);
+        let reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
         let position = reader.position(WallClock(left));
         publish(&mut nodes[0], 5_000, &["a"]);
         publish(&mut nodes[0], 30_000, &["b"]);
         run(&mut nodes, 30_000, 31_000);
         let now = Time { wall: WallClock(back), ..at(31_000) };
-        let mut late = nodes[1].resumed_reader(now, topic(), &position).unwrap();
+        let mut late = nodes[1].resume_topic_reader(now, topic(), &position).unwrap();
         read(&nodes[1], &mut late, &nodes[0], 31_000)
     };
     let wall = |millis| at(millis).wall.0;
@@ -131,7 +131,7 @@ fn a_reader_that_cannot_know_how_long_it_was_away_is_told_of_a_gap() {
 #[test]
 fn what_is_young_is_never_overwritten_and_what_a_late_reader_misses_is_counted() {
     let mut nodes = pair();
-    let mut reader = nodes[1].reader(at(5_000), topic(), Duration::ZERO);
+    let mut reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
     let seven = ["a", "b", "c", "d", "e", "f", "g"];
     publish(&mut nodes[0], 5_000, &seven);
     let refused = nodes[0].publish(at(9_000), &topic(), Value::from("h"));
@@ -153,7 +153,7 @@ fn what_is_young_is_never_overwritten_and_what_a_late_reader_misses_is_counted()
 }
 
 /// What a disk has of `node`.
-fn saved(node: &mut Gossiper, now: u64) -> tidings_core::Saved {
+fn saved(node: &mut Gossiper, now: u64) -> tidings_core::SavedState {
     let persist = node.poll_persist().expect("there is something to save");
     node.handle_persisted(at(now), persist.mark);
     persist.saved
@@ -170,7 +170,7 @@ fn a_life_that_ended_well_leaves_no_gap_and_a_crash_leaves_one() {
         saved(ann, 5_000);
         bob.handle_seeds(at(5_000), vec![ann_address]);
         run(&mut nodes, 5_000, 8_000);
-        let mut reader = nodes[1].reader(at(8_000), topic(), Duration::ZERO);
+        let mut reader = nodes[1].topic_reader(at(8_000), topic(), Duration::ZERO);
         publish(&mut nodes[0], 8_000, &["a", "b"]);
         run(&mut nodes, 8_000, 9_000);
         assert_eq!(read(&nodes[1], &mut reader, &nodes[0], 9_000), "a b");
@@ -201,7 +201,7 @@ fn every_crash_that_a_reader_slept_through_leaves_its_own_gap() {
     let durable = || Config { durable: true, ..config() };
     let mut ann = node("ann", None, durable(), at(0));
     saved(&mut ann, 0);
-    let mut reader = ann.reader(at(0), topic(), Duration::ZERO);
+    let mut reader = ann.topic_reader(at(0), topic(), Duration::ZERO);
     publish(&mut ann, 0, &["a"]);
     assert_eq!(read(&ann, &mut reader, &ann, 0), "a");
     for (now, kept) in [(1_000, "b"), (2_000, "c")] {

@@ -7,13 +7,14 @@ use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
 use proptest::test_runner::RngAlgorithm;
-use tidings_core::wire::{Frames, WireError, decode_bare, encode_bare, frame};
+use tidings_core::wire::{FrameDecoder, WireError, decode_bare, encode_bare, frame};
 use tidings_core::{
-    Ack, Age, Body, Cell, Config, Cookie, DeathCertificate, Delta, DigestEntry, Entry, Evidence, Fetch,
-    FetchPieces, Generation, Gossiper, Heartbeat, HeartbeatEntry, HeartbeatState, Identity, Instance,
-    Introduction, Key, Marks, Message, Mode, Moment, Namesake, Newcomer, News, NodeId, NodeName, Padding,
-    Peer, Piece, Push, QueryId, Receipt, Refusal, ReplyPart, Rumor, Seal, Seen, Sender, Share,
-    ShortHeartbeat, ShortHeartbeats, Span, Summary, Syn, Time, Transmit, Value, Version, WallClock, Window,
+    Ack, Body, CheckResponse, CompactDuration, Config, Cookie, DeathCertificate, Delta, DeltaBatch,
+    DeltaSpan, DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces,
+    Generation, GenerationRefusal, Gossiper, Heartbeat, HeartbeatEntry, HeartbeatState, Identity, Instance,
+    Introduction, JoinStatus, Key, Message, MessageCodec, MessageSource, Mode, Moment, NameHolder, NodeId,
+    NodeName, Padding, Piece, Push, QueryId, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat,
+    ShortHeartbeats, SketchCell, Summary, Syn, Time, Transmit, Value, Version, WallClock, WriteQuota,
 };
 
 fn line() -> impl Strategy<Value = DigestEntry> {
@@ -50,13 +51,13 @@ fn evidence() -> impl Strategy<Value = Evidence> {
     })
 }
 
-fn cells() -> impl Strategy<Value = Vec<Cell>> {
+fn cells() -> impl Strategy<Value = Vec<SketchCell>> {
     let cell = (any::<u64>(), any::<u64>(), any::<u64>(), any::<u32>());
-    vec(cell.prop_map(|(id, generation, max, check)| Cell { id, generation, max, check }), 0..9)
+    vec(cell.prop_map(|(id, generation, max, check)| SketchCell { id, generation, max, check }), 0..9)
 }
 
-fn window() -> impl Strategy<Value = Window> {
-    btree_map(any::<u64>(), (1..u64::MAX, any::<u64>()), 0..9).prop_map(|lines| Window {
+fn window() -> impl Strategy<Value = DigestWindow> {
+    btree_map(any::<u64>(), (1..u64::MAX, any::<u64>()), 0..9).prop_map(|lines| DigestWindow {
         first: NodeId(lines.keys().next().copied().unwrap_or(3)),
         last: NodeId(lines.keys().next_back().copied().unwrap_or(4)),
         lines: lines
@@ -128,7 +129,7 @@ fn replicated() -> impl Strategy<Value = Delta> {
                 owner: NodeId(owner),
                 generation: Generation(g),
                 introduction: (after == 0).then_some(who),
-                span: if reset { Span::Reset } else { Span::After(Version(after)) },
+                span: if reset { DeltaSpan::Reset } else { DeltaSpan::After(Version(after)) },
                 through: Version(version + more),
                 gc: Version(if reset { more } else { more.min(after) }),
                 max: Version(version + if reset { more } else { 2 * more }),
@@ -142,7 +143,8 @@ fn replicated() -> impl Strategy<Value = Delta> {
 fn check() -> impl Strategy<Value = Body> {
     let padding = || (0..300_u16).prop_map(Padding);
     let seen = (any::<u64>(), address(), padding());
-    let seen = seen.prop_map(|(clock, from, padding)| Seen { clock: WallClock(clock), from, padding });
+    let seen =
+        seen.prop_map(|(clock, from, padding)| CheckResponse { clock: WallClock(clock), from, padding });
     prop_oneof![padding().prop_map(Body::Check), seen.prop_map(Body::Seen)]
 }
 
@@ -158,8 +160,11 @@ fn cookie() -> impl Strategy<Value = Option<Cookie>> {
     option::of(any::<u64>().prop_map(Cookie))
 }
 
-fn share() -> impl Strategy<Value = Option<Share>> {
-    option::of((0..=Share::MOST, 0..=Share::MOST).prop_map(|(limit, wants)| Share { limit, wants }))
+fn share() -> impl Strategy<Value = Option<WriteQuota>> {
+    option::of(
+        (0..=WriteQuota::MAX_RATE, 0..=WriteQuota::MAX_RATE)
+            .prop_map(|(limit, wants)| WriteQuota { limit, wants }),
+    )
 }
 
 fn sums() -> impl Strategy<Value = Vec<u32>> {
@@ -168,7 +173,7 @@ fn sums() -> impl Strategy<Value = Vec<u32>> {
 
 fn syn() -> impl Strategy<Value = Body> {
     let marks = option::of((any::<bool>(), vec(any::<u16>(), 0..9)));
-    let marks = marks.prop_map(|marks| marks.map(|(is_whole, marks)| Marks { is_whole, marks }));
+    let marks = marks.prop_map(|marks| marks.map(|(is_whole, marks)| DigestFingerprints { is_whole, marks }));
     let syn = (
         any::<bool>(),
         any::<u64>(),
@@ -214,7 +219,7 @@ fn ack() -> impl Strategy<Value = Body> {
             first: 3,
             beats: s
                 .to_be_bytes()
-                .map(|byte| ShortHeartbeat { round: u16::from(byte) << 7, age: Age(byte) })
+                .map(|byte| ShortHeartbeat { round: u16::from(byte) << 7, age: CompactDuration(byte) })
                 .to_vec(),
         })
         .filter(|_| heads.is_empty());
@@ -233,7 +238,7 @@ fn ack() -> impl Strategy<Value = Body> {
             cookie,
             share,
             newcomer: (s % 3 > 0)
-                .then(|| Newcomer { informed_ago: (s % 3 > 1).then(|| Duration::from_millis(s >> 40)) }),
+                .then(|| JoinStatus { informed_ago: (s % 3 > 1).then(|| Duration::from_millis(s >> 40)) }),
         })
     })
 }
@@ -255,8 +260,9 @@ fn parts() -> impl Strategy<Value = Body> {
     let reply = reply.prop_map(|(query, start, offset, bytes)| {
         Body::Reply(ReplyPart { query: QueryId(query), start, offset, bytes })
     });
-    let receipt = (any::<u64>(), any::<u32>(), any::<u32>())
-        .prop_map(|(query, start, through)| Body::Receipt(Receipt { query: QueryId(query), start, through }));
+    let receipt = (any::<u64>(), any::<u32>(), any::<u32>()).prop_map(|(query, start, through)| {
+        Body::Receipt(ReplyReceipt { query: QueryId(query), start, through })
+    });
     prop_oneof![fetch, fetch_pieces, piece, reply, receipt]
 }
 
@@ -264,11 +270,11 @@ fn parts() -> impl Strategy<Value = Body> {
 fn names() -> impl Strategy<Value = Body> {
     let who = any::<u64>().prop_map(|word| Body::Who(Instance(word)));
     let namesake = prop_oneof![
-        any::<u64>().prop_map(|word| Namesake::Me(Instance(word))),
-        any::<u64>().prop_map(|word| Namesake::Replacement(Instance(word))),
-        address().prop_map(Namesake::At),
-        option::of(address()).prop_map(Namesake::Gone),
-        Just(Namesake::Nobody),
+        any::<u64>().prop_map(|word| NameHolder::Me(Instance(word))),
+        any::<u64>().prop_map(|word| NameHolder::Replacement(Instance(word))),
+        address().prop_map(NameHolder::At),
+        option::of(address()).prop_map(NameHolder::Gone),
+        Just(NameHolder::Nobody),
     ];
     prop_oneof![who, namesake.prop_map(Body::Namesake)]
 }
@@ -277,7 +283,7 @@ fn message() -> impl Strategy<Value = Message> {
     let sender = (any::<u64>(), head(), any::<u64>());
     let sender = sender.prop_map(|(id, head, max)| Sender { id: NodeId(id), head, max: Version(max) });
     let ack2 = (vec(delta(), 0..4), lines(), any::<bool>())
-        .prop_map(|(deltas, large, has_much)| Body::Ack2(News { deltas, large, has_much }));
+        .prop_map(|(deltas, large, has_much)| Body::Ack2(DeltaBatch { deltas, large, has_much }));
     let push = (any::<u64>(), signs(), lines(), option::of(window()), vec(delta(), 0..4), lines());
     let push = push.prop_map(|(s, (heads, evidence), lines, window, deltas, large)| {
         Body::Push(Push { summary: Summary(s), heads, evidence, lines, window, deltas, large })
@@ -288,7 +294,7 @@ fn message() -> impl Strategy<Value = Message> {
     });
     let rumors = prop_oneof![rumor, vec(line(), 1..9).prop_map(Body::Ask)];
     let refusal = (any::<u64>(), vec(address(), 0..4))
-        .prop_map(|(clock, others)| Body::Refusal(Refusal { clock: WallClock(clock), others }));
+        .prop_map(|(clock, others)| Body::Refusal(GenerationRefusal { clock: WallClock(clock), others }));
     let help = evidence().prop_map(Body::Help);
     let report = evidence().prop_map(Body::Report);
     let others = prop_oneof![ack2, push, refusal, help, report, rumors, check()];
@@ -304,7 +310,7 @@ fn gossiper(datagram: usize, mode: Mode) -> Gossiper {
     let me = Identity { name: NodeName::new("me").unwrap(), address: ([10, 0, 0, 1], 1).into(), saved: None };
     let mut node = Gossiper::new(Config { datagram, mode, ..Config::new("test") }, me, 1, now()).unwrap();
     node.handle_timeout(now());
-    assert!(node.has_begun());
+    assert!(node.has_started());
     node
 }
 
@@ -318,24 +324,24 @@ proptest! {
 
     #[test]
     fn every_message_survives_the_wire(message in message()) {
-        let seal = Seal::new("test");
+        let seal = MessageCodec::new("test");
         let bare = encode_bare(&message);
         prop_assert_eq!(decode_bare(&bare), Ok(message.clone()));
-        prop_assert_eq!(seal.complete(&bare), seal.encode(&message));
-        prop_assert_eq!(seal.strip(&seal.encode(&message)), Ok(bare));
-        let seal = Seal::new("test");
+        prop_assert_eq!(seal.add_frame_header(&bare), seal.encode(&message));
+        prop_assert_eq!(seal.strip_frame_header(&seal.encode(&message)), Ok(bare));
+        let seal = MessageCodec::new("test");
         prop_assert_eq!(seal.decode(&seal.encode(&message)), Ok(message));
     }
 
     #[test]
     fn another_cluster_reads_nothing(message in message()) {
-        let bytes = Seal::new("test").encode(&message);
-        prop_assert_eq!(Seal::new("other").decode(&bytes), Err(WireError::Cluster));
+        let bytes = MessageCodec::new("test").encode(&message);
+        prop_assert_eq!(MessageCodec::new("other").decode(&bytes), Err(WireError::Cluster));
     }
 
     #[test]
     fn a_flipped_bit_is_seen(message in message(), at in any::<prop::sample::Index>()) {
-        let seal = Seal::new("test");
+        let seal = MessageCodec::new("test");
         let mut bytes = seal.encode(&message);
         let bit = at.index(8 * bytes.len());
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -344,7 +350,7 @@ proptest! {
 
     #[test]
     fn a_message_cut_short_is_none(message in message(), at in any::<prop::sample::Index>()) {
-        let seal = Seal::new("test");
+        let seal = MessageCodec::new("test");
         let bytes = seal.encode(&message);
         prop_assert!(seal.decode(&bytes[..at.index(bytes.len())]).is_err());
     }
@@ -357,18 +363,18 @@ proptest! {
         tail in vec(any::<u8>(), 0..6),
         mode in mode(),
     ) {
-        let seal = Seal::new("test");
+        let seal = MessageCodec::new("test");
         let mut bytes = seal.encode(&message);
         bytes.extend(tail);
         for (at, byte) in changes {
             let at = 12 + at.index(bytes.len() - 12);
             bytes[at] = byte;
         }
-        seal.reseal(&mut bytes);
+        seal.update_checksum(&mut bytes);
         if let Ok(message) = seal.decode(&bytes) {
             let mut node = gossiper(1_200, mode);
             let from = ([10, 0, 0, 9], 9).into();
-            let _ = node.handle_message(now(), Peer::Datagram { from, len: bytes.len() }, message.clone());
+            let _ = node.handle_message(now(), MessageSource::Datagram { from, len: bytes.len() }, message.clone());
             let mut paid = 0;
             while let Some(answer) = node.poll_transmit() {
                 let Transmit::Datagram { to, message } = answer else { continue };
@@ -377,7 +383,7 @@ proptest! {
             }
             prop_assert!(paid <= 3 * bytes.len(), "{} for {} bytes of {:?}", paid, bytes.len(), message);
             let stream = node.handle_stream(now()).unwrap();
-            let _ = node.handle_message(now(), Peer::Stream { stream, len: bytes.len() }, message);
+            let _ = node.handle_message(now(), MessageSource::Stream { stream, len: bytes.len() }, message);
         }
     }
 
@@ -389,9 +395,9 @@ proptest! {
         datagram in 512..1_500_usize,
         mode in mode(),
     ) {
-        let seal = Seal::new("test");
+        let seal = MessageCodec::new("test");
         let from = SocketAddr::from(([10, 0, 0, 9], 9));
-        let peer = Peer::Datagram { from, len: 65_000 };
+        let peer = MessageSource::Datagram { from, len: 65_000 };
         let mut node = gossiper(datagram, mode);
         let believable = |mut message: Message| {
             message.sender.head = HeartbeatState { generation: Generation(1_799_999_999_999), heartbeat: Heartbeat(1) };
@@ -404,7 +410,7 @@ proptest! {
                 delta.owner = who.name.id();
                 who.heartbeat = Heartbeat(7);
             }
-            let message = Message { sender: asked[0].sender, exchange: 1, body: Body::Ack2(News { deltas: vec![delta], ..News::default() }) };
+            let message = Message { sender: asked[0].sender, exchange: 1, body: Body::Ack2(DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() }) };
             let _ = node.handle_message(now(), peer, believable(message));
         }
         for message in asked {
@@ -429,11 +435,11 @@ proptest! {
 
 /// All messages that come off a stream whose bytes come in as `parts`.
 fn messages_of<'a>(
-    seal: &Seal,
+    seal: &MessageCodec,
     longest: usize,
     parts: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Vec<Message>, WireError> {
-    let mut frames = Frames::new(longest);
+    let mut frames = FrameDecoder::new(longest);
     let mut messages = Vec::new();
     for part in parts {
         frames.push(part);
@@ -452,7 +458,7 @@ proptest! {
         messages in vec(message(), 0..5),
         cuts in vec(any::<prop::sample::Index>(), 0..9),
     ) {
-        let seal = Seal::new("test");
+        let seal = MessageCodec::new("test");
         let stream: Vec<u8> = messages.iter().flat_map(|message| frame(&seal.encode(message))).collect();
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(stream.len() + 1)).collect();
         cuts.extend([0, stream.len()]);
@@ -468,7 +474,7 @@ proptest! {
         message in message(),
         tail in any::<bool>(),
     ) {
-        let seal = Seal::new("test");
+        let seal = MessageCodec::new("test");
         let first = seal.encode(&before);
         let last = seal.encode(&message);
         let longest = first.len().max(last.len());
@@ -476,7 +482,7 @@ proptest! {
         let mut stream = frame(&first);
         stream.extend(u32::try_from(longest + 1).unwrap().to_be_bytes());
         stream.extend(if tail { &last[..] } else { &[] });
-        let mut frames = Frames::new(longest);
+        let mut frames = FrameDecoder::new(longest);
         frames.push(&stream);
         prop_assert_eq!(frames.next_message(), Ok(Some(first)));
         prop_assert_eq!(frames.next_message(), Err(WireError::TooLong));
@@ -488,7 +494,7 @@ proptest! {
         messages in vec(message(), 1..4),
         at in any::<prop::sample::Index>(),
     ) {
-        let seal = Seal::new("test");
+        let seal = MessageCodec::new("test");
         let mut stream: Vec<u8> = messages.iter().flat_map(|message| frame(&seal.encode(message))).collect();
         let bit = at.index(8 * stream.len());
         stream[bit / 8] ^= 1 << (bit % 8);
@@ -499,15 +505,15 @@ proptest! {
 /// A later release adds sections: this one skips them.
 #[test]
 fn sections_that_are_not_known_are_skipped() {
-    let seal = Seal::new("test");
+    let seal = MessageCodec::new("test");
     let sender = Sender {
         id: NodeId(1),
         head: HeartbeatState { generation: Generation(2), heartbeat: Heartbeat(3) },
         max: Version(4),
     };
-    let message = Message { sender, exchange: 5, body: Body::Ack2(News::default()) };
+    let message = Message { sender, exchange: 5, body: Body::Ack2(DeltaBatch::default()) };
     let mut bytes = seal.encode(&message);
     bytes.extend([200, 2, 7, 7]);
-    seal.reseal(&mut bytes);
+    seal.update_checksum(&mut bytes);
     assert_eq!(seal.decode(&bytes), Ok(message));
 }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use tidings::Error;
 use tokio::time::{Instant, sleep};
 
-use crate::disk::create_directory;
+use crate::disk::create_directory_durably;
 
-const FILE: &str = "agent.lock";
+const LOCK_FILE_NAME: &str = "agent.lock";
 /// How long to wait for the lock. An agent whose node has left needs less than this to exit, so a script may start the next
 /// one as soon as `tidings leave` returns.
-const HANDOVER: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Locks the agent's files in `dir` until the process exits.
@@ -24,10 +24,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Another agent holds the lock. Other failures are left to the start of the node, which explains what is wrong with the
 /// directory.
 pub(super) async fn acquire(dir: &Path) -> Result<(), Error> {
-    let open = |()| File::options().create(true).write(true).truncate(false).open(dir.join(FILE));
-    let deadline = Instant::now() + HANDOVER;
+    let open = |()| File::options().create(true).write(true).truncate(false).open(dir.join(LOCK_FILE_NAME));
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        let file = create_directory(dir).and_then(open).map_err(TryLockError::Error);
+        let file = create_directory_durably(dir).and_then(open).map_err(TryLockError::Error);
         match file.and_then(|file| file.try_lock().map(|()| file)) {
             Ok(file) => {
                 // A write may still be running on a blocking thread when `main` returns.
@@ -37,7 +37,7 @@ pub(super) async fn acquire(dir: &Path) -> Result<(), Error> {
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             Err(TryLockError::WouldBlock) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
             Err(TryLockError::Error(error)) => {
-                tracing::info!(path = %dir.join(FILE).display(), %error, "the agent's lock file can't be used");
+                tracing::info!(path = %dir.join(LOCK_FILE_NAME).display(), %error, "the agent's lock file can't be used");
                 return Ok(());
             }
         }

@@ -5,15 +5,15 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tidings_api::failure::{Exit, Failure};
+use tidings_api::error::{CliError, ExitKind};
 use tidings_api::time;
-use tidings_cassandra::{Body, Identity, Message, Observer, SILENCE};
+use tidings_cassandra::{Body, Identity, Message, Observer, SILENCE_TIMEOUT};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::cassandra::diagnosis;
-use crate::cassandra::transport::{ConnectError, Transport, TransportEvent, route_to};
-use crate::config::cassandra::Cluster;
+use crate::cassandra::transport::{ConnectError, Transport, TransportEvent, source_ip_for_destination};
+use crate::config::cassandra::CassandraConfig;
 use crate::config::cassandra::seeds::{self, ResolvedSeeds};
 
 /// How long the seeds have to answer at the start.
@@ -25,29 +25,29 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An observer with its sockets.
 #[derive(Debug)]
-pub struct Driver {
+pub struct ObserverDriver {
     pub observer: Observer,
-    cluster: Cluster,
+    config: CassandraConfig,
     transport: Transport,
-    started: Instant,
+    started_at: Instant,
     /// The next lookup of the seeds. It runs as a task so that a slow resolver does not delay the polls.
-    lookup: JoinSet<ResolvedSeeds>,
+    seed_lookup_task: JoinSet<ResolvedSeeds>,
     lookup_errors: Vec<String>,
     /// The result of the latest connection attempt to each seed.
     seed_connections: BTreeMap<SocketAddr, Result<(), ConnectError>>,
 }
 
-impl Driver {
+impl ObserverDriver {
     /// Contacts the seeds, and returns once the members of the cluster are known.
-    pub async fn connect(cluster: &Cluster) -> Result<Self, Failure> {
-        let ResolvedSeeds { addresses, errors } = seeds::resolve(&cluster.seeds).await;
+    pub async fn connect(cluster: &CassandraConfig) -> Result<Self, CliError> {
+        let ResolvedSeeds { addresses, errors } = seeds::resolve_all(&cluster.seeds).await;
         let Some(&first_seed) = addresses.first() else {
             let fix = "give a name that this machine can resolve, or an IP address";
-            return Err(Failure::new(Exit::Unreachable, errors.join("; "), fix));
+            return Err(CliError::new(ExitKind::AgentUnreachable, errors.join("; "), fix));
         };
         let transport =
-            bind(cluster, first_seed).map_err(|error| diagnosis::cannot_listen(cluster, &error))?;
-        let wall_clock = i32::try_from(time::wall() / 1_000).unwrap_or(i32::MAX);
+            bind_transport(cluster, first_seed).map_err(|error| diagnosis::listen_error(cluster, &error))?;
+        let wall_clock = i32::try_from(time::unix_time_ms() / 1_000).unwrap_or(i32::MAX);
         let identity = Identity::new(
             transport.reply_address(),
             cluster.name.clone(),
@@ -56,25 +56,25 @@ impl Driver {
         );
         let mut driver = Self {
             observer: Observer::new(identity, addresses, Duration::ZERO),
-            cluster: cluster.clone(),
+            config: cluster.clone(),
             transport,
-            started: Instant::now(),
-            lookup: JoinSet::new(),
+            started_at: Instant::now(),
+            seed_lookup_task: JoinSet::new(),
             lookup_errors: errors,
             seed_connections: BTreeMap::new(),
         };
         driver.wait_for_first_reply().await?;
         let deadline = Instant::now() + FIRST_FETCH_TIMEOUT;
         while driver.observer.members().is_empty() {
-            timeout_at(deadline, driver.step()).await.map_err(|_| diagnosis::no_full_fetch())?;
+            timeout_at(deadline, driver.step()).await.map_err(|_| diagnosis::full_fetch_timeout_error())?;
         }
-        driver.schedule_lookup();
+        driver.schedule_seed_lookup();
         Ok(driver)
     }
 
     /// The time on the observer's clock.
     pub fn now(&self) -> Duration {
-        self.started.elapsed()
+        self.started_at.elapsed()
     }
 
     /// A message for each seed whose name did not resolve in the latest lookup.
@@ -85,24 +85,24 @@ impl Driver {
     /// Whether no seed is usable, so that a restarted observer would not find the cluster.
     pub(super) fn are_all_seeds_down(&self) -> bool {
         let is_down = |seed| match self.observer.members().get(seed) {
-            Some(member) => member.is_up(self.now(), SILENCE) == Some(false),
-            None => self.is_unreachable(seed),
+            Some(member) => member.is_up(self.now(), SILENCE_TIMEOUT) == Some(false),
+            None => self.is_seed_unreachable(seed),
         };
-        self.lookup_errors.len() == self.cluster.seeds.len() || self.observer.seeds().iter().all(is_down)
+        self.lookup_errors.len() == self.config.seeds.len() || self.observer.seeds().iter().all(is_down)
     }
 
     /// Waits for one timer, message or lookup, and handles it. This method is cancel safe.
     pub async fn step(&mut self) {
         tokio::select! {
-            () = sleep_until(self.started + self.observer.poll_timeout()) => {}
+            () = sleep_until(self.started_at + self.observer.poll_timeout()) => {}
             event = self.transport.recv() => self.on_transport_event(event),
-            Some(Ok(resolved)) = self.lookup.join_next() => self.on_lookup(resolved),
+            Some(Ok(resolved)) = self.seed_lookup_task.join_next() => self.on_seeds_resolved(resolved),
         }
         self.observer.handle_timeout(self.now());
-        self.flush();
+        self.send_queued_messages();
     }
 
-    fn flush(&mut self) {
+    fn send_queued_messages(&mut self) {
         while let Some((to, message)) = self.observer.poll_send() {
             self.transport.send(to, message);
         }
@@ -112,20 +112,20 @@ impl Driver {
     ///
     /// Each poll is followed by an echo request, which a node answers whatever the cluster name is. A node handles both in
     /// order, so an echo response without an ACK proves that the network works and the node ignored the poll.
-    async fn wait_for_first_reply(&mut self) -> Result<(), Failure> {
+    async fn wait_for_first_reply(&mut self) -> Result<(), CliError> {
         let deadline = Instant::now() + FIRST_REPLY_TIMEOUT;
         let mut ignoring = BTreeSet::new();
         while !self.observer.is_connected() {
-            let has_failed = |seed| self.is_unreachable(seed) || ignoring.contains(seed);
+            let has_failed = |seed| self.is_seed_unreachable(seed) || ignoring.contains(seed);
             if self.observer.seeds().iter().all(has_failed) || Instant::now() >= deadline {
-                return Err(self.diagnose(ignoring.first().copied()).await);
+                return Err(self.diagnose_no_reply(ignoring.first().copied()).await);
             }
             self.observer.handle_timeout(self.now());
             while let Some((seed, poll)) = self.observer.poll_send() {
                 self.transport.send(seed, poll);
                 self.transport.send(seed, Message::new(0, Body::EchoRequest));
             }
-            let wake_at = deadline.min(self.started + self.observer.poll_timeout());
+            let wake_at = deadline.min(self.started_at + self.observer.poll_timeout());
             match timeout_at(wake_at, self.transport.recv()).await {
                 Ok(TransportEvent::Message(from, Message { body: Body::EchoResponse, .. })) => {
                     ignoring.insert(from);
@@ -134,47 +134,49 @@ impl Driver {
                 Err(_) => {}
             }
         }
-        self.flush();
+        self.send_queued_messages();
         Ok(())
     }
 
     /// Explains why no seed answered. `ignoring` is a node that is reachable but ignored its poll.
-    async fn diagnose(&mut self, ignoring: Option<SocketAddr>) -> Failure {
+    async fn diagnose_no_reply(&mut self, ignoring: Option<SocketAddr>) -> CliError {
         if let Some(node) = ignoring {
-            return diagnosis::poll_ignored(&self.cluster, node, &mut self.transport).await;
+            return diagnosis::diagnose_ignored_poll(&self.config, node, &mut self.transport).await;
         }
         // A seed that accepted the connection is the most promising one, so its problem is reported first.
         match self.seed_connections.iter().min_by_key(|(_, result)| result.is_err()) {
-            Some((seed, Ok(()))) => diagnosis::no_reply(&self.cluster, *seed, self.transport.reply_address()),
-            Some((seed, Err(error))) => diagnosis::cannot_connect(&self.cluster, *seed, error),
-            None => diagnosis::no_handshake(self.observer.seeds()[0]),
+            Some((seed, Ok(()))) => {
+                diagnosis::no_reply_error(&self.config, *seed, self.transport.reply_address())
+            }
+            Some((seed, Err(error))) => diagnosis::connect_error(&self.config, *seed, error),
+            None => diagnosis::handshake_timeout_error(self.observer.seeds()[0]),
         }
     }
 
-    fn is_unreachable(&self, seed: &SocketAddr) -> bool {
+    fn is_seed_unreachable(&self, seed: &SocketAddr) -> bool {
         self.seed_connections.get(seed).is_some_and(Result::is_err)
     }
 
     fn on_transport_event(&mut self, event: TransportEvent) {
         match event {
             TransportEvent::Message(from, message) => self.observer.handle_message(self.now(), from, message),
-            TransportEvent::Connected(node, result) if self.observer.seeds().contains(&node) => {
+            TransportEvent::ConnectFinished(node, result) if self.observer.seeds().contains(&node) => {
                 self.seed_connections.insert(node, result);
             }
-            TransportEvent::Connected(..) => {}
+            TransportEvent::ConnectFinished(..) => {}
         }
     }
 
-    fn schedule_lookup(&mut self) {
-        let seeds = self.cluster.seeds.clone();
-        self.lookup.spawn(async move {
+    fn schedule_seed_lookup(&mut self) {
+        let seeds = self.config.seeds.clone();
+        self.seed_lookup_task.spawn(async move {
             sleep(RESOLVE_INTERVAL).await;
-            seeds::resolve(&seeds).await
+            seeds::resolve_all(&seeds).await
         });
     }
 
-    fn on_lookup(&mut self, resolved: ResolvedSeeds) {
-        self.schedule_lookup();
+    fn on_seeds_resolved(&mut self, resolved: ResolvedSeeds) {
+        self.schedule_seed_lookup();
         self.lookup_errors = resolved.errors;
         // During a DNS outage, the previous addresses are better than none.
         if !resolved.addresses.is_empty() {
@@ -185,7 +187,7 @@ impl Driver {
             self.check_unlisted_seeds();
         } else {
             self.transport.close_outbound();
-            if let Err(error) = self.follow_route() {
+            if let Err(error) = self.update_source_address() {
                 tracing::debug!(%error, "found no local address that leads to the Cassandra seeds");
             }
         }
@@ -201,30 +203,30 @@ impl Driver {
     }
 
     /// Moves to the local address that now leads to the seeds, unless the user chose one.
-    fn follow_route(&mut self) -> io::Result<()> {
+    fn update_source_address(&mut self) -> io::Result<()> {
         let first_seed = self.observer.seeds()[0];
-        let ip = source_ip(&self.cluster, first_seed)?;
+        let ip = source_ip(&self.config, first_seed)?;
         if ip == self.transport.source_ip() {
             return Ok(());
         }
-        match self.cluster.listen {
+        match self.config.listen {
             // The listener is bound to all addresses already.
             Some(_) => self.transport.set_source_ip(ip),
-            None => self.transport = bind(&self.cluster, first_seed)?,
+            None => self.transport = bind_transport(&self.config, first_seed)?,
         }
         Ok(())
     }
 }
 
 /// The local address to connect from: the listen address, or else the one that leads to `seed`.
-fn source_ip(cluster: &Cluster, seed: SocketAddr) -> io::Result<IpAddr> {
+fn source_ip(cluster: &CassandraConfig, seed: SocketAddr) -> io::Result<IpAddr> {
     match cluster.listen {
         Some(listen) if !listen.ip().is_unspecified() => Ok(listen.ip()),
-        _ => route_to(seed),
+        _ => source_ip_for_destination(seed),
     }
 }
 
-fn bind(cluster: &Cluster, seed: SocketAddr) -> io::Result<Transport> {
+fn bind_transport(cluster: &CassandraConfig, seed: SocketAddr) -> io::Result<Transport> {
     let source_ip = source_ip(cluster, seed)?;
     Transport::bind(cluster.listen.unwrap_or((source_ip, 0).into()), source_ip, cluster.advertise)
 }
@@ -235,11 +237,11 @@ mod tests {
 
     use super::*;
     use crate::cassandra::mock::{self, MockNode};
-    use crate::config::cassandra::seeds::Seed;
+    use crate::config::cassandra::seeds::CassandraSeed;
 
-    async fn assert_fails(cluster: &Cluster, expected: Exit, fact_part: &str, fix_part: &str) {
-        match Driver::connect(cluster).await {
-            Err(Failure::Told { exit, fact, fix }) => {
+    async fn assert_fails(cluster: &CassandraConfig, expected: ExitKind, fact_part: &str, fix_part: &str) {
+        match ObserverDriver::connect(cluster).await {
+            Err(CliError::Message { exit_kind: exit, message: fact, fix }) => {
                 assert!(
                     exit == expected && fact.contains(fact_part) && fix.contains(fix_part),
                     "{exit:?}: {fact}: {fix}"
@@ -251,12 +253,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_cluster_name_or_partitioner_is_identified() {
-        let other_name = MockNode { cluster: "other", ..MockNode::default() }.start();
-        assert_fails(&other_name.cluster(), Exit::Refused, "cluster \"shop\"", "`cassandra.cluster`").await;
+        let other_name = MockNode { cluster_name: "other", ..MockNode::default() }.start();
+        assert_fails(&other_name.config(), ExitKind::Failed, "cluster \"shop\"", "`cassandra.cluster`").await;
         let random = MockNode { partitioner: "RandomPartitioner", ..MockNode::default() }.start();
-        assert_fails(&random.cluster(), Exit::Refused, "partitioner", "RandomPartitioner").await;
+        assert_fails(&random.config(), ExitKind::Failed, "partitioner", "RandomPartitioner").await;
         // Any ACK would end the shadow round of a starting node, and with it the node's check for an address collision.
-        for body in other_name.received().into_iter().chain(random.received()) {
+        for body in other_name.received_messages().into_iter().chain(random.received_messages()) {
             assert!(matches!(body, Body::Syn { .. } | Body::EchoRequest), "{body:?}");
         }
     }
@@ -265,42 +267,48 @@ mod tests {
     async fn a_seed_that_refuses_or_closes_the_connection_is_explained() {
         let unlistening = tokio::net::TcpSocket::new_v4().expect("a socket");
         unlistening.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-        let refusing = mock::cluster(unlistening.local_addr().expect("an address"));
-        assert_fails(&refusing, Exit::Unreachable, "can't be reached", "storage_port").await;
+        let refusing = mock::config_with_seed(unlistening.local_addr().expect("an address"));
+        assert_fails(&refusing, ExitKind::AgentUnreachable, "can't be reached", "storage_port").await;
 
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let closing = mock::cluster(listener.local_addr().expect("an address"));
+        let closing = mock::config_with_seed(listener.local_addr().expect("an address"));
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
         for cause in ["TLS", "ScyllaDB"] {
-            assert_fails(&closing, Exit::Unreachable, "closed the connection", cause).await;
+            assert_fails(&closing, ExitKind::AgentUnreachable, "closed the connection", cause).await;
         }
     }
 
     #[tokio::test]
     async fn one_working_seed_is_enough() {
         let working = MockNode::default().start();
-        let foreign = MockNode { cluster: "other", ..MockNode::default() }.start();
-        let seeds = vec![Seed::unresolvable(), mock::seed(foreign.address), mock::seed(working.address)];
-        let driver =
-            Driver::connect(&Cluster { seeds, ..working.cluster() }).await.expect("one seed answers");
+        let foreign = MockNode { cluster_name: "other", ..MockNode::default() }.start();
+        let seeds = vec![
+            CassandraSeed::unresolvable(),
+            mock::seed_from_address(foreign.address),
+            mock::seed_from_address(working.address),
+        ];
+        let driver = ObserverDriver::connect(&CassandraConfig { seeds, ..working.config() })
+            .await
+            .expect("one seed answers");
         assert_eq!(driver.observer.members().keys().collect::<Vec<_>>(), [&working.address]);
         assert_eq!(driver.lookup_errors().len(), 1);
         assert!(!driver.are_all_seeds_down());
 
-        let unresolvable = Cluster { seeds: vec![Seed::unresolvable()], ..working.cluster() };
-        assert_fails(&unresolvable, Exit::Unreachable, "is not found", "resolve").await;
+        let unresolvable = CassandraConfig { seeds: vec![CassandraSeed::unresolvable()], ..working.config() };
+        assert_fails(&unresolvable, ExitKind::AgentUnreachable, "is not found", "resolve").await;
     }
 
     #[tokio::test]
     async fn a_lookup_replaces_the_seeds_unless_it_fails() {
         let node = MockNode::default().start();
-        let mut driver = Driver::connect(&node.cluster()).await.expect("the seed answers");
-        driver.on_lookup(ResolvedSeeds { addresses: Vec::new(), errors: vec!["not found".to_owned()] });
+        let mut driver = ObserverDriver::connect(&node.config()).await.expect("the seed answers");
+        driver
+            .on_seeds_resolved(ResolvedSeeds { addresses: Vec::new(), errors: vec!["not found".to_owned()] });
         assert_eq!(driver.observer.seeds(), [node.address]);
         assert!(driver.are_all_seeds_down());
 
         let moved = MockNode::default().start();
-        driver.on_lookup(ResolvedSeeds { addresses: vec![moved.address], errors: Vec::new() });
+        driver.on_seeds_resolved(ResolvedSeeds { addresses: vec![moved.address], errors: Vec::new() });
         assert_eq!(driver.observer.seeds(), [moved.address]);
         assert!(!driver.are_all_seeds_down());
     }

@@ -4,34 +4,34 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use tidings_cassandra::{Observer, SILENCE, value};
+use tidings_cassandra::{Observer, SILENCE_TIMEOUT, value};
 
-use crate::cassandra::name_of;
+use crate::cassandra::format_node_address;
 
 /// The labels of a sample, and its value.
-type Sample = (Vec<(&'static str, String)>, f64);
+type GaugeSample = (Vec<(&'static str, String)>, f64);
 
 /// A gauge with its samples.
 #[derive(Debug, Clone)]
 pub(crate) struct Gauge {
     pub(crate) name: &'static str,
     pub(crate) help: &'static str,
-    pub(crate) samples: Vec<Sample>,
+    pub(crate) samples: Vec<GaugeSample>,
 }
 
 /// The latest values. An agent observes at most one cluster.
-static CURRENT: Mutex<Vec<Gauge>> = Mutex::new(Vec::new());
+static CURRENT_GAUGES: Mutex<Vec<Gauge>> = Mutex::new(Vec::new());
 
 /// The metrics of the observed cluster. This is empty if the agent observes none.
-pub(crate) fn current() -> Vec<Gauge> {
-    CURRENT.lock().unwrap_or_else(PoisonError::into_inner).clone()
+pub(crate) fn current_gauges() -> Vec<Gauge> {
+    CURRENT_GAUGES.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-pub(super) fn publish(gauges: Vec<Gauge>) {
-    *CURRENT.lock().unwrap_or_else(PoisonError::into_inner) = gauges;
+pub(super) fn publish_gauges(gauges: Vec<Gauge>) {
+    *CURRENT_GAUGES.lock().unwrap_or_else(PoisonError::into_inner) = gauges;
 }
 
-pub(super) fn connected(is_connected: bool) -> Gauge {
+pub(super) fn connected_gauge(is_connected: bool) -> Gauge {
     Gauge {
         name: "tidings_cassandra_connected",
         help: "Whether any node of the Cassandra cluster answers this agent.",
@@ -40,18 +40,18 @@ pub(super) fn connected(is_connected: bool) -> Gauge {
 }
 
 /// Computes all metrics. A value that is unknown has no sample, so that it cannot be mistaken for "down" or "healthy".
-pub(super) fn collect(observer: &Observer, now: Duration) -> Vec<Gauge> {
+pub(super) fn collect_gauges(observer: &Observer, now: Duration) -> Vec<Gauge> {
     let mut up = Vec::new();
     let mut ages = Vec::new();
     let mut behind = Vec::new();
     let mut schemas = BTreeSet::new();
     for (node, member) in observer.members().iter().filter(|(_, member)| member.is_in_ring()) {
-        let node_label = ("node", name_of(node));
-        if let Some(heard) = member.heard() {
+        let node_label = ("node", format_node_address(node));
+        if let Some(heard) = member.last_contact_at() {
             ages.push((vec![node_label.clone()], now.saturating_sub(heard).as_secs_f64()));
         }
-        let Some(is_up) = member.is_up(now, SILENCE) else { continue };
-        behind.push((vec![node_label.clone()], count(member.behind().len())));
+        let Some(is_up) = member.is_up(now, SILENCE_TIMEOUT) else { continue };
+        behind.push((vec![node_label.clone()], count_as_f64(member.replica_lags().len())));
         let labels = vec![
             node_label,
             ("datacenter", member.value(value::DC).unwrap_or_default()),
@@ -63,10 +63,10 @@ pub(super) fn collect(observer: &Observer, now: Duration) -> Vec<Gauge> {
             schemas.extend(member.value(value::SCHEMA));
         }
     }
-    let schema_versions = observer.is_connected().then(|| (Vec::new(), count(schemas.len())));
+    let schema_versions = observer.is_connected().then(|| (Vec::new(), count_as_f64(schemas.len())));
     let gauge = |name, help, samples| Gauge { name, help, samples };
     vec![
-        connected(observer.is_connected()),
+        connected_gauge(observer.is_connected()),
         gauge("tidings_cassandra_up", "Whether a node of the Cassandra cluster is up.", up),
         gauge(
             "tidings_cassandra_heartbeat_age_seconds",
@@ -82,7 +82,7 @@ pub(super) fn collect(observer: &Observer, now: Duration) -> Vec<Gauge> {
     ]
 }
 
-fn count(number: usize) -> f64 {
+fn count_as_f64(number: usize) -> f64 {
     f64::from(u32::try_from(number).unwrap_or(u32::MAX))
 }
 
@@ -94,20 +94,22 @@ mod tests {
     use crate::cassandra::mock;
 
     fn values(observer: &Observer, now: Duration, name: &str) -> Vec<f64> {
-        let gauge = collect(observer, now).into_iter().find(|gauge| gauge.name == name).expect("a metric");
+        let gauge =
+            collect_gauges(observer, now).into_iter().find(|gauge| gauge.name == name).expect("a metric");
         gauge.samples.into_iter().map(|(_, value)| value).collect()
     }
 
     #[test]
     fn a_disconnected_observer_reports_nodes_as_neither_up_nor_down() {
-        let mut observer = mock::observer(vec![(([10, 0, 0, 1], 7000).into(), mock::normal_state("a"))]);
+        let mut observer =
+            mock::observer_with_states(vec![(([10, 0, 0, 1], 7000).into(), mock::normal_state("a"))]);
         assert_eq!(values(&observer, Duration::ZERO, "tidings_cassandra_connected"), [1.0]);
         assert_eq!(values(&observer, Duration::ZERO, "tidings_cassandra_up"), [1.0]);
 
         observer.handle_timeout(DISCONNECT_AFTER);
-        assert_eq!(values(&observer, SILENCE, "tidings_cassandra_connected"), [0.0]);
-        assert!(values(&observer, SILENCE, "tidings_cassandra_up").is_empty());
-        assert!(values(&observer, SILENCE, "tidings_cassandra_schema_versions").is_empty());
-        assert_eq!(values(&observer, SILENCE, "tidings_cassandra_heartbeat_age_seconds"), [18.0]);
+        assert_eq!(values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_connected"), [0.0]);
+        assert!(values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_up").is_empty());
+        assert!(values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_schema_versions").is_empty());
+        assert_eq!(values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_heartbeat_age_seconds"), [18.0]);
     }
 }

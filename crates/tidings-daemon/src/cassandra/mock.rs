@@ -4,34 +4,34 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidings_cassandra::{Body, Identity, Message, Observer, State, Text, value};
+use tidings_cassandra::{Body, Identity, JavaString, Message, Observer, State, value};
 
 use crate::cassandra::transport::{Transport, TransportEvent};
-use crate::config::cassandra::Cluster;
-use crate::config::cassandra::seeds::Seed;
+use crate::config::cassandra::CassandraConfig;
+use crate::config::cassandra::seeds::CassandraSeed;
 
 const GENERATION: i32 = 1_795_410_657;
 
 /// The configuration of a node that is the only member of its cluster.
 pub struct MockNode {
-    pub(super) cluster: &'static str,
+    pub(super) cluster_name: &'static str,
     pub(super) partitioner: &'static str,
 }
 
 /// A mock node that is listening. It stops with the test's runtime.
-pub struct RunningNode {
+pub struct RunningMockNode {
     pub address: SocketAddr,
-    received: Arc<Mutex<Vec<Body>>>,
+    received_messages: Arc<Mutex<Vec<Body>>>,
 }
 
 impl Default for MockNode {
     fn default() -> Self {
-        Self { cluster: "shop", partitioner: "Murmur3Partitioner" }
+        Self { cluster_name: "shop", partitioner: "Murmur3Partitioner" }
     }
 }
 
 impl MockNode {
-    pub fn start(self) -> RunningNode {
+    pub fn start(self) -> RunningMockNode {
         let ip = Ipv4Addr::LOCALHOST.into();
         let mut transport = Transport::bind(SocketAddr::new(ip, 0), ip, None).expect("a free port");
         let address = transport.reply_address();
@@ -41,20 +41,20 @@ impl MockNode {
             loop {
                 let TransportEvent::Message(from, message) = transport.recv().await else { continue };
                 log.lock().expect("no panic").push(message.body.clone());
-                if let Some(reply) = self.reply(address, message.body) {
+                if let Some(reply) = self.build_reply(address, message.body) {
                     transport.send(from, Message::new(message.id, reply));
                 }
             }
         });
-        RunningNode { address, received }
+        RunningMockNode { address, received_messages: received }
     }
 
-    fn reply(&self, address: SocketAddr, request: Body) -> Option<Body> {
+    fn build_reply(&self, address: SocketAddr, request: Body) -> Option<Body> {
         if request == Body::EchoRequest {
             return Some(Body::EchoResponse);
         }
         let Body::Syn { cluster, partitioner, digests } = request else { return None };
-        if cluster.to_string() != self.cluster || !partitioner.to_string().ends_with(self.partitioner) {
+        if cluster.to_string() != self.cluster_name || !partitioner.to_string().ends_with(self.partitioner) {
             return None;
         }
         let is_listed = digests.is_empty() || digests.iter().any(|digest| digest.node == address);
@@ -64,29 +64,33 @@ impl MockNode {
     }
 }
 
-impl RunningNode {
+impl RunningMockNode {
     /// The settings for the cluster `shop`, with this node as the seed.
-    pub fn cluster(&self) -> Cluster {
-        cluster(self.address)
+    pub fn config(&self) -> CassandraConfig {
+        config_with_seed(self.address)
     }
 
     /// The messages that the node has received so far.
-    pub fn received(&self) -> Vec<Body> {
-        self.received.lock().expect("no panic").clone()
+    pub fn received_messages(&self) -> Vec<Body> {
+        self.received_messages.lock().expect("no panic").clone()
     }
 }
 
-pub(super) fn seed(address: SocketAddr) -> Seed {
-    Seed::read(&address.to_string()).expect("an address")
+pub(super) fn seed_from_address(address: SocketAddr) -> CassandraSeed {
+    CassandraSeed::parse(&address.to_string()).expect("an address")
 }
 
 /// The settings for the cluster `shop`, with one seed.
-pub(super) fn cluster(address: SocketAddr) -> Cluster {
-    Cluster { seeds: vec![seed(address)], name: "shop".to_owned(), ..Cluster::default() }
+pub(super) fn config_with_seed(address: SocketAddr) -> CassandraConfig {
+    CassandraConfig {
+        seeds: vec![seed_from_address(address)],
+        name: "shop".to_owned(),
+        ..CassandraConfig::default()
+    }
 }
 
 /// An observer that has received `states` from the first of their nodes, at time zero.
-pub fn observer(states: Vec<(SocketAddr, State)>) -> Observer {
+pub fn observer_with_states(states: Vec<(SocketAddr, State)>) -> Observer {
     let responder = states[0].0;
     let identity = Identity::new(([10, 0, 0, 9], 7400).into(), "shop".to_owned(), String::new(), GENERATION);
     let mut observer = Observer::new(identity, vec![responder], Duration::ZERO);
@@ -108,13 +112,13 @@ pub fn normal_state(token: &str) -> State {
         (value::NATIVE_ADDRESS, "10.0.0.7:9142"),
         (value::RPC_READY, "true"),
     ] {
-        state.values.push((number, Text::from(text), 1));
+        state.values.push((number, JavaString::from(text), 1));
     }
     state
 }
 
 /// The state that nodes report for one that has been down since they started.
 pub fn placeholder_state(token: &str) -> State {
-    let tokens = Text::from(format!("\0\0\0\u{1}{token}\0\0\0\0").as_str());
+    let tokens = JavaString::from(format!("\0\0\0\u{1}{token}\0\0\0\0").as_str());
     State { generation: 0, heartbeat: -1, values: vec![(value::TOKENS, tokens, 1)] }
 }

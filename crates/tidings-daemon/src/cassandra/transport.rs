@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use tidings_api::time::wall;
-use tidings_cassandra::{Accept, Frames, HIGHEST, Initiate, Invalid, Message, frame};
+use tidings_api::time::unix_time_ms;
+use tidings_cassandra::{
+    Accept, DecodeError, FrameDecoder, Initiate, MAX_MESSAGING_VERSION, Message, encode_frame,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -24,9 +26,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a transfer may stall in the middle of a message.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many inbound connections may be open. Each node opens up to two.
-const MAX_INBOUND: usize = 4_096;
+const MAX_INBOUND_CONNECTIONS: usize = 4_096;
 /// How many messages that span several frames are read at the same time.
-const MAX_LARGE_READS: usize = 4;
+const MAX_CONCURRENT_LARGE_READS: usize = 4;
 /// How many messages may wait for one node, or for the observer.
 const QUEUE_LEN: usize = 8;
 
@@ -38,7 +40,7 @@ pub(super) enum ConnectError {
     /// The node closed the connection without answering the handshake.
     Closed,
     /// The node's answer to the handshake was not valid.
-    Handshake(Invalid),
+    Handshake(DecodeError),
 }
 
 /// What the connection tasks report.
@@ -47,18 +49,18 @@ pub(super) enum TransportEvent {
     /// A message arrived from the node with this address.
     Message(SocketAddr, Message),
     /// An attempt to connect to this node has finished.
-    Connected(SocketAddr, Result<(), ConnectError>),
+    ConnectFinished(SocketAddr, Result<(), ConnectError>),
 }
 
 /// The observer's sockets. Dropping it closes all of them.
 #[derive(Debug)]
 pub(super) struct Transport {
     connector: Connector,
-    queues: BTreeMap<SocketAddr, mpsc::Sender<Message>>,
-    writers: JoinSet<()>,
+    outbound_queues: BTreeMap<SocketAddr, mpsc::Sender<Message>>,
+    writer_tasks: JoinSet<()>,
     /// Owns the task that accepts connections.
-    _listener: JoinSet<()>,
-    events: mpsc::Receiver<TransportEvent>,
+    _accept_task: JoinSet<()>,
+    event_receiver: mpsc::Receiver<TransportEvent>,
     event_sender: mpsc::Sender<TransportEvent>,
 }
 
@@ -79,18 +81,22 @@ impl Transport {
         let mut listener_task = JoinSet::new();
         listener_task.spawn(accept_connections(listener, event_sender.clone()));
         Ok(Self {
-            connector: Connector { source_ip, reply_to, peer_version: Arc::new(AtomicU8::new(HIGHEST)) },
-            queues: BTreeMap::new(),
-            writers: JoinSet::new(),
-            _listener: listener_task,
-            events,
+            connector: Connector {
+                source_ip,
+                reply_address: reply_to,
+                peer_version: Arc::new(AtomicU8::new(MAX_MESSAGING_VERSION)),
+            },
+            outbound_queues: BTreeMap::new(),
+            writer_tasks: JoinSet::new(),
+            _accept_task: listener_task,
+            event_receiver: events,
             event_sender,
         })
     }
 
     /// The address that the nodes send their replies to.
     pub(super) fn reply_address(&self) -> SocketAddr {
-        self.connector.reply_to
+        self.connector.reply_address
     }
 
     /// The address that outbound connections come from.
@@ -100,8 +106,8 @@ impl Transport {
 
     /// Makes new connections come from `ip`. The reply address follows, unless it is an advertised one.
     pub(super) fn set_source_ip(&mut self, ip: IpAddr) {
-        if self.connector.reply_to.ip() == self.connector.source_ip {
-            self.connector.reply_to.set_ip(ip);
+        if self.connector.reply_address.ip() == self.connector.source_ip {
+            self.connector.reply_address.set_ip(ip);
         }
         self.connector.source_ip = ip;
     }
@@ -113,16 +119,16 @@ impl Transport {
 
     /// Waits for the next event. This method is cancel safe.
     pub(super) async fn recv(&mut self) -> TransportEvent {
-        self.events.recv().await.expect("the transport holds a sender")
+        self.event_receiver.recv().await.expect("the transport holds a sender")
     }
 
     /// Queues a message, and connects to the node if necessary. The message is dropped if the queue is full.
     pub(super) fn send(&mut self, to: SocketAddr, message: Message) {
-        while self.writers.try_join_next().is_some() {}
-        self.queues.retain(|_, queue| !queue.is_closed());
-        let queue = self.queues.entry(to).or_insert_with(|| {
+        while self.writer_tasks.try_join_next().is_some() {}
+        self.outbound_queues.retain(|_, queue| !queue.is_closed());
+        let queue = self.outbound_queues.entry(to).or_insert_with(|| {
             let (queue, messages) = mpsc::channel(QUEUE_LEN);
-            self.writers.spawn(write_messages(
+            self.writer_tasks.spawn(write_messages(
                 self.connector.clone(),
                 to,
                 messages,
@@ -135,13 +141,13 @@ impl Transport {
 
     /// Closes all outbound connections. After an outage, a new connection does not have to wait out TCP's backoff.
     pub(super) fn close_outbound(&mut self) {
-        self.queues.clear();
-        self.writers.abort_all();
+        self.outbound_queues.clear();
+        self.writer_tasks.abort_all();
     }
 }
 
 /// The local address from which this machine reaches `destination`. Nothing is sent.
-pub(super) fn route_to(destination: SocketAddr) -> io::Result<IpAddr> {
+pub(super) fn source_ip_for_destination(destination: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if destination.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(destination)?;
@@ -152,7 +158,7 @@ pub(super) fn route_to(destination: SocketAddr) -> io::Result<IpAddr> {
 #[derive(Debug, Clone)]
 struct Connector {
     source_ip: IpAddr,
-    reply_to: SocketAddr,
+    reply_address: SocketAddr,
     /// See [`Transport::peer_version`].
     peer_version: Arc<AtomicU8>,
 }
@@ -164,15 +170,15 @@ impl Connector {
     /// a lone node in `CASSANDRA_4` mode would accept TTLs beyond 2038 if we announced version 13. To have no influence, we
     /// announce the node's own version, and repeat the handshake if we guessed wrong.
     async fn connect(&self, to: SocketAddr) -> Result<(TcpStream, u8), ConnectError> {
-        let guess = self.peer_version.load(Ordering::Relaxed).min(HIGHEST);
+        let guess = self.peer_version.load(Ordering::Relaxed).min(MAX_MESSAGING_VERSION);
         let (stream, accept) = self.handshake(to, guess).await?;
         self.peer_version.store(accept.highest, Ordering::Relaxed);
-        let actual = accept.highest.clamp(accept.version, HIGHEST);
+        let actual = accept.highest.clamp(accept.version, MAX_MESSAGING_VERSION);
         if actual == guess {
             return Ok((stream, accept.version));
         }
         // The node records the version after it has answered. Once it closes the connection, it has done so.
-        close(stream).await;
+        close_and_wait(stream).await;
         let (stream, accept) = self.handshake(to, actual).await?;
         Ok((stream, accept.version))
     }
@@ -185,7 +191,7 @@ impl Connector {
             socket.bind((self.source_ip, 0).into()).map_err(ConnectError::Io)?;
         }
         let mut stream = socket.connect(to).await.map_err(ConnectError::Io)?;
-        let initiate = Initiate { highest, ..Initiate::new(self.reply_to) };
+        let initiate = Initiate { highest, ..Initiate::new(self.reply_address) };
         stream.write_all(&initiate.encode()).await.map_err(ConnectError::Io)?;
         let mut answer = [0; Accept::LEN];
         stream.read_exact(&mut answer).await.map_err(|_| ConnectError::Closed)?;
@@ -195,7 +201,7 @@ impl Connector {
 }
 
 /// Closes a connection, and waits until the other side has closed it too.
-async fn close(mut stream: TcpStream) {
+async fn close_and_wait(mut stream: TcpStream) {
     if stream.shutdown().await.is_ok() {
         let _ = stream.read(&mut [0; 1]).await;
     }
@@ -212,11 +218,11 @@ async fn write_messages(
     let (mut stream, version) = match connected.unwrap_or_else(|late| Err(ConnectError::Io(late.into()))) {
         Ok(connection) => connection,
         Err(error) => {
-            let _ = events.send(TransportEvent::Connected(to, Err(error))).await;
+            let _ = events.send(TransportEvent::ConnectFinished(to, Err(error))).await;
             return;
         }
     };
-    let _ = events.send(TransportEvent::Connected(to, Ok(()))).await;
+    let _ = events.send(TransportEvent::ConnectFinished(to, Ok(()))).await;
     let mut unexpected = [0; 1];
     loop {
         let next = tokio::select! {
@@ -226,8 +232,8 @@ async fn write_messages(
             _ = stream.read(&mut unexpected) => None,
         };
         let Some(mut message) = next else { return };
-        message.created = u32::try_from(wall() & u64::from(u32::MAX)).unwrap_or_default();
-        let bytes = frame(&message.encode(version));
+        message.created = u32::try_from(unix_time_ms() & u64::from(u32::MAX)).unwrap_or_default();
+        let bytes = encode_frame(&message.encode(version));
         if !matches!(timeout(STALL_TIMEOUT, stream.write_all(&bytes)).await, Ok(Ok(()))) {
             return;
         }
@@ -235,8 +241,8 @@ async fn write_messages(
 }
 
 async fn accept_connections(listener: TcpListener, events: mpsc::Sender<TransportEvent>) {
-    let connections = Arc::new(Semaphore::new(MAX_INBOUND));
-    let large_reads = Arc::new(Semaphore::new(MAX_LARGE_READS));
+    let connections = Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS));
+    let large_reads = Arc::new(Semaphore::new(MAX_CONCURRENT_LARGE_READS));
     let mut readers = JoinSet::new();
     loop {
         let permit = Arc::clone(&connections).acquire_owned().await;
@@ -259,12 +265,12 @@ async fn accept_connections(listener: TcpListener, events: mpsc::Sender<Transpor
 }
 
 async fn accept_handshake(stream: &mut TcpStream) -> io::Result<Initiate> {
-    let mut head = [0; Initiate::HEAD];
+    let mut head = [0; Initiate::PREFIX_LEN];
     stream.read_exact(&mut head).await?;
-    let mut rest = vec![0; Initiate::rest(&head).map_err(io::Error::other)?];
+    let mut rest = vec![0; Initiate::remaining_len(&head).map_err(io::Error::other)?];
     stream.read_exact(&mut rest).await?;
     let initiate = Initiate::decode(&[&head[..], &rest].concat()).map_err(io::Error::other)?;
-    stream.write_all(&Accept::to(&initiate).map_err(io::Error::other)?.encode()).await?;
+    stream.write_all(&Accept::negotiate(&initiate).map_err(io::Error::other)?.encode()).await?;
     Ok(initiate)
 }
 
@@ -275,7 +281,7 @@ async fn read_messages(
     large_reads: &Semaphore,
 ) -> io::Result<()> {
     let initiate = timeout(HANDSHAKE_TIMEOUT, accept_handshake(&mut stream)).await??;
-    let mut frames = Frames::new(initiate.framing);
+    let mut frames = FrameDecoder::new(initiate.framing);
     let mut buffer = vec![0; 16 << 10];
     let mut large_read_permit = None;
     loop {
@@ -302,7 +308,7 @@ async fn read_messages(
 mod tests {
     use std::net::Ipv4Addr;
 
-    use tidings_cassandra::{Body, LOWEST};
+    use tidings_cassandra::{Body, MIN_MESSAGING_VERSION};
 
     use super::*;
 
@@ -331,10 +337,10 @@ mod tests {
     async fn the_handshake_announces_the_version_of_the_node() {
         let mut transport = Transport::bind((LOOPBACK, 0).into(), LOOPBACK, None).expect("a free port");
         for (node_version, expected) in [
-            (LOWEST, &[HIGHEST, LOWEST][..]),
-            (LOWEST, &[LOWEST]),
-            (HIGHEST, &[LOWEST, HIGHEST]),
-            (HIGHEST + 1, &[HIGHEST]),
+            (MIN_MESSAGING_VERSION, &[MAX_MESSAGING_VERSION, MIN_MESSAGING_VERSION][..]),
+            (MIN_MESSAGING_VERSION, &[MIN_MESSAGING_VERSION]),
+            (MAX_MESSAGING_VERSION, &[MIN_MESSAGING_VERSION, MAX_MESSAGING_VERSION]),
+            (MAX_MESSAGING_VERSION + 1, &[MAX_MESSAGING_VERSION]),
         ] {
             let handshakes = handshakes_with(&mut transport, node_version).await;
             let announced: Vec<_> = handshakes.iter().map(|initiate| initiate.highest).collect();
@@ -347,6 +353,6 @@ mod tests {
         let public = SocketAddr::from(([192, 0, 2, 9], 7400));
         let mut transport =
             Transport::bind((LOOPBACK, 0).into(), LOOPBACK, Some(public)).expect("a free port");
-        assert_eq!(handshakes_with(&mut transport, HIGHEST).await[0].from, public);
+        assert_eq!(handshakes_with(&mut transport, MAX_MESSAGING_VERSION).await[0].from, public);
     }
 }

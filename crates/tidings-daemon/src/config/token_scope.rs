@@ -2,17 +2,17 @@
 
 /// Which requests need a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum TokenFor {
+pub enum TokenScope {
     /// Those that change something.
     #[default]
     Writes,
-    /// All but those for which no request needs one: see [`is_free`].
+    /// All but those for which no request needs one: see [`is_token_exempt`].
     All,
 }
 
-impl TokenFor {
+impl TokenScope {
     /// The value of that name.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         [Self::Writes, Self::All].into_iter().find(|which| which.as_str() == name)
     }
 

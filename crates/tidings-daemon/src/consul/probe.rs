@@ -6,26 +6,26 @@ use std::error::Error;
 use std::time::Duration;
 
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
-use tidings_consul::{Check, Kind, Request, Status};
+use tidings_consul::{Check, CheckKind, HttpCheckRequest, Status};
 use url::{ParseError, Position, Url};
 
-use crate::services::{Fault, http, tcp};
+use crate::services::{CheckError, http, tcp};
 
 const MAX_REDIRECTS: usize = 10;
 
 /// Makes a check once. `None` if this agent lacks what it needs for that, which says nothing of the instance.
-pub(super) async fn run(check: &Check) -> Option<(Status, String)> {
+pub(super) async fn run_check(check: &Check) -> Option<(Status, String)> {
     let result = match &check.kind {
-        Kind::Ttl => return None,
-        Kind::Tcp(place) => {
+        CheckKind::Ttl => return None,
+        CheckKind::Tcp(place) => {
             let connected = tcp::check(place, check.limit).await;
             connected.map(|()| (Status::Passing, format!("TCP connect {place}: Success")))
         }
-        Kind::Http(definition) => check_http(definition, check.limit).await,
+        CheckKind::Http(definition) => check_http(definition, check.limit).await,
     };
     match result {
         Ok(outcome) => Some(outcome),
-        Err(fault) if fault.is_of_agent => {
+        Err(fault) if fault.is_agent_failure => {
             tracing::debug!(check = check.id, %fault, "the agent could not make a check");
             None
         }
@@ -33,9 +33,9 @@ pub(super) async fn run(check: &Check) -> Option<(Status, String)> {
     }
 }
 
-async fn check_http(definition: &Request, limit: Duration) -> Result<(Status, String), Fault> {
-    let url = parse_url(&definition.url).map_err(http::invalid_request)?;
-    let request = build_request(definition, &url).map_err(http::invalid_request)?;
+async fn check_http(definition: &HttpCheckRequest, limit: Duration) -> Result<(Status, String), CheckError> {
+    let url = parse_url(&definition.url).map_err(http::invalid_request_error)?;
+    let request = build_request(definition, &url).map_err(http::invalid_request_error)?;
     let response = http::check(request, limit).await?;
     let status = match response.status {
         status if status.is_success() => Status::Passing,
@@ -58,8 +58,8 @@ fn parse_url(text: &str) -> Result<Url, ParseError> {
     }
 }
 
-fn build_request(definition: &Request, url: &Url) -> Result<http::Request, Box<dyn Error>> {
-    let mut request = http::Request::from_url(url)?;
+fn build_request(definition: &HttpCheckRequest, url: &Url) -> Result<http::CheckRequest, Box<dyn Error>> {
+    let mut request = http::CheckRequest::from_url(url)?;
     request.method = definition.method.parse()?;
     request.body = definition.body.clone().into();
     request.max_redirects = MAX_REDIRECTS;

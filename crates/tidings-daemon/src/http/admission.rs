@@ -17,12 +17,12 @@ use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use percent_encoding::percent_decode_str;
 
-use crate::http::budget::{Budget, Charge};
-use crate::http::deadline::{Resources, TimedBody};
-use crate::http::problem::{Kind, Problem};
+use crate::http::deadline::{ReadTimeoutBody, SharedLimits};
+use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
+use crate::http::problem::{Problem, ProblemKind};
 
 /// Responses up to this size never wait for memory, so that stalled clients cannot delay probes and ordinary lookups.
-const SMALL_RESPONSE: usize = 128 << 10;
+const MAX_SMALL_RESPONSE_BYTES: usize = 128 << 10;
 /// The query parameters that make a request block, in our API and in Consul's.
 const BLOCKING_PARAMS: [&str; 2] = ["wait", "index"];
 
@@ -30,34 +30,35 @@ const BLOCKING_PARAMS: [&str; 2] = ["wait", "index"];
 ///
 /// The size of a response is only known once it is built. If a large one does not fit, it is discarded, and the request
 /// runs again once there is room. Only `GET` can be repeated; the responses to other methods are always sent.
-pub(super) async fn respond(
+pub(super) async fn respond_within_limits(
     routes: &TowerToHyperService<Router>,
     request: Request,
-    resources: &Resources,
+    resources: &SharedLimits,
 ) -> Response {
-    let budget = &resources.memory;
+    let budget = &resources.memory_budget;
     let (mut head, body) = request.into_parts();
     head.extensions.insert(Arc::clone(budget));
     let repeatable = (head.method == Method::GET).then(|| head.clone());
     let timed_out = Arc::new(AtomicBool::new(false));
-    let body = Body::new(TimedBody::new(body, resources.clone(), Arc::clone(&timed_out)));
+    let body = Body::new(ReadTimeoutBody::new(body, resources.clone(), Arc::clone(&timed_out)));
     let Ok(response) = routes.call(Request::from_parts(head, body)).await;
     if timed_out.load(Relaxed) {
         let detail = "the body of the request did not arrive in time";
-        return Problem::new(Kind::TooSlow, detail, "send the whole body without pausing").into_response();
+        return Problem::new(ProblemKind::TooSlow, detail, "send the whole body without pausing")
+            .into_response();
     }
     let size = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-    let Some(head) = repeatable.filter(|_| size > SMALL_RESPONSE) else {
-        return charged(response, budget, None);
+    let Some(head) = repeatable.filter(|_| size > MAX_SMALL_RESPONSE_BYTES) else {
+        return charge_response_to_budget(response, budget, None);
     };
     if let Some(reservation) = budget.try_reserve(size) {
-        return charged(response, budget, Some(reservation));
+        return charge_response_to_budget(response, budget, Some(reservation));
     }
     drop(response);
     match budget.reserve(size).await {
         Ok(reservation) => {
-            let Ok(response) = routes.call(without_blocking(head)).await;
-            charged(response, budget, Some(reservation))
+            let Ok(response) = routes.call(strip_blocking_params(head)).await;
+            charge_response_to_budget(response, budget, Some(reservation))
         }
         Err(problem) => problem.into_response(),
     }
@@ -65,7 +66,7 @@ pub(super) async fn respond(
 
 /// The same request for an immediate answer. A blocking query has already waited, and must not do so again while it
 /// holds a reservation.
-fn without_blocking(mut head: Parts) -> Request {
+fn strip_blocking_params(mut head: Parts) -> Request {
     let is_kept = |pair: &&str| {
         let name = pair.split_once('=').map_or(*pair, |(name, _)| name);
         !BLOCKING_PARAMS.contains(&percent_decode_str(name).decode_utf8_lossy().as_ref())
@@ -77,7 +78,11 @@ fn without_blocking(mut head: Parts) -> Request {
     Request::from_parts(head, Body::empty())
 }
 
-fn charged(response: Response, budget: &Arc<Budget>, reservation: Option<Charge>) -> Response {
+fn charge_response_to_budget(
+    response: Response,
+    budget: &Arc<MemoryBudget>,
+    reservation: Option<MemoryCharge>,
+) -> Response {
     response.map(|body| Body::new(ChargedBody { body, budget: Arc::clone(budget), reservation }))
 }
 
@@ -85,14 +90,14 @@ fn charged(response: Response, budget: &Arc<Budget>, reservation: Option<Charge>
 /// so each frame carries its own charge.
 struct ChargedBody {
     body: Body,
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     /// Stands in for the charge of the first frame until that is taken.
-    reservation: Option<Charge>,
+    reservation: Option<MemoryCharge>,
 }
 
 struct ChargedBytes {
     bytes: Bytes,
-    _charge: Charge,
+    _charge: MemoryCharge,
 }
 
 impl AsRef<[u8]> for ChargedBytes {
@@ -137,16 +142,16 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::http::room::Room;
+    use crate::http::connection_limit::ConnectionLimiter;
 
-    const LARGE: usize = 2 * SMALL_RESPONSE;
+    const LARGE: usize = 2 * MAX_SMALL_RESPONSE_BYTES;
 
     /// `/large` returns its query, padded with spaces.
-    async fn ask(uri: &str, resources: &Resources) -> Response {
+    async fn ask(uri: &str, resources: &SharedLimits) -> Response {
         let large = async |uri: Uri| uri.query().unwrap_or_default().to_owned() + &" ".repeat(LARGE);
         let routes = Router::new().route("/large", get(large)).route("/small", get(async || "ok"));
         let request = Request::get(uri).body(Body::empty()).expect("a request");
-        respond(&TowerToHyperService::new(routes), request, resources).await
+        respond_within_limits(&TowerToHyperService::new(routes), request, resources).await
     }
 
     /// The data of a response, as hyper holds it for a client that does not read.
@@ -156,16 +161,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_large_responses_wait_for_memory_and_they_do_not_block_twice() {
-        let resources = Resources { connections: Room::new(8), memory: Budget::new(100) };
+        let resources = SharedLimits {
+            connection_limiter: ConnectionLimiter::new(8),
+            memory_budget: MemoryBudget::new(100),
+        };
         let first = unsent(ask("/large", &resources).await).await;
         let _second = unsent(ask("/large", &resources).await).await;
-        assert_eq!(resources.memory.used(), 2 * LARGE);
+        assert_eq!(resources.memory_budget.used_bytes(), 2 * LARGE);
         assert_eq!(ask("/small", &resources).await.status(), StatusCode::OK);
         assert_eq!(ask("/large", &resources).await.status(), StatusCode::SERVICE_UNAVAILABLE);
 
         let mut waiting = pin!(ask("/large?index=7&tag=a&%77ait=5m", &resources));
         assert!(waiting.as_mut().now_or_never().is_none());
-        assert_eq!(resources.memory.used(), 2 * LARGE, "a waiting request holds nothing");
+        assert_eq!(resources.memory_budget.used_bytes(), 2 * LARGE, "a waiting request holds nothing");
         drop(first);
         assert_eq!(unsent(waiting.await).await.trim_ascii_end(), b"tag=a");
     }

@@ -16,71 +16,72 @@ use hyper::body::{Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::http::budget::{Budget, Charge};
-use crate::http::room::Room;
+use crate::http::connection_limit::ConnectionLimiter;
+use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
 
 /// How long a client may accept no data at all.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a whole request body may take.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Replaces both timeouts while the server is short of memory or connections.
-const SCARCE_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT_UNDER_PRESSURE: Duration = Duration::from_secs(2);
 
 /// What all clients compete for.
 #[derive(Clone)]
-pub(super) struct Resources {
-    pub(super) connections: Arc<Room>,
-    pub(super) memory: Arc<Budget>,
+pub(super) struct SharedLimits {
+    pub(super) connection_limiter: Arc<ConnectionLimiter>,
+    pub(super) memory_budget: Arc<MemoryBudget>,
 }
 
-impl Resources {
-    fn are_scarce(&self) -> bool {
-        self.memory.is_exceeded() || self.connections.is_crowded()
+impl SharedLimits {
+    fn is_under_pressure(&self) -> bool {
+        self.memory_budget.is_exceeded() || self.connection_limiter.has_only_reserved_capacity()
     }
 }
 
 /// A timeout that starts when it is first polled, and expires early if resources are scarce.
-struct Deadline {
+struct StallDeadline {
     timeout: Duration,
-    resources: Resources,
-    running: Option<Running>,
+    limits: SharedLimits,
+    timer: Option<StallTimer>,
 }
 
-struct Running {
-    since: Instant,
+struct StallTimer {
+    started_at: Instant,
     next_check: Pin<Box<Sleep>>,
 }
 
-impl Deadline {
-    fn new(timeout: Duration, resources: Resources) -> Self {
-        Self { timeout, resources, running: None }
+impl StallDeadline {
+    fn new(timeout: Duration, resources: SharedLimits) -> Self {
+        Self { timeout, limits: resources, timer: None }
     }
 
     fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let start = || Running { since: Instant::now(), next_check: Box::pin(sleep(SCARCE_TIMEOUT)) };
-        let running = self.running.get_or_insert_with(start);
+        let start =
+            || StallTimer { started_at: Instant::now(), next_check: Box::pin(sleep(TIMEOUT_UNDER_PRESSURE)) };
+        let running = self.timer.get_or_insert_with(start);
         loop {
             ready!(running.next_check.as_mut().poll(context));
-            if running.since.elapsed() >= self.timeout || self.resources.are_scarce() {
+            if running.started_at.elapsed() >= self.timeout || self.limits.is_under_pressure() {
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the client has stalled"));
             }
-            running.next_check.as_mut().reset(Instant::now() + SCARCE_TIMEOUT);
+            running.next_check.as_mut().reset(Instant::now() + TIMEOUT_UNDER_PRESSURE);
         }
     }
 }
 
 /// A connection whose writes fail once the client has stopped reading.
-pub(super) struct TimedStream<S> {
+pub(super) struct WriteTimeoutStream<S> {
     stream: S,
-    deadline: Deadline,
+    deadline: StallDeadline,
 }
 
-impl<S: Unpin> TimedStream<S> {
-    pub(super) fn new(stream: S, resources: Resources) -> Self {
-        Self { stream, deadline: Deadline::new(WRITE_TIMEOUT, resources) }
+impl<S: Unpin> WriteTimeoutStream<S> {
+    pub(super) fn new(stream: S, resources: SharedLimits) -> Self {
+        Self { stream, deadline: StallDeadline::new(WRITE_TIMEOUT, resources) }
     }
 
-    fn poll_timed<T>(
+    fn poll_with_timeout<T>(
         &mut self,
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
@@ -89,12 +90,12 @@ impl<S: Unpin> TimedStream<S> {
         if written.is_pending() {
             return self.deadline.poll_expired(context).map(Err);
         }
-        self.deadline.running = None;
+        self.deadline.timer = None;
         written
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for TimedStream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeoutStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -104,13 +105,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimedStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeoutStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_timed(context, |stream, context| stream.poll_write(context, data))
+        self.poll_with_timeout(context, |stream, context| stream.poll_write(context, data))
     }
 
     fn poll_write_vectored(
@@ -118,7 +119,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
         context: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_timed(context, |stream, context| stream.poll_write_vectored(context, data))
+        self.poll_with_timeout(context, |stream, context| stream.poll_write_vectored(context, data))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -126,31 +127,36 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_timed(context, S::poll_flush)
+        self.poll_with_timeout(context, S::poll_flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_timed(context, S::poll_shutdown)
+        self.poll_with_timeout(context, S::poll_shutdown)
     }
 }
 
 /// A request body that fails if it does not arrive in time. The bytes received so far count against the budget.
-pub(super) struct TimedBody {
+pub(super) struct ReadTimeoutBody {
     body: Body,
-    deadline: Deadline,
-    received: Charge,
+    deadline: StallDeadline,
+    received_charge: MemoryCharge,
     timed_out: Arc<AtomicBool>,
 }
 
-impl TimedBody {
+impl ReadTimeoutBody {
     /// Sets `timed_out` on a timeout, because handlers do not distinguish the errors of a body.
-    pub(super) fn new(body: Body, resources: Resources, timed_out: Arc<AtomicBool>) -> Self {
-        let received = resources.memory.charge(0);
-        Self { body, deadline: Deadline::new(BODY_TIMEOUT, resources), received, timed_out }
+    pub(super) fn new(body: Body, resources: SharedLimits, timed_out: Arc<AtomicBool>) -> Self {
+        let received = resources.memory_budget.charge(0);
+        Self {
+            body,
+            deadline: StallDeadline::new(BODY_TIMEOUT, resources),
+            received_charge: received,
+            timed_out,
+        }
     }
 }
 
-impl HttpBody for TimedBody {
+impl HttpBody for ReadTimeoutBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -164,7 +170,7 @@ impl HttpBody for TimedBody {
             return Poll::Ready(Some(Err(axum::Error::new(error))));
         };
         if let Some(Ok(frame)) = &frame {
-            self.received.grow(frame.data_ref().map_or(0, Bytes::len));
+            self.received_charge.grow(frame.data_ref().map_or(0, Bytes::len));
         }
         Poll::Ready(frame)
     }
@@ -186,25 +192,28 @@ mod tests {
 
     use super::*;
 
-    fn resources() -> Resources {
-        Resources { connections: Room::new(8), memory: Budget::new(1_000) }
+    fn limits() -> SharedLimits {
+        SharedLimits {
+            connection_limiter: ConnectionLimiter::new(8),
+            memory_budget: MemoryBudget::new(1_000),
+        }
     }
 
     /// How many seconds a write to a client that never reads takes to fail.
-    async fn seconds_until_write_fails(resources: &Resources) -> u64 {
+    async fn seconds_until_write_fails(resources: &SharedLimits) -> u64 {
         let (server, _client) = duplex(1);
         let start = Instant::now();
-        let error = TimedStream::new(server, resources.clone()).write_all(b"ab").await.unwrap_err();
+        let error = WriteTimeoutStream::new(server, resources.clone()).write_all(b"ab").await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         start.elapsed().as_secs()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_never_reads_is_dropped_sooner_if_memory_is_scarce() {
-        let resources = resources();
+        let resources = limits();
         assert_eq!(seconds_until_write_fails(&resources).await, WRITE_TIMEOUT.as_secs());
-        let _others = resources.memory.charge(1_001);
-        assert_eq!(seconds_until_write_fails(&resources).await, SCARCE_TIMEOUT.as_secs());
+        let _others = resources.memory_budget.charge(1_001);
+        assert_eq!(seconds_until_write_fails(&resources).await, TIMEOUT_UNDER_PRESSURE.as_secs());
     }
 
     #[tokio::test(start_paused = true)]
@@ -215,7 +224,7 @@ mod tests {
                 sleep(WRITE_TIMEOUT / 2).await;
             }
         });
-        TimedStream::new(server, resources()).write_all(&[0; 10]).await.expect("it makes progress");
+        WriteTimeoutStream::new(server, limits()).write_all(&[0; 10]).await.expect("it makes progress");
     }
 
     #[tokio::test(start_paused = true)]
@@ -224,13 +233,14 @@ mod tests {
             sleep(Duration::from_millis(700)).await;
             Some((Ok::<_, io::Error>("x"), ()))
         });
-        let resources = resources();
+        let resources = limits();
         let timed_out = Arc::new(AtomicBool::new(false));
-        let body = TimedBody::new(Body::from_stream(trickle), resources.clone(), Arc::clone(&timed_out));
+        let body =
+            ReadTimeoutBody::new(Body::from_stream(trickle), resources.clone(), Arc::clone(&timed_out));
         let start = Instant::now();
         assert!(to_bytes(Body::new(body), 1_000).await.is_err());
         assert!(timed_out.load(Relaxed));
         assert_eq!(start.elapsed().as_secs(), BODY_TIMEOUT.as_secs());
-        assert_eq!(resources.memory.used(), 0);
+        assert_eq!(resources.memory_budget.used_bytes(), 0);
     }
 }

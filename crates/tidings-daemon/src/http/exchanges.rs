@@ -9,10 +9,10 @@ use axum::extract::State;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidings::Exchange;
-use tidings_api::time::time_of;
+use tidings_api::time::format_timestamp;
 
 use crate::http::problem::Problem;
-use crate::http::state::Desk;
+use crate::http::state::AppState;
 
 /// An exchange that a node began.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -33,14 +33,16 @@ impl ExchangeBody {
             from: from.to_owned(),
             to: names.get(&exchange.address).cloned(),
             address: exchange.address,
-            at: time_of(exchange.at),
+            at: format_timestamp(exchange.at),
             answered: exchange.is_answered,
         }
     }
 }
 
 /// Answers the route.
-pub(super) async fn last(State(desk): State<Arc<Desk>>) -> Result<Json<Vec<ExchangeBody>>, Problem> {
+pub(super) async fn list_recent_exchanges(
+    State(desk): State<Arc<AppState>>,
+) -> Result<Json<Vec<ExchangeBody>>, Problem> {
     let exchanges = desk.node.exchanges().await?;
     let members = desk.node.members().await?;
     let names = members.into_iter().map(|member| (member.address, member.name.to_string())).collect();

@@ -13,47 +13,52 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 use tidings_api::body::ProblemBody;
 
-use crate::http::event_log::frame::EVENTS;
-use crate::http::problem::Kind;
-use crate::http::route::{Content, Route, SchemaOf};
+use crate::http::event_log::frame::EVENT_STREAM_MEDIA_TYPE;
+use crate::http::problem::ProblemKind;
+use crate::http::route::{BodyContent, Route, SchemaFn};
 use crate::http::{access, paths, routes};
 
-static DOCUMENT: LazyLock<String> = LazyLock::new(|| document(&routes::all()).to_string());
+static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| build_document(&routes::all_routes()).to_string());
 
 /// Answers the route.
-pub(super) async fn answer() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str())
+pub(super) async fn get_document() -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "application/json")], OPENAPI_JSON.as_str())
 }
 
-const ABOUT: &str = "The HTTP API of a Tidings agent. `@self` is the agent's own node, as a name and as an owner. A key may \
+const API_DESCRIPTION: &str = "The HTTP API of a Tidings agent. `@self` is the agent's own node, as a name and as an owner. A key may \
                      contain `/`, in a path also as `%2F`. Later releases can add fields and types of problems.";
 
 /// Writes the parts of the document.
-struct Writer {
+struct DocumentBuilder {
     /// The schemas of what the agent takes.
-    taken: SchemaGenerator,
+    request_schemas: SchemaGenerator,
     /// The schemas of what it answers.
-    given: SchemaGenerator,
+    response_schemas: SchemaGenerator,
 }
 
-fn document(routes: &[Route]) -> Value {
+fn build_document(routes: &[Route]) -> Value {
     let mut settings = SchemaSettings::openapi3();
-    settings.transforms.insert(0, Box::new(loosen));
+    settings.transforms.insert(0, Box::new(relax_schema));
     let taken = settings.clone().for_deserialize().into_generator();
-    let mut writer = Writer { taken, given: settings.for_serialize().into_generator() };
+    let mut writer = DocumentBuilder {
+        request_schemas: taken,
+        response_schemas: settings.for_serialize().into_generator(),
+    };
     let mut paths = BTreeMap::<_, Map<_, _>>::new();
     for route in routes {
-        let operation = writer.operation(route);
+        let operation = writer.build_operation(route);
         paths.entry(route.path).or_default().insert(route.method.to_owned(), operation);
     }
-    let mut schemas = writer.given.take_definitions(true);
-    schemas.append(&mut writer.taken.take_definitions(true));
-    let problems: Map<_, _> = Kind::all().map(|kind| (kind.face().1.to_owned(), example(kind))).collect();
+    let mut schemas = writer.response_schemas.take_definitions(true);
+    schemas.append(&mut writer.request_schemas.take_definitions(true));
+    let problems: Map<_, _> = ProblemKind::agent_kinds()
+        .map(|kind| (kind.status_name_and_title().1.to_owned(), problem_example(kind)))
+        .collect();
     json!({
         "openapi": "3.0.3",
         "info": {
             "title": "Tidings",
-            "description": ABOUT,
+            "description": API_DESCRIPTION,
             "version": env!("CARGO_PKG_VERSION"),
             "license": {"name": env!("CARGO_PKG_LICENSE")},
         },
@@ -74,39 +79,42 @@ fn document(routes: &[Route]) -> Value {
 }
 
 /// What a problem says, but for the case at hand.
-fn example(kind: Kind) -> Value {
-    let body = kind.body("what is so".to_owned(), "what to do about it".to_owned());
+fn problem_example(kind: ProblemKind) -> Value {
+    let body = kind.to_body("what is so".to_owned(), "what to do about it".to_owned());
     json!({"summary": body.title, "value": body})
 }
 
-impl Writer {
-    fn operation(&mut self, route: &Route) -> Value {
-        let needs_token = !access::is_free(route.path);
+impl DocumentBuilder {
+    fn build_operation(&mut self, route: &Route) -> Value {
+        let needs_token = !access::is_token_exempt(route.path);
         let mut operation = json!({
-            "operationId": id(route),
-            "summary": route.about,
-            "parameters": self.parameters(route),
-            "responses": self.responses(route, needs_token),
+            "operationId": operation_id(route),
+            "summary": route.summary,
+            "parameters": self.build_parameters(route),
+            "responses": self.build_responses(route, needs_token),
         });
         if !needs_token {
             operation["security"] = json!([]);
         }
-        if let Some(Content { media, schema }) = route.body {
+        if let Some(BodyContent { media_type: media, schema }) = route.request_body {
             operation["requestBody"] =
-                json!({"content": {media: {"schema": write(&mut self.taken, schema)}}});
+                json!({"content": {media: {"schema": generate_schema(&mut self.request_schemas, schema)}}});
         }
         operation
     }
 
-    fn parameters(&mut self, route: &Route) -> Vec<Value> {
+    fn build_parameters(&mut self, route: &Route) -> Vec<Value> {
         let text = json!({"type": "string"});
         let of_path = |name| json!({"name": name, "in": "path", "required": true, "schema": text});
         let header =
             |name, about| json!({"name": name, "in": "header", "description": about, "schema": text});
-        let mut all: Vec<_> = names(route.path).map(of_path).collect();
-        let query = route.query.map(|query| write(&mut self.taken, query)).unwrap_or_default();
+        let mut all: Vec<_> = path_parameter_names(route.path).map(of_path).collect();
+        let query = route
+            .query_schema
+            .map(|query| generate_schema(&mut self.request_schemas, query))
+            .unwrap_or_default();
         for (name, schema) in query["properties"].as_object().into_iter().flatten() {
-            if route.only.is_empty() || route.only.contains(&name.as_str()) {
+            if route.query_param_names.is_empty() || route.query_param_names.contains(&name.as_str()) {
                 let mut schema = schema.clone();
                 let about = schema.as_object_mut().and_then(|schema| schema.remove("description"));
                 all.push(json!({"name": name, "in": "query", "description": about, "schema": schema}));
@@ -121,7 +129,7 @@ impl Writer {
                 "The `ETag` that the client has. The answer is 304 if nothing changed.",
             ));
         }
-        if route.answers.iter().any(|answer| answer.media == EVENTS) {
+        if route.response_bodies.iter().any(|answer| answer.media_type == EVENT_STREAM_MEDIA_TYPE) {
             all.push(header(
                 "Last-Event-ID",
                 "The last id that the client received. The stream continues after it.",
@@ -130,30 +138,36 @@ impl Writer {
         all
     }
 
-    fn responses(&mut self, route: &Route, needs_token: bool) -> Map<String, Value> {
+    fn build_responses(&mut self, route: &Route, needs_token: bool) -> Map<String, Value> {
         let content: Map<_, _> = route
-            .answers
+            .response_bodies
             .iter()
-            .map(|answer| (answer.media.to_owned(), json!({"schema": write(&mut self.given, answer.schema)})))
+            .map(|answer| {
+                (
+                    answer.media_type.to_owned(),
+                    json!({"schema": generate_schema(&mut self.response_schemas, answer.schema)}),
+                )
+            })
             .collect();
         let mut done = json!({"description": "Done", "content": content});
-        if route.is_tagged {
+        if route.has_etag {
             done["headers"] = json!({"ETag": {"schema": {"type": "string"}}});
         }
         let mut all = Map::from_iter([("200".to_owned(), done)]);
         if route.is_conditional && route.method == "get" {
             all.insert("304".to_owned(), json!({"description": "Not changed"}));
         }
-        let mut by_status = BTreeMap::<_, Vec<Kind>>::new();
-        for kind in Kind::all().filter(|kind| may_be(*kind, route, needs_token)) {
-            by_status.entry(kind.face().0.as_u16()).or_default().push(kind);
+        let mut by_status = BTreeMap::<_, Vec<ProblemKind>>::new();
+        for kind in ProblemKind::agent_kinds().filter(|kind| can_return_problem(*kind, route, needs_token)) {
+            by_status.entry(kind.status_name_and_title().0.as_u16()).or_default().push(kind);
         }
-        let schema = write(&mut self.given, SchemaGenerator::subschema_for::<ProblemBody>);
+        let schema =
+            generate_schema(&mut self.response_schemas, SchemaGenerator::subschema_for::<ProblemBody>);
         for (status, kinds) in by_status {
-            let titles: Vec<_> = kinds.iter().map(|kind| kind.face().2).collect();
+            let titles: Vec<_> = kinds.iter().map(|kind| kind.status_name_and_title().2).collect();
             let examples: Map<_, _> = kinds
                 .iter()
-                .map(|kind| kind.face().1)
+                .map(|kind| kind.status_name_and_title().1)
                 .map(|name| (name.to_owned(), json!({"$ref": format!("#/components/examples/{name}")})))
                 .collect();
             let content = json!({"application/problem+json": {"schema": schema, "examples": examples}});
@@ -164,24 +178,24 @@ impl Writer {
 }
 
 /// Whether the route may answer with a problem of this kind.
-fn may_be(kind: Kind, route: &Route, needs_token: bool) -> bool {
+fn can_return_problem(kind: ProblemKind, route: &Route, needs_token: bool) -> bool {
     let of_any = [
-        (Kind::BadRequest, true),
-        (Kind::Stopped, true),
-        (Kind::Starting, route.path != "/livez"),
-        (Kind::TooLarge, route.body.is_some()),
-        (Kind::TooSlow, route.body.is_some()),
-        (Kind::Crowded, !paths::is_open(route.path)),
-        (Kind::ForeignHost, !paths::is_open(route.path)),
-        (Kind::ForeignSite, route.method != "get"),
-        (Kind::NoToken, needs_token),
-        (Kind::WrongToken, needs_token),
+        (ProblemKind::BadRequest, true),
+        (ProblemKind::Stopped, true),
+        (ProblemKind::Starting, route.path != "/livez"),
+        (ProblemKind::TooLarge, route.request_body.is_some()),
+        (ProblemKind::TooSlow, route.request_body.is_some()),
+        (ProblemKind::Crowded, !paths::is_monitoring_path(route.path)),
+        (ProblemKind::ForeignHost, !paths::is_monitoring_path(route.path)),
+        (ProblemKind::ForeignSite, route.method != "get"),
+        (ProblemKind::NoToken, needs_token),
+        (ProblemKind::WrongToken, needs_token),
     ];
-    route.problems.contains(&kind) || of_any.contains(&(kind, true))
+    route.problem_kinds.contains(&kind) || of_any.contains(&(kind, true))
 }
 
 /// A name for the function of a client: the method, and all that is in the path but the version.
-fn id(route: &Route) -> String {
+fn operation_id(route: &Route) -> String {
     let parts = route
         .path
         .split(|c: char| !c.is_ascii_alphanumeric())
@@ -191,12 +205,12 @@ fn id(route: &Route) -> String {
 }
 
 /// The names of the parameters in a path.
-fn names(path: &str) -> impl Iterator<Item = &str> {
+fn path_parameter_names(path: &str) -> impl Iterator<Item = &str> {
     path.split('{').skip(1).filter_map(|rest| rest.split('}').next())
 }
 
 /// The schema of a type, or where it is in the document.
-fn write(generator: &mut SchemaGenerator, schema: SchemaOf) -> Value {
+fn generate_schema(generator: &mut SchemaGenerator, schema: SchemaFn) -> Value {
     let mut schema = schema(generator);
     generator.transforms_mut().for_each(|transform| transform.transform(&mut schema));
     schema.to_value()
@@ -204,8 +218,8 @@ fn write(generator: &mut SchemaGenerator, schema: SchemaOf) -> Value {
 
 /// Lets objects have more fields, since those of later agents do. Takes `null` from fields that may be absent: they are never
 /// null.
-fn loosen(schema: &mut Schema) {
-    transform_subschemas(&mut loosen, schema);
+fn relax_schema(schema: &mut Schema) {
+    transform_subschemas(&mut relax_schema, schema);
     let Some(object) = schema.as_object_mut() else { return };
     object.retain(|name, value| {
         !(["additionalProperties", "unevaluatedProperties"].contains(&name.as_str())

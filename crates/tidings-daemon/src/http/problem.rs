@@ -10,21 +10,21 @@ use rustix::io::Errno;
 use tidings::{Error, PublishError, RemoveError, RequestError, WriteError};
 use tidings_api::body::ProblemBody;
 
-use crate::services::catalog::Unknown;
+use crate::services::catalog::NotReadyError;
 
 /// Why a request was not done: the kind, the fact, and what to do.
 #[derive(Debug)]
 pub struct Problem {
-    kind: Kind,
+    kind: ProblemKind,
     detail: String,
-    fix: String,
+    suggested_fix: String,
     /// When to try again, where that is known.
     retry_after: Option<Duration>,
 }
 
 /// The kinds of problems. Programs tell them apart by `type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Kind {
+pub enum ProblemKind {
     BadRequest,
     ForeignHost,
     ForeignSite,
@@ -57,21 +57,21 @@ pub enum Kind {
     NotNow,
 }
 
-impl Kind {
+impl ProblemKind {
     /// What a request without a proper token is asked for (RFC 6750, 3).
-    fn challenge(self) -> Option<HeaderValue> {
+    fn www_authenticate_challenge(self) -> Option<HeaderValue> {
         let none = (self == Self::NoToken).then_some("Bearer realm=\"tidings\"");
         let wrong = (self == Self::WrongToken).then_some("Bearer realm=\"tidings\", error=\"invalid_token\"");
         none.or(wrong).map(HeaderValue::from_static)
     }
 
     /// All that an agent says.
-    pub(super) fn all() -> impl Iterator<Item = Self> {
+    pub(super) fn agent_kinds() -> impl Iterator<Item = Self> {
         Self::value_variants().iter().copied().filter(|kind| *kind != Self::NotNow)
     }
 
     /// Its status, its name for programs, and its title for people.
-    pub(super) fn face(self) -> (StatusCode, &'static str, &'static str) {
+    pub(super) fn status_name_and_title(self) -> (StatusCode, &'static str, &'static str) {
         match self {
             Self::BadRequest => (StatusCode::BAD_REQUEST, "bad-request", "Not understood"),
             Self::ForeignHost => (StatusCode::MISDIRECTED_REQUEST, "foreign-host", "Not this host"),
@@ -108,10 +108,10 @@ impl Kind {
     }
 }
 
-impl Kind {
+impl ProblemKind {
     /// What a problem of this kind says: the fact, and what to do.
-    pub(super) fn body(self, detail: String, fix: String) -> ProblemBody {
-        let (status, name, title) = self.face();
+    pub(super) fn to_body(self, detail: String, fix: String) -> ProblemBody {
+        let (status, name, title) = self.status_name_and_title();
         ProblemBody {
             kind: format!("urn:tidings:problem:{name}"),
             title: title.to_owned(),
@@ -124,43 +124,43 @@ impl Kind {
 
 impl Problem {
     /// A problem of a `kind`: the fact, and what to do.
-    pub fn new(kind: Kind, detail: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { kind, detail: detail.into(), fix: fix.into(), retry_after: None }
+    pub fn new(kind: ProblemKind, detail: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { kind, detail: detail.into(), suggested_fix: fix.into(), retry_after: None }
     }
 
     /// The node leaves.
-    pub(crate) fn leaving() -> Self {
-        Self::new(Kind::Leaving, "the node is leaving the cluster", "ask another agent")
+    pub(crate) fn node_leaving() -> Self {
+        Self::new(ProblemKind::Leaving, "the node is leaving the cluster", "ask another agent")
     }
 
     /// No seed has answered yet.
-    pub(crate) fn alone() -> Self {
+    pub(crate) fn not_joined() -> Self {
         let fix = "see why with `tidings status`";
-        Self::new(Kind::Alone, "the node has not joined its cluster yet", fix)
+        Self::new(ProblemKind::Alone, "the node has not joined its cluster yet", fix)
     }
 
     /// There are as many readers of events as the agent accepts.
-    pub(crate) fn too_many(readers: usize) -> Self {
+    pub(crate) fn too_many_readers(readers: usize) -> Self {
         let fix = "ask another agent, or allow this one more open files";
         let detail = format!("{readers} clients read events here, and more can't");
-        Self { retry_after: Some(Duration::from_secs(9)), ..Self::new(Kind::Crowded, detail, fix) }
+        Self { retry_after: Some(Duration::from_secs(9)), ..Self::new(ProblemKind::Crowded, detail, fix) }
     }
 
     /// Its kind.
     #[cfg(test)]
-    pub(crate) fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> ProblemKind {
         self.kind
     }
 
     pub(super) fn into_body(self) -> (StatusCode, ProblemBody) {
-        (self.kind.face().0, self.kind.body(self.detail, self.fix))
+        (self.kind.status_name_and_title().0, self.kind.to_body(self.detail, self.suggested_fix))
     }
 }
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let retry_after = self.retry_after;
-        let challenge = self.kind.challenge();
+        let challenge = self.kind.www_authenticate_challenge();
         let (status, body) = self.into_body();
         let mut response = (status, Json(body)).into_response();
         let json = HeaderValue::from_static("application/problem+json");
@@ -179,52 +179,56 @@ impl IntoResponse for Problem {
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         let kind = if let Error::Write(refused) | Error::Request(RequestError::Write(refused)) = &error {
-            kind_of(refused)
+            classify_write_error(refused)
         } else if let Error::Request(RequestError::UnknownOwner { .. }) = &error {
-            Kind::NoSuchNode
+            ProblemKind::NoSuchNode
         } else if let Error::Request(RequestError::TooMany) = &error {
-            Kind::TooFast
+            ProblemKind::TooFast
         } else if let Error::Remove(refused) = &error {
-            kind_of_removal(refused)
+            classify_remove_error(refused)
         } else if let Error::Name(_) = &error {
-            Kind::NoSuchNode
+            ProblemKind::NoSuchNode
         } else if let Error::Service(_) | Error::Registration(_) = &error {
-            Kind::BadService
+            ProblemKind::BadService
         } else if let Error::Topic(_) | Error::Position = &error {
-            Kind::BadRequest
+            ProblemKind::BadRequest
         } else if let Error::Publish(refused) = &error {
-            if matches!(refused, PublishError::TooLong { .. }) { Kind::TooLarge } else { Kind::TooFast }
+            if matches!(refused, PublishError::TooLong { .. }) {
+                ProblemKind::TooLarge
+            } else {
+                ProblemKind::TooFast
+            }
         } else if let Error::LockedOut { .. } = &error {
-            Kind::LockedOut
+            ProblemKind::LockedOut
         } else if let Error::Keys { .. } | Error::NoKeys = &error {
-            Kind::BadRequest
+            ProblemKind::BadRequest
         } else if let Error::UnknownKey { .. } = &error {
-            Kind::NoSuchKey
+            ProblemKind::NoSuchKey
         } else if let Error::NoAnswer { .. } = &error {
-            Kind::NoAnswer
+            ProblemKind::NoAnswer
         } else if let Error::NoInstance(_) = &error {
-            Kind::NoneLive
+            ProblemKind::NoneLive
         } else if let Error::Disk(_) = &error {
             // Also if it is not full: clients know the failure by this.
-            Kind::NoRoom
+            ProblemKind::NoRoom
         } else {
             // The node has stopped. All other errors prevent a start, so a running node does not return them.
-            Kind::Stopped
+            ProblemKind::Stopped
         };
         if let Error::Remove(refused) = &error
-            && let Some((detail, fix)) = explain_removal(refused)
+            && let Some((detail, fix)) = explain_remove_error(refused)
         {
             return Self::new(kind, detail, fix);
         }
-        let fix = command_for(&error).map(str::to_owned).or_else(|| error.fix());
-        let fix = fix.unwrap_or_else(|| KEYS.to_owned());
-        let retry_after = error.wait();
+        let fix = suggested_command(&error).map(str::to_owned).or_else(|| error.suggested_fix());
+        let fix = fix.unwrap_or_else(|| INVALID_KEY_HINT.to_owned());
+        let retry_after = error.retry_after();
         Self { retry_after, ..Self::new(kind, error.to_string(), fix) }
     }
 }
 
 /// What to type about an error for which the library knows no command.
-fn command_for(error: &Error) -> Option<&'static str> {
+fn suggested_command(error: &Error) -> Option<&'static str> {
     if let Error::UnknownKey { .. } = error {
         Some("see which there are with `tidings keyring list`")
     } else if let Error::NoKeys = error {
@@ -232,7 +236,7 @@ fn command_for(error: &Error) -> Option<&'static str> {
     } else if let Error::Stopped = error {
         Some("start the agent again")
     } else if let Error::Disk(why) = error {
-        Some(if is_full(why) {
+        Some(if is_disk_full_error(why) {
             "make room on the disk of the data directory, and write again"
         } else {
             "mend the disk of the data directory or its file system, and write again"
@@ -243,13 +247,13 @@ fn command_for(error: &Error) -> Option<&'static str> {
 }
 
 /// Whether `why` says that the disk is full, or that a limit on space is reached. It ends with the number of the system's error.
-fn is_full(why: &str) -> bool {
+fn is_disk_full_error(why: &str) -> bool {
     let numbers = [Errno::NOSPC, Errno::DQUOT, Errno::FBIG].map(Errno::raw_os_error);
     numbers.iter().any(|number| why.ends_with(&format!("(os error {number})")))
 }
 
 /// The fact and the command for a node that can't be removed. `None` if it is not known.
-fn explain_removal(refused: &RemoveError) -> Option<(String, String)> {
+fn explain_remove_error(refused: &RemoveError) -> Option<(String, String)> {
     match refused {
         RemoveError::Unknown { .. } => None,
         RemoveError::Myself { node } => {
@@ -262,44 +266,46 @@ fn explain_removal(refused: &RemoveError) -> Option<(String, String)> {
     }
 }
 
-fn kind_of_removal(refused: &RemoveError) -> Kind {
+fn classify_remove_error(refused: &RemoveError) -> ProblemKind {
     match refused {
-        RemoveError::Unknown { .. } => Kind::NoSuchNode,
-        RemoveError::Myself { .. } | RemoveError::Live { .. } => Kind::StillLive,
+        RemoveError::Unknown { .. } => ProblemKind::NoSuchNode,
+        RemoveError::Myself { .. } | RemoveError::Live { .. } => ProblemKind::StillLive,
     }
 }
 
-fn kind_of(refused: &WriteError) -> Kind {
+fn classify_write_error(refused: &WriteError) -> ProblemKind {
     match refused {
-        WriteError::Key(..) | WriteError::Reserved { .. } => Kind::BadKey,
-        WriteError::Empty | WriteError::Repeated { .. } | WriteError::Lifetime { .. } => Kind::BadRequest,
-        WriteError::ValueTooLong { .. } => Kind::TooLarge,
-        WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. } => Kind::NoRoom,
-        WriteError::Absent { .. } => Kind::NoSuchKey,
-        WriteError::Conflict { .. } => Kind::Conflict,
-        WriteError::TooManyWrites | WriteError::Busy { .. } => Kind::TooFast,
-        WriteError::Leaving => Kind::Leaving,
+        WriteError::Key(..) | WriteError::Reserved { .. } => ProblemKind::BadKey,
+        WriteError::Empty | WriteError::Repeated { .. } | WriteError::Lifetime { .. } => {
+            ProblemKind::BadRequest
+        }
+        WriteError::ValueTooLong { .. } => ProblemKind::TooLarge,
+        WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. } => ProblemKind::NoRoom,
+        WriteError::Absent { .. } => ProblemKind::NoSuchKey,
+        WriteError::Conflict { .. } => ProblemKind::Conflict,
+        WriteError::TooManyWrites | WriteError::Busy { .. } => ProblemKind::TooFast,
+        WriteError::Leaving => ProblemKind::Leaving,
     }
 }
 
 /// What to do about a key that is not valid.
-const KEYS: &str = "use a key of 1 to 256 bytes without control characters";
+const INVALID_KEY_HINT: &str = "use a key of 1 to 256 bytes without control characters";
 
-impl From<Unknown> for Problem {
-    fn from(unknown: Unknown) -> Self {
+impl From<NotReadyError> for Problem {
+    fn from(unknown: NotReadyError) -> Self {
         match unknown {
             // Whoever waits for an agent to start waits for this as well.
-            Unknown::NotJoined => Self::new(
-                Kind::Starting,
+            NotReadyError::NotJoined => Self::new(
+                ProblemKind::Starting,
                 "the node has not joined its cluster yet, and can't know what the others have",
                 "see why with `tidings status`, or ask another agent",
             ),
-            Unknown::Pending(service) => Self::new(
-                Kind::Starting,
+            NotReadyError::ServicePending(service) => Self::new(
+                ProblemKind::Starting,
                 format!("the instances of {service} are not known yet"),
                 "see why with `tidings status` on the agent that observes the service",
             ),
-            Unknown::Failed(error) => error.into(),
+            NotReadyError::NodeFailed(error) => error.into(),
         }
     }
 }
@@ -312,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_problem_says_the_fact_and_the_fix() {
-        let (status, body) = Problem::leaving().into_body();
+        let (status, body) = Problem::node_leaving().into_body();
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
         expect![[r#"
             {

@@ -25,32 +25,32 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::http::access::Way;
+use crate::http::access::ConnectionKind;
 use crate::http::admission;
-use crate::http::budget::Budget;
-use crate::http::deadline::{Resources, TimedStream};
-use crate::http::listeners::{Connection, Listeners};
-use crate::http::paths::is_open;
-use crate::http::problem::{Kind, Problem};
-use crate::http::room::{Place, Room};
+use crate::http::connection_limit::{ConnectionLimiter, ConnectionPermit};
+use crate::http::deadline::{SharedLimits, WriteTimeoutStream};
+use crate::http::listeners::{AcceptedConnection, Listeners};
+use crate::http::memory_budget::MemoryBudget;
+use crate::http::paths::is_monitoring_path;
+use crate::http::problem::{Problem, ProblemKind};
 use crate::limits;
 
 /// How long a connection may be idle between two requests, and how long the head of one may take. Load
 /// balancers keep connections for up to ten minutes, and count on the server to keep them longer.
-const IDLE: Duration = Duration::from_secs(620);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(620);
 /// How long the beginning of TLS may take.
-const BEGIN: Duration = Duration::from_secs(60);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait after a connection could not be accepted.
-const REST: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The first byte of a connection with TLS. No request begins with it.
-const HANDSHAKE: u8 = 0x16;
-/// The base of the memory [`Budget`] that all connections share.
-const MEMORY_BUDGET: usize = 32 << 20;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
+/// The base of the memory [`MemoryBudget`] that all connections share.
+const MEMORY_BUDGET_BYTES: usize = 32 << 20;
 /// The limit for each of hyper's two buffers per connection. It is also the maximum size of a request's head.
-const MAX_BUFFER: usize = 64 << 10;
+const MAX_HYPER_BUFFER_BYTES: usize = 64 << 10;
 /// The kernel's send buffer. Left alone, it grows to megabytes for each client that does not read, and a slow client
 /// would look stalled until it had drained a third of that.
-const SEND_BUFFER: usize = 256 << 10;
+const SOCKET_SEND_BUFFER_BYTES: usize = 256 << 10;
 /// TCP keep-alive, which ends the blocking queries of a vanished host after two minutes.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,173 +58,195 @@ const KEEPALIVE_PROBES: u32 = 6;
 
 /// What answers connections.
 #[derive(Clone)]
-struct Server {
-    http: http1::Builder,
+struct HttpServer {
+    http1_builder: http1::Builder,
     routes: TowerToHyperService<Router>,
     /// Answers those who speak plain HTTP where HTTPS is spoken.
-    only_https: TowerToHyperService<Router>,
-    resources: Resources,
+    plain_http_rejection: TowerToHyperService<Router>,
+    limits: SharedLimits,
 }
 
 /// The connections that are open.
-pub struct Connections {
-    open: GracefulShutdown,
-    going_on: watch::Sender<()>,
-    resources: Resources,
+pub struct ConnectionTracker {
+    graceful_shutdown: GracefulShutdown,
+    shutdown_sender: watch::Sender<()>,
+    limits: SharedLimits,
 }
 
-impl Default for Connections {
+impl Default for ConnectionTracker {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Connections {
+impl ConnectionTracker {
     /// None yet.
     pub fn new() -> Self {
-        let connections = Room::new(limits::api_connections());
-        let resources = Resources { connections, memory: Budget::new(MEMORY_BUDGET) };
-        Self { open: GracefulShutdown::new(), going_on: watch::Sender::new(()), resources }
+        let connections = ConnectionLimiter::new(limits::max_api_connections());
+        let resources = SharedLimits {
+            connection_limiter: connections,
+            memory_budget: MemoryBudget::new(MEMORY_BUDGET_BYTES),
+        };
+        Self {
+            graceful_shutdown: GracefulShutdown::new(),
+            shutdown_sender: watch::Sender::new(()),
+            limits: resources,
+        }
     }
 
     /// None yet, for another port. Both ports share one connection limit and one memory budget.
     #[cfg(feature = "consul")]
-    pub(crate) fn beside(&self) -> Self {
-        let resources = self.resources.clone();
-        Self { open: GracefulShutdown::new(), going_on: watch::Sender::new(()), resources }
+    pub(crate) fn with_shared_limits(&self) -> Self {
+        let resources = self.limits.clone();
+        Self {
+            graceful_shutdown: GracefulShutdown::new(),
+            shutdown_sender: watch::Sender::new(()),
+            limits: resources,
+        }
     }
 }
 
 /// Serves `routes` until `stop`, then finishes the answers that are under way on all `connections`.
 pub(super) async fn serve(
     listeners: Listeners,
-    connections: Connections,
+    connections: ConnectionTracker,
     routes: (Router, Router),
     tls: impl Fn() -> Option<Arc<ServerConfig>>,
     stop: impl Future<Output = ()>,
 ) {
     tokio::select! {
-        never = take(&listeners, &connections, routes, tls) => match never {},
+        never = accept_loop(&listeners, &connections, routes, tls) => match never {},
         () = stop => {}
     }
-    let Connections { open, going_on, .. } = connections;
+    let ConnectionTracker { graceful_shutdown: open, shutdown_sender: going_on, .. } = connections;
     drop((listeners, going_on));
     open.shutdown().await;
 }
 
 /// Has `routes` answer all new connections. `tls` gives what one needs to speak TLS, or `None` if plain HTTP is spoken. Who
 /// does that where TLS is asked for gets an answer of `only_https`.
-pub(super) async fn take(
+pub(super) async fn accept_loop(
     listeners: &Listeners,
-    Connections { open, going_on, resources }: &Connections,
+    ConnectionTracker { graceful_shutdown: open, shutdown_sender: going_on, limits: resources }: &ConnectionTracker,
     (routes, only_https): (Router, Router),
     tls: impl Fn() -> Option<Arc<ServerConfig>>,
 ) -> Infallible {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_BUFFER);
+    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HYPER_BUFFER_BYTES);
     // Hyper must queue the frames of a response. Copying them would release their charge too early.
     http.writev(true);
     let [routes, only_https] = [routes, only_https].map(TowerToHyperService::new);
-    let server = Server { http, routes, only_https, resources: resources.clone() };
-    let room = &resources.connections;
+    let server = HttpServer {
+        http1_builder: http,
+        routes,
+        plain_http_rejection: only_https,
+        limits: resources.clone(),
+    };
+    let room = &resources.connection_limiter;
     let mut is_said = false;
     loop {
         match listeners.accept().await {
             Ok(connection) => {
-                room.make_way().await;
+                room.wait_for_capacity().await;
                 let server = server.clone();
                 let tls = tls();
                 let watcher = open.watcher();
                 let ended = going_on.subscribe();
-                let place = room.enter();
+                let place = room.acquire_permit();
                 tokio::spawn(async move {
-                    let answers = server.answer(connection, tls, watcher, ended, &place);
+                    let answers = server.serve_connection(connection, tls, watcher, ended, &place);
                     tokio::select! {
                         answered = answers => if let Err(error) = answered {
                             tracing::debug!(%error, "a connection of the API broke off");
                         },
-                        () = place.ended() => tracing::debug!("an idle connection gave way to another one"),
+                        () = place.wait_for_eviction() => tracing::debug!("an idle connection gave way to another one"),
                     }
                 });
-                room.settle().await;
+                room.wait_for_evicted_to_close().await;
                 is_said = false;
             }
-            Err(error) if is_of_client(&error) => {}
+            Err(error) if is_aborted_by_client(&error) => {}
             Err(error) => {
                 if !std::mem::replace(&mut is_said, true) {
                     tracing::warn!(%error, "the API takes no connection: allow the process more open files, if that is it");
                 }
-                room.end_longest_idle();
-                tokio::time::sleep(REST).await;
+                room.evict_longest_idle();
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-impl Server {
+impl HttpServer {
     /// Answers the requests of a connection. One that has not begun to speak when the server `ended` is dropped.
-    async fn answer(
+    async fn serve_connection(
         self,
-        connection: Connection,
+        connection: AcceptedConnection,
         tls: Option<Arc<ServerConfig>>,
         watcher: Watcher,
         mut ended: watch::Receiver<()>,
-        place: &Arc<Place>,
+        place: &Arc<ConnectionPermit>,
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         let (stream, peer) = match connection {
-            Connection::Socket(stream) => return self.speak(stream, Way::Socket, watcher, place).await,
-            Connection::Network(stream, peer) => (stream, peer),
+            AcceptedConnection::Unix(stream) => {
+                return self.serve_http(stream, ConnectionKind::UnixSocket, watcher, place).await;
+            }
+            AcceptedConnection::Tcp(stream, peer) => (stream, peer),
         };
         if let Err(error) = set_socket_options(&stream) {
             tracing::debug!(%error, "the socket options of an API connection could not be set");
         }
-        let Some(tls) = tls else { return self.speak(stream, Way::plain(peer), watcher, place).await };
+        let Some(tls) = tls else {
+            return self.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, place).await;
+        };
         let begin = async {
             let mut first = [0];
-            if stream.peek(&mut first).await? == 1 && first != [HANDSHAKE] {
+            if stream.peek(&mut first).await? == 1 && first != [TLS_HANDSHAKE_BYTE] {
                 return Ok(Err(stream));
             }
             TlsAcceptor::from(tls).accept(stream).await.map(Ok)
         };
         let begun: io::Result<_> = tokio::select! {
-            begun = timeout(BEGIN, begin) => begun?,
+            begun = timeout(TLS_HANDSHAKE_TIMEOUT, begin) => begun?,
             _ = ended.changed() => return Ok(()),
         };
         match begun? {
-            Ok(stream) => self.speak(stream, Way::Tls, watcher, place).await,
+            Ok(stream) => self.serve_http(stream, ConnectionKind::Tls, watcher, place).await,
             Err(stream) => {
-                let server = Self { routes: self.only_https.clone(), ..self };
-                server.speak(stream, Way::plain(peer), watcher, place).await
+                let server = Self { routes: self.plain_http_rejection.clone(), ..self };
+                server.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, place).await
             }
         }
     }
 
     /// Answers the requests that came by `way`.
-    async fn speak<S>(
+    async fn serve_http<S>(
         self,
         stream: S,
-        way: Way,
+        way: ConnectionKind,
         watcher: Watcher,
-        place: &Arc<Place>,
+        place: &Arc<ConnectionPermit>,
     ) -> Result<(), Box<dyn Error + Send + Sync>>
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let Self { http, routes, resources, .. } = self;
-        let stream = TokioIo::new(TimedStream::new(stream, resources.clone()));
+        let Self { http1_builder: http, routes, limits: resources, .. } = self;
+        let stream = TokioIo::new(WriteTimeoutStream::new(stream, resources.clone()));
         let place = Arc::clone(place);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(way);
-            let busy = place.answer();
+            let busy = place.begin_request();
             let routes = routes.clone();
             let resources = resources.clone();
             async move {
-                let response = if busy.is_spare && !is_open(request.uri().path()) {
-                    crowded()
+                let response = if busy.uses_reserved_capacity && !is_monitoring_path(request.uri().path()) {
+                    connection_limit_response()
                 } else {
-                    admission::respond(&routes, request.map(Body::new), &resources).await
+                    admission::respond_within_limits(&routes, request.map(Body::new), &resources).await
                 };
-                Ok::<_, Infallible>(without_waiting(response).map(|body| busy.until_sent(body)))
+                Ok::<_, Infallible>(
+                    close_if_unavailable_or_timed_out(response).map(|body| busy.attach_to_body(body)),
+                )
             }
         });
         Ok(watcher.watch(http.serve_connection(stream, service)).await?)
@@ -234,7 +256,7 @@ impl Server {
 fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     // Otherwise the end of an answer could wait for more data.
     stream.set_nodelay(true)?;
-    sockopt::set_socket_send_buffer_size(stream, SEND_BUFFER)?;
+    sockopt::set_socket_send_buffer_size(stream, SOCKET_SEND_BUFFER_BYTES)?;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
@@ -242,13 +264,14 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-fn crowded() -> Response {
+fn connection_limit_response() -> Response {
     let fix = "ask another agent, or allow this one more open files";
-    Problem::new(Kind::Crowded, "all connections that the agent can have are in use", fix).into_response()
+    Problem::new(ProblemKind::Crowded, "all connections that the agent can have are in use", fix)
+        .into_response()
 }
 
 /// Ends the connection with the response if that is a refusal for now or a timeout. Another client may need it.
-fn without_waiting(mut response: Response) -> Response {
+fn close_if_unavailable_or_timed_out(mut response: Response) -> Response {
     if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
@@ -256,7 +279,7 @@ fn without_waiting(mut response: Response) -> Response {
 }
 
 /// Whether the client closed the connection before it was accepted.
-fn is_of_client(error: &io::Error) -> bool {
+fn is_aborted_by_client(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }

@@ -10,26 +10,31 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings_api::timeline::TimelineBody;
 
-use crate::http::problem::{Kind, Problem};
-use crate::http::state::Desk;
-use crate::timeline::KEPT;
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::state::AppState;
+use crate::timeline::RETENTION;
 
 /// How far to look back.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Asked {
+pub(super) struct TimelineParams {
     /// As `10m`: an hour by default, and a day at most.
     since: Option<String>,
 }
 
-const FIX: &str = "ask with ?since=1h, up to 24h and with the unit, or without";
+const QUERY_USAGE_HINT: &str = "ask with ?since=1h, up to 24h and with the unit, or without";
 
 /// Answers the route.
-pub(super) async fn tell(State(desk): State<Arc<Desk>>, uri: Uri) -> Result<Json<TimelineBody>, Problem> {
-    let refuse = |fact: String| Problem::new(Kind::BadRequest, fact, FIX);
-    let Query(Asked { since }) = Query::try_from_uri(&uri).map_err(|error| refuse(error.body_text()))?;
+pub(super) async fn get_timeline(
+    State(desk): State<Arc<AppState>>,
+    uri: Uri,
+) -> Result<Json<TimelineBody>, Problem> {
+    let refuse = |fact: String| Problem::new(ProblemKind::BadRequest, fact, QUERY_USAGE_HINT);
+    let Query(TimelineParams { since }) =
+        Query::try_from_uri(&uri).map_err(|error| refuse(error.body_text()))?;
     let since = since.as_deref().unwrap_or("1h").trim();
-    let span =
-        humantime::parse_duration(since).ok().filter(|span| (Duration::from_millis(1)..=KEPT).contains(span));
+    let span = humantime::parse_duration(since)
+        .ok()
+        .filter(|span| (Duration::from_millis(1)..=RETENTION).contains(span));
     let span = span.ok_or_else(|| refuse(format!("since can't be {since:?}")))?;
-    Ok(Json(desk.news.timeline().await.tell(span)))
+    Ok(Json(desk.event_log.timeline().await.to_body(span)))
 }

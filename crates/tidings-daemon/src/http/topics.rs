@@ -13,21 +13,21 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::{Delivery, Node, Subscription};
-use tidings_api::timing::{KEEP_ALIVE, LONGEST_WAIT};
-use tidings_api::topics::{AnswersBody, DeliveryBody, PublishedBody, TopicBody};
+use tidings_api::timeouts::{KEEP_ALIVE_INTERVAL, MAX_WAIT};
+use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::http::event_log::frame::{self, Frame, Source};
-use crate::http::node::Well;
-use crate::http::problem::{Kind, Problem};
-use crate::http::state::Desk;
-use crate::http::target::{Path, TopicTarget};
-use crate::http::write::{humantime_text, whole};
+use crate::http::event_log::frame::{self, FrameSource, SseFrame};
+use crate::http::extract::{PathParams, TopicPath};
+use crate::http::kv_write::{humantime_text, read_body};
+use crate::http::node::OkBody;
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::state::AppState;
 
 /// Where to begin, and whether this client answers queries.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct How {
+pub(super) struct SubscribeParams {
     /// Begins with the messages of this time, as `1m`, as far as they are kept.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
@@ -40,47 +40,49 @@ pub(super) struct How {
 /// How long to wait for answers.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Patience {
+pub(super) struct TopicQueryParams {
     /// How long subscribers have to answer, as `500ms` or `1m`: `3s` by default, and an hour at most.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
 }
 
-const WAIT: Duration = Duration::from_secs(3);
+const DEFAULT_QUERY_WAIT: Duration = Duration::from_secs(3);
 
 /// `GET /v1/topics`.
-pub(super) async fn all(State(desk): State<Arc<Desk>>) -> Result<Json<Vec<TopicBody>>, Problem> {
-    Ok(Json(TopicBody::all(&desk.node.topics().await?)))
+pub(super) async fn list_topics(State(desk): State<Arc<AppState>>) -> Result<Json<Vec<TopicBody>>, Problem> {
+    Ok(Json(TopicBody::group_by_topic(&desk.node.topics().await?)))
 }
 
 /// `POST /v1/topics/{topic}`.
 pub(super) async fn publish(
-    State(desk): State<Arc<Desk>>,
-    TopicTarget(topic): TopicTarget,
+    State(desk): State<Arc<AppState>>,
+    TopicPath(topic): TopicPath,
     body: Body,
-) -> Result<Json<PublishedBody>, Problem> {
-    let message = whole(body).await?;
+) -> Result<Json<PublishReceiptBody>, Problem> {
+    let message = read_body(body).await?;
     let seq = desk.node.publish(&topic, message).await?;
-    Ok(Json(PublishedBody { topic, node: desk.node.name().to_string(), seq }))
+    Ok(Json(PublishReceiptBody { topic, node: desk.node.name().to_string(), seq }))
 }
 
 /// `GET /v1/topics/{topic}`.
 pub(super) async fn subscribe(
-    State(desk): State<Arc<Desk>>,
-    TopicTarget(topic): TopicTarget,
+    State(desk): State<Arc<AppState>>,
+    TopicPath(topic): TopicPath,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let Query(How { since, answer }) = Query::try_from_uri(&uri).map_err(|error| {
+    let Query(SubscribeParams { since, answer }) = Query::try_from_uri(&uri).map_err(|error| {
         let fix = "ask with ?since=1m (10s, 500ms) or ?answer=true, with & between both, or without";
-        Problem::new(Kind::BadRequest, error.body_text(), fix)
+        Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
     })?;
-    let seat = Arc::clone(&desk.seats).try_acquire_owned().map_err(|_| Problem::too_many(desk.readers))?;
+    let seat = Arc::clone(&desk.reader_permits)
+        .try_acquire_owned()
+        .map_err(|_| Problem::too_many_readers(desk.max_readers))?;
     let subscription = match headers.get("last-event-id").filter(|id| !id.is_empty()) {
         Some(id) => {
             let position = URL_SAFE_NO_PAD.decode(id).map_err(|_| tidings::Error::Position)?;
-            desk.node.resume(&topic, position).await?
+            desk.node.resume_subscription(&topic, position).await?
         }
         None => desk.node.subscribe_since(&topic, since.unwrap_or_default()).await?,
     };
@@ -88,63 +90,63 @@ pub(super) async fn subscribe(
         subscription.answer_queries();
     }
     let node = desk.node.clone();
-    Ok(frame::answer(Reader { subscription, node, _seat: seat, has_begun: false }))
+    Ok(frame::sse_response(TopicStreamReader { subscription, node, _reader_permit: seat, was_polled: false }))
 }
 
 /// `POST /v1/topics/{topic}/query`.
-pub(super) async fn query(
-    State(desk): State<Arc<Desk>>,
-    TopicTarget(topic): TopicTarget,
+pub(super) async fn send_query(
+    State(desk): State<Arc<AppState>>,
+    TopicPath(topic): TopicPath,
     uri: Uri,
     body: Body,
-) -> Result<Json<AnswersBody>, Problem> {
-    let Query(Patience { wait }) = Query::try_from_uri(&uri).map_err(|error| {
-        Problem::new(Kind::BadRequest, error.body_text(), "ask with ?wait=3s (500ms, 1m), or without")
+) -> Result<Json<QueryResultBody>, Problem> {
+    let Query(TopicQueryParams { wait }) = Query::try_from_uri(&uri).map_err(|error| {
+        Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?wait=3s (500ms, 1m), or without")
     })?;
-    let wait = wait.unwrap_or(WAIT);
-    if wait > LONGEST_WAIT {
+    let wait = wait.unwrap_or(DEFAULT_QUERY_WAIT);
+    if wait > MAX_WAIT {
         let fact = "answers are waited for no longer than an hour";
-        return Err(Problem::new(Kind::BadRequest, fact, "ask with ?wait=1h or less"));
+        return Err(Problem::new(ProblemKind::BadRequest, fact, "ask with ?wait=1h or less"));
     }
-    let answers = desk.node.query(&topic, whole(body).await?, wait).await?;
-    Ok(Json(AnswersBody::new(topic, &answers)))
+    let answers = desk.node.query(&topic, read_body(body).await?, wait).await?;
+    Ok(Json(QueryResultBody::new(topic, &answers)))
 }
 
 /// `POST /v1/topics/{topic}/answers/{id}`.
-pub(super) async fn answer(
-    State(desk): State<Arc<Desk>>,
-    Path((_, id)): Path<(String, String)>,
+pub(super) async fn answer_query(
+    State(desk): State<Arc<AppState>>,
+    PathParams((_, id)): PathParams<(String, String)>,
     body: Body,
-) -> Result<Json<Well>, Problem> {
-    if desk.node.answer(&id, whole(body).await?).await? {
-        return Ok(Json(Well { ok: true }));
+) -> Result<Json<OkBody>, Problem> {
+    if desk.node.answer_query(&id, read_body(body).await?).await? {
+        return Ok(Json(OkBody { ok: true }));
     }
     let fix = "answer within the wait_ms of the query";
-    Err(Problem::new(Kind::QueryOver, format!("the query {id} is over"), fix))
+    Err(Problem::new(ProblemKind::QueryOver, format!("the query {id} is over"), fix))
 }
 
 /// A subscriber over HTTP.
-struct Reader {
+struct TopicStreamReader {
     subscription: Subscription,
     node: Node,
-    _seat: OwnedSemaphorePermit,
-    has_begun: bool,
+    _reader_permit: OwnedSemaphorePermit,
+    was_polled: bool,
 }
 
-impl Reader {
-    fn frame(&self, delivery: &Delivery) -> Frame {
-        Frame::event(&self.id(), &DeliveryBody::new(self.subscription.topic(), delivery))
+impl TopicStreamReader {
+    fn delivery_frame(&self, delivery: &Delivery) -> SseFrame {
+        SseFrame::event(&self.event_id(), &DeliveryBody::new(self.subscription.topic(), delivery))
     }
 
-    fn id(&self) -> String {
+    fn event_id(&self) -> String {
         URL_SAFE_NO_PAD.encode(self.subscription.position())
     }
 }
 
-impl Source for Reader {
-    async fn next(&mut self) -> Option<Frame> {
-        let delivery = if std::mem::replace(&mut self.has_begun, true) {
-            tokio::time::timeout(KEEP_ALIVE, self.subscription.next()).await.ok()
+impl FrameSource for TopicStreamReader {
+    async fn next_frame(&mut self) -> Option<SseFrame> {
+        let delivery = if std::mem::replace(&mut self.was_polled, true) {
+            tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.subscription.next()).await.ok()
         } else {
             // The node answers in order, so that the first message that it keeps comes before its generation.
             tokio::select! {
@@ -154,9 +156,9 @@ impl Source for Reader {
             }
         };
         match delivery {
-            Some(delivery) => Some(self.frame(&delivery?)),
+            Some(delivery) => Some(self.delivery_frame(&delivery?)),
             // The client would go on from here. The id also says when that was.
-            None => Some(Frame::here(&self.id())),
+            None => Some(SseFrame::position_marker(&self.event_id())),
         }
     }
 }

@@ -10,28 +10,29 @@ use axum::http::{HeaderMap, Uri};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::{
-    Arrival, Found, Key, Lifetime, NOTHING, NodeName, Request, Revision, Trace, Value, WriteError,
+    ABSENT_REVISION, Key, KeyRecord, Lifetime, NodeName, Request, Revision, Trace, TraceArrival, Value,
+    WriteError,
 };
-use tidings_api::timing::LONGEST_WAIT;
-use tidings_api::trace::{ExpectedBody, TraceBody, TracedNode, word};
-use tidings_services::wave::Wave;
+use tidings_api::timeouts::MAX_WAIT;
+use tidings_api::trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
+use tidings_services::wave::SpreadModel;
 
-use crate::http::condition::Conditions;
-use crate::http::pace::Pace;
-use crate::http::problem::{Kind, Problem};
-use crate::http::state::Desk;
-use crate::http::target::{rest_of, spelled_out};
-use crate::http::write::{humantime_text, whole};
+use crate::http::extract::{decode_path_suffix, normalize_flags};
+use crate::http::gossip_timing::GossipTiming;
+use crate::http::kv_write::{humantime_text, read_body};
+use crate::http::preconditions::Preconditions;
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::state::AppState;
 
 /// How long nodes have to answer by default. Mostly all have answered after little more than a second.
-const WAIT: Duration = Duration::from_secs(5);
+const DEFAULT_WAIT: Duration = Duration::from_secs(5);
 /// What the random choices of the model begin with, so that equal clusters get equal expectations.
-const SEED: u64 = 1;
+const MODEL_RNG_SEED: u64 = 1;
 
 /// `?wait=5s&ttl=30s&ephemeral=true`, or `?wait=5s&again=true`, or some of it.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Asked {
+pub(super) struct TraceParams {
     /// How long nodes have to answer, as `500ms` or `1m`: `5s` by default, and an hour at most.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
@@ -49,27 +50,27 @@ pub(super) struct Asked {
 }
 
 /// `POST /v1/trace/{key}`.
-pub(super) async fn trace(
-    State(desk): State<Arc<Desk>>,
+pub(super) async fn trace_write(
+    State(desk): State<Arc<AppState>>,
     headers: HeaderMap,
     uri: Uri,
     body: Body,
 ) -> Result<Json<TraceBody>, Problem> {
-    let bad = |detail: String, fix: &str| Problem::new(Kind::BadRequest, detail, fix);
-    let Query(asked) = Query::<Asked>::try_from_uri(&spelled_out(&uri)).map_err(|error| {
+    let bad = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
+    let Query(asked) = Query::<TraceParams>::try_from_uri(&normalize_flags(&uri)).map_err(|error| {
         let fix = "say it as ?wait=5s, ?ttl=30s, ?ephemeral=true or ?again=true, with & between several";
         bad(error.body_text(), fix)
     })?;
-    let wait = asked.wait.unwrap_or(WAIT);
-    if wait > LONGEST_WAIT {
+    let wait = asked.wait.unwrap_or(DEFAULT_WAIT);
+    if wait > MAX_WAIT {
         return Err(bad(
             "answers are waited for no longer than an hour".to_owned(),
             "ask with ?wait=1h or less",
         ));
     }
-    let key = rest_of(uri.path(), "/v1/trace/")?;
+    let key = decode_path_suffix(uri.path(), "/v1/trace/")?;
     let name = Key::new(&key).map_err(|error| tidings::Error::from(WriteError::Key(error)))?;
-    let body = whole(body).await?;
+    let body = read_body(body).await?;
     let request = if asked.again {
         if asked.ttl.is_some() || asked.ephemeral || !body.is_empty() {
             let fix = "leave ?again=true out, or the body, ttl and ephemeral";
@@ -78,42 +79,46 @@ pub(super) async fn trace(
                 fix,
             ));
         }
-        desk.again(name, &Conditions::read(&headers)?).await?
+        desk.build_rewrite_request(name, &Preconditions::from_headers(&headers)?).await?
     } else {
-        let expected = desk.expected(&Conditions::read(&headers)?, &name).await?;
+        let expected = desk.expected_revision(&Preconditions::from_headers(&headers)?, &name).await?;
         let lifetime = Lifetime { ttl: asked.ttl, is_ephemeral: asked.ephemeral };
         Request { lifetime, expected, ..Request::new(name, Some(Value::from(body))) }
     };
     let trace = desk.node.trace(request, wait).await?;
-    let pace = desk.pace;
+    let pace = desk.gossip_timing;
     let others = trace.silent.len() + trace.older.len();
     let errors: Vec<_> = trace.arrivals.iter().skip(1).map(|arrival| arrival.error).collect();
     let nodes = trace.arrivals.len() + others;
     let link = median(errors);
-    let reckon = move || expected_of(nodes, link, pace);
+    let reckon = move || predict_spread(nodes, link, pace);
     let expected = tokio::task::spawn_blocking(reckon).await.unwrap_or_default();
-    Ok(Json(body_of(desk.node.name(), key, &trace, link, expected)))
+    Ok(Json(build_trace_body(desk.node.name(), key, &trace, link, expected)))
 }
 
-impl Desk {
+impl AppState {
     /// The write that an own key has to show, so that the conditions hold. `None` if there are none.
-    async fn expected(&self, conditions: &Conditions, key: &Key) -> Result<Option<Revision>, Problem> {
-        if let Some(expected) = conditions.only() {
+    async fn expected_revision(
+        &self,
+        conditions: &Preconditions,
+        key: &Key,
+    ) -> Result<Option<Revision>, Problem> {
+        if let Some(expected) = conditions.single_expected_revision() {
             return Ok(expected);
         }
         let found = self.node.get(self.node.name().as_str(), key.as_str()).await?;
-        Ok(Some(hold(conditions, key, found.as_ref())?))
+        Ok(Some(check_preconditions(conditions, key, found.as_ref())?))
     }
 
     /// Writes what an own key shows, for as long as that still stays. A key that does not exist gets the time of day.
     /// If somebody else writes it first, that write stays.
-    async fn again(&self, key: Key, conditions: &Conditions) -> Result<Request, Problem> {
+    async fn build_rewrite_request(&self, key: Key, conditions: &Preconditions) -> Result<Request, Problem> {
         let found = self.node.get(self.node.name().as_str(), key.as_str()).await?;
-        let expected = Some(hold(conditions, &key, found.as_ref())?);
+        let expected = Some(check_preconditions(conditions, &key, found.as_ref())?);
         let (value, lifetime) = match found {
             // The last millisecond may have begun.
-            Some(Found { value, lifetime, .. }) => {
-                (value, Lifetime { ttl: lifetime.ttl.map(|ttl| ttl.max(Lifetime::SHORTEST)), ..lifetime })
+            Some(KeyRecord { value, lifetime, .. }) => {
+                (value, Lifetime { ttl: lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL)), ..lifetime })
             }
             None => {
                 let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
@@ -125,16 +130,16 @@ impl Desk {
 }
 
 /// The write that the key shows, if the conditions allow that.
-pub(super) fn hold(
-    conditions: &Conditions,
+pub(super) fn check_preconditions(
+    conditions: &Preconditions,
     key: &Key,
-    found: Option<&Found>,
+    found: Option<&KeyRecord>,
 ) -> Result<Revision, tidings::Error> {
-    let current = found.map_or(NOTHING, Found::stamp);
-    if conditions.hold(current) {
+    let current = found.map_or(ABSENT_REVISION, KeyRecord::stamp);
+    if conditions.are_satisfied_by(current) {
         return Ok(current);
     }
-    let current = Some(current).filter(|current| *current != NOTHING);
+    let current = Some(current).filter(|current| *current != ABSENT_REVISION);
     Err(WriteError::Conflict { key: key.clone(), current }.into())
 }
 
@@ -144,36 +149,38 @@ fn median(mut all: Vec<Duration>) -> Duration {
 }
 
 /// When how many nodes should have a write, if a datagram takes as long as `link` from one to another.
-fn expected_of(nodes: usize, link: Duration, pace: Pace) -> Vec<ExpectedBody> {
+fn predict_spread(nodes: usize, link: Duration, pace: GossipTiming) -> Vec<ExpectedSpreadBody> {
     if nodes < 2 {
         return Vec::new();
     }
-    let Pace { interval, fanout, hold, rumors: spread } = pace;
-    let wave = Wave { nodes, link, interval, fanout: u32::try_from(fanout).unwrap_or(1), hold, spread };
-    let times = wave.expected(SEED);
-    let body = |at: &tidings_services::wave::Expected| ExpectedBody {
+    let GossipTiming { gossip_interval: interval, fanout, write_batch_delay: hold, rumor_spread: spread } =
+        pace;
+    let wave =
+        SpreadModel { nodes, link, interval, fanout: u32::try_from(fanout).unwrap_or(1), hold, spread };
+    let times = wave.estimate(MODEL_RNG_SEED);
+    let body = |at: &tidings_services::wave::SpreadEstimate| ExpectedSpreadBody {
         nodes: at.nodes,
-        after_ms: millis(at.after),
-        least_ms: millis(at.least),
-        most_ms: millis(at.most),
+        after_ms: fractional_millis(at.after),
+        least_ms: fractional_millis(at.least),
+        most_ms: fractional_millis(at.most),
     };
     times.iter().map(body).collect()
 }
 
-fn body_of(
+fn build_trace_body(
     me: &NodeName,
     key: String,
     trace: &Trace,
     link: Duration,
-    expected: Vec<ExpectedBody>,
+    expected: Vec<ExpectedSpreadBody>,
 ) -> TraceBody {
     let (generation, version) = trace.revision;
-    let arrived = |arrival: &Arrival| TracedNode {
+    let arrived = |arrival: &TraceArrival| TracedNode {
         name: arrival.node.to_string(),
         state: "answered".to_owned(),
-        by: Some(word(arrival.way).to_owned()),
-        after_ms: Some(millis(arrival.after)),
-        error_ms: Some(millis(arrival.error)),
+        by: Some(delivery_path_label(arrival.way).to_owned()),
+        after_ms: Some(fractional_millis(arrival.after)),
+        error_ms: Some(fractional_millis(arrival.error)),
         copies: Some(arrival.copies),
         bytes: Some(arrival.bytes),
     };
@@ -195,13 +202,13 @@ fn body_of(
         version: version.0,
         copies: trace.arrivals.iter().map(|arrival| u64::from(arrival.copies)).sum(),
         bytes: trace.arrivals.iter().map(|arrival| arrival.bytes).sum(),
-        link_ms: millis(link),
+        link_ms: fractional_millis(link),
         nodes,
         expected,
     }
 }
 
 /// In milliseconds, with three digits after the point.
-fn millis(span: Duration) -> f64 {
+fn fractional_millis(span: Duration) -> f64 {
     span.as_micros() as f64 / 1e3
 }

@@ -12,24 +12,24 @@ use axum::http::{HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-use crate::http::fallback::no_such_route;
+use crate::http::fallback::route_not_found;
 use crate::http::problem::Problem;
-use crate::http::state::Desk;
+use crate::http::state::AppState;
 
 /// A file of the page: its path in the folder, and what is in it.
-type File = (&'static str, &'static [u8]);
+type EmbeddedAsset = (&'static str, &'static [u8]);
 
-macro_rules! files {
+macro_rules! embed_assets {
     ($($path:literal),* $(,)?) => {
         &[$(($path, include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/ui/page/", $path)))),*]
     };
 }
 
-/// What `/` answers. `RELEASE` stands in it for the hash.
-const INDEX: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/ui/page/index.html"));
+/// What `/` answers. `ASSETS_HASH` stands in it for the hash.
+const INDEX_HTML: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/ui/page/index.html"));
 
 /// All other files.
-const FILES: &[File] = files![
+const ASSETS: &[EmbeddedAsset] = embed_assets![
     "access.js",
     "address.js",
     "agent.js",
@@ -105,13 +105,13 @@ const FILES: &[File] = files![
 ];
 
 /// What the browser may do for the page: load its own files, and ask its own agent. Text never becomes markup.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// The hash of all files.
-static RELEASE: LazyLock<String> = LazyLock::new(|| {
+static ASSETS_HASH: LazyLock<String> = LazyLock::new(|| {
     let mut context = Context::new(&SHA256);
-    for (path, bytes) in FILES.iter().chain(&[("index.html", INDEX.as_bytes())]) {
+    for (path, bytes) in ASSETS.iter().chain(&[("index.html", INDEX_HTML.as_bytes())]) {
         context.update(path.as_bytes());
         context.update(&bytes.len().to_be_bytes());
         context.update(bytes);
@@ -120,31 +120,33 @@ static RELEASE: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// The routes of the page.
-pub(super) fn routes() -> Router<Arc<Desk>> {
-    Router::new().route("/", get(index)).route("/ui/{release}/{*path}", get(file))
+pub(super) fn routes() -> Router<Arc<AppState>> {
+    Router::new().route("/", get(get_index)).route("/ui/{release}/{*path}", get(get_asset))
 }
 
-async fn index() -> Response {
+async fn get_index() -> Response {
     let head = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::REFERRER_POLICY, "no-referrer"),
         // Another release has other files.
         (header::CACHE_CONTROL, "no-store"),
     ];
-    (head, INDEX.replace("RELEASE", &RELEASE)).into_response()
+    (head, INDEX_HTML.replace("RELEASE", &ASSETS_HASH)).into_response()
 }
 
-async fn file(Path((release, path)): Path<(String, String)>, uri: Uri) -> Result<Response, Problem> {
-    let found = FILES.iter().find(|(name, _)| *name == path && release == *RELEASE);
-    let Some((name, bytes)) = found else { return Err(no_such_route(uri).await) };
-    let head: [(HeaderName, &str); 2] =
-        [(header::CONTENT_TYPE, kind(name)), (header::CACHE_CONTROL, "public, max-age=31536000, immutable")];
+async fn get_asset(Path((release, path)): Path<(String, String)>, uri: Uri) -> Result<Response, Problem> {
+    let found = ASSETS.iter().find(|(name, _)| *name == path && release == *ASSETS_HASH);
+    let Some((name, bytes)) = found else { return Err(route_not_found(uri).await) };
+    let head: [(HeaderName, &str); 2] = [
+        (header::CONTENT_TYPE, content_type(name)),
+        (header::CACHE_CONTROL, "public, max-age=31536000, immutable"),
+    ];
     Ok((head, *bytes).into_response())
 }
 
 /// The type of a file, by its name.
-fn kind(name: &str) -> &'static str {
+fn content_type(name: &str) -> &'static str {
     match name.rsplit_once('.') {
         Some((_, "js")) => "text/javascript; charset=utf-8",
         Some((_, "css")) => "text/css; charset=utf-8",
@@ -175,7 +177,7 @@ mod tests {
     #[test]
     fn all_files_of_the_folder_are_served() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("ui/page");
-        let named = FILES.iter().map(|(path, _)| (*path).to_owned()).chain(["index.html".to_owned()]);
+        let named = ASSETS.iter().map(|(path, _)| (*path).to_owned()).chain(["index.html".to_owned()]);
         assert_eq!(named.collect::<BTreeSet<_>>(), paths(&folder, ""));
     }
 }

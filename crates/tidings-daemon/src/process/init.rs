@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 /// The signals that are passed on to the agent.
-const PASSED: [(SignalKind, Signal); 6] = [
+const FORWARDED_SIGNALS: [(SignalKind, Signal); 6] = [
     (SignalKind::terminate(), Signal::TERM),
     (SignalKind::interrupt(), Signal::INT),
     (SignalKind::hangup(), Signal::HUP),
@@ -24,7 +24,7 @@ const PASSED: [(SignalKind, Signal); 6] = [
 ];
 
 /// Whether this is process 1.
-pub(super) fn is_needed() -> bool {
+pub(super) fn is_pid_1() -> bool {
     getpid() == Pid::INIT
 }
 
@@ -34,24 +34,24 @@ pub(super) fn run() -> io::Result<ExitCode> {
     let runtime = runtime::Builder::new_current_thread().enable_io().build()?;
     // The child inherits which signals are ignored, so it starts before this process takes them.
     let mut agent = Command::new(env::current_exe()?).args(env::args_os().skip(1)).spawn()?;
-    runtime.block_on(attend(&agent)).inspect_err(|_| {
+    runtime.block_on(supervise_agent(&agent)).inspect_err(|_| {
         // This process becomes the agent then, and there must not be two.
         let _ = agent.kill().and_then(|()| agent.wait());
     })
 }
 
 /// Passes signals on to the `agent` until it ends.
-async fn attend(agent: &Child) -> io::Result<ExitCode> {
+async fn supervise_agent(agent: &Child) -> io::Result<ExitCode> {
     let agent = Pid::from_raw(agent.id().cast_signed()).ok_or(Errno::SRCH)?;
-    let (pass, mut passed) = mpsc::channel(PASSED.len());
-    for (kind, number) in PASSED {
+    let (pass, mut passed) = mpsc::channel(FORWARDED_SIGNALS.len());
+    for (kind, number) in FORWARDED_SIGNALS {
         let mut taken = signal(kind)?;
         let pass = pass.clone();
         tokio::spawn(async move { while taken.recv().await.is_some() && pass.send(number).await.is_ok() {} });
     }
     let mut ended = signal(SignalKind::child())?;
     loop {
-        if let Some(code) = collect(agent)? {
+        if let Some(code) = reap_children(agent)? {
             return Ok(code);
         }
         tokio::select! {
@@ -65,17 +65,17 @@ async fn attend(agent: &Child) -> io::Result<ExitCode> {
 }
 
 /// Collects the processes that have ended. Returns the exit code of the `agent` if it is one of them.
-fn collect(agent: Pid) -> io::Result<Option<ExitCode>> {
+fn reap_children(agent: Pid) -> io::Result<Option<ExitCode>> {
     while let Some((process, status)) = wait(WaitOptions::NOHANG)? {
         if process == agent {
-            return Ok(Some(code_of(status)));
+            return Ok(Some(shell_exit_code(status)));
         }
     }
     Ok(None)
 }
 
 /// The exit code that tells what a process ended with, as shells do it.
-fn code_of(status: WaitStatus) -> ExitCode {
+fn shell_exit_code(status: WaitStatus) -> ExitCode {
     let code = status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from)
 }

@@ -25,7 +25,10 @@ impl Default for DetachedTasks {
 
 impl DetachedTasks {
     /// Returns the output of `change`. If the caller is dropped, `change` either never starts or runs to completion.
-    pub(crate) async fn run<T: Send + 'static>(&self, change: impl Future<Output = T> + Send + 'static) -> T {
+    pub(crate) async fn run_to_completion<T: Send + 'static>(
+        &self,
+        change: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         let task = tokio::spawn(async move {
             let _permit = permit;
@@ -53,7 +56,7 @@ mod tests {
         let (proceed, may_proceed) = oneshot::channel();
         let (finish, finished) = oneshot::channel();
         let change = async move { finish.send(may_proceed.await.is_ok()) };
-        assert!(tasks.run(change).now_or_never().is_none());
+        assert!(tasks.run_to_completion(change).now_or_never().is_none());
         proceed.send(()).expect("the change is still waiting");
         assert_eq!(finished.await, Ok(true));
     }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings_api::time::millis;
+use tidings_api::time::saturating_millis;
 
-use crate::services::check::Fault;
+use crate::services::check::CheckError;
 
 /// The last heartbeat, or the moment at which one was missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Heartbeat {
+pub(crate) struct TtlHeartbeat {
     /// Milliseconds since the Unix epoch. No other clock is comparable across a reboot.
     pub(super) at_ms: u64,
     pub(super) state: HeartbeatState,
@@ -25,34 +25,34 @@ pub(super) enum HeartbeatState {
     Missed,
 }
 
-impl Heartbeat {
+impl TtlHeartbeat {
     pub(super) fn is_missed(self) -> bool {
         self.state == HeartbeatState::Missed
     }
 
     /// How much of `ttl` is left at `now_ms`. It is at most `ttl`, even if the clock was set back.
-    pub(super) fn remaining(self, ttl: Duration, now_ms: u64) -> Duration {
+    pub(super) fn remaining_ttl(self, ttl: Duration, now_ms: u64) -> Duration {
         ttl.saturating_sub(Duration::from_millis(now_ms.saturating_sub(self.at_ms)))
     }
 
     /// The heartbeat as it is at `now_ms`: missed, if `ttl` has run out since.
-    pub(super) fn aged(self, ttl: Duration, now_ms: u64) -> Self {
-        if self.is_missed() || !self.remaining(ttl, now_ms).is_zero() {
+    pub(super) fn expire_if_overdue(self, ttl: Duration, now_ms: u64) -> Self {
+        if self.is_missed() || !self.remaining_ttl(ttl, now_ms).is_zero() {
             return self;
         }
-        Self { at_ms: self.at_ms.saturating_add(millis(ttl)), state: HeartbeatState::Missed }
+        Self { at_ms: self.at_ms.saturating_add(saturating_millis(ttl)), state: HeartbeatState::Missed }
     }
 }
 
 impl HeartbeatState {
     /// What this state means as the result of a check.
-    pub(super) fn result(self, ttl: Duration) -> Result<(), Fault> {
+    pub(super) fn to_check_result(self, ttl: Duration) -> Result<(), CheckError> {
         match self {
             Self::Passing => Ok(()),
-            Self::Failing => Err(Fault::new("reported as failing", "")),
+            Self::Failing => Err(CheckError::new("reported as failing", "")),
             Self::Missed => {
                 let ttl = humantime::format_duration(ttl);
-                Err(Fault::new(format!("it was not registered again within {ttl}"), ""))
+                Err(CheckError::new(format!("it was not registered again within {ttl}"), ""))
             }
         }
     }
@@ -65,13 +65,13 @@ mod tests {
     #[test]
     fn the_time_while_the_agent_was_down_counts() {
         let ttl = Duration::from_secs(8);
-        let beat = Heartbeat { at_ms: 100_000, state: HeartbeatState::Passing };
-        assert_eq!(beat.remaining(ttl, 103_000), Duration::from_secs(5));
-        assert_eq!(beat.aged(ttl, 107_999), beat);
-        let missed = beat.aged(ttl, 113_000);
-        assert_eq!(missed, Heartbeat { at_ms: 108_000, state: HeartbeatState::Missed });
+        let beat = TtlHeartbeat { at_ms: 100_000, state: HeartbeatState::Passing };
+        assert_eq!(beat.remaining_ttl(ttl, 103_000), Duration::from_secs(5));
+        assert_eq!(beat.expire_if_overdue(ttl, 107_999), beat);
+        let missed = beat.expire_if_overdue(ttl, 113_000);
+        assert_eq!(missed, TtlHeartbeat { at_ms: 108_000, state: HeartbeatState::Missed });
         // The clock is set back.
-        assert_eq!(beat.remaining(ttl, 0), ttl);
-        assert_eq!(missed.aged(ttl, 0), missed);
+        assert_eq!(beat.remaining_ttl(ttl, 0), ttl);
+        assert_eq!(missed.expire_if_overdue(ttl, 0), missed);
     }
 }

@@ -13,253 +13,264 @@ use std::time::Duration;
 
 use tidings::net::has_address;
 use tidings::{DiskHealth, Error, Health, Label, Node, Registration, WriteError};
-use tidings_api::check::CheckBody;
-use tidings_api::time::{millis, wall};
+use tidings_api::check::CheckResultBody;
+use tidings_api::time::{saturating_millis, unix_time_ms};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::services::check::{Check, Checked, Fault, watch_for};
-use crate::services::checks::ANSWERED;
-use crate::services::counter::Results;
+use crate::services::check::{CheckError, CheckSchedule, HealthCheck, sleep_restarting_on_pause};
+use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::detached::DetachedTasks;
 use crate::services::draining::watch_for_restart;
-use crate::services::heartbeat::{Heartbeat, HeartbeatState};
-use crate::services::saver::Saver;
-use crate::services::store::Changes;
-use crate::services::troubles;
-use crate::services::wanted::{Own, Source};
+use crate::services::health_state::HealthState;
+use crate::services::heartbeat::{HeartbeatState, TtlHeartbeat};
+use crate::services::remote_checks::STATE_ANSWERED;
+use crate::services::saver::BackgroundSaver;
+use crate::services::store::InstanceChanges;
+use crate::services::warnings;
 
-mod of_consul;
+mod consul_instances;
+#[cfg(feature = "consul")]
+mod consul_updates;
 mod restore;
-#[cfg(feature = "consul")]
-mod revise;
 
 #[cfg(feature = "consul")]
-pub(crate) use revise::Effect;
+pub(crate) use consul_updates::UpdateEffect;
 
 /// The instances of this agent's node.
 #[derive(Debug)]
-pub struct Registry {
+pub struct ServiceRegistry {
     pub(super) node: Node,
     /// `None` without a data directory. Then the instances that were registered over HTTP are lost at a restart.
-    saver: Option<Saver>,
+    saver: Option<BackgroundSaver>,
     /// The condition in which the saved instances were found at the start.
-    disk: DiskHealth,
-    pub(super) entries: Mutex<Entries>,
+    disk_health_at_start: DiskHealth,
+    pub(super) entries: Mutex<RegistryEntries>,
     /// Instances whose key survived a restart without their check. Never lock `entries` while holding this.
-    lost_checks: Mutex<BTreeSet<Names>>,
-    changes: DetachedTasks,
+    lost_checks: Mutex<BTreeSet<InstanceKey>>,
+    detached_tasks: DetachedTasks,
     /// Whether the node leaves. Others are no longer told how its instances are then.
-    pub(super) has_retired: AtomicBool,
+    pub(super) is_leaving: AtomicBool,
 }
 
 /// The service and the ID of an instance.
-pub(super) type Names = (Label, Label);
-pub(super) type Entries = BTreeMap<Names, Entry>;
+pub(super) type InstanceKey = (Label, Label);
+pub(super) type RegistryEntries = BTreeMap<InstanceKey, RegistryEntry>;
 
 #[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) own: Own,
-    pub(super) results: Results,
+pub(super) struct RegistryEntry {
+    pub(super) instance: LocalInstance,
+    pub(super) health_state: HealthState,
     /// Why other nodes could not be told of the instance the last time.
-    pub(super) untold: Option<String>,
+    pub(super) publish_error: Option<String>,
     /// Since when it is drained, as far as this agent has seen it.
     pub(super) drained_since: Option<Instant>,
-    task: Option<Task>,
+    check_task: Option<AbortOnDrop>,
     /// When `task` was started.
-    checking_since: Instant,
+    check_task_started_at: Instant,
     /// Looks whether the instance is back, while it is drained.
-    _lookout: Option<Task>,
+    _restart_watcher: Option<AbortOnDrop>,
 }
 
 /// A task for an instance. It ends when this is dropped.
 #[derive(Debug)]
-struct Task(JoinHandle<()>);
+struct AbortOnDrop(JoinHandle<()>);
 
 /// An instance of this node, and why its last check failed.
 #[derive(Debug, Clone)]
-pub struct Known {
-    pub(crate) own: Own,
-    pub(crate) error: Option<String>,
+pub struct LocalInstanceStatus {
+    pub(crate) instance: LocalInstance,
+    pub(crate) check_error: Option<String>,
 }
 
 /// The result of a check, and how long it took.
-type Outcome = (Result<(), Fault>, Duration);
+type TimedCheckResult = (Result<(), CheckError>, Duration);
 
 /// How long a registration waits for the first check, so that its answer says whether the instance passes.
-const FIRST_CHECK: Duration = Duration::from_secs(1);
+const FIRST_CHECK_WAIT: Duration = Duration::from_secs(1);
 /// After how long the status names an instance whose first check has no result.
-const FIRST_CHECK_OVERDUE: Duration = Duration::from_secs(5);
+const FIRST_CHECK_OVERDUE_AFTER: Duration = Duration::from_secs(5);
 
-impl Drop for Task {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl Own {
+impl LocalInstance {
     /// The registration that all nodes are told.
-    pub(super) fn told(&self, results: &Results) -> Registration {
-        let told = match &self.consul {
-            Some(consul) => self.told_of_consul(consul),
-            None => self.told_of_check(results),
+    pub(super) fn to_registration(&self, results: &HealthState) -> Registration {
+        let told = match &self.consul_instance {
+            Some(consul) => self.registration_from_consul(consul),
+            None => self.registration_from_check(results),
         };
-        if self.drained.is_some() && told.health != Health::Maintenance { told.drained() } else { told }
+        if self.drain_state.is_some() && told.health != Health::Maintenance { told.drained() } else { told }
     }
 
-    fn told_of_check(&self, results: &Results) -> Registration {
-        let health = match (&self.checked, self.registration.health) {
+    fn registration_from_check(&self, results: &HealthState) -> Registration {
+        let health = match (&self.check_schedule, self.registration.health) {
             (_, Health::Maintenance) => Health::Maintenance,
             (Some(_), _) if results.is_passing() => Health::Passing,
             (Some(_), _) => Health::Failing,
             (None, health) => health,
         };
-        let is_checked_to_fail = self.checked.is_some() && health == Health::Failing;
-        let reason = is_checked_to_fail.then(|| results.reason().chars().filter(|c| !c.is_control()));
+        let is_checked_to_fail = self.check_schedule.is_some() && health == Health::Failing;
+        let reason = is_checked_to_fail.then(|| results.failure_reason().chars().filter(|c| !c.is_control()));
         let mut told = self.registration.clone();
         told.health = health;
-        told.reason = reason.map(|reason| reason.take(REASON).collect());
-        told.checked = Some(self.checked.is_some());
+        told.reason = reason.map(|reason| reason.take(MAX_REASON_LEN).collect());
+        told.checked = Some(self.check_schedule.is_some());
         told
     }
 
     /// The registration that all nodes are told when the agent starts.
-    pub(crate) fn first_told(&self) -> Registration {
-        self.told(&self.restored_results())
+    pub(crate) fn initial_registration(&self) -> Registration {
+        self.to_registration(&self.restored_health_state())
     }
 
     /// What is known of its health when the agent starts. Only a heartbeat outlasts a restart.
-    fn restored_results(&self) -> Results {
-        let mut results = Results::default();
+    fn restored_health_state(&self) -> HealthState {
+        let mut results = HealthState::default();
         if let Some((heartbeat, ttl)) = self.heartbeat.zip(self.ttl()) {
-            results.take_heartbeat(heartbeat, ttl);
+            results.apply_heartbeat(heartbeat, ttl);
         }
         results
     }
 
-    pub(super) fn has_place_of(&self, other: &Self) -> bool {
+    pub(super) fn has_same_address(&self, other: &Self) -> bool {
         let place = |own: &Self| (own.registration.address, own.registration.port);
         place(self) == place(other)
     }
 
     /// Whether it has the same check as `other`, and the same address.
-    pub(super) fn is_checked_as(&self, other: &Self) -> bool {
-        let asked = |own: &Self| own.checked.as_ref().map(|checked| checked.check.clone());
-        asked(self) == asked(other) && self.has_place_of(other)
+    pub(super) fn has_same_check_and_address(&self, other: &Self) -> bool {
+        let asked = |own: &Self| own.check_schedule.as_ref().map(|checked| checked.check.clone());
+        asked(self) == asked(other) && self.has_same_address(other)
     }
 
     /// Takes over what outlasts a new registration from the instance that this one replaces.
-    fn inherit(&mut self, old: &Self) {
-        self.stay_out_as(old);
-        self.heartbeat = old.heartbeat.filter(|_| self.is_checked_as(old));
+    fn inherit_state_from(&mut self, old: &Self) {
+        self.inherit_drain_and_maintenance(old);
+        self.heartbeat = old.heartbeat.filter(|_| self.has_same_check_and_address(old));
     }
 
     /// This registration as a heartbeat that arrives now.
-    fn as_heartbeat(&self) -> Heartbeat {
+    fn to_heartbeat(&self) -> TtlHeartbeat {
         let is_failing = self.registration.health == Health::Failing;
         let state = if is_failing { HeartbeatState::Failing } else { HeartbeatState::Passing };
-        Heartbeat { at_ms: wall(), state }
+        TtlHeartbeat { at_ms: unix_time_ms(), state }
     }
 
-    pub(super) fn has_heartbeat(&self) -> bool {
+    pub(super) fn has_ttl_check(&self) -> bool {
         self.ttl().is_some()
     }
 
     /// How long after these results the next check or heartbeat is due.
-    pub(super) fn delay_after(&self, results: &Results) -> Duration {
-        match (self.ttl(), &self.checked) {
+    pub(super) fn next_check_delay(&self, results: &HealthState) -> Duration {
+        match (self.ttl(), &self.check_schedule) {
             (Some(ttl), _) => ttl,
-            (None, Some(checked)) if results.last().is_some() => {
-                checked.pause(results.is_settled() && self.drained.is_none())
+            (None, Some(checked)) if results.last_check().is_some() => {
+                checked.next_check_delay(results.is_settled() && self.drain_state.is_none())
             }
             (None, _) => Duration::ZERO,
         }
     }
 
     /// Runs its check once. `None` if it has none to run, or if the result does not come soon.
-    pub(super) async fn probe_briefly(&self, node: &Node) -> Option<Outcome> {
-        let checked = self.checked.as_ref().filter(|_| !self.has_heartbeat())?;
+    pub(super) async fn run_first_check(&self, node: &Node) -> Option<TimedCheckResult> {
+        let checked = self.check_schedule.as_ref().filter(|_| !self.has_ttl_check())?;
         let begun = Instant::now();
-        let result = timeout(FIRST_CHECK, checked.run(self.place_of(node))).await.ok()?;
+        let result = timeout(FIRST_CHECK_WAIT, checked.run(self.socket_address(node))).await.ok()?;
         Some((result, begun.elapsed()))
     }
 }
 
 /// How many characters of a reason are told. Reasons are ASCII, so a character is a byte.
-const REASON: usize = 128;
+const MAX_REASON_LEN: usize = 128;
 
 /// Joins the instances that were known before with those in the agent's file. The first list has the instances in the
 /// file, and those that were registered over HTTP. An instance that was in maintenance still is. The second list has
 /// the instances that were in the file before, and are not in it now.
-pub(super) fn joined(saved: Vec<Own>, configured: &[Own]) -> (Vec<Own>, Vec<Own>) {
-    let is_same = |one: &Own, other: &Own| (&one.service, &one.id) == (&other.service, &other.id);
+pub(super) fn merge_saved_and_configured(
+    saved: Vec<LocalInstance>,
+    configured: &[LocalInstance],
+) -> (Vec<LocalInstance>, Vec<LocalInstance>) {
+    let is_same =
+        |one: &LocalInstance, other: &LocalInstance| (&one.service, &one.id) == (&other.service, &other.id);
     let mut all = configured.to_vec();
     for own in &mut all {
         if let Some(old) = saved.iter().find(|old| is_same(old, own)) {
-            own.inherit(old);
+            own.inherit_state_from(old);
         }
     }
     let others: Vec<_> =
         saved.into_iter().filter(|old| !configured.iter().any(|own| is_same(old, own))).collect();
-    let (gone, kept): (Vec<_>, Vec<_>) = others.into_iter().partition(|old| old.source == Source::File);
+    let (gone, kept): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|old| old.source == RegistrationSource::File);
     all.extend(kept);
     (all, gone)
 }
 
-impl Registry {
+impl ServiceRegistry {
     /// Registers an instance. It replaces the one with the same service and ID. This counts as a heartbeat, too.
-    pub(crate) async fn register(self: &Arc<Self>, own: Own) -> Result<Known, Error> {
-        let is_known =
-            self.entries.lock().await.get(&own.names()).is_some_and(|old| old.own.is_checked_as(&own));
-        let first = if is_known { None } else { own.probe_briefly(&self.node).await };
-        Ok(self.changes.run(Arc::clone(self).put(own, true, first)).await?.0)
+    pub(crate) async fn register(self: &Arc<Self>, own: LocalInstance) -> Result<LocalInstanceStatus, Error> {
+        let is_known = self
+            .entries
+            .lock()
+            .await
+            .get(&own.key())
+            .is_some_and(|old| old.instance.has_same_check_and_address(&own));
+        let first = if is_known { None } else { own.run_first_check(&self.node).await };
+        Ok(self.detached_tasks.run_to_completion(Arc::clone(self).upsert_instance(own, true, first)).await?.0)
     }
 
     /// Registers an instance, with the result of its `first` check if there is one. Returns it, and whether it was not
     /// registered so before.
-    async fn put(
+    async fn upsert_instance(
         self: Arc<Self>,
-        mut own: Own,
+        mut own: LocalInstance,
         is_heartbeat: bool,
-        first: Option<Outcome>,
-    ) -> Result<(Known, bool), Error> {
+        first: Option<TimedCheckResult>,
+    ) -> Result<(LocalInstanceStatus, bool), Error> {
         let mut entries = self.entries.lock().await;
-        let names = own.names();
-        let beat = own.ttl().filter(|_| is_heartbeat).map(|ttl| (own.as_heartbeat(), ttl));
+        let names = own.key();
+        let beat = own.ttl().filter(|_| is_heartbeat).map(|ttl| (own.to_heartbeat(), ttl));
         let old = entries.get(&names);
-        self.carry_over(&mut own, old).await?;
-        if let Some(old) = old.filter(|old| old.own == own && beat.is_none()) {
+        self.carry_over_state(&mut own, old).await?;
+        if let Some(old) = old.filter(|old| old.instance == own && beat.is_none()) {
             // This writes nothing, unless somebody has changed the key of the instance.
-            self.tell(&names.0, &names.1, &old.own.told(&old.results)).await?;
-            return Ok((old.known(), false));
+            self.publish_registration(&names.0, &names.1, &old.instance.to_registration(&old.health_state))
+                .await?;
+            return Ok((old.to_status(), false));
         }
         let is_new = old.is_none();
-        let has_changed = old.is_none_or(|old| old.own != own);
-        let old = old.filter(|old| old.own.is_checked_as(&own));
-        let mut results = old.map_or_else(Results::default, |old| old.results.clone());
+        let has_changed = old.is_none_or(|old| old.instance != own);
+        let old = old.filter(|old| old.instance.has_same_check_and_address(&own));
+        let mut results = old.map_or_else(HealthState::default, |old| old.health_state.clone());
         if let Some((heartbeat, ttl)) = beat {
             own.heartbeat = Some(heartbeat);
-            results.take_heartbeat(heartbeat, ttl);
+            results.apply_heartbeat(heartbeat, ttl);
             if results.is_passing() {
-                own.return_if_restarted();
+                own.end_drain_if_restarted();
             }
         } else if let Some((first, took)) = first {
-            results.record(&first, Some(took));
-            results.take_word(first);
+            results.record_last_check(&first, Some(took));
+            results.apply_result_immediately(first);
         }
         // Restarting an unchanged check would let frequent registrations postpone it forever.
-        let keeps_check = beat.is_none() && old.is_some_and(|old| old.own.checked == own.checked);
-        let delay = (!keeps_check).then(|| own.delay_after(&results));
+        let keeps_check =
+            beat.is_none() && old.is_some_and(|old| old.instance.check_schedule == own.check_schedule);
+        let delay = (!keeps_check).then(|| own.next_check_delay(&results));
         if is_new {
-            self.create(&own, &results).await?;
+            self.save_and_publish_new(&own, &results).await?;
         } else {
-            self.tell(&names.0, &names.1, &own.told(&results)).await?;
+            self.publish_registration(&names.0, &names.1, &own.to_registration(&results)).await?;
         }
-        let known = self.install(&mut entries, own, results, delay).known();
-        let saved = (!is_new).then(|| self.save(&entries, &names));
+        let known = self.install_entry(&mut entries, own, results, delay).to_status();
+        let saved = (!is_new).then(|| self.save_instance(&entries, &names));
         self.lost_checks.lock().await.remove(&names);
-        self.report(&entries).await;
+        self.update_warnings(&entries).await;
         drop(entries);
         if let Some(saved) = saved {
             saved.await;
@@ -268,14 +279,21 @@ impl Registry {
     }
 
     /// Gives a new registration the state that a registration does not reset.
-    async fn carry_over(&self, own: &mut Own, old: Option<&Entry>) -> Result<(), Error> {
+    async fn carry_over_state(
+        &self,
+        own: &mut LocalInstance,
+        old: Option<&RegistryEntry>,
+    ) -> Result<(), Error> {
         if let Some(old) = old {
-            if old.own.drained.is_some() && own.source == Source::Api && own.is_in_maintenance() {
+            if old.instance.drain_state.is_some()
+                && own.source == RegistrationSource::Api
+                && own.is_in_maintenance()
+            {
                 // Answers show it so, and a client can send them back.
-                own.registration.health = old.own.registration.health;
+                own.registration.health = old.instance.registration.health;
             }
-            own.inherit(&old.own);
-        } else if let Some(key) = restore::published(&self.node, &own.names()).await? {
+            own.inherit_state_from(&old.instance);
+        } else if let Some(key) = restore::published_registration(&self.node, &own.key()).await? {
             // An agent wrote this key, and the saved instance was lost. Maintenance still ends only by command.
             if key.checked.is_some() && key.health == Health::Maintenance && !key.is_drained() {
                 own.set_maintenance(true);
@@ -285,40 +303,49 @@ impl Registry {
     }
 
     /// Saves a new instance, and then writes its key. If the node refuses the key, nothing remains.
-    async fn create(&self, own: &Own, results: &Results) -> Result<(), Error> {
-        self.save_all(BTreeMap::from([(own.names(), Some(own.clone()))])).await;
-        let told = self.tell(&own.service, &own.id, &own.told(results)).await;
+    async fn save_and_publish_new(&self, own: &LocalInstance, results: &HealthState) -> Result<(), Error> {
+        self.save_changes(BTreeMap::from([(own.key(), Some(own.clone()))])).await;
+        let told = self.publish_registration(&own.service, &own.id, &own.to_registration(results)).await;
         if told.is_err() {
-            self.save_all(BTreeMap::from([(own.names(), None)])).await;
+            self.save_changes(BTreeMap::from([(own.key(), None)])).await;
         }
         told
     }
 
     /// Tells all nodes of an instance. If there is no room to explain its health, they are told without the explanation.
-    pub(super) async fn tell(&self, service: &str, id: &str, told: &Registration) -> Result<(), Error> {
-        if self.has_retired.load(Ordering::Relaxed) {
+    pub(super) async fn publish_registration(
+        &self,
+        service: &str,
+        id: &str,
+        told: &Registration,
+    ) -> Result<(), Error> {
+        if self.is_leaving.load(Ordering::Relaxed) {
             return Err(WriteError::Leaving.into());
         }
         let is_full = |error: &Error| {
             matches!(error, Error::Write(WriteError::TooManyBytes { .. } | WriteError::ValueTooLong { .. }))
         };
         match self.node.register(service, id, told).await {
-            Err(error) if is_full(&error) => self.node.register(service, id, &unexplained(told)).await,
+            Err(error) if is_full(&error) => {
+                self.node.register(service, id, &strip_health_details(told)).await
+            }
             told => told,
         }
     }
 
     /// Deregisters an instance. Returns whether there was one.
     pub(crate) async fn deregister(self: &Arc<Self>, service: &Label, id: &Label) -> Result<bool, Error> {
-        self.changes.run(Arc::clone(self).remove((service.clone(), id.clone()))).await
+        self.detached_tasks
+            .run_to_completion(Arc::clone(self).remove_instance((service.clone(), id.clone())))
+            .await
     }
 
-    async fn remove(self: Arc<Self>, names: Names) -> Result<bool, Error> {
+    async fn remove_instance(self: Arc<Self>, names: InstanceKey) -> Result<bool, Error> {
         let mut entries = self.entries.lock().await;
         let had_key = self.node.deregister(&names.0, &names.1).await?;
-        let saved = entries.remove(&names).map(|_| self.save(&entries, &names));
+        let saved = entries.remove(&names).map(|_| self.save_instance(&entries, &names));
         self.lost_checks.lock().await.remove(&names);
-        self.report(&entries).await;
+        self.update_warnings(&entries).await;
         drop(entries);
         let Some(saved) = saved else { return Ok(had_key) };
         saved.await;
@@ -326,10 +353,10 @@ impl Registry {
     }
 
     /// Deregisters an instance, if it has failed for as long as it may.
-    async fn forget(self: Arc<Self>, (service, id): (Label, Label)) {
+    async fn deregister_if_failed_too_long(self: Arc<Self>, (service, id): (Label, Label)) {
         let mut entries = self.entries.lock().await;
         let names = (service, id);
-        if !entries.get(&names).is_some_and(Entry::is_over) {
+        if !entries.get(&names).is_some_and(RegistryEntry::has_failed_too_long) {
             return;
         }
         let service = names.0.as_str();
@@ -338,56 +365,65 @@ impl Registry {
         if self.node.deregister(service, id).await.is_ok() {
             tracing::warn!(service, id, "an instance is deregistered, since it failed for as long as it may");
             entries.remove(&names);
-            let saved = self.save(&entries, &names);
-            self.report(&entries).await;
+            let saved = self.save_instance(&entries, &names);
+            self.update_warnings(&entries).await;
             drop(entries);
             saved.await;
         }
     }
 
     /// Takes an instance out of service, or puts it back. `None` if there is none.
-    pub(crate) async fn maintain(
+    pub(crate) async fn set_maintenance(
         self: &Arc<Self>,
         service: &Label,
         id: &Label,
         is_on: bool,
-    ) -> Result<Option<Known>, Error> {
-        self.changes.run(Arc::clone(self).set_maintenance((service.clone(), id.clone()), is_on)).await
+    ) -> Result<Option<LocalInstanceStatus>, Error> {
+        self.detached_tasks
+            .run_to_completion(Arc::clone(self).apply_maintenance((service.clone(), id.clone()), is_on))
+            .await
     }
 
-    async fn set_maintenance(self: Arc<Self>, names: Names, is_on: bool) -> Result<Option<Known>, Error> {
+    async fn apply_maintenance(
+        self: Arc<Self>,
+        names: InstanceKey,
+        is_on: bool,
+    ) -> Result<Option<LocalInstanceStatus>, Error> {
         let mut entries = self.entries.lock().await;
         let Some(entry) = entries.get_mut(&names) else { return Ok(None) };
-        let mut own = Own { drained: None, ..entry.own.clone() };
+        let mut own = LocalInstance { drain_state: None, ..entry.instance.clone() };
         own.set_maintenance(is_on);
-        self.tell(&names.0, &names.1, &own.told(&entry.results)).await?;
-        entry.own = own;
+        self.publish_registration(&names.0, &names.1, &own.to_registration(&entry.health_state)).await?;
+        entry.instance = own;
         entry.drained_since = None;
-        entry.untold = None;
-        let known = entry.known();
-        let saved = self.save(&entries, &names);
-        self.report(&entries).await;
+        entry.publish_error = None;
+        let known = entry.to_status();
+        let saved = self.save_instance(&entries, &names);
+        self.update_warnings(&entries).await;
         drop(entries);
         saved.await;
         Ok(Some(known))
     }
 
     /// An instance of this node. `None` if there is none with these names.
-    pub(crate) async fn find(&self, service: &Label, id: &Label) -> Option<Known> {
-        self.entries.lock().await.get(&(service.clone(), id.clone())).map(Entry::known)
+    pub(crate) async fn find_instance(&self, service: &Label, id: &Label) -> Option<LocalInstanceStatus> {
+        self.entries.lock().await.get(&(service.clone(), id.clone())).map(RegistryEntry::to_status)
     }
 
     /// Takes over the instances in the agent's file, after the file was read again. As after a restart, each is there
     /// as the file has it. Returns whether something has changed.
-    pub(crate) async fn configure(self: &Arc<Self>, configured: &[Own]) -> Result<bool, Error> {
-        let known: Vec<_> = self.entries.lock().await.values().map(|entry| entry.own.clone()).collect();
-        let (_, gone) = joined(known, configured);
+    pub(crate) async fn apply_configured_instances(
+        self: &Arc<Self>,
+        configured: &[LocalInstance],
+    ) -> Result<bool, Error> {
+        let known: Vec<_> = self.entries.lock().await.values().map(|entry| entry.instance.clone()).collect();
+        let (_, gone) = merge_saved_and_configured(known, configured);
         let mut has_changed = !gone.is_empty();
         for own in gone {
             self.deregister(&own.service, &own.id).await?;
         }
         for own in configured {
-            has_changed |= Arc::clone(self).put(own.clone(), false, None).await?.1;
+            has_changed |= Arc::clone(self).upsert_instance(own.clone(), false, None).await?.1;
         }
         Ok(has_changed)
     }
@@ -395,7 +431,7 @@ impl Registry {
     /// Ends all checks, and the commands that run for them.
     pub(crate) async fn stop(&self) {
         let entries = std::mem::take(&mut *self.entries.lock().await);
-        for mut task in entries.into_values().filter_map(|entry| entry.task) {
+        for mut task in entries.into_values().filter_map(|entry| entry.check_task) {
             task.0.abort();
             // This returns an error, since the task was aborted.
             let _ = (&mut task.0).await;
@@ -406,100 +442,120 @@ impl Registry {
     }
 
     /// The last check of each instance of a service, by its ID.
-    pub(crate) async fn checks(&self, service: &str) -> BTreeMap<String, CheckBody> {
+    pub(crate) async fn latest_checks(&self, service: &str) -> BTreeMap<String, CheckResultBody> {
         let entries = self.entries.lock().await;
         let of_service = entries.iter().filter(|((name, _), _)| name.as_str() == service);
-        of_service.map(|((_, id), entry)| (id.to_string(), entry.check())).collect()
+        of_service.map(|((_, id), entry)| (id.to_string(), entry.to_check_body())).collect()
     }
 
     /// The health of each instance of this node.
-    pub(crate) async fn healths(&self) -> Vec<(Label, Label, Health)> {
+    pub(crate) async fn instance_healths(&self) -> Vec<(Label, Label, Health)> {
         let entries = self.entries.lock().await;
-        let health = |entry: &Entry| entry.own.told(&entry.results).health;
+        let health = |entry: &RegistryEntry| entry.instance.to_registration(&entry.health_state).health;
         entries.iter().map(|((name, id), entry)| (name.clone(), id.clone(), health(entry))).collect()
     }
 
     /// Inserts or replaces the entry of an instance. Its next check or heartbeat is due after `delay`. Without one, the check
     /// of the replaced entry keeps running.
-    pub(super) fn install<'a>(
+    pub(super) fn install_entry<'a>(
         self: &Arc<Self>,
-        entries: &'a mut Entries,
-        own: Own,
-        results: Results,
+        entries: &'a mut RegistryEntries,
+        own: LocalInstance,
+        results: HealthState,
         delay: Option<Duration>,
-    ) -> &'a mut Entry {
-        let names = own.names();
+    ) -> &'a mut RegistryEntry {
+        let names = own.key();
         let (task, checking_since) = match (entries.remove(&names), delay) {
-            (Some(old), None) => (old.task, old.checking_since),
+            (Some(old), None) => (old.check_task, old.check_task_started_at),
             (_, delay) => {
-                let run =
-                    |checked| check(Arc::downgrade(self), own.clone(), checked, delay.unwrap_or_default());
+                let run = |checked| {
+                    run_check_loop(Arc::downgrade(self), own.clone(), checked, delay.unwrap_or_default())
+                };
                 let checking_since = Instant::now();
-                (own.checked.clone().map(|checked| Task(tokio::spawn(run(checked)))), checking_since)
+                (
+                    own.check_schedule.clone().map(|checked| AbortOnDrop(tokio::spawn(run(checked)))),
+                    checking_since,
+                )
             }
         };
-        let drained_since = own.drained.is_some().then(Instant::now);
-        let lookout =
-            drained_since.map(|_| Task(tokio::spawn(watch_for_restart(Arc::downgrade(self), own.names()))));
-        let entry =
-            Entry { own, results, untold: None, drained_since, task, checking_since, _lookout: lookout };
+        let drained_since = own.drain_state.is_some().then(Instant::now);
+        let lookout = drained_since
+            .map(|_| AbortOnDrop(tokio::spawn(watch_for_restart(Arc::downgrade(self), own.key()))));
+        let entry = RegistryEntry {
+            instance: own,
+            health_state: results,
+            publish_error: None,
+            drained_since,
+            check_task: task,
+            check_task_started_at: checking_since,
+            _restart_watcher: lookout,
+        };
         entries.entry(names).or_insert(entry)
     }
 
     /// Takes the result of a check. Returns how long to wait for the next one. `None` if the instance is gone.
-    async fn heard(self: &Arc<Self>, names: &(Label, Label), (result, took): Outcome) -> Option<Duration> {
+    async fn on_check_result(
+        self: &Arc<Self>,
+        names: &(Label, Label),
+        (result, took): TimedCheckResult,
+    ) -> Option<Duration> {
         let mut entries = self.entries.lock().await;
         let entry = entries.get_mut(names)?;
-        let is_missed_heartbeat = entry.own.has_heartbeat();
-        let has_expired = is_missed_heartbeat && !entry.own.heartbeat.is_some_and(Heartbeat::is_missed);
+        let is_missed_heartbeat = entry.instance.has_ttl_check();
+        let has_expired =
+            is_missed_heartbeat && !entry.instance.heartbeat.is_some_and(TtlHeartbeat::is_missed);
         if has_expired {
-            entry.own.heartbeat = Some(Heartbeat { at_ms: wall(), state: HeartbeatState::Missed });
+            entry.instance.heartbeat =
+                Some(TtlHeartbeat { at_ms: unix_time_ms(), state: HeartbeatState::Missed });
         }
-        let was_blind = entry.results.blind().is_some();
-        let (is_news, has_drain_changed) = entry.take(result, (!is_missed_heartbeat).then_some(took));
-        let pause = entry.own.delay_after(&entry.results);
+        let was_blind = entry.health_state.inconclusive_error().is_some();
+        let (is_news, has_drain_changed) =
+            entry.apply_check_result(result, (!is_missed_heartbeat).then_some(took));
+        let pause = entry.instance.next_check_delay(&entry.health_state);
         let service = names.0.as_str();
         let id = names.1.as_str();
         if is_news {
-            match entry.results.fault() {
+            match entry.health_state.last_error() {
                 None => tracing::info!(service, id, "an instance passes its check"),
                 Some(error) => tracing::warn!(service, id, %error, "an instance fails its check"),
             }
         }
-        if let Some(error) = entry.results.blind().filter(|_| !was_blind) {
+        if let Some(error) = entry.health_state.inconclusive_error().filter(|_| !was_blind) {
             tracing::warn!(service, id, %error, "an instance can't be checked, and its health stays as it was");
         }
         // This also repeats what could not be told before. If all nodes were told already, it writes nothing.
-        let told = self.tell(service, id, &entry.own.told(&entry.results)).await;
-        let was_told = entry.untold.is_none();
-        entry.untold = told.err().map(|error| error.to_string());
-        if let Some(error) = entry.untold.as_ref().filter(|_| was_told) {
+        let told = self
+            .publish_registration(service, id, &entry.instance.to_registration(&entry.health_state))
+            .await;
+        let was_told = entry.publish_error.is_none();
+        entry.publish_error = told.err().map(|error| error.to_string());
+        if let Some(error) = entry.publish_error.as_ref().filter(|_| was_told) {
             tracing::warn!(service, id, %error, "the health of an instance can't be sent to other nodes");
         }
-        if entry.is_over() && !has_drain_changed {
+        if entry.has_failed_too_long() && !has_drain_changed {
             // The task that checks the instance ends with it. So another one removes it.
-            tokio::spawn(Arc::clone(self).forget(names.clone()));
+            tokio::spawn(Arc::clone(self).deregister_if_failed_too_long(names.clone()));
         }
         if has_drain_changed || has_expired {
             // Whoever waits for this check does not wait for the disk.
-            drop(self.save(&entries, names));
+            drop(self.save_instance(&entries, names));
         }
-        self.report(&entries).await;
+        self.update_warnings(&entries).await;
         Some(pause)
     }
 
     /// Has an instance saved as it is now. The answer is there once it is, or the disk is in trouble: wait for it without
     /// the lock.
-    pub(super) fn save(
+    pub(super) fn save_instance(
         &self,
-        entries: &Entries,
+        entries: &RegistryEntries,
         names: &(Label, Label),
     ) -> impl Future<Output = ()> + Send + use<> {
-        let now = entries.get(names).map(|entry| entry.own.clone());
-        self.save_all(BTreeMap::from([(names.clone(), now)]))
+        let now = entries.get(names).map(|entry| entry.instance.clone());
+        self.save_changes(BTreeMap::from([(names.clone(), now)]))
     }
 
-    fn save_all(&self, changes: Changes) -> impl Future<Output = ()> + Send + use<> {
+    fn save_changes(&self, changes: InstanceChanges) -> impl Future<Output = ()> + Send + use<> {
         let saved = self.saver.as_ref().map(|saver| saver.save(changes));
         async move {
             if let Some(saved) = saved {
@@ -509,15 +565,15 @@ impl Registry {
     }
 
     /// Says in the status of the node what is wrong with its instances.
-    pub(super) async fn report(&self, entries: &Entries) {
-        let troubles = troubles::of(entries, &*self.lost_checks.lock().await);
+    pub(super) async fn update_warnings(&self, entries: &RegistryEntries) {
+        let troubles = warnings::collect_warnings(entries, &*self.lost_checks.lock().await);
         // A node that has stopped has no status.
-        let _ = self.node.warn("services", troubles).await;
+        let _ = self.node.set_warnings("services", troubles).await;
     }
 }
 
 /// The registration without its reason, and without the outputs of the checks that came by Consul's API.
-fn unexplained(told: &Registration) -> Registration {
+fn strip_health_details(told: &Registration) -> Registration {
     let mut short = told.clone();
     short.reason = None;
     let checks = short.consul.as_mut().and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
@@ -528,93 +584,107 @@ fn unexplained(told: &Registration) -> Registration {
     short
 }
 
-impl Own {
-    pub(super) fn names(&self) -> (Label, Label) {
+impl LocalInstance {
+    pub(super) fn key(&self) -> (Label, Label) {
         (self.service.clone(), self.id.clone())
     }
 
-    pub(super) fn place_of(&self, node: &Node) -> SocketAddr {
+    pub(super) fn socket_address(&self, node: &Node) -> SocketAddr {
         let ip = self.registration.address.unwrap_or_else(|| node.address().ip());
         SocketAddr::new(ip, self.registration.port)
     }
 }
 
-impl Entry {
+impl RegistryEntry {
     /// Whether the instance has failed for as long as it may. An operator who took it out of service wants it back.
-    fn is_over(&self) -> bool {
-        let most = self.own.checked.as_ref().and_then(|checked| checked.remove_after);
-        !self.own.is_in_maintenance() && most.is_some_and(|most| self.results.failing_for() >= most)
+    fn has_failed_too_long(&self) -> bool {
+        let most = self.instance.check_schedule.as_ref().and_then(|checked| checked.remove_after);
+        !self.instance.is_in_maintenance()
+            && most.is_some_and(|most| self.health_state.failing_duration() >= most)
     }
 
     pub(super) fn is_first_check_overdue(&self) -> bool {
-        self.results.last().is_none() && self.checking_since.elapsed() >= FIRST_CHECK_OVERDUE
+        self.health_state.last_check().is_none()
+            && self.check_task_started_at.elapsed() >= FIRST_CHECK_OVERDUE_AFTER
     }
 
     /// Ends its checks.
-    pub(super) fn end_checks(&self) {
-        self.task.iter().for_each(|task| task.0.abort());
+    pub(super) fn abort_check_task(&self) {
+        self.check_task.iter().for_each(|task| task.0.abort());
     }
 
     /// Its check, and how that went the last time.
-    fn check(&self) -> CheckBody {
-        let Some(Checked { check, every, .. }) = &self.own.checked else { return self.own.check_of_consul() };
-        let last = self.results.last();
-        let every = if let Check::Heartbeat(span) = check { span } else { every };
-        CheckBody {
-            at: last.map(|last| last.at.clone()),
+    fn to_check_body(&self) -> CheckResultBody {
+        let Some(CheckSchedule { check, interval: every, .. }) = &self.instance.check_schedule else {
+            return self.instance.worst_consul_check();
+        };
+        let last = self.health_state.last_check();
+        let every = if let HealthCheck::Ttl(span) = check { span } else { every };
+        CheckResultBody {
+            at: last.map(|last| last.checked_at.clone()),
             passed: last.and_then(|last| last.has_passed),
-            took_ms: last.and_then(|last| last.took).map(millis),
-            failures: last.map(|last| last.failures),
+            took_ms: last.and_then(|last| last.duration).map(saturating_millis),
+            failures: last.map(|last| last.consecutive_failures),
             output: last.map(|last| last.output.clone()).filter(|output| !output.is_empty()),
             what: Some(check.to_string()),
-            every_ms: Some(millis(*every)),
-            ..CheckBody::of_state(ANSWERED)
+            every_ms: Some(saturating_millis(*every)),
+            ..CheckResultBody::with_state(STATE_ANSWERED)
         }
     }
 
-    fn known(&self) -> Known {
-        let fault = self.results.blind().or(self.results.fault());
-        Known { own: self.own.clone(), error: fault.map(ToString::to_string) }
+    fn to_status(&self) -> LocalInstanceStatus {
+        let fault = self.health_state.inconclusive_error().or(self.health_state.last_error());
+        LocalInstanceStatus { instance: self.instance.clone(), check_error: fault.map(ToString::to_string) }
     }
 }
 
 /// Checks an instance as long as it is registered. The first check or heartbeat is due after `pause`.
-async fn check(registry: Weak<Registry>, own: Own, checked: Checked, mut pause: Duration) {
-    let names = own.names();
-    let is_at_node = own.registration.address.is_none() && checked.check.is_at_instance();
+async fn run_check_loop(
+    registry: Weak<ServiceRegistry>,
+    own: LocalInstance,
+    checked: CheckSchedule,
+    mut pause: Duration,
+) {
+    let names = own.key();
+    let is_at_node = own.registration.address.is_none() && checked.check.uses_instance_address();
     let mut had = None;
     loop {
-        let outcome = if let Check::Heartbeat(ttl) = checked.check {
+        let outcome = if let HealthCheck::Ttl(ttl) = checked.check {
             // Each heartbeat replaces this task by a new one.
-            watch_for(pause).await;
-            (HeartbeatState::Missed.result(ttl), ttl)
+            sleep_restarting_on_pause(pause).await;
+            (HeartbeatState::Missed.to_check_result(ttl), ttl)
         } else {
             sleep(pause).await;
             let begun = Instant::now();
             // The node may have another address by now.
-            let Some(place) = registry.upgrade().map(|registry| own.place_of(&registry.node)) else { return };
+            let Some(place) = registry.upgrade().map(|registry| own.socket_address(&registry.node)) else {
+                return;
+            };
             had = Some(place.ip()).filter(|_| is_at_node && has_address(place) == Some(true)).or(had);
             let result = tokio::select! {
                 result = checked.run(place) => result,
-                never = report_if_overdue(&registry) => match never {},
+                never = warn_if_first_check_overdue(&registry) => match never {},
             };
             // What a machine does not answer at an address that it has lost says nothing of the instance.
             let is_lost = had == Some(place.ip()) && has_address(place) == Some(false);
-            let lost = || Fault::new("the machine has lost the address of its node", place.ip()).of_agent();
+            let lost = || {
+                CheckError::new("the machine has lost the address of its node", place.ip())
+                    .into_agent_failure()
+            };
             let result = result.map_err(|fault| if is_lost { lost() } else { fault });
             (result, begun.elapsed())
         };
         let Some(registry) = registry.upgrade() else { return };
-        let Some(next) = registry.heard(&names, outcome).await else { return };
+        let Some(next) = registry.on_check_result(&names, outcome).await else { return };
         pause = next;
     }
 }
 
 /// Updates the status while a check takes long, because it may be the first one of its instance.
-async fn report_if_overdue(registry: &Weak<Registry>) -> Infallible {
-    sleep(FIRST_CHECK_OVERDUE).await;
+async fn warn_if_first_check_overdue(registry: &Weak<ServiceRegistry>) -> Infallible {
+    sleep(FIRST_CHECK_OVERDUE_AFTER).await;
     if let Some(registry) = registry.upgrade() {
-        registry.report(&*registry.entries.lock().await).await;
+        registry.update_warnings(&*registry.entries.lock().await).await;
     }
     std::future::pending().await
 }

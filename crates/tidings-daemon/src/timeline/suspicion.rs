@@ -6,21 +6,21 @@ use std::time::Duration;
 use tidings::{Node, NodeName, WallClock};
 use tokio::time::sleep;
 
-use super::changes::{Change, Subject};
-use super::counts::FINE;
+use super::changes::{ChangeSubject, TimelineChange};
+use super::counts::FINE_BUCKET_WIDTH;
 use super::evidence;
-use super::{Inner, State, Timeline};
+use super::{SubjectState, Timeline, TimelineState};
 
 impl Timeline {
     /// Looks for suspected nodes from time to time, since no event tells of them. This ends with the node.
-    pub(super) async fn look_for_suspected(self: Arc<Self>, node: Node) {
+    pub(super) async fn monitor_suspected_nodes(self: Arc<Self>, node: Node) {
         loop {
             // While none is suspected, no timer of its own wakes the agent.
-            let silence = if self.lock().nodes.suspected().is_empty() {
-                node.wait_for_silent(FINE).await
+            let silence = if self.lock().node_changes.suspected_nodes().is_empty() {
+                node.wait_for_silent(FINE_BUCKET_WIDTH).await
             } else {
                 tokio::select! {
-                    () = sleep(FINE) => node.silent().await,
+                    () = sleep(FINE_BUCKET_WIDTH) => node.unresponsive_nodes().await,
                     () = node.stopped() => return,
                 }
             };
@@ -33,42 +33,48 @@ impl Timeline {
                     |(name, contact): (NodeName, tidings::Contact)| Some((name, contact.suspected_for?));
                 contacts.into_iter().filter_map(since).collect()
             };
-            let changes = self.lock().suspect(&suspected);
+            let changes = self.lock().diff_suspected_nodes(&suspected);
             for mut change in changes {
-                if change.state == State::Suspected {
-                    let against = evidence::against(&node, &change.subject.node).await;
+                if change.state == SubjectState::Suspected {
+                    let against = evidence::fetch_evidence_against(&node, &change.subject.node).await;
                     change.evidence = Some(Box::new(against));
                 }
                 let mut inner = self.lock();
                 // An event may have come meanwhile.
-                if inner.nodes.state(&change.subject) == change.was {
-                    inner.change_node(change);
-                    self.changed.send_replace(());
+                if inner.node_changes.state(&change.subject) == change.previous_state {
+                    inner.record_node_change(change);
+                    self.node_changed.send_replace(());
                 }
             }
         }
     }
 }
 
-impl Inner {
+impl TimelineState {
     /// Takes the nodes that are suspected now, and for how long they have been. The others no longer are. Returns what has changed.
-    fn suspect(&self, suspected: &[(NodeName, Duration)]) -> Vec<Change> {
-        let now = tidings_api::time::wall();
+    fn diff_suspected_nodes(&self, suspected: &[(NodeName, Duration)]) -> Vec<TimelineChange> {
+        let now = tidings_api::time::unix_time_ms();
         let mut changes = Vec::new();
-        for node in self.nodes.suspected() {
+        for node in self.node_changes.suspected_nodes() {
             if !suspected.iter().any(|(name, _)| *name == node) {
-                let subject = Subject { node, key: None };
-                let was = Some(State::Suspected);
-                changes.push(Change { was, ..Change::new(WallClock(now), subject, State::Live) });
+                let subject = ChangeSubject { node, instance_key: None };
+                let was = Some(SubjectState::Suspected);
+                changes.push(TimelineChange {
+                    previous_state: was,
+                    ..TimelineChange::new(WallClock(now), subject, SubjectState::Live)
+                });
             }
         }
         for (name, span) in suspected {
-            let subject = Subject { node: name.clone(), key: None };
-            let Some(was) = self.nodes.state(&subject).filter(|was| was.is_live()) else { continue };
-            if was != State::Suspected {
-                let at = WallClock(now.saturating_sub(tidings_api::time::millis(*span)));
-                let at = self.nodes.since(&subject).map_or(at, |since| at.max(since));
-                changes.push(Change { was: Some(was), ..Change::new(at, subject, State::Suspected) });
+            let subject = ChangeSubject { node: name.clone(), instance_key: None };
+            let Some(was) = self.node_changes.state(&subject).filter(|was| was.is_live()) else { continue };
+            if was != SubjectState::Suspected {
+                let at = WallClock(now.saturating_sub(tidings_api::time::saturating_millis(*span)));
+                let at = self.node_changes.state_since(&subject).map_or(at, |since| at.max(since));
+                changes.push(TimelineChange {
+                    previous_state: Some(was),
+                    ..TimelineChange::new(at, subject, SubjectState::Suspected)
+                });
             }
         }
         changes
@@ -93,9 +99,9 @@ mod tests {
         let builder = |name| Node::builder(name).network(network).interval(INTERVAL).patience(100);
         let ann = builder("ann").start().await.unwrap();
         let bob = builder("bob").seeds(["ann"]).start().await.unwrap();
-        ann.live().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
+        ann.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
         let state = ann.watch("").await.unwrap().take_state();
-        let timeline = Timeline::begin(&ann, &state, None).await;
+        let timeline = Timeline::start(&ann, &state, None).await;
         (ann, timeline, bob)
     }
 
@@ -103,28 +109,31 @@ mod tests {
     async fn a_node_is_suspected_while_it_does_not_answer() {
         let network = Network::new();
         let (_ann, timeline, bob) = cluster(&network).await;
-        let mut changed = timeline.changed.subscribe();
+        let mut changed = timeline.node_changed.subscribe();
         let mut next = async || {
             timeout(20 * INTERVAL, changed.changed()).await.unwrap().unwrap();
-            timeline.lock().nodes.state(&Subject { node: bob.name().clone(), key: None })
+            timeline
+                .lock()
+                .node_changes
+                .state(&ChangeSubject { node: bob.name().clone(), instance_key: None })
         };
         network.cut(["ann"], ["bob"]);
-        assert_eq!(next().await, Some(State::Suspected));
+        assert_eq!(next().await, Some(SubjectState::Suspected));
         network.heal();
-        assert_eq!(next().await, Some(State::Live));
+        assert_eq!(next().await, Some(SubjectState::Live));
     }
 
     /// Waking is most of what an idle agent costs.
     #[tokio::test(start_paused = true)]
     async fn nothing_wakes_the_search_while_all_answer() {
         let (ann, timeline, _bob) = cluster(&Network::new()).await;
-        let mut search = pin!(timeline.look_for_suspected(ann));
+        let mut search = pin!(timeline.monitor_suspected_nodes(ann));
         let mut polls = 0;
         let counted = poll_fn(|context| {
             polls += 1;
             search.as_mut().poll(context)
         });
-        assert!(timeout(30 * FINE, counted).await.is_err());
+        assert!(timeout(30 * FINE_BUCKET_WIDTH, counted).await.is_err());
         assert_eq!(polls, 2, "at the start, and when the time is up");
     }
 }

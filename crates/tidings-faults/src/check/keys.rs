@@ -1,44 +1,47 @@
 //! Guarantees 5 and 6: acknowledged writes survive at their owner, and reach every other node.
 
-use super::Guarantee::{ChangesSurvive, UpdatesFlow};
-use super::{Verdict, Violation, connected_window};
+use super::Guarantee::{AcknowledgedWritesSurvive, UpdatesPropagate};
+use super::{CheckResults, Violation, connected_window};
 use crate::history::Condition::{PreviousRelease, ReportedLoss, Running};
-use crate::history::{HOSTS, History, Node, Outcome, Read, Time, Value, Write};
+use crate::history::{ElapsedSecs, HOSTS, History, Node, Read, RequestOutcome, Value, Write};
 
-pub(super) fn check(history: &History, verdict: &mut Verdict) {
+pub(super) fn check_reads(history: &History, verdict: &mut CheckResults) {
     for read in &history.reads {
         let observer = read.observer;
-        if !history.always(Running(observer), read.time) || history.ever(PreviousRelease(observer), read.time)
+        if !history.was_true_throughout(Running(observer), read.time)
+            || history.was_true_during(PreviousRelease(observer), read.time)
         {
             continue;
         }
         for owner in HOSTS {
             // The owner must show a write as soon as it is acknowledged, and other nodes a window later.
             let (guarantee, cutoff) = if owner == observer {
-                (ChangesSurvive, read.time.start)
+                (AcknowledgedWritesSurvive, read.time.start)
             } else if let Some(window) = connected_window(history, observer, owner, read.time) {
-                (UpdatesFlow, window.start)
+                (UpdatesPropagate, window.start)
             } else {
                 continue;
             };
             let error = find_stale_key(history, read, owner, cutoff);
-            verdict.judge(guarantee, error.is_none(), || Violation {
+            verdict.record_check(guarantee, error.is_none(), || Violation {
                 time: read.time.end,
                 observer,
                 subject: owner,
-                text: error.unwrap_or_default(),
+                description: error.unwrap_or_default(),
             });
         }
     }
 }
 
 /// Describes a key of `owner` for which `read` returned neither the last write acknowledged by `cutoff` nor a later one.
-fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: Time) -> Option<String> {
+fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: ElapsedSecs) -> Option<String> {
     // After a loss that the owner reported, nothing written before it is guaranteed any more.
-    let losses = history.spans_of(ReportedLoss(owner)).iter().map(|loss| loss.start);
-    let last_loss = losses.filter(|&start| start < read.time.end).fold(0.0, Time::max);
+    let losses = history.spans_for(ReportedLoss(owner)).iter().map(|loss| loss.start);
+    let last_loss = losses.filter(|&start| start < read.time.end).fold(0.0, ElapsedSecs::max);
     let is_required = |write: &Write| {
-        write.outcome == Outcome::Acknowledged && write.time.start > last_loss && write.time.end <= cutoff
+        write.outcome == RequestOutcome::Acknowledged
+            && write.time.start > last_loss
+            && write.time.end <= cutoff
     };
     for (key, writes) in history.writes.iter().filter(|(key, _)| key.owner == owner) {
         let value = read.values.get(key).copied();
@@ -46,7 +49,9 @@ fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: Time) -> 
         let mut candidates = writes[required.unwrap_or(0)..].iter();
         let is_explained = (required.is_none() && value.is_none())
             || candidates.any(|write| {
-                write.value == value && write.outcome != Outcome::Refused && write.time.start <= read.time.end
+                write.value == value
+                    && write.outcome != RequestOutcome::Refused
+                    && write.time.start <= read.time.end
             });
         if !is_explained {
             let expected = required.map_or_else(
@@ -54,12 +59,12 @@ fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: Time) -> 
                 |index| {
                     format!(
                         "{} was acknowledged at {:.1} s",
-                        describe(writes[index].value),
+                        describe_value(writes[index].value),
                         writes[index].time.end
                     )
                 },
             );
-            let found = describe(value);
+            let found = describe_value(value);
             return Some(format!(
                 "{} returns {found} for data/{} of {owner}, although {expected}",
                 read.observer, key.index
@@ -69,7 +74,7 @@ fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: Time) -> 
     None
 }
 
-fn describe(value: Option<Value>) -> String {
+fn describe_value(value: Option<Value>) -> String {
     value.map_or_else(
         || "no value".to_owned(),
         |value| format!("value {} ({} bytes)", value.number, value.len),

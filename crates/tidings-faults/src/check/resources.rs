@@ -1,36 +1,37 @@
 //! Guarantee 7: agents stay within fixed bounds, and stop growing in a long run. They also must not exit by themselves.
 
 use super::Guarantee::{AgentKeepsRunning, BoundedResources};
-use super::{Verdict, Violation};
+use super::{CheckResults, Violation};
 use crate::history::Condition::PreviousRelease;
 use crate::history::{History, Node, Sample, Span};
 
 /// The manual allows 32 MiB for responses and 16 MiB for recent changes. The rest is for the state, and for the allocator.
 const MAX_MEMORY_KIB: u64 = 96 * 1024;
 /// Trends are only meaningful for a process that has run for this many seconds.
-const MIN_LIFETIME: f64 = 1_800.0;
+const MIN_TREND_UPTIME_SECS: f64 = 1_800.0;
 
 /// How one resource of a long-running agent developed.
-pub(crate) struct Trend {
+pub(crate) struct ResourceTrend {
     pub(crate) node: Node,
     pub(crate) resource: &'static str,
     /// The lower quartile in each quarter of the process's life. Unlike the peak, this ignores the faults of the moment.
-    pub(crate) quarters: [u64; 4],
+    pub(crate) usage_by_quarter: [u64; 4],
     /// Growth up to this amount is noise.
-    slack: u64,
+    growth_tolerance: u64,
 }
 
-impl Trend {
+impl ResourceTrend {
     /// Compares the last quarter with the second, because the first one includes the warm-up.
-    fn levels_off(&self) -> bool {
-        self.quarters[3] <= self.quarters[1] + self.quarters[1] / 10 + self.slack
+    fn has_levelled_off(&self) -> bool {
+        self.usage_by_quarter[3]
+            <= self.usage_by_quarter[1] + self.usage_by_quarter[1] / 10 + self.growth_tolerance
     }
 }
 
-pub(crate) fn trends(history: &History) -> Vec<Trend> {
+pub(crate) fn resource_trends(history: &History) -> Vec<ResourceTrend> {
     let mut trends = Vec::new();
-    for (&(node, _), samples) in &history.samples {
-        if samples[samples.len() - 1].time - samples[0].time < MIN_LIFETIME {
+    for (&(node, _), samples) in &history.resource_samples {
+        if samples[samples.len() - 1].time - samples[0].time < MIN_TREND_UPTIME_SECS {
             continue;
         }
         let mut add = |resource, slack, read: fn(&Sample) -> u64| {
@@ -40,7 +41,12 @@ pub(crate) fn trends(history: &History) -> Vec<Trend> {
                 values.sort_unstable();
                 values[values.len() / 4]
             });
-            trends.push(Trend { node, resource, quarters, slack });
+            trends.push(ResourceTrend {
+                node,
+                resource,
+                usage_by_quarter: quarters,
+                growth_tolerance: slack,
+            });
         };
         add("memory in KiB", 2_048, |sample| sample.memory_kib);
         add("file descriptors", 4, |sample| sample.descriptors);
@@ -49,27 +55,27 @@ pub(crate) fn trends(history: &History) -> Vec<Trend> {
     trends
 }
 
-pub(super) fn check(history: &History, verdict: &mut Verdict) {
-    let violation = |node, time, text| Violation { time, observer: node, subject: node, text };
-    for (&(node, _), samples) in &history.samples {
-        verdict.0.entry(AgentKeepsRunning).or_default().judged += 1;
+pub(super) fn check_resources(history: &History, verdict: &mut CheckResults) {
+    let violation = |node, time, text| Violation { time, observer: node, subject: node, description: text };
+    for (&(node, _), samples) in &history.resource_samples {
+        verdict.0.entry(AgentKeepsRunning).or_default().check_count += 1;
         for &Sample { time, memory_kib, .. } in samples {
-            if !history.ever(PreviousRelease(node), Span { start: time, end: time }) {
-                verdict.judge(BoundedResources, memory_kib <= MAX_MEMORY_KIB, || {
+            if !history.was_true_during(PreviousRelease(node), Span { start: time, end: time }) {
+                verdict.record_check(BoundedResources, memory_kib <= MAX_MEMORY_KIB, || {
                     violation(node, time, format!("{node} uses {} MiB of private memory", memory_kib / 1024))
                 });
             }
         }
     }
-    for trend in trends(history) {
-        verdict.judge(BoundedResources, trend.levels_off(), || {
-            let Trend { node, resource, quarters, .. } = trend;
-            violation(node, history.end, format!("{node}'s {resource} keeps growing: {quarters:?}"))
+    for trend in resource_trends(history) {
+        verdict.record_check(BoundedResources, trend.has_levelled_off(), || {
+            let ResourceTrend { node, resource, usage_by_quarter: quarters, .. } = trend;
+            violation(node, history.ended_at, format!("{node}'s {resource} keeps growing: {quarters:?}"))
         });
     }
     for failure in &history.process_failures {
         let node = failure.node.expect("a process belongs to a node");
-        verdict.judge(AgentKeepsRunning, false, || {
+        verdict.record_check(AgentKeepsRunning, false, || {
             violation(node, failure.time, format!("{node} {}", failure.text))
         });
     }

@@ -10,49 +10,49 @@ const STEP: Duration = Duration::from_millis(1);
 const LIMIT: f64 = 500.0;
 const NODES: usize = 8;
 /// For how long a request waits for room.
-const PATIENCE: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How many requests a second come to a node, by the second.
-type Pattern = fn(usize, usize) -> usize;
+type DemandPattern = fn(usize, usize) -> usize;
 
 /// What happens to the nodes.
 #[derive(Debug, Clone, Default)]
-struct Weather {
+struct Scenario {
     /// Each node may use an eighth, whatever the others do.
-    is_fixed: bool,
+    has_fixed_shares: bool,
     /// In these seconds, nodes 0 to 3 don't hear the others.
-    cut: Range<usize>,
+    partition_seconds: Range<usize>,
     /// A node crashes in this second.
-    crash: Option<(usize, usize)>,
+    crashed_node_and_second: Option<(usize, usize)>,
 }
 
 /// What came of it.
 #[derive(Debug, Default)]
-struct Outcome {
+struct RunStats {
     /// What was admitted in the busiest second, beside the limit.
-    busiest: f64,
+    peak_rate_ratio: f64,
     /// What was admitted of what could have been, and the same where the demand was steady for two seconds.
-    used: f64,
-    steady: f64,
+    utilisation: f64,
+    steady_utilisation: f64,
     /// How often a node told something: the most in a second, and in the mean.
-    most_told: usize,
-    told: f64,
-    longest: usize,
+    max_publishes_per_second: usize,
+    mean_publishes_per_second: f64,
+    max_ledger_bytes: usize,
 }
 
-struct World {
+struct Simulation {
     rng: Rng,
     now: Moment,
     quotas: Vec<Quota>,
     /// What each node knows of the others, and what is on its way: when it arrives, to whom, and of whom.
-    known: Vec<BTreeMap<usize, Other>>,
-    news: Vec<(Moment, usize, usize, Ledger)>,
-    told: Vec<Vec<(Moment, Ledger)>>,
+    peer_ledgers: Vec<BTreeMap<usize, PeerLedger>>,
+    ledgers_in_flight: Vec<(Moment, usize, usize, Ledger)>,
+    published_ledgers: Vec<Vec<(Moment, Ledger)>>,
     /// Requests that wait: until when, where, and since when.
-    waiting: BinaryHeap<Reverse<(Moment, usize, Moment)>>,
+    waiting_requests: BinaryHeap<Reverse<(Moment, usize, Moment)>>,
 }
 
-impl World {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let now = Moment::default();
         let quota = |node| Quota::new(LIMIT, 100 * seed + node, false, now);
@@ -60,22 +60,22 @@ impl World {
             rng: Rng::new(seed),
             now,
             quotas: (0..NODES as u64).map(quota).collect(),
-            known: vec![BTreeMap::new(); NODES],
-            news: Vec::new(),
-            told: vec![Vec::new(); NODES],
-            waiting: BinaryHeap::new(),
+            peer_ledgers: vec![BTreeMap::new(); NODES],
+            ledgers_in_flight: Vec::new(),
+            published_ledgers: vec![Vec::new(); NODES],
+            waiting_requests: BinaryHeap::new(),
         }
     }
 
     /// A request of `node` that came at `since`. Returns whether it is admitted now.
-    fn ask(&mut self, node: usize, since: Moment) -> bool {
+    fn try_admit(&mut self, node: usize, since: Moment) -> bool {
         let is_new = since == self.now;
         let quota = &mut self.quotas[node];
-        match if is_new { quota.take(1, self.now) } else { quota.take_again(1, self.now) } {
+        match if is_new { quota.try_acquire(1, self.now) } else { quota.retry_acquire(1, self.now) } {
             Ok(()) => true,
             Err(wait) => {
-                if self.now + wait <= since + PATIENCE {
-                    self.waiting.push(Reverse((self.now + wait, node, since)));
+                if self.now + wait <= since + REQUEST_TIMEOUT {
+                    self.waiting_requests.push(Reverse((self.now + wait, node, since)));
                 }
                 false
             }
@@ -83,84 +83,91 @@ impl World {
     }
 
     /// Takes the news that have arrived. Those that a cut stops arrive after it, if nothing newer has.
-    fn deliver(&mut self, is_cut: bool) {
+    fn deliver_ledgers(&mut self, is_cut: bool) {
         let is_far = |one: usize, other: usize| is_cut && (one < NODES / 2) != (other < NODES / 2);
         let now = self.now;
-        let all = std::mem::take(&mut self.news);
+        let all = std::mem::take(&mut self.ledgers_in_flight);
         for (at, to, of, ledger) in all {
             if at > now || is_far(to, of) {
-                self.news.push((at, to, of, ledger));
+                self.ledgers_in_flight.push((at, to, of, ledger));
                 continue;
             }
-            let lost = self.known[to].get(&of).and_then(|other| other.lost);
-            self.known[to].insert(of, Other { ledger, lost });
-            self.update(to);
+            let lost = self.peer_ledgers[to].get(&of).and_then(|other| other.lost);
+            self.peer_ledgers[to].insert(of, PeerLedger { ledger, lost });
+            self.update_quota(to);
         }
     }
 
     /// Marks the nodes that nobody of this node's side has heard for five seconds.
-    fn mark(&mut self, is_lost: impl Fn(usize, usize) -> bool) {
-        for (node, known) in self.known.iter_mut().enumerate() {
+    fn mark_unreachable(&mut self, is_lost: impl Fn(usize, usize) -> bool) {
+        for (node, known) in self.peer_ledgers.iter_mut().enumerate() {
             for (of, other) in known {
                 other.lost = is_lost(node, *of).then(|| other.lost.unwrap_or(self.now));
             }
         }
     }
 
-    fn update(&mut self, node: usize) {
-        let others: Vec<_> = self.known[node].values().collect();
+    fn update_quota(&mut self, node: usize) {
+        let others: Vec<_> = self.peer_ledgers[node].values().collect();
         let Some(ledger) = self.quotas[node].update(&others, Some(Duration::from_secs(60)), self.now) else {
             return;
         };
         for to in (0..NODES).filter(|to| *to != node) {
-            let late = Duration::from_millis(20 + self.rng.below(60) as u64);
+            let late = Duration::from_millis(20 + self.rng.random_below(60) as u64);
             // Whoever gets something newer never gets this.
-            self.news.retain(|(_, other, of, _)| (*other, *of) != (to, node));
-            self.news.push((self.now + late, to, node, ledger.clone()));
+            self.ledgers_in_flight.retain(|(_, other, of, _)| (*other, *of) != (to, node));
+            self.ledgers_in_flight.push((self.now + late, to, node, ledger.clone()));
         }
-        self.told[node].push((self.now, ledger));
+        self.published_ledgers[node].push((self.now, ledger));
     }
 }
 
-fn is_steady(pattern: Pattern, second: usize) -> bool {
+fn is_steady(pattern: DemandPattern, second: usize) -> bool {
     let same =
         |node| (1..=2).all(|ago| second >= ago && pattern(node, second - ago) == pattern(node, second));
     (0..NODES).all(same)
 }
 
-fn run(pattern: Pattern, weather: &Weather, seconds: usize, seed: u64) -> Outcome {
-    let mut world = World::new(seed);
+fn simulate(pattern: DemandPattern, weather: &Scenario, seconds: usize, seed: u64) -> RunStats {
+    let mut world = Simulation::new(seed);
     let mut admitted = Vec::new();
     let mut possible = Vec::new();
     let mut came = [0_u32; NODES];
-    if weather.is_fixed {
+    if weather.has_fixed_shares {
         world.quotas = (0..NODES as u64).map(|node| Quota::new(LIMIT / 8.0, node, true, world.now)).collect();
     }
     for step in 0..1_000 * seconds {
         let second = step / 1_000;
-        let is_up = |node: usize| weather.crash.is_none_or(|(dead, at)| dead != node || second < at);
+        let is_up = |node: usize| {
+            weather.crashed_node_and_second.is_none_or(|(dead, at)| dead != node || second < at)
+        };
         world.now = world.now + STEP;
         let mut count = 0;
-        while world.waiting.peek().is_some_and(|Reverse((due, ..))| *due <= world.now) {
-            let Some(Reverse((_, node, since))) = world.waiting.pop() else { break };
-            count += usize::from(is_up(node) && world.ask(node, since));
+        while world.waiting_requests.peek().is_some_and(|Reverse((due, ..))| *due <= world.now) {
+            let Some(Reverse((_, node, since))) = world.waiting_requests.pop() else { break };
+            count += usize::from(is_up(node) && world.try_admit(node, since));
         }
         for node in (0..NODES).filter(|node| is_up(*node)) {
-            if world.rng.chance(pattern(node, second), 1_000) {
+            if world.rng.random_ratio(pattern(node, second), 1_000) {
                 came[node] += 1;
-                count += usize::from(world.ask(node, world.now));
+                count += usize::from(world.try_admit(node, world.now));
             }
         }
-        if !weather.is_fixed {
-            world.deliver(weather.cut.contains(&second));
+        if !weather.has_fixed_shares {
+            world.deliver_ledgers(weather.partition_seconds.contains(&second));
             if step % 1_000 == 0 {
-                let is_cut =
-                    second >= 5 && weather.cut.contains(&(second - 5)) && weather.cut.contains(&second);
-                let is_dead = |node| weather.crash.is_some_and(|(dead, at)| dead == node && second >= at + 5);
-                world.mark(|one, other| is_dead(other) || is_cut && (one < NODES / 2) != (other < NODES / 2));
+                let is_cut = second >= 5
+                    && weather.partition_seconds.contains(&(second - 5))
+                    && weather.partition_seconds.contains(&second);
+                let is_dead = |node| {
+                    weather.crashed_node_and_second.is_some_and(|(dead, at)| dead == node && second >= at + 5)
+                };
+                world.mark_unreachable(|one, other| {
+                    is_dead(other) || is_cut && (one < NODES / 2) != (other < NODES / 2)
+                });
             }
             for node in (0..NODES).filter(|node| is_up(*node) && (step + 6 * node) % 50 == 0) {
-                world.update(node);
+                world.update_quota(node);
             }
         }
         admitted.push(count);
@@ -172,9 +179,9 @@ fn run(pattern: Pattern, weather: &Weather, seconds: usize, seed: u64) -> Outcom
             let could = |nodes: Range<usize>, most: f64| most.min(came[nodes].iter().sum::<u32>().into());
             let left = 0..NODES / 2;
             let right = NODES / 2..NODES;
-            let lost = weather.crash.map(|(node, _)| node);
+            let lost = weather.crashed_node_and_second.map(|(node, _)| node);
             let lost = lost.filter(|node| !is_up(*node)).map_or(0.0, |node| world.quotas[node].share());
-            possible.push(if weather.cut.contains(&second) {
+            possible.push(if weather.partition_seconds.contains(&second) {
                 could(left.clone(), holds(left)) + could(right.clone(), holds(right))
             } else {
                 could(0..NODES, LIMIT - lost)
@@ -182,10 +189,15 @@ fn run(pattern: Pattern, weather: &Weather, seconds: usize, seed: u64) -> Outcom
             came = [0; NODES];
         }
     }
-    judge(&world, pattern, &admitted, &possible)
+    compute_stats(&world, pattern, &admitted, &possible)
 }
 
-fn judge(world: &World, pattern: Pattern, admitted: &[usize], possible: &[f64]) -> Outcome {
+fn compute_stats(
+    world: &Simulation,
+    pattern: DemandPattern,
+    admitted: &[usize],
+    possible: &[f64],
+) -> RunStats {
     // The first three seconds are those in which the nodes meet.
     let part = |is_counted: &dyn Fn(usize) -> bool| {
         let seconds = || (3..possible.len()).filter(|second| is_counted(*second));
@@ -199,69 +211,79 @@ fn judge(world: &World, pattern: Pattern, admitted: &[usize], possible: &[f64]) 
         };
         told.iter().map(|(from, _)| within(*from).count()).max().unwrap_or(0)
     };
-    let told = || world.told.iter().flatten();
-    Outcome {
-        busiest: busiest as f64 / LIMIT,
-        used: part(&|_| true),
-        steady: part(&|second| is_steady(pattern, second)),
-        most_told: world.told.iter().map(in_second).max().unwrap_or(0),
-        told: told().count() as f64 / (NODES * admitted.len() / 1_000) as f64,
-        longest: told().map(|(_, ledger)| ledger.value().len()).max().unwrap_or(0),
+    let told = || world.published_ledgers.iter().flatten();
+    RunStats {
+        peak_rate_ratio: busiest as f64 / LIMIT,
+        utilisation: part(&|_| true),
+        steady_utilisation: part(&|second| is_steady(pattern, second)),
+        max_publishes_per_second: world.published_ledgers.iter().map(in_second).max().unwrap_or(0),
+        mean_publishes_per_second: told().count() as f64 / (NODES * admitted.len() / 1_000) as f64,
+        max_ledger_bytes: told().map(|(_, ledger)| ledger.to_value().len()).max().unwrap_or(0),
     }
 }
 
-fn equal(_: usize, _: usize) -> usize {
+fn equal_demand(_: usize, _: usize) -> usize {
     100
 }
 
-fn skewed(node: usize, _: usize) -> usize {
+fn skewed_demand(node: usize, _: usize) -> usize {
     [400, 150, 20, 5, 5, 5, 5, 5][node]
 }
 
 /// One node is busy, and another one each five seconds.
-fn moving(node: usize, second: usize) -> usize {
+fn moving_hotspot_demand(node: usize, second: usize) -> usize {
     if second / 5 % NODES == node { 700 } else { 5 }
 }
 
-fn random(node: usize, second: usize) -> usize {
+fn random_demand(node: usize, second: usize) -> usize {
     let mut rng = Rng::new((1_000 * second + node) as u64);
-    if rng.chance(1, 5) { 500 } else { rng.below(140) }
+    if rng.random_ratio(1, 5) { 500 } else { rng.random_below(140) }
 }
 
 /// The same, but each demand stays for four seconds.
-fn slower(node: usize, second: usize) -> usize {
-    random(node, second / 4)
+fn slow_random_demand(node: usize, second: usize) -> usize {
+    random_demand(node, second / 4)
 }
 
 /// The busiest second, and what was admitted of what could have been, in percent. "Steady" counts only seconds in which the
 /// demand was the same for two. "Told" is how often a node told something in a second.
 #[test]
 fn all_nodes_keep_the_limit() {
-    let usual = Weather::default();
-    let cut = Weather { cut: 20..50, ..usual.clone() };
-    let crash = Weather { crash: Some((0, 20)), ..usual.clone() };
+    let usual = Scenario::default();
+    let cut = Scenario { partition_seconds: 20..50, ..usual.clone() };
+    let crash = Scenario { crashed_node_and_second: Some((0, 20)), ..usual.clone() };
     let mut table = format!("{:28}{:>16}{:>28}\n", "", "a fixed eighth", "one limit");
     table += &format!(
         "{:28}{:>8}{:>8}{:>10}{:>7}{:>7}{:>6}\n",
         "", "busiest", "used", "busiest", "used", "steady", "told"
     );
     for (name, pattern, weather) in [
-        ("equal", equal as Pattern, &usual),
-        ("skewed", skewed, &usual),
-        ("one is busy", moving, &usual),
-        ("random each second", random, &usual),
-        ("random each 4 s", slower, &usual),
-        ("random each 4 s, cut", slower, &cut),
-        ("skewed, a crash", skewed, &crash),
-        ("random each 4 s, a crash", slower, &crash),
+        ("equal", equal_demand as DemandPattern, &usual),
+        ("skewed", skewed_demand, &usual),
+        ("one is busy", moving_hotspot_demand, &usual),
+        ("random each second", random_demand, &usual),
+        ("random each 4 s", slow_random_demand, &usual),
+        ("random each 4 s, cut", slow_random_demand, &cut),
+        ("skewed, a crash", skewed_demand, &crash),
+        ("random each 4 s, a crash", slow_random_demand, &crash),
     ] {
-        let fixed = run(pattern, &Weather { is_fixed: true, ..weather.clone() }, 60, 1);
-        let one = run(pattern, weather, 60, 1);
-        assert!(one.busiest <= 1.05 && one.most_told <= 4 && one.longest < 256, "{name}: {one:?}");
-        assert!(one.steady.is_nan() || one.steady >= 0.95, "{name}: {one:?}");
-        let [a, b, c, d, e] =
-            [fixed.busiest, fixed.used, one.busiest, one.used, one.steady].map(|part| 100.0 * part);
-        table += &format!("{name:28}{a:8.0}{b:8.0}{c:10.0}{d:7.0}{e:7.0}{:6.1}\n", one.told);
+        let fixed = simulate(pattern, &Scenario { has_fixed_shares: true, ..weather.clone() }, 60, 1);
+        let one = simulate(pattern, weather, 60, 1);
+        assert!(
+            one.peak_rate_ratio <= 1.05 && one.max_publishes_per_second <= 4 && one.max_ledger_bytes < 256,
+            "{name}: {one:?}"
+        );
+        assert!(one.steady_utilisation.is_nan() || one.steady_utilisation >= 0.95, "{name}: {one:?}");
+        let [a, b, c, d, e] = [
+            fixed.peak_rate_ratio,
+            fixed.utilisation,
+            one.peak_rate_ratio,
+            one.utilisation,
+            one.steady_utilisation,
+        ]
+        .map(|part| 100.0 * part);
+        table +=
+            &format!("{name:28}{a:8.0}{b:8.0}{c:10.0}{d:7.0}{e:7.0}{:6.1}\n", one.mean_publishes_per_second);
     }
     expect_test::expect![[r#"
                                       a fixed eighth                   one limit
@@ -279,28 +301,28 @@ fn all_nodes_keep_the_limit() {
 }
 
 /// Gives `quota` more demand than the limit for `millis`, and returns the last ledger that it told.
-fn overload(quota: &mut Quota, others: &[&Other], now: &mut Moment, millis: u32) -> Option<Other> {
+fn overload(quota: &mut Quota, others: &[&PeerLedger], now: &mut Moment, millis: u32) -> Option<PeerLedger> {
     let mut told = None;
     for step in 0..millis {
         if step % 50 == 0 {
             told = quota.update(others, None, *now).or(told);
         }
-        let _ = quota.take(1, *now);
+        let _ = quota.try_acquire(1, *now);
         *now = *now + STEP;
     }
-    told.map(|ledger| Other { ledger, lost: None })
+    told.map(|ledger| PeerLedger { ledger, lost: None })
 }
 
-fn new_among(nodes: usize, seed: u64) -> Quota {
+fn fast_start_quota(nodes: usize, seed: u64) -> Quota {
     let mut quota = Quota::new(LIMIT, seed, false, Moment::default());
-    quota.start_among(nodes);
+    quota.enable_fast_start(nodes);
     quota
 }
 
 #[test]
 fn a_claim_is_used_only_once_it_is_confirmed_or_a_second_old() {
     for is_confirmed in [true, false] {
-        let mut quota = new_among(10, 1);
+        let mut quota = fast_start_quota(10, 1);
         let mut now = Moment::default();
         let told = overload(&mut quota, &[], &mut now, 900).unwrap();
         assert_eq!((told.ledger.start, quota.share(), quota.has_unconfirmed_claim()), (LIMIT, 50.0, true));
@@ -314,8 +336,8 @@ fn a_claim_is_used_only_once_it_is_confirmed_or_a_second_old() {
 
 #[test]
 fn of_two_conflicting_claims_the_later_one_gives_way() {
-    let mut first = new_among(10, 1);
-    let mut second = new_among(10, 2);
+    let mut first = fast_start_quota(10, 1);
+    let mut second = fast_start_quota(10, 2);
     let mut first_now = Moment::default();
     let mut second_now = Moment::default();
     let first_told = overload(&mut first, &[], &mut first_now, 300).unwrap();
@@ -332,7 +354,7 @@ fn of_two_conflicting_claims_the_later_one_gives_way() {
 fn a_node_takes_no_provisional_share_of_a_limit_that_is_in_use() {
     let mut now = Moment::default();
     let holder = overload(&mut Quota::new(LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
-    let mut quota = new_among(2, 2);
+    let mut quota = fast_start_quota(2, 2);
     overload(&mut quota, &[&holder], &mut now, 3_000);
     assert_eq!(quota.share(), 0.0);
 }
@@ -340,9 +362,9 @@ fn a_node_takes_no_provisional_share_of_a_limit_that_is_in_use() {
 #[test]
 fn a_provisional_share_is_not_given_away_before_conflicts_can_show() {
     let mut now = Moment::default();
-    let mut busy = overload(&mut new_among(10, 1), &[], &mut now, 1).unwrap();
+    let mut busy = overload(&mut fast_start_quota(10, 1), &[], &mut now, 1).unwrap();
     busy.ledger.demand = LIMIT;
-    let mut quota = new_among(10, 2);
+    let mut quota = fast_start_quota(10, 2);
     assert!(overload(&mut quota, &[&busy], &mut now, 1).unwrap().ledger.given.is_empty());
     busy.ledger.start = LIMIT;
     quota.update(&[&busy], None, now);
@@ -351,12 +373,12 @@ fn a_provisional_share_is_not_given_away_before_conflicts_can_show() {
 
 #[test]
 fn a_part_taken_after_a_second_gives_way_to_a_claim_that_was_on_its_way() {
-    let mut idle = new_among(10, 1);
+    let mut idle = fast_start_quota(10, 1);
     let began = Moment::default();
     idle.update(&[], None, began);
-    idle.update(&[], None, began + FREE);
+    idle.update(&[], None, began + FREE_CAPACITY_DELAY);
     assert_eq!(idle.share(), LIMIT);
-    let claimer = overload(&mut new_among(10, 2), &[], &mut Moment::default(), 300).unwrap();
-    idle.update(&[&claimer], None, began + FREE + STEP);
+    let claimer = overload(&mut fast_start_quota(10, 2), &[], &mut Moment::default(), 300).unwrap();
+    idle.update(&[&claimer], None, began + FREE_CAPACITY_DELAY + STEP);
     assert_eq!(idle.share(), 0.0);
 }

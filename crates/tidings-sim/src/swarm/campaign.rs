@@ -7,8 +7,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{draw, shrink};
-use tidings_world::checker::Broken;
+use super::{generate_scenario, shrink};
+use tidings_world::checker::Violation;
 use tidings_world::scenario::{Action, Outcome, Scenario, run};
 
 /// Which seeds to run, and how.
@@ -43,18 +43,18 @@ pub struct Report {
     /// How often each thing happened, including those that never did.
     pub coverage: BTreeMap<&'static str, u64>,
     /// The seeds that broke a promise.
-    pub failures: Vec<Found>,
+    pub failures: Vec<FailingSeed>,
     /// A hash of all that happened.
     pub trace_hash: u64,
 }
 
 /// A seed that broke a promise.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Found {
+pub struct FailingSeed {
     /// The seed.
     pub seed: u64,
     /// The broken promise, with when and where that was.
-    pub broken: Broken,
+    pub broken: Violation,
     /// A scenario that breaks the promise, too. For the first few seeds it is the smallest that was found, and for the
     /// others the whole one.
     pub scenario: Scenario,
@@ -63,12 +63,12 @@ pub struct Found {
 }
 
 /// How many failing scenarios are made smaller, since that takes a while.
-const SHRUNK: usize = 3;
+const MAX_FAILURES_TO_SHRINK: usize = 3;
 /// From how many seeds on everything has to have happened.
-const ENOUGH: u64 = 200;
+const MIN_SEEDS_FOR_FULL_COVERAGE: u64 = 200;
 
 /// What has to happen, besides all that steps do.
-const COUNTED: [&str; 32] = [
+const REQUIRED_COVERAGE_COUNTERS: [&str; 32] = [
     "calls for help",
     "convictions",
     "cuts",
@@ -133,7 +133,7 @@ impl Campaign {
 
     /// The seed at `place` in this part. `None` beyond its end.
     #[must_use]
-    pub fn seed(&self, place: u64) -> Option<u64> {
+    pub fn nth_seed(&self, place: u64) -> Option<u64> {
         (place < self.len()).then(|| self.seeds.start + (self.shard.number - 1) + place * self.shard.of)
     }
 
@@ -142,13 +142,13 @@ impl Campaign {
     pub fn run(&self, progress: &(dyn Fn(u64) + Sync)) -> Report {
         let next = AtomicU64::new(0);
         let done = AtomicU64::new(0);
-        let results = Mutex::new(Results::default());
+        let results = Mutex::new(OrderedResults::default());
         let work = || {
-            while let Some(seed) = self.seed(next.fetch_add(1, Ordering::Relaxed)) {
-                let begun = Clock::now();
-                let outcome = run(&draw(seed));
+            while let Some(seed) = self.nth_seed(next.fetch_add(1, Ordering::Relaxed)) {
+                let begun = CpuTimer::start();
+                let outcome = run(&generate_scenario(seed));
                 let took = begun.elapsed();
-                results.lock().expect("nobody failed").put(self, seed, outcome, took);
+                results.lock().expect("nobody failed").insert(self, seed, outcome, took);
                 progress(done.fetch_add(1, Ordering::Relaxed) + 1);
             }
         };
@@ -160,25 +160,25 @@ impl Campaign {
             work();
         });
         let mut report = results.into_inner().expect("nobody failed").report;
-        report.failures.iter_mut().take(SHRUNK).for_each(Found::shrink);
+        report.failures.iter_mut().take(MAX_FAILURES_TO_SHRINK).for_each(FailingSeed::shrink_scenario);
         report
     }
 }
 
 /// The outcomes so far. Threads end in any order, so outcomes are added up in the order of their seeds.
 #[derive(Debug, Default)]
-struct Results {
+struct OrderedResults {
     report: Report,
     /// Outcomes of seeds whose turn has not come yet.
-    early: BTreeMap<u64, (Outcome, Duration)>,
+    out_of_order: BTreeMap<u64, (Outcome, Duration)>,
 }
 
-impl Results {
-    fn put(&mut self, campaign: &Campaign, seed: u64, outcome: Outcome, took: Duration) {
-        self.early.insert(seed, (outcome, took));
-        while let Some(seed) = campaign.seed(self.report.seeds) {
-            let Some((outcome, took)) = self.early.remove(&seed) else { return };
-            self.report.add(seed, outcome, took);
+impl OrderedResults {
+    fn insert(&mut self, campaign: &Campaign, seed: u64, outcome: Outcome, took: Duration) {
+        self.out_of_order.insert(seed, (outcome, took));
+        while let Some(seed) = campaign.nth_seed(self.report.seeds) {
+            let Some((outcome, took)) = self.out_of_order.remove(&seed) else { return };
+            self.report.add_outcome(seed, outcome, took);
         }
     }
 }
@@ -186,7 +186,7 @@ impl Results {
 impl Default for Report {
     /// A report of no seeds.
     fn default() -> Self {
-        let names = Action::NAMES.into_iter().chain(COUNTED);
+        let names = Action::NAMES.into_iter().chain(REQUIRED_COVERAGE_COUNTERS);
         Self {
             seeds: 0,
             simulated: Duration::ZERO,
@@ -199,7 +199,7 @@ impl Default for Report {
 }
 
 impl Report {
-    fn add(&mut self, seed: u64, outcome: Outcome, took: Duration) {
+    fn add_outcome(&mut self, seed: u64, outcome: Outcome, took: Duration) {
         self.seeds += 1;
         self.simulated += outcome.simulated;
         self.processor += took;
@@ -209,46 +209,51 @@ impl Report {
         self.trace_hash =
             (self.trace_hash ^ outcome.trace_hash).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
         if let Some(broken) = outcome.broken {
-            self.failures.push(Found { seed, broken, scenario: draw(seed), is_shrunk: false });
+            self.failures.push(FailingSeed {
+                seed,
+                broken,
+                scenario: generate_scenario(seed),
+                is_shrunk: false,
+            });
         }
     }
 
     /// What never happened, if there were enough seeds for everything to happen.
     #[must_use]
-    pub fn gaps(&self) -> Vec<&'static str> {
+    pub fn coverage_gaps(&self) -> Vec<&'static str> {
         let never = self.coverage.iter().filter(|(_, count)| **count == 0).map(|(&name, _)| name);
-        if self.seeds < ENOUGH { Vec::new() } else { never.collect() }
+        if self.seeds < MIN_SEEDS_FOR_FULL_COVERAGE { Vec::new() } else { never.collect() }
     }
 }
 
-impl Found {
-    fn shrink(&mut self) {
+impl FailingSeed {
+    fn shrink_scenario(&mut self) {
         let promise = self.broken.promise;
         let breaks = |scenario: &Scenario| run(scenario).broken.is_some_and(|b| b.promise == promise);
-        self.scenario = shrink(draw(self.seed), &breaks);
+        self.scenario = shrink(generate_scenario(self.seed), &breaks);
         self.is_shrunk = true;
     }
 }
 
 /// Measures the processor time of a thread. If the system does not tell that, it measures the time that passes.
-struct Clock {
-    begun: Instant,
-    processor: Option<Duration>,
+struct CpuTimer {
+    started_at: Instant,
+    cpu_time_at_start: Option<Duration>,
 }
 
-impl Clock {
-    fn now() -> Self {
-        Self { begun: Instant::now(), processor: Self::processor() }
+impl CpuTimer {
+    fn start() -> Self {
+        Self { started_at: Instant::now(), cpu_time_at_start: Self::thread_cpu_time() }
     }
 
-    fn processor() -> Option<Duration> {
+    fn thread_cpu_time() -> Option<Duration> {
         let times = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
         Some(Duration::from_nanos(times.split_whitespace().next()?.parse().ok()?))
     }
 
     fn elapsed(&self) -> Duration {
-        let processor = self.processor.zip(Self::processor());
-        processor.map_or_else(|| self.begun.elapsed(), |(before, after)| after.saturating_sub(before))
+        let processor = self.cpu_time_at_start.zip(Self::thread_cpu_time());
+        processor.map_or_else(|| self.started_at.elapsed(), |(before, after)| after.saturating_sub(before))
     }
 }
 
@@ -271,7 +276,7 @@ mod tests {
         let parts = (1..=5).flat_map(|number| {
             let shard = Shard { number, of: 5 };
             let campaign = Campaign { shard, ..Campaign::new(100..117) };
-            (0..campaign.len()).map_while(move |place| campaign.seed(place))
+            (0..campaign.len()).map_while(move |place| campaign.nth_seed(place))
         });
         let mut all: Vec<u64> = parts.collect();
         all.sort_unstable();
@@ -282,10 +287,12 @@ mod tests {
     #[test]
     fn two_hundred_seeds_see_everything() {
         let report = Campaign::new(0..200).run(&|_| ());
-        assert_eq!(report.gaps(), [""; 0]);
+        assert_eq!(report.coverage_gaps(), [""; 0]);
         assert_eq!(report.failures, []);
-        let named =
-            Action::NAMES.into_iter().chain(COUNTED).chain(["false convictions", "writes that made room"]);
+        let named = Action::NAMES
+            .into_iter()
+            .chain(REQUIRED_COVERAGE_COUNTERS)
+            .chain(["false convictions", "writes that made room"]);
         let named: std::collections::BTreeSet<_> = named.collect();
         let unnamed: Vec<_> = report.coverage.keys().filter(|name| !named.contains(*name)).collect();
         assert_eq!(unnamed, [&""; 0]);

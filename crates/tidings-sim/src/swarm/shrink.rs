@@ -2,55 +2,56 @@
 
 use std::time::Duration;
 
-use tidings_world::scenario::{Scenario, Shape};
+use tidings_world::scenario::{Scenario, Topology};
 
 /// How many smaller scenarios are tried at most.
-const TRIES: usize = 800;
+const MAX_SHRINK_ATTEMPTS: usize = 800;
 
 /// The smallest scenario found that still fails, which `breaks` decides. Delta debugging (Zeller and Hildebrandt 2002)
 /// drops steps. Then come fewer nodes and plainer settings, then the steps again, and at last shorter times.
 #[must_use]
 pub fn shrink(scenario: Scenario, breaks: &dyn Fn(&Scenario) -> bool) -> Scenario {
-    let mut smallest = Smallest { scenario, breaks, tries: TRIES };
+    let mut smallest =
+        Shrinker { smallest: scenario, still_fails: breaks, attempts_left: MAX_SHRINK_ATTEMPTS };
     smallest.drop_steps();
     smallest.drop_nodes();
-    smallest.simplify();
+    smallest.simplify_settings();
     smallest.drop_steps();
-    smallest.shorten();
-    smallest.scenario
+    smallest.shorten_durations();
+    smallest.smallest
 }
 
-struct Smallest<'a> {
-    scenario: Scenario,
-    breaks: &'a dyn Fn(&Scenario) -> bool,
-    tries: usize,
+struct Shrinker<'a> {
+    smallest: Scenario,
+    still_fails: &'a dyn Fn(&Scenario) -> bool,
+    attempts_left: usize,
 }
 
-impl Smallest<'_> {
+impl Shrinker<'_> {
     /// Takes the scenario that `change` makes, if it still fails. Returns whether it does.
-    fn try_to(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
-        let mut smaller = self.scenario.clone();
+    fn try_change(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
+        let mut smaller = self.smallest.clone();
         change(&mut smaller);
-        smaller.drop_impossible();
-        if smaller == self.scenario || self.tries == 0 {
+        smaller.drop_invalid_steps();
+        if smaller == self.smallest || self.attempts_left == 0 {
             return false;
         }
-        self.tries -= 1;
-        let does = (self.breaks)(&smaller);
+        self.attempts_left -= 1;
+        let does = (self.still_fails)(&smaller);
         if does {
-            self.scenario = smaller;
+            self.smallest = smaller;
         }
         does
     }
 
     /// Drops steps, many at once at first.
     fn drop_steps(&mut self) {
-        let mut size = self.scenario.steps.len();
+        let mut size = self.smallest.steps.len();
         while size > 0 {
             let mut at = 0;
-            while at < self.scenario.steps.len() {
-                let end = (at + size).min(self.scenario.steps.len());
-                if !self.try_to(|scenario| drop(scenario.steps.drain(at..end))) {
+            while at < self.smallest.steps.len() {
+                let end = (at + size).min(self.smallest.steps.len());
+                if !self.try_change(|scenario| drop(scenario.steps.drain(at..end))) {
                     at = end;
                 }
             }
@@ -63,32 +64,32 @@ impl Smallest<'_> {
             scenario.nodes = nodes;
             scenario.seeds = scenario.seeds.min(nodes);
         };
-        while self.scenario.nodes > 3 && self.try_to(|scenario| fewer(scenario, scenario.nodes / 2)) {}
-        while self.scenario.nodes > 2 && self.try_to(|scenario| fewer(scenario, scenario.nodes - 1)) {}
+        while self.smallest.nodes > 3 && self.try_change(|scenario| fewer(scenario, scenario.nodes / 2)) {}
+        while self.smallest.nodes > 2 && self.try_change(|scenario| fewer(scenario, scenario.nodes - 1)) {}
     }
 
-    fn simplify(&mut self) {
-        self.try_to(|scenario| scenario.load = Duration::ZERO);
-        self.try_to(|scenario| scenario.drift.clear());
-        self.try_to(|scenario| scenario.tail = Duration::ZERO);
-        self.try_to(|scenario| scenario.shape = Shape::Full);
-        self.try_to(|scenario| scenario.mode = tidings_core::Mode::PushPull);
-        self.try_to(|scenario| scenario.mongering = tidings_core::RumorSpread::default());
-        self.try_to(|scenario| scenario.fanout = 1);
-        self.try_to(|scenario| scenario.datagram = 1_200);
-        self.try_to(|scenario| scenario.disk = false);
-        self.try_to(|scenario| scenario.grace = tidings_world::scenario::defaults::grace());
-        self.try_to(|scenario| scenario.retention = tidings_world::scenario::defaults::retention());
-        self.try_to(|scenario| scenario.latency = (Duration::from_millis(1), Duration::from_millis(10)));
+    fn simplify_settings(&mut self) {
+        self.try_change(|scenario| scenario.load = Duration::ZERO);
+        self.try_change(|scenario| scenario.drift.clear());
+        self.try_change(|scenario| scenario.tail = Duration::ZERO);
+        self.try_change(|scenario| scenario.shape = Topology::Full);
+        self.try_change(|scenario| scenario.mode = tidings_core::Mode::PushPull);
+        self.try_change(|scenario| scenario.mongering = tidings_core::RumorSpread::default());
+        self.try_change(|scenario| scenario.fanout = 1);
+        self.try_change(|scenario| scenario.datagram = 1_200);
+        self.try_change(|scenario| scenario.disk = false);
+        self.try_change(|scenario| scenario.grace = tidings_world::scenario::defaults::grace());
+        self.try_change(|scenario| scenario.retention = tidings_world::scenario::defaults::retention());
+        self.try_change(|scenario| scenario.latency = (Duration::from_millis(1), Duration::from_millis(10)));
     }
 
     /// Ends the chaos sooner, and drops how long steps last.
-    fn shorten(&mut self) {
-        let last = self.scenario.steps.iter().map(|step| step.at).max().unwrap_or_default();
+    fn shorten_durations(&mut self) {
+        let last = self.smallest.steps.iter().map(|step| step.at).max().unwrap_or_default();
         let second = Duration::from_secs(1);
-        while self.scenario.chaos / 2 > last + second && self.try_to(|scenario| scenario.chaos /= 2) {}
-        for step in 0..self.scenario.steps.len() {
-            self.try_to(|scenario| scenario.steps[step].lasts = None);
+        while self.smallest.chaos / 2 > last + second && self.try_change(|scenario| scenario.chaos /= 2) {}
+        for step in 0..self.smallest.steps.len() {
+            self.try_change(|scenario| scenario.steps[step].lasts = None);
         }
     }
 }
@@ -96,7 +97,7 @@ impl Smallest<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm::draw;
+    use crate::swarm::generate_scenario;
     use tidings_world::scenario::Action;
 
     #[test]
@@ -108,7 +109,8 @@ mod tests {
             scenario.steps.iter().find_map(node)
         };
         let has_crash = |scenario: &Scenario| crashed(scenario).is_some();
-        let scenario = (0..).map(draw).find(|scenario| has_crash(scenario)).expect("some seed has one");
+        let scenario =
+            (0..).map(generate_scenario).find(|scenario| has_crash(scenario)).expect("some seed has one");
         let small = shrink(scenario, &|scenario| has_crash(scenario) && scenario.nodes >= 2);
         let node = crashed(&small).expect("the crash is left");
         assert_eq!((small.steps.len(), small.nodes, small.fanout), (1, (node + 1).max(2), 1));
@@ -121,7 +123,7 @@ mod tests {
             tries.set(tries.get() + 1);
             false
         };
-        assert_eq!(shrink(draw(3), &never), draw(3));
-        assert!(tries.get() <= TRIES);
+        assert_eq!(shrink(generate_scenario(3), &never), generate_scenario(3));
+        assert!(tries.get() <= MAX_SHRINK_ATTEMPTS);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings_sim::{Share, Simulation};
+use tidings_sim::{PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config, text};
 
@@ -10,11 +10,11 @@ use crate::{MINUTE, SECOND, cluster, config, text};
 fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
     let run = |seed| {
         let mut sim = Simulation::new(seed);
-        sim.keep_trace();
+        sim.enable_trace();
         sim.network.latency = (Duration::from_millis(1), Duration::from_millis(90));
-        sim.network.loss = Share(100);
-        sim.network.duplicates = Share(50);
-        sim.network.held = Share(50);
+        sim.network.loss = PerMille(100);
+        sim.network.duplicates = PerMille(50);
+        sim.network.held = PerMille(50);
         sim.network.hold = SECOND;
         let first = sim.start("node-0", config(), &[]);
         let nodes: Vec<_> = (1..8).map(|n| sim.start(&format!("node-{n}"), config(), &[first])).collect();
@@ -33,8 +33,8 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
 fn r16_keys_set_together_are_never_seen_apart() {
     let mut sim = Simulation::new(16);
     let nodes = cluster(&mut sim, 6, &config());
-    sim.network.loss = Share(200);
-    sim.network.duplicates = Share(100);
+    sim.network.loss = PerMille(200);
+    sim.network.duplicates = PerMille(100);
     sim.network.latency = (Duration::from_millis(1), Duration::from_millis(400));
     let padding = "x".repeat(300);
     for turn in 0..60 {
@@ -43,7 +43,7 @@ fn r16_keys_set_together_are_never_seen_apart() {
             sim.set_many(owner, &[(&format!("left-{pair}"), &value), (&format!("right-{pair}"), &value)]);
         }
         let end = sim.now() + SECOND / 4;
-        sim.until(MINUTE, |sim| {
+        sim.run_until(MINUTE, |sim| {
             for (pair, &owner) in nodes.iter().take(4).enumerate() {
                 for &viewer in &nodes {
                     let [left, right] =
@@ -54,7 +54,7 @@ fn r16_keys_set_together_are_never_seen_apart() {
             sim.now() >= end
         });
     }
-    sim.until(MINUTE, Simulation::is_equal).expect("all is told in the end");
+    sim.run_until(MINUTE, Simulation::has_converged).expect("all is told in the end");
     let last = format!("59{padding}");
     assert_eq!(text(&sim, nodes[5], nodes[0], "right-0"), Some(last));
 }
@@ -68,7 +68,7 @@ fn a_cold_join_takes_as_many_exchanges_as_it_needs() {
         sim.set(ann, &format!("key-{n}"), &"v".repeat(100));
     }
     let bob = sim.start("bob", config(), &[ann]);
-    let took = sim.until(5 * MINUTE, Simulation::is_equal).expect("all is told in the end");
+    let took = sim.run_until(5 * MINUTE, Simulation::has_converged).expect("all is told in the end");
     assert!(took < 30 * SECOND, "{took:?}");
     assert_eq!(sim.member(bob, ann).unwrap().keys, 500);
     assert!(sim.counts().largest <= 1_200);
@@ -79,14 +79,14 @@ fn a_delete_reaches_everybody_and_stays() {
     let mut sim = Simulation::new(4);
     let nodes = cluster(&mut sim, 8, &config());
     sim.set(nodes[0], "color", "green");
-    sim.until(MINUTE, |sim| nodes.iter().all(|&n| text(sim, n, nodes[0], "color").is_some()))
+    sim.run_until(MINUTE, |sim| nodes.iter().all(|&n| text(sim, n, nodes[0], "color").is_some()))
         .expect("it is told");
-    sim.network.part(&nodes[..4], &nodes[4..]);
+    sim.network.partition(&nodes[..4], &nodes[4..]);
     sim.delete(nodes[0], "color");
     sim.run(MINUTE);
     assert!(text(&sim, nodes[5], nodes[0], "color").is_some());
     sim.network.heal();
-    sim.until(2 * MINUTE, Simulation::is_equal).expect("both halves agree");
+    sim.run_until(2 * MINUTE, Simulation::has_converged).expect("both halves agree");
     sim.run(MINUTE);
     assert!(nodes.iter().all(|&node| text(&sim, node, nodes[0], "color").is_none()));
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Lifetime, MemberState, Moment, NodeName};
-use tidings_sim::{Arrivals, Disk, Place, Simulation};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, durable, standing, text};
 
@@ -17,17 +17,17 @@ fn graceful() -> Config {
 /// A world in which every step is looked at.
 fn checked(seed: u64) -> Simulation {
     let mut sim = Simulation::new(seed);
-    sim.check();
+    sim.enable_checker();
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
     sim
 }
 
 fn is_well(sim: &Simulation) {
-    assert_eq!(sim.broken(), None);
+    assert_eq!(sim.first_violation(), None);
 }
 
 /// What `viewer` told of `key` of `owner`, and when: whether it was set, or is gone.
-fn told(sim: &Simulation, viewer: Place, owner: Place, key: &str) -> Vec<(Moment, bool)> {
+fn told(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, key: &str) -> Vec<(Moment, bool)> {
     let of_owner = sim.events(viewer).iter().filter(|(_, event)| event.node == *sim.name(owner));
     let change = |kind: &EventKind| {
         if let EventKind::Set { key: set, .. } = kind {
@@ -42,12 +42,12 @@ fn told(sim: &Simulation, viewer: Place, owner: Place, key: &str) -> Vec<(Moment
 }
 
 /// Whether the key was shown once, and is gone since.
-fn came_and_went(sim: &Simulation, viewer: Place, owner: Place, key: &str) -> bool {
+fn came_and_went(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, key: &str) -> bool {
     matches!(told(sim, viewer, owner, key)[..], [(_, true), (_, false)])
 }
 
 /// Up to which version `viewer` knows tombstones of `owner` to be collected, and how many it has.
-fn tombstones(sim: &Simulation, viewer: Place, owner: Place) -> (u64, usize) {
+fn tombstones(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex) -> (u64, usize) {
     let replica = sim.core(viewer).replica(sim.name(owner).id()).expect("it is known");
     let buried = replica.entries().filter(|(_, entry)| entry.value.is_none());
     (replica.gc_version().0, buried.count())
@@ -67,22 +67,22 @@ fn r21_a_reset_in_parts_brings_no_deleted_key_back() {
             sim.set(owner, &format!("key-{key}"), &"v".repeat(2_000));
             sim.run(SECOND / 2);
         }
-        sim.until(2 * MINUTE, Simulation::is_equal).expect("all have it");
-        sim.network.part(&[away], &[owner, witness]);
+        sim.run_until(2 * MINUTE, Simulation::has_converged).expect("all have it");
+        sim.network.partition(&[away], &[owner, witness]);
         sim.delete(owner, "key-7");
         sim.run(2 * GRACE);
         assert_eq!(tombstones(&sim, witness, owner), (101, 0));
         assert!(text(&sim, away, owner, "key-7").is_some());
         sim.network.heal();
         sim.network.streams = fault;
-        sim.network.part(&[away], &[owner]);
-        sim.until(5 * MINUTE, |sim| text(sim, away, owner, "key-7").is_none()).expect("it hears of it");
+        sim.network.partition(&[away], &[owner]);
+        sim.run_until(5 * MINUTE, |sim| text(sim, away, owner, "key-7").is_none()).expect("it hears of it");
         sim.network.heal();
         sim.set(owner, "last", "v");
-        sim.until(MINUTE, |sim| text(sim, away, owner, "last").is_some()).expect("all goes on");
+        sim.run_until(MINUTE, |sim| text(sim, away, owner, "last").is_some()).expect("all goes on");
         sim.run(MINUTE);
         is_well(&sim);
-        assert!(sim.is_equal());
+        assert!(sim.has_converged());
         for &viewer in &nodes {
             assert!(came_and_went(&sim, viewer, owner, "key-7"), "{fault:?}");
             assert!(
@@ -107,7 +107,7 @@ fn r22_fifty_nodes_that_come_back_in_turn_prolong_nothing() {
     for &node in others {
         sim.crash(node);
         sim.run(SECOND / 2);
-        sim.restart(node, Disk::Lost);
+        sim.restart(node, DiskAfterCrash::Lost);
         sim.run(SECOND / 2);
     }
     for &viewer in others {
@@ -130,16 +130,16 @@ fn r22_fifty_nodes_that_come_back_in_turn_prolong_nothing() {
 /// R23: a node sleeps for ten times as long as tombstones are kept.
 #[test]
 fn r23_whoever_missed_a_tombstone_shows_no_deleted_key() {
-    for arrivals in [Arrivals::Wait, Arrivals::AreLost] {
+    for arrivals in [PausedDelivery::Wait, PausedDelivery::AreLost] {
         let mut sim = checked(23);
         let nodes = cluster(&mut sim, 4, &graceful());
         sim.set_many(nodes[0], &[("a", "1"), ("b", "2")]);
-        sim.until(MINUTE, Simulation::is_equal).expect("all have it");
+        sim.run_until(MINUTE, Simulation::has_converged).expect("all have it");
         sim.pause(nodes[3], arrivals);
         sim.delete(nodes[0], "a");
         sim.run(10 * GRACE);
         sim.resume(nodes[3]);
-        sim.until(MINUTE, Simulation::is_equal).expect("it catches up");
+        sim.run_until(MINUTE, Simulation::has_converged).expect("it catches up");
         sim.run(MINUTE);
         is_well(&sim);
         assert!(nodes.iter().all(|&viewer| came_and_went(&sim, viewer, nodes[0], "a")));
@@ -151,7 +151,7 @@ fn r23_whoever_missed_a_tombstone_shows_no_deleted_key() {
 /// same key, in the same round, counts.
 #[test]
 fn r24_bystanders_end_a_life_without_a_write_of_theirs() {
-    for (seed, disk) in [Disk::Kept, Disk::Lost].into_iter().enumerate() {
+    for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
         let mut sim = checked(24 + seed as u64);
         let nodes = cluster(&mut sim, 8, &durable());
         let owner = nodes[3];
@@ -166,14 +166,15 @@ fn r24_bystanders_end_a_life_without_a_write_of_theirs() {
         sim.restart(owner, disk);
         sim.run(SECOND / 4);
         sim.set_for(owner, "session", "new", Lifetime::ephemeral());
-        let has_new =
-            |sim: &Simulation, &viewer: &Place| text(sim, viewer, owner, "session").as_deref() == Some("new");
-        sim.until(MINUTE, |sim| nodes.iter().all(|viewer| has_new(sim, viewer))).expect("all have it");
+        let has_new = |sim: &Simulation, &viewer: &NodeIndex| {
+            text(sim, viewer, owner, "session").as_deref() == Some("new")
+        };
+        sim.run_until(MINUTE, |sim| nodes.iter().all(|viewer| has_new(sim, viewer))).expect("all have it");
         sim.run(MINUTE);
         is_well(&sim);
         assert!(nodes.iter().all(|viewer| has_new(&sim, viewer)));
         for &viewer in &others {
-            assert_eq!(text(&sim, viewer, owner, "lasting").is_some(), disk == Disk::Kept);
+            assert_eq!(text(&sim, viewer, owner, "lasting").is_some(), disk == DiskAfterCrash::Kept);
         }
     }
 }
@@ -188,9 +189,9 @@ fn r51_wall_clocks_that_jump_change_no_life() {
     sim.set_for(nodes[0], "lasting", "v", Lifetime::ttl(1_000_000 * SECOND));
     let end = sim.moment() + 30 * SECOND;
     sim.delete(nodes[0], "deleted");
-    sim.until(10 * SECOND, Simulation::is_equal).expect("all have it");
+    sim.run_until(10 * SECOND, Simulation::has_converged).expect("all have it");
     for (number, &node) in nodes.iter().enumerate() {
-        sim.skew(node, if number % 2 == 0 { 10 * YEAR } else { -10 * YEAR });
+        sim.set_clock_skew(node, if number % 2 == 0 { 10 * YEAR } else { -10 * YEAR });
     }
     sim.run(GRACE - 11 * SECOND);
     assert_eq!(tombstones(&sim, nodes[0], nodes[0]).0, 0, "the grace is not over");
@@ -215,8 +216,8 @@ fn i8_a_node_that_was_cut_off_for_ten_times_the_grace_revives_nothing() {
     for owner in [nodes[0], nodes[1], away] {
         sim.set_many(owner, &[("deleted", "v"), ("kept", "v")]);
     }
-    sim.until(MINUTE, Simulation::is_equal).expect("all have it");
-    sim.network.part(&[away], &nodes[..11]);
+    sim.run_until(MINUTE, Simulation::has_converged).expect("all have it");
+    sim.network.partition(&[away], &nodes[..11]);
     for owner in [nodes[0], nodes[1], away] {
         sim.delete(owner, "deleted");
     }
@@ -224,7 +225,7 @@ fn i8_a_node_that_was_cut_off_for_ten_times_the_grace_revives_nothing() {
     assert!(nodes[..11].iter().all(|&viewer| tombstones(&sim, viewer, nodes[0]) == (2, 0)));
     assert!(text(&sim, away, nodes[0], "deleted").is_some());
     sim.network.heal();
-    sim.until(MINUTE, Simulation::is_equal).expect("all are equal again");
+    sim.run_until(MINUTE, Simulation::has_converged).expect("all are equal again");
     sim.run(10 * GRACE);
     is_well(&sim);
     for owner in [nodes[0], nodes[1], away] {
@@ -243,7 +244,7 @@ fn a_value_expires_everywhere_within_a_round() {
     sim.set_for(nodes[5], "key", "v", Lifetime::ttl(30 * SECOND));
     sim.run(20 * SECOND);
     let late = sim.start("late", crate::config(), &[nodes[0]]);
-    sim.until(8 * SECOND, |sim| sim.value(late, nodes[5], "key").is_some()).expect("it is told");
+    sim.run_until(8 * SECOND, |sim| sim.value(late, nodes[5], "key").is_some()).expect("it is told");
     let left = sim.value(late, nodes[5], "key").and_then(|shown| shown.lifetime.ttl);
     // It is late by the time that the value was on its way, through some nodes.
     assert!(left.is_some_and(|left| left <= 10 * SECOND + SECOND / 10), "{left:?}");
@@ -269,11 +270,11 @@ fn an_ephemeral_key_ends_with_its_owners_life() {
         sim.set(owner, "lasting", "v");
     }
     sim.run(5 * SECOND);
-    assert!(sim.is_equal(), "all have it");
+    assert!(sim.has_converged(), "all have it");
     sim.crash(nodes[4]);
     sim.leave(nodes[5]);
     let is = |sim: &Simulation, owner, wanted| standing(sim, nodes[0], owner) == Some(wanted);
-    sim.until(MINUTE, |sim| {
+    sim.run_until(MINUTE, |sim| {
         is(sim, nodes[4], MemberState::Unreachable) && is(sim, nodes[5], MemberState::Departed)
     })
     .expect("both are seen");
@@ -284,8 +285,8 @@ fn an_ephemeral_key_ends_with_its_owners_life() {
         assert!(text(&sim, viewer, nodes[5], "lasting").is_some());
         assert!(came_and_went(&sim, viewer, nodes[5], "session"));
     }
-    sim.restart(nodes[4], Disk::Kept);
-    sim.until(MINUTE, |sim| text(sim, nodes[0], nodes[4], "session").is_none())
+    sim.restart(nodes[4], DiskAfterCrash::Kept);
+    sim.run_until(MINUTE, |sim| text(sim, nodes[0], nodes[4], "session").is_none())
         .expect("its next life is known");
     sim.run(MINUTE);
     is_well(&sim);
@@ -303,7 +304,7 @@ fn a_life_goes_on_while_its_owner_is_down() {
     sim.run(10 * SECOND);
     sim.crash(nodes[1]);
     sim.run(30 * SECOND);
-    sim.restart(nodes[1], Disk::Kept);
+    sim.restart(nodes[1], DiskAfterCrash::Kept);
     assert_eq!(text(&sim, nodes[1], nodes[1], "short"), None);
     assert!(text(&sim, nodes[1], nodes[1], "long").is_some());
     sim.run(90 * SECOND);

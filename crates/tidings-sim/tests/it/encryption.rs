@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tidings_core::{EventKind, MemberState};
-use tidings_encryption::{Key, Keyring, MORE};
-use tidings_sim::{Disk, Place, Share, Simulation};
+use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, Key, Keyring};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
 use crate::{SECOND, cluster, durable, knows_all, standing, text};
 
@@ -13,12 +13,12 @@ fn keys(bytes: &[u8]) -> Keyring {
 }
 
 /// Nodes with a key, that all know each other.
-fn encrypted(seed: u64, nodes: usize) -> (Simulation, Vec<Place>) {
+fn encrypted(seed: u64, nodes: usize) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
-    sim.encrypt(Some(keys(&[7])), false);
-    sim.capture();
+    sim.set_encryption(Some(keys(&[7])), false);
+    sim.enable_capture();
     let places = cluster(&mut sim, nodes, &durable());
-    sim.until(20 * SECOND, |sim| knows_all(sim, &places)).expect("they meet");
+    sim.run_until(20 * SECOND, |sim| knows_all(sim, &places)).expect("they meet");
     (sim, places)
 }
 
@@ -26,19 +26,19 @@ fn encrypted(seed: u64, nodes: usize) -> (Simulation, Vec<Place>) {
 fn nodes_with_a_key_meet_and_learn_and_miss_each_other() {
     for (seed, loss) in [(1, 0), (2, 0), (3, 200), (4, 200)] {
         let (mut sim, places) = encrypted(seed, 12);
-        sim.network.loss = Share(loss);
+        sim.network.loss = PerMille(loss);
         sim.set(places[0], "color", "green");
         let is_known =
             |sim: &Simulation| places.iter().all(|&place| text(sim, place, places[0], "color").is_some());
-        sim.until(20 * SECOND, is_known).expect("all learn it");
+        sim.run_until(20 * SECOND, is_known).expect("all learn it");
         sim.crash(places[3]);
         let others: Vec<_> = places.iter().copied().filter(|&place| place != places[3]).collect();
         let is_missed = |sim: &Simulation| {
             others.iter().all(|&place| standing(sim, place, places[3]) == Some(MemberState::Unreachable))
         };
-        sim.until(20 * SECOND, is_missed).expect("all miss it");
-        sim.restart(places[3], Disk::Kept);
-        sim.until(20 * SECOND, |sim| knows_all(sim, &places)).expect("it is back");
+        sim.run_until(20 * SECOND, is_missed).expect("all miss it");
+        sim.restart(places[3], DiskAfterCrash::Kept);
+        sim.run_until(20 * SECOND, |sim| knows_all(sim, &places)).expect("it is back");
         let plain = sim.captured().iter().filter(|captured| captured.bytes.first() != Some(&b'E')).count();
         assert_eq!(plain, 0, "nothing goes without encryption");
     }
@@ -56,12 +56,12 @@ fn what_was_captured_changes_nothing_when_it_is_sent_again() {
         if seed % 2 == 0 {
             // Others have a new life by then.
             sim.crash(places[1]);
-            sim.restart(places[1], Disk::Kept);
+            sim.restart(places[1], DiskAfterCrash::Kept);
             sim.run(10 * SECOND);
         }
         let all = sim.captured().to_vec();
         let since = sim.moment();
-        let held = places[..5].iter().map(|&place| sim.core(place).digest()).collect::<Vec<_>>();
+        let held = places[..5].iter().map(|&place| sim.core(place).state_hash()).collect::<Vec<_>>();
         for (number, captured) in all.iter().enumerate() {
             let others = [places[number % 5], places[(number + 1) % 5]];
             for to in others.into_iter().chain(Some(captured.to).filter(|to| *to != places[5])) {
@@ -74,7 +74,7 @@ fn what_was_captured_changes_nothing_when_it_is_sent_again() {
         sim.run(5 * SECOND);
         for (&place, held) in places[..5].iter().zip(held) {
             assert_eq!(standing(&sim, place, places[5]), Some(MemberState::Unreachable), "seed {seed}");
-            assert_eq!(sim.core(place).digest(), held, "seed {seed}");
+            assert_eq!(sim.core(place).state_hash(), held, "seed {seed}");
             let events = sim.events(place).iter().filter(|(at, _)| *at > since).count();
             assert_eq!(events, 0, "seed {seed}");
         }
@@ -84,16 +84,16 @@ fn what_was_captured_changes_nothing_when_it_is_sent_again() {
 #[test]
 fn nodes_with_other_keys_stay_apart() {
     let (mut sim, places) = encrypted(1, 4);
-    sim.encrypt(Some(keys(&[8])), false);
+    sim.set_encryption(Some(keys(&[8])), false);
     let stranger = sim.start("stranger", durable(), &places[..1]);
     sim.run(30 * SECOND);
     assert!(places.iter().all(|&place| standing(&sim, place, stranger).is_none()));
     assert!(standing(&sim, stranger, places[0]).is_none());
-    sim.encrypt(Some(keys(&[7, 8])), false);
+    sim.set_encryption(Some(keys(&[7, 8])), false);
     sim.crash(stranger);
-    sim.restart(stranger, Disk::Kept);
+    sim.restart(stranger, DiskAfterCrash::Kept);
     let all: Vec<_> = places.iter().copied().chain([stranger]).collect();
-    sim.until(20 * SECOND, |sim| knows_all(sim, &all)).expect("with the key it comes in");
+    sim.run_until(20 * SECOND, |sim| knows_all(sim, &all)).expect("with the key it comes in");
 }
 
 /// An exchange of two nodes that hold the same has at most 224 bytes, in both messages together.
@@ -107,7 +107,11 @@ fn an_idle_exchange_stays_small() {
     let bytes: usize = idle.iter().map(|captured| captured.bytes.len()).sum();
     let exchanges = idle.len() / 2;
     assert!((100..140).contains(&exchanges), "{exchanges} exchanges of {} nodes", places.len());
-    println!("{} bytes an exchange, of which {} for the encryption", bytes / exchanges, 2 * MORE);
+    println!(
+        "{} bytes an exchange, of which {} for the encryption",
+        bytes / exchanges,
+        2 * DATAGRAM_OVERHEAD_BYTES
+    );
     assert!(bytes / exchanges <= 224, "{}", bytes / exchanges);
 }
 
@@ -118,20 +122,20 @@ fn a_running_cluster_begins_to_encrypt_and_ends_it() {
     for seed in 0..4 {
         let mut sim = Simulation::new(seed);
         let places = cluster(&mut sim, 6, &durable());
-        sim.capture();
+        sim.enable_capture();
         // None stands for a node without keys, as those of earlier releases are.
         for mode in [Some(true), Some(false), Some(true), None] {
-            sim.encrypt(mode.map(|_| keys(&[7])), mode.unwrap_or_default());
+            sim.set_encryption(mode.map(|_| keys(&[7])), mode.unwrap_or_default());
             for &place in &places {
                 let since = sim.moment();
                 sim.crash(place);
-                sim.restart(place, Disk::Kept);
+                sim.restart(place, DiskAfterCrash::Kept);
                 sim.set(place, "mode", &format!("{mode:?} {place:?}"));
                 let is_known = |sim: &Simulation| {
                     let value = format!("{mode:?} {place:?}");
                     places.iter().all(|&viewer| text(sim, viewer, place, "mode").as_ref() == Some(&value))
                 };
-                sim.until(20 * SECOND, is_known)
+                sim.run_until(20 * SECOND, is_known)
                     .unwrap_or_else(|| panic!("seed {seed}, {mode:?}, {place:?}: all learn it"));
                 sim.run(5 * SECOND);
                 for &viewer in &places {

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Config, Delta, DigestEntry, Entry, EventKind, Evidence, Generation, Heartbeat, HeartbeatEntry,
-    HeartbeatState, Introduction, Key, MemberState, Message, News, NodeId, Seal, Sender, Span, Summary, Syn,
-    Value, Version,
+    Body, Config, Delta, DeltaBatch, DeltaSpan, DigestEntry, Entry, EventKind, Evidence, Generation,
+    Heartbeat, HeartbeatEntry, HeartbeatState, Introduction, Key, MemberState, Message, MessageCodec, NodeId,
+    Sender, Summary, Syn, Value, Version,
 };
-use tidings_sim::{Place, Simulation};
+use tidings_sim::{NodeIndex, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config, knows_all, standing, text};
 
 /// A peer that lies about others, in a message with a proper checksum.
 struct Liar<'a> {
     sim: &'a mut Simulation,
-    to: Place,
+    to: NodeIndex,
 }
 
 impl Liar<'_> {
@@ -25,12 +25,12 @@ impl Liar<'_> {
     }
 
     fn tell_as(&mut self, sender: Sender, body: Body) {
-        let bytes = Seal::new("test").encode(&Message { sender, exchange: 7, body });
-        self.sim.inject(self.to, Place(200).address(), &bytes);
+        let bytes = MessageCodec::new("test").encode(&Message { sender, exchange: 7, body });
+        self.sim.inject(self.to, NodeIndex(200).address(), &bytes);
     }
 
     /// Says everything that can be said of `subject` with these numbers.
-    fn claim(&mut self, subject: Place, generation: u64, heartbeat: u64, version: u64) {
+    fn claim(&mut self, subject: NodeIndex, generation: u64, heartbeat: u64, version: u64) {
         let id = self.sim.name(subject).id();
         let generation = Generation(generation);
         let heartbeat = Heartbeat(heartbeat);
@@ -45,7 +45,7 @@ impl Liar<'_> {
 
     fn delta(
         &self,
-        subject: Place,
+        subject: NodeIndex,
         generation: Generation,
         heartbeat: Heartbeat,
         max: Version,
@@ -63,7 +63,7 @@ impl Liar<'_> {
         let entries = if max == Version(0) { vec![] } else { vec![(Key::new(key).unwrap(), entry)] };
         let owner = self.sim.name(subject).id();
         let introduction = Some(who);
-        let span = Span::After(Version(0));
+        let span = DeltaSpan::After(Version(0));
         Delta { owner, generation, introduction, span, through: max, gc: Version(0), max, entries }
     }
 }
@@ -89,20 +89,20 @@ pub(crate) fn empty_syn() -> Syn {
     }
 }
 
-fn news(delta: Delta) -> News {
-    News { deltas: vec![delta], ..News::default() }
+fn news(delta: Delta) -> DeltaBatch {
+    DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() }
 }
 
 /// All are live, all hold the same, and what they write still arrives, also what the slandered node writes.
-fn all_is_well(sim: &mut Simulation, nodes: &[Place]) {
+fn all_is_well(sim: &mut Simulation, nodes: &[NodeIndex]) {
     for (turn, &node) in nodes.iter().enumerate() {
         sim.set(node, "after", &turn.to_string());
     }
     let arrived = |sim: &Simulation| {
         let told = |viewer| nodes.iter().all(|&owner| text(sim, viewer, owner, "after").is_some());
-        nodes.iter().all(|&viewer| told(viewer)) && knows_all(sim, nodes) && sim.is_equal()
+        nodes.iter().all(|&viewer| told(viewer)) && knows_all(sim, nodes) && sim.has_converged()
     };
-    sim.until(2 * MINUTE, arrived).expect("everything still works");
+    sim.run_until(2 * MINUTE, arrived).expect("everything still works");
     sim.run(2 * MINUTE);
     assert!(knows_all(sim, nodes));
     for &viewer in nodes {
@@ -117,7 +117,7 @@ fn all_is_well(sim: &mut Simulation, nodes: &[Place]) {
 fn slander(
     seed: u64,
     numbers: impl Fn(HeartbeatState, Version) -> (u64, u64, u64),
-) -> (Simulation, Vec<Place>) {
+) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     let nodes = cluster(&mut sim, 5, &config());
     sim.set(nodes[2], "color", "green");
@@ -135,7 +135,7 @@ fn slander(
 #[test]
 fn r01_a_generation_from_the_future_is_not_believed() {
     let (mut sim, nodes) = slander(1, |head, max| (head.generation.0 + (1 << 30), 1, max.0));
-    assert!(nodes.iter().all(|&node| sim.core(node).dropped().contains_key("unbelievable")));
+    assert!(nodes.iter().all(|&node| sim.core(node).drop_counts().contains_key("unbelievable")));
     all_is_well(&mut sim, &nodes);
 }
 
@@ -200,8 +200,8 @@ fn r09_a_late_departure_of_an_earlier_life_is_void() {
     let old = sim.core(nodes[2]).generation();
     sim.crash(nodes[2]);
     sim.run(SECOND);
-    sim.restart(nodes[2], tidings_sim::Disk::Lost);
-    sim.until(MINUTE, |sim| knows_all(sim, &nodes)).expect("the new life is known");
+    sim.restart(nodes[2], tidings_sim::DiskAfterCrash::Lost);
+    sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("the new life is known");
     sim.run(5 * SECOND);
     for &to in &nodes {
         let mut liar = Liar { sim: &mut sim, to };
@@ -222,7 +222,7 @@ fn a_forged_departure_is_refuted() {
     let forged = liar.delta(nodes[2], generation, Heartbeat(1_000), Version(3), "tidings/departed");
     liar.tell(Body::Ack2(news(forged)));
     assert_eq!(standing(&sim, nodes[0], nodes[2]), Some(MemberState::Departed));
-    sim.until(MINUTE, |sim| knows_all(sim, &nodes)).expect("it is still there");
+    sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("it is still there");
     all_is_well(&mut sim, &nodes);
 }
 
@@ -242,10 +242,10 @@ fn a_forgery_too_large_to_relay_does_not_stick() {
         let mut forged = liar.delta(nodes[2], generation, Heartbeat(1), max, "forged");
         forged.entries[0].1.value = Some(Value::from(vec![b'x'; 3_000]));
         if reset {
-            forged.span = Span::Reset;
+            forged.span = DeltaSpan::Reset;
             forged.gc = max;
         } else {
-            forged.span = Span::After(own);
+            forged.span = DeltaSpan::After(own);
             forged.introduction = None;
         }
         liar.tell(Body::Ack2(news(forged)));
@@ -281,7 +281,8 @@ fn evidence_of_strangers_is_not_heard() {
             let syn = Syn { evidence, ..empty_syn() };
             let mut liar = Liar { sim: &mut sim, to };
             // A node that was convicted for a lie is a stranger, too, for a while.
-            let strangers = |sim: &Simulation| sim.core(to).dropped().get("stranger").copied().unwrap_or(0);
+            let strangers =
+                |sim: &Simulation| sim.core(to).drop_counts().get("stranger").copied().unwrap_or(0);
             let before = strangers(liar.sim);
             match from_a_member {
                 true => liar.tell_as(member, Body::Syn(syn)),
@@ -297,6 +298,6 @@ fn evidence_of_strangers_is_not_heard() {
             sim.events(node).iter().any(|(_, event)| gone(&event.kind))
         });
         assert!(from_a_member || (!convicted && !heard), "a stranger convicted a healthy node");
-        sim.until(MINUTE, |sim| knows_all(sim, &nodes)).expect("a lie does not last");
+        sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("a lie does not last");
     }
 }

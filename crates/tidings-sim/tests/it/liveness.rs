@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use tidings_core::{Cause, Config, EventKind, Gossiper, MemberState, Moment, RumorSpread};
-use tidings_sim::{Arrivals, Disk, Place, Share, Simulation};
+use tidings_core::{Config, EventKind, Gossiper, MemberState, Moment, RumorSpread, UnreachableCause};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config, standing};
 
 /// How often `viewer` gave somebody up, since `from`.
-fn convictions(sim: &Simulation, viewer: Place, from: Duration) -> usize {
+fn convictions(sim: &Simulation, viewer: NodeIndex, from: Duration) -> usize {
     let from = Moment::default() + from;
     let events = sim.events(viewer).iter().filter(|(at, _)| *at >= from);
     events.filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. })).count()
@@ -24,14 +24,14 @@ fn a_crash_is_seen_by_all_and_so_is_the_return() {
     let down = |sim: &Simulation| {
         nodes[..4].iter().all(|&n| standing(sim, n, nodes[4]) == Some(MemberState::Unreachable))
     };
-    let took = sim.until(5 * MINUTE, down).expect("all see it");
+    let took = sim.run_until(5 * MINUTE, down).expect("all see it");
     assert!(took < 10 * SECOND, "{took:?}");
     assert_eq!(sim.value(nodes[0], nodes[4], "color").unwrap().value.as_str(), Some("green"));
     let before = sim.member(nodes[0], nodes[4]).unwrap().generation;
-    sim.restart(nodes[4], Disk::Lost);
+    sim.restart(nodes[4], DiskAfterCrash::Lost);
     let up =
         |sim: &Simulation| nodes[..4].iter().all(|&n| standing(sim, n, nodes[4]) == Some(MemberState::Live));
-    sim.until(MINUTE, up).expect("all see that, too");
+    sim.run_until(MINUTE, up).expect("all see that, too");
     assert!(sim.member(nodes[0], nodes[4]).unwrap().generation > before);
 }
 
@@ -46,10 +46,10 @@ fn a_second_crash_is_seen_as_soon_as_the_first() {
     for _ in 0..2 {
         sim.run(15 * SECOND);
         sim.crash(nodes[4]);
-        let took = sim.until(2 * MINUTE, |sim| all_take_it_for(sim, MemberState::Unreachable));
+        let took = sim.run_until(2 * MINUTE, |sim| all_take_it_for(sim, MemberState::Unreachable));
         assert!(took.is_some_and(|took| took < 10 * SECOND), "{took:?}");
-        sim.restart(nodes[4], Disk::Kept);
-        sim.until(MINUTE, |sim| all_take_it_for(sim, MemberState::Live)).expect("all see that, too");
+        sim.restart(nodes[4], DiskAfterCrash::Kept);
+        sim.run_until(MINUTE, |sim| all_take_it_for(sim, MemberState::Live)).expect("all see that, too");
     }
 }
 
@@ -60,10 +60,13 @@ fn the_survivor_of_two_still_convicts() {
     sim.run(MINUTE);
     sim.crash(nodes[1]);
     let gone = |sim: &Simulation| standing(sim, nodes[0], nodes[1]) == Some(MemberState::Unreachable);
-    let took = sim.until(MINUTE, gone).expect("it is given up");
+    let took = sim.run_until(MINUTE, gone).expect("it is given up");
     assert!(took < 10 * SECOND, "{took:?}: its own attempts are enough where there is nobody to ask");
     let (_, last) = sim.events(nodes[0]).last().unwrap();
-    assert!(matches!(last.kind, EventKind::Unreachable { cause: Cause::Attempts, .. }), "{last:?}");
+    assert!(
+        matches!(last.kind, EventKind::Unreachable { cause: UnreachableCause::Attempts, .. }),
+        "{last:?}"
+    );
 }
 
 /// Each answer says that there is much, of nodes that are known: that is no reason to judge nobody.
@@ -73,7 +76,7 @@ fn a_crash_is_seen_while_more_is_written_than_datagrams_carry() {
     let config = Config { mongering: RumorSpread::Off, ..config() };
     let nodes = cluster(&mut sim, 8, &config);
     let value = "v".repeat(200);
-    let write = |sim: &mut Simulation, nodes: &[Place]| {
+    let write = |sim: &mut Simulation, nodes: &[NodeIndex]| {
         for &node in nodes {
             (0..40).for_each(|key| sim.set(node, &format!("key-{key}"), &value));
         }
@@ -95,12 +98,12 @@ fn a_departure_is_no_crash() {
     sim.set(nodes[2], "color", "green");
     sim.run(10 * SECOND);
     sim.leave(nodes[2]);
-    sim.until(10 * SECOND, |sim| sim.core(nodes[2]).has_left()).expect("it is announced");
+    sim.run_until(10 * SECOND, |sim| sim.core(nodes[2]).has_left()).expect("it is announced");
     sim.crash(nodes[2]);
     let others: Vec<_> = nodes.iter().copied().filter(|&node| node != nodes[2]).collect();
     let seen =
         |sim: &Simulation| others.iter().all(|&n| standing(sim, n, nodes[2]) == Some(MemberState::Departed));
-    sim.until(MINUTE, seen).expect("all know");
+    sim.run_until(MINUTE, seen).expect("all know");
     let since = sim.now();
     sim.run(5 * MINUTE);
     assert!(seen(&sim), "and it stays so");
@@ -110,7 +113,7 @@ fn a_departure_is_no_crash() {
 /// R46: a node that slept convicts nobody for what it did not hear, whether that waited for it or is lost.
 #[test]
 fn r46_a_sleeper_convicts_nobody() {
-    for arrivals in [Arrivals::Wait, Arrivals::AreLost] {
+    for arrivals in [PausedDelivery::Wait, PausedDelivery::AreLost] {
         for (seed, seconds) in [1, 3, 10, 30, 60, 300].into_iter().enumerate() {
             let mut sim = Simulation::new(460 + seed as u64);
             let nodes = cluster(&mut sim, 8, &config());
@@ -143,7 +146,7 @@ fn a_quarter_of_all_messages_lost_for_an_hour_convicts_nobody() {
         let mut sim = Simulation::new(250 + count as u64);
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
         let nodes = cluster(&mut sim, count, &config());
-        sim.network.loss = Share(250);
+        sim.network.loss = PerMille(250);
         let since = sim.now();
         sim.run(60 * MINUTE);
         assert!(nodes.iter().all(|&node| convictions(&sim, node, since) == 0), "{count} nodes");
@@ -158,7 +161,7 @@ fn a_newcomer_does_not_take_the_dead_for_live() {
     sim.crash(nodes[4]);
     sim.run(2 * MINUTE);
     let newcomer = sim.start("newcomer", config(), &[nodes[0]]);
-    sim.until(MINUTE, |sim| standing(sim, newcomer, nodes[4]).is_some()).expect("it hears of it");
+    sim.run_until(MINUTE, |sim| standing(sim, newcomer, nodes[4]).is_some()).expect("it hears of it");
     sim.run(MINUTE);
     assert_eq!(standing(&sim, newcomer, nodes[4]), Some(MemberState::Unreachable));
     let revived = |kind: &EventKind| matches!(kind, EventKind::Live);
@@ -173,7 +176,7 @@ fn a_newcomer_to_a_calm_cluster_takes_all_for_live() {
     for (count, keys) in [(20, 0), (60, 0), (60, 10), (200, 0), (200, 2)] {
         let mut sim = Simulation::new(7);
         sim.network.latency = (SECOND / 1_000, SECOND / 200);
-        let nodes = sim.start_acquainted(count, &config());
+        let nodes = sim.start_with_known_members(count, &config());
         for &node in &nodes {
             (0..keys)
                 .for_each(|key| sim.set(node, &format!("key-{key}"), "a value of thirty-two bytes, or so"));
@@ -181,7 +184,7 @@ fn a_newcomer_to_a_calm_cluster_takes_all_for_live() {
         sim.run(MINUTE);
         let newcomer = sim.start("newcomer", config(), &nodes[..1]);
         sim.run(MINUTE);
-        assert_eq!(sim.core(newcomer).counts()[0], (MemberState::Live, count + 1));
+        assert_eq!(sim.core(newcomer).member_counts()[0], (MemberState::Live, count + 1));
         assert_eq!(convictions(&sim, newcomer, Duration::ZERO), 0, "{count} nodes with {keys} keys");
     }
 }
@@ -204,7 +207,7 @@ fn a_crash_among_a_hundred_is_seen_by_all_within_twelve_intervals() {
             core.state(&name, Moment::default())
                 .is_some_and(|state| state.member.standing == MemberState::Unreachable)
         };
-        let times = sim.until_each(&others, 5 * MINUTE, gone);
+        let times = sim.run_until_each(&others, 5 * MINUTE, gone);
         assert_eq!(times.len(), others.len());
         sum += times.last().unwrap().as_secs_f64();
     }
@@ -221,7 +224,7 @@ fn a_stall_shorter_than_the_patience_convicts_nobody() {
         sim.run(MINUTE);
         let since = sim.now();
         for turn in 0..20 {
-            sim.pause(nodes[turn % 16], Arrivals::Wait);
+            sim.pause(nodes[turn % 16], PausedDelivery::Wait);
             sim.run(Duration::from_millis(1_900));
             sim.resume(nodes[turn % 16]);
             sim.run(10 * SECOND);
@@ -247,7 +250,7 @@ fn two_nodes_cut_off_from_each_other_convict_neither() {
         sim.run(30 * MINUTE);
         assert!(nodes.iter().all(|&node| convictions(&sim, node, since) == 0), "{ways:?}");
         sim.set(nodes[2], "color", "green");
-        sim.until(MINUTE, |sim| sim.value(nodes[5], nodes[2], "color").is_some()).expect("it goes round");
+        sim.run_until(MINUTE, |sim| sim.value(nodes[5], nodes[2], "color").is_some()).expect("it goes round");
     }
 }
 
@@ -260,14 +263,14 @@ fn a_crash_among_five_is_seen_by_all_through_loss() {
         let mut sim = Simulation::new(1_500 + u64::from(seed));
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
         let nodes = cluster(&mut sim, 5, &config());
-        sim.network.loss = Share(250);
+        sim.network.loss = PerMille(250);
         sim.run(10 * SECOND + seed * SECOND / 40);
         sim.crash(nodes[3]);
         let others: Vec<_> = nodes.iter().copied().filter(|node| *node != nodes[3]).collect();
         let gone = |sim: &Simulation| {
             others.iter().all(|&node| standing(sim, node, nodes[3]) == Some(MemberState::Unreachable))
         };
-        times.push(sim.until(5 * MINUTE, gone).expect("all see it"));
+        times.push(sim.run_until(5 * MINUTE, gone).expect("all see it"));
     }
     times.sort_unstable();
     println!("seen by all: median {:?}, worst {:?}", times[20], times[39]);
@@ -279,7 +282,7 @@ fn a_crash_among_five_is_seen_by_all_through_loss() {
 fn the_lag_tells_writes_from_a_cut() {
     let mut sim = Simulation::new(7);
     let nodes = sim.start_warm(16, &config());
-    let lag = |sim: &Simulation, node: Place| sim.core(node).lag(sim.moment());
+    let lag = |sim: &Simulation, node: NodeIndex| sim.core(node).lag(sim.moment());
     for number in 0..60 {
         for &node in &nodes {
             sim.set(node, "count", &number.to_string());
@@ -288,7 +291,7 @@ fn the_lag_tells_writes_from_a_cut() {
         let most = nodes.iter().map(|&node| lag(&sim, node)).max().expect("there are nodes");
         assert!(most < 12 * SECOND, "after {number} s: {most:?}");
     }
-    sim.network.part(&nodes[..1], &nodes[1..]);
+    sim.network.partition(&nodes[..1], &nodes[1..]);
     sim.run(8 * SECOND);
     assert!(lag(&sim, nodes[0]) > 7 * SECOND);
     assert!(lag(&sim, nodes[1]) < 12 * SECOND);

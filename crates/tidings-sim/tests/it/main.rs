@@ -38,7 +38,7 @@ mod weather;
 use std::time::Duration;
 
 use tidings_core::{Config, MemberState};
-use tidings_sim::{Place, Simulation};
+use tidings_sim::{NodeIndex, Simulation};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -52,30 +52,30 @@ fn durable() -> Config {
 }
 
 /// Nodes that all have the first as their seed, and know each other.
-fn cluster(sim: &mut Simulation, count: usize, config: &Config) -> Vec<Place> {
-    let first = Place(sim.places().len());
+fn cluster(sim: &mut Simulation, count: usize, config: &Config) -> Vec<NodeIndex> {
+    let first = NodeIndex(sim.node_indices().len());
     let nodes: Vec<_> =
         (0..count).map(|n| sim.start(&format!("node-{}", first.0 + n), config.clone(), &[first])).collect();
-    sim.until(2 * MINUTE, |sim| knows_all(sim, &nodes)).expect("the cluster forms");
+    sim.run_until(2 * MINUTE, |sim| knows_all(sim, &nodes)).expect("the cluster forms");
     nodes
 }
 
 /// Whether each of `nodes` believes that all of them run.
-fn knows_all(sim: &Simulation, nodes: &[Place]) -> bool {
+fn knows_all(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
     nodes.iter().all(|&viewer| live(sim, viewer) == nodes.len())
 }
 
 /// How many nodes `viewer` believes to run, itself included.
-fn live(sim: &Simulation, viewer: Place) -> usize {
-    sim.core(viewer).counts().iter().find(|(standing, _)| *standing == MemberState::Live).unwrap().1
+fn live(sim: &Simulation, viewer: NodeIndex) -> usize {
+    sim.core(viewer).member_counts().iter().find(|(standing, _)| *standing == MemberState::Live).unwrap().1
 }
 
 /// What `viewer` believes of `subject`.
-fn standing(sim: &Simulation, viewer: Place, subject: Place) -> Option<MemberState> {
+fn standing(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> Option<MemberState> {
     sim.member(viewer, subject).map(|member| member.standing)
 }
 
 /// What `viewer` sees under `key` of `owner`, as text.
-fn text(sim: &Simulation, viewer: Place, owner: Place, key: &str) -> Option<String> {
+fn text(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, key: &str) -> Option<String> {
     sim.value(viewer, owner, key).map(|shown| shown.value.to_string())
 }

@@ -3,36 +3,41 @@
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Gossiper, MemberState, Moment};
-use tidings_sim::{Arrivals, Links, Place, Rule, Share, Simulation, Trouble};
+use tidings_sim::{LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, Simulation};
 
 use crate::{SECOND, config};
 
 /// A cluster on a local network that has known itself for a while.
-fn lan(seed: u64, nodes: usize, config: &Config) -> (Simulation, Vec<Place>) {
+fn lan(seed: u64, nodes: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (SECOND / 2_000, SECOND * 3 / 2_000);
-    let places = sim.start_acquainted(nodes, config);
+    let places = sim.start_with_known_members(nodes, config);
     sim.run(20 * SECOND + u32::try_from(seed % 10).unwrap() * SECOND / 10);
     (sim, places)
 }
 
 /// How often anybody convicted a node that is none of `ill`, since `since`.
-fn convictions_but(sim: &Simulation, ill: &[Place], since: Moment) -> usize {
+fn convictions_but(sim: &Simulation, ill: &[NodeIndex], since: Moment) -> usize {
     let ill: Vec<_> = ill.iter().map(|&place| sim.name(place)).collect();
-    let at = |place: Place| {
+    let at = |place: NodeIndex| {
         let events = sim.events(place).iter().filter(|(at, _)| *at >= since);
         let convicts = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
         events.filter(|(_, event)| convicts(&event.kind) && !ill.contains(&&event.node)).count()
     };
-    sim.places().into_iter().map(at).sum()
+    sim.node_indices().into_iter().map(at).sum()
 }
 
-fn until_all_take_for(sim: &mut Simulation, of: Place, by: &[Place], standing: MemberState) -> Vec<f64> {
+fn until_all_take_for(
+    sim: &mut Simulation,
+    of: NodeIndex,
+    by: &[NodeIndex],
+    standing: MemberState,
+) -> Vec<f64> {
     let name = sim.name(of).clone();
     let holds = |core: &Gossiper| {
         core.state(&name, Moment::default()).is_some_and(|state| state.member.standing == standing)
     };
-    let times = sim.until_each(by, 120 * SECOND, holds);
+    let times = sim.run_until_each(by, 120 * SECOND, holds);
     assert_eq!(times.len(), by.len(), "all come to it");
     times.iter().map(Duration::as_secs_f64).collect()
 }
@@ -45,7 +50,7 @@ fn all_see_a_crash_at_once_at_any_loss() {
         let mut beside = 0.0;
         for seed in 0..4_u64 {
             let (mut sim, places) = lan(seed, 128, &config());
-            sim.network.loss = Share(loss);
+            sim.network.loss = PerMille(loss);
             sim.run(30 * SECOND);
             let victim = places[usize::try_from(seed).unwrap() * 13];
             let others: Vec<_> = places.iter().copied().filter(|&place| place != victim).collect();
@@ -74,12 +79,15 @@ fn s14_halves_are_one_again_within_a_few_rounds() {
             sim.network.latency = (SECOND / 10, SECOND / 10);
             let places = sim.start_warm(40, &Config { fanout, ..config() });
             let (one, other) = places.split_at(20);
-            sim.network.part(one, other);
+            sim.network.partition(one, other);
             sim.run(30 * SECOND);
             places.iter().for_each(|&place| sim.set(place, "key", "value"));
             sim.run(30 * SECOND + u32::try_from(seed).unwrap() * SECOND / 6);
             sim.network.heal();
-            sum += sim.until(60 * SECOND, Simulation::is_equal).expect("they are one again").as_secs_f64();
+            sum += sim
+                .run_until(60 * SECOND, Simulation::has_converged)
+                .expect("they are one again")
+                .as_secs_f64();
         }
         println!("fan-out {fanout}: {:.2} intervals", sum / 4.0);
         assert!(sum / 4.0 <= goal, "fan-out {fanout}: {:.2} intervals", sum / 4.0);
@@ -94,7 +102,7 @@ fn m14_a_return_is_news_for_all() {
         let (mut sim, places) = lan(seed, nodes, &config());
         let lost = places[7];
         let others = [&places[..7], &places[8..]].concat();
-        sim.network.part(&[lost], &others);
+        sim.network.partition(&[lost], &others);
         until_all_take_for(&mut sim, lost, &others, MemberState::Unreachable);
         sim.run(10 * SECOND);
         sim.network.heal();
@@ -111,7 +119,7 @@ fn a_newcomer_to_many_takes_none_for_dead() {
     let (mut sim, places) = lan(3, 600, &config());
     sim.run(20 * SECOND);
     let newcomer = sim.start("newcomer", config(), &[places[0]]);
-    sim.until(20 * SECOND, |sim| sim.core(newcomer).counts()[0] == (MemberState::Live, 601))
+    sim.run_until(20 * SECOND, |sim| sim.core(newcomer).member_counts()[0] == (MemberState::Live, 601))
         .expect("it knows all");
     sim.run(10 * SECOND);
     assert_eq!(convictions_but(&sim, &[], Moment::default()), 0);
@@ -121,10 +129,10 @@ fn a_newcomer_to_many_takes_none_for_dead() {
 #[test]
 fn m12_all_that_start_at_once_know_each_other_soon() {
     let mut sim = Simulation::new(12);
-    let start = |number| sim.start(&format!("node-{number}"), config(), &[Place(0)]);
+    let start = |number| sim.start(&format!("node-{number}"), config(), &[NodeIndex(0)]);
     let places: Vec<_> = (0..200).map(start).collect();
-    let all_live = |core: &Gossiper| core.counts()[0] == (MemberState::Live, 200);
-    let times = sim.until_each(&places, 15 * SECOND, all_live);
+    let all_live = |core: &Gossiper| core.member_counts()[0] == (MemberState::Live, 200);
+    let times = sim.run_until_each(&places, 15 * SECOND, all_live);
     assert_eq!(times.len(), 200);
     assert_eq!(convictions_but(&sim, &[], Moment::default()), 0);
 }
@@ -135,7 +143,7 @@ fn m8_the_starved_do_no_harm_to_the_healthy() {
     let (mut sim, places) = lan(8, 50, &config());
     let since = sim.moment();
     for _ in 0..120 {
-        places[..4].iter().for_each(|&place| sim.pause(place, Arrivals::Wait));
+        places[..4].iter().for_each(|&place| sim.pause(place, PausedDelivery::Wait));
         sim.run(SECOND * 19 / 20);
         places[..4].iter().for_each(|&place| sim.resume(place));
         sim.run(SECOND / 20);
@@ -149,7 +157,7 @@ fn m10_the_lossy_do_no_harm_to_the_healthy() {
     let (mut sim, places) = lan(10, 100, &config());
     let since = sim.moment();
     let links = Links::from_to([places[0]], places.iter().copied());
-    sim.network.impose(Rule { links, trouble: Trouble::Loss(Share(800)) });
+    sim.network.add_rule(Rule { links, trouble: LinkFault::Loss(PerMille(800)) });
     sim.run(300 * SECOND);
     assert_eq!(convictions_but(&sim, &places[..1], since), 0);
 }
@@ -162,14 +170,14 @@ fn m11_the_deaf_are_heard() {
     let since = sim.moment();
     for _ in 0..3 {
         let links = Links::from_to(places.iter().copied(), places[..5].iter().copied());
-        let rule = sim.network.impose(Rule { links, trouble: Trouble::Cut });
+        let rule = sim.network.add_rule(Rule { links, trouble: LinkFault::Cut });
         sim.run(20 * SECOND);
-        sim.network.lift(rule);
+        sim.network.remove_rule(rule);
         sim.run(20 * SECOND);
     }
     // The deaf take all others for unreachable, who are right not to agree: one is convicted by one of the others once at most.
     let names: Vec<_> = places[..5].iter().map(|&place| sim.name(place)).collect();
-    let by_the_healthy = |place: &Place| {
+    let by_the_healthy = |place: &NodeIndex| {
         let events = sim.events(*place).iter().filter(|(at, _)| *at >= since);
         let given_up = events.filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }));
         given_up.map(|(_, event)| names.contains(&&event.node)).collect::<Vec<_>>()

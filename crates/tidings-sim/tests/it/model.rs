@@ -3,49 +3,50 @@
 use std::sync::LazyLock;
 
 use tidings_core::{
-    Applied, Delta, Entry, Generation, Heartbeat, Introduction, Key, Limits, Moment, NodeId, NodeName,
-    Replica, Span, Value, Version,
+    ApplyOutcome, Delta, DeltaSpan, Entry, Generation, Heartbeat, Introduction, Key, Moment, NodeId,
+    NodeName, Replica, StateSize, Value, Version,
 };
-use tidings_sim::model::{Bounds, Explored, Promise, Raises, explore};
+use tidings_sim::model::{Bounds, GcRaisePolicy, Invariant, SearchResult, explore};
 
 /// One life, five versions: deletes, raises, resets and cuts.
-static ONE_LIFE: LazyLock<Explored> = LazyLock::new(|| explore(Bounds { versions: 5, ..Bounds::default() }));
+static ONE_LIFE: LazyLock<SearchResult> =
+    LazyLock::new(|| explore(Bounds { versions: 5, ..Bounds::default() }));
 
 /// The same with a `gc_version` that stays behind; see [`a_low_gc_version_can_hide_a_key_for_a_while`].
-static LOW_RAISES: LazyLock<Explored> = LazyLock::new(|| explore(Bounds { may_hide: true, ..LOW }));
+static LOW_RAISES: LazyLock<SearchResult> = LazyLock::new(|| explore(Bounds { may_hide: true, ..LOW }));
 const LOW: Bounds = Bounds {
     others: 2,
     versions: 5,
     lives: 1,
     delayed: 0,
-    raises: Raises::ToAny,
+    raises: GcRaisePolicy::ToAny,
     expiry: false,
     may_hide: false,
 };
 
 /// Several lives, with all that was there or with nothing.
-static LIVES: LazyLock<Explored> =
+static LIVES: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 4, lives: 2, ..Bounds::default() }));
-static MORE_LIVES: LazyLock<Explored> =
+static MORE_LIVES: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 3, lives: 3, ..Bounds::default() }));
 
 /// Deltas that take a while, and meet another state than they were made for.
-static LATE: LazyLock<Explored> =
+static LATE: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 3, lives: 2, delayed: 1, ..Bounds::default() }));
-static LATER: LazyLock<Explored> =
+static LATER: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 2, lives: 2, delayed: 2, ..Bounds::default() }));
 
 /// Values that expire, at each node by itself.
-static EXPIRY: LazyLock<Explored> =
+static EXPIRY: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 3, expiry: true, ..Bounds::default() }));
-static EXPIRY_LATE: LazyLock<Explored> =
+static EXPIRY_LATE: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 2, delayed: 1, expiry: true, ..Bounds::default() }));
 
 /// A fourth node.
-static FOUR: LazyLock<Explored> =
+static FOUR: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { others: 3, versions: 4, ..Bounds::default() }));
 
-fn keeps_all_promises(found: &Explored) {
+fn keeps_all_promises(found: &SearchResult) {
     if let Some(broken) = &found.broken {
         panic!("after {} states:\n{broken}", found.states);
     }
@@ -119,11 +120,11 @@ fn r26_no_pair_of_gc_and_max_panics() {
                 let outcome = then.apply(&delta, Moment::default(), LIMITS);
                 let stand = |replica: &Replica| (replica.generation(), replica.max_version());
                 assert!(stand(&then) >= stand(&before), "{before:?} {delta:?}");
-                assert!(matches!(outcome, Applied::Taken(_)) || then == before, "{before:?} {delta:?}");
-                taken += u64::from(matches!(outcome, Applied::Taken(_)));
+                assert!(matches!(outcome, ApplyOutcome::Taken(_)) || then == before, "{before:?} {delta:?}");
+                taken += u64::from(matches!(outcome, ApplyOutcome::Taken(_)));
                 for line in [None, Some(stand(&before)), Some((Generation(other), Version(through)))] {
                     for room in (0..80).step_by(7) {
-                        let _ = then.cut(NodeId(7), &who(), line, Moment::default(), room);
+                        let _ = then.build_delta(NodeId(7), &who(), line, Moment::default(), room);
                     }
                 }
             }
@@ -172,11 +173,11 @@ fn a_search_is_the_same_each_time() {
 #[test]
 fn a_low_gc_version_can_hide_a_key_for_a_while() {
     let broken = explore(LOW).broken.expect("it hides a key");
-    assert_eq!(broken.promise, Promise::OnlyDeleted);
+    assert_eq!(broken.promise, Invariant::OnlyDeleted);
     assert!(broken.story.last().unwrap().contains("tells"), "{broken}");
 }
 
-const LIMITS: Limits = Limits { keys: 10, bytes: 1_000 };
+const LIMITS: StateSize = StateSize { keys: 10, bytes: 1_000 };
 
 fn triples(most: u64) -> impl Iterator<Item = (u64, u64, u64)> {
     (1..=2).flat_map(move |generation| {
@@ -208,7 +209,7 @@ fn replica(generation: u64, max: u64, gc: u64) -> Replica {
 }
 
 fn delta(generation: u64, after: Option<u64>, through: u64, gc: u64) -> Delta {
-    let span = after.map_or(Span::Reset, |after| Span::After(Version(after)));
+    let span = after.map_or(DeltaSpan::Reset, |after| DeltaSpan::After(Version(after)));
     Delta {
         owner: NodeId(7),
         generation: Generation(generation),
@@ -223,16 +224,16 @@ fn delta(generation: u64, after: Option<u64>, through: u64, gc: u64) -> Delta {
 
 /// The model bites: each fault is found, and named.
 mod planted {
-    use tidings_core::{Flaw, plant};
+    use tidings_core::{PlantedFault, plant};
 
-    use super::{Bounds, Promise, explore};
+    use super::{Bounds, Invariant, explore};
 
-    fn check(flaw: Flaw, promise: Promise) {
+    fn check(flaw: PlantedFault, promise: Invariant) {
         let bounds = Bounds { versions: 4, ..Bounds::default() };
         check_within(bounds, flaw, promise);
     }
 
-    fn check_within(bounds: Bounds, flaw: Flaw, promise: Promise) {
+    fn check_within(bounds: Bounds, flaw: PlantedFault, promise: Invariant) {
         plant(Some(flaw));
         let found = explore(bounds);
         plant(None);
@@ -243,47 +244,55 @@ mod planted {
 
     #[test]
     fn inventions_are_found() {
-        check(Flaw::Relabelled, Promise::NoInvention);
-        check(Flaw::Forged, Promise::NoInvention);
+        check(PlantedFault::RelayRewritesVersions, Invariant::NoInvention);
+        check(PlantedFault::ResetForgesTombstones, Invariant::NoInvention);
     }
 
     #[test]
     fn falling_versions_are_found() {
-        check(Flaw::Backwards, Promise::Growth);
+        check(PlantedFault::AppliesStaleDelta, Invariant::Growth);
     }
 
     #[test]
     fn resurrected_deletes_are_found() {
-        check(Flaw::DeleteUntold, Promise::NoResurrection);
-        check(Flaw::StaleTaken, Promise::NoResurrection);
-        check(Flaw::GcUntold, Promise::NoResurrection);
-        check(Flaw::DroppedEarly, Promise::NoResurrection);
+        check(PlantedFault::OmitsTombstones, Invariant::NoResurrection);
+        check(PlantedFault::SkipsResetBelowGcVersion, Invariant::NoResurrection);
+        check(PlantedFault::OmitsGcVersion, Invariant::NoResurrection);
+        check(PlantedFault::CollectsTombstonesEarly, Invariant::NoResurrection);
     }
 
     #[test]
     fn broken_promises_are_found() {
-        check(Flaw::GapSkipped, Promise::Kept);
-        check_within(Bounds { lives: 2, ..Bounds::default() }, Flaw::LivesMixed, Promise::Kept);
+        check(PlantedFault::AppliesDeltaAcrossGap, Invariant::Kept);
+        check_within(
+            Bounds { lives: 2, ..Bounds::default() },
+            PlantedFault::MixesGenerations,
+            Invariant::Kept,
+        );
     }
 
     #[test]
     fn split_versions_are_found() {
-        check(Flaw::VersionSplit, Promise::Together);
+        check(PlantedFault::SplitsVersionAcrossDeltas, Invariant::Together);
     }
 
     #[test]
     fn resets_that_come_late_are_found() {
-        check_within(Bounds { versions: 5, ..Bounds::default() }, Flaw::LateReset, Promise::Growth);
+        check_within(
+            Bounds { versions: 5, ..Bounds::default() },
+            PlantedFault::AppliesStaleReset,
+            Invariant::Growth,
+        );
     }
 
     /// R21.
     #[test]
     fn cut_resets_are_found() {
-        check(Flaw::ResetCut, Promise::OnlyDeleted);
+        check(PlantedFault::TruncatesReset, Invariant::OnlyDeleted);
     }
 
     #[test]
     fn untold_changes_are_found() {
-        check(Flaw::ChangeUntold, Promise::Told);
+        check(PlantedFault::OmitsResetEvents, Invariant::Told);
     }
 }

@@ -1,7 +1,7 @@
 //! Which way news goes: push, pull, both, and a mixture.
 
 use tidings_core::{Config, MemberState, Mode, RumorSpread};
-use tidings_sim::{Counts, Place, Share, Simulation};
+use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
 use crate::{MINUTE, SECOND, config, knows_all, standing, text};
 
@@ -12,20 +12,20 @@ fn with(mode: Mode) -> Config {
 }
 
 /// Two nodes that know and trust each other, of which the second begins something once a second, the first hardly ever.
-fn a_pair(seed: u64, mode: Mode) -> (Simulation, [Place; 2]) {
+fn a_pair(seed: u64, mode: Mode) -> (Simulation, [NodeIndex; 2]) {
     let mut sim = Simulation::new(seed);
     let idle = Config { interval: 100 * SECOND, threshold: 100.0, ..with(mode) };
     let ann = sim.start("ann", idle, &[]);
     let bob = sim.start("bob", Config { threshold: 100.0, ..with(mode) }, &[ann]);
     sim.run(5 * MINUTE);
-    assert!(sim.is_equal() && knows_all(&sim, &[ann, bob]));
+    assert!(sim.has_converged() && knows_all(&sim, &[ann, bob]));
     (sim, [ann, bob])
 }
 
 /// The datagrams until `done`, and the shortest while after that lets answers arrive.
-fn spent(sim: &mut Simulation, done: impl Fn(&Simulation) -> bool) -> Counts {
+fn spent(sim: &mut Simulation, done: impl Fn(&Simulation) -> bool) -> TrafficCounts {
     let before = sim.counts();
-    sim.until(MINUTE, done).expect("it comes to that");
+    sim.run_until(MINUTE, done).expect("it comes to that");
     sim.run(SECOND / 100);
     sim.counts() - before
 }
@@ -41,14 +41,14 @@ fn an_exchange_takes_as_many_messages_as_its_mode_says() {
         if mode != Mode::Pull {
             sim.set(bob, "shape", "round");
         }
-        let repairs = [ann, bob].map(|node| sim.core(node).repairs());
+        let repairs = [ann, bob].map(|node| sim.core(node).repair_count());
         let spent = spent(&mut sim, |sim| {
             let told = |viewer, owner, key| mode == Mode::Push || sim.value(viewer, owner, key).is_some();
             let taken = |viewer, owner, key| mode == Mode::Pull || sim.value(viewer, owner, key).is_some();
             told(bob, ann, "color") && taken(ann, bob, "shape")
         });
         assert_eq!(spent.messages(), messages, "{mode}: {spent:?}");
-        assert_eq!([ann, bob].map(|node| sim.core(node).repairs()), repairs, "{mode}");
+        assert_eq!([ann, bob].map(|node| sim.core(node).repair_count()), repairs, "{mode}");
     }
 }
 
@@ -59,13 +59,13 @@ fn datagrams_of_one_answer_may_overtake_each_other() {
     for seed in 0..20 {
         let (mut sim, [ann, bob]) = a_pair(seed, Mode::Push);
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
-        sim.network.part(&[ann], &[bob]);
+        sim.network.partition(&[ann], &[bob]);
         for number in 0..40 {
             sim.set(bob, &format!("key-{number}"), &"x".repeat(100));
         }
         sim.run(20 * SECOND);
         sim.network.heal();
-        let took = sim.until(MINUTE, |sim| sim.is_equal()).expect("it comes to that");
+        let took = sim.run_until(MINUTE, |sim| sim.has_converged()).expect("it comes to that");
         assert!(took < 3 * SECOND, "seed {seed}: it took {took:?}");
     }
 }
@@ -84,16 +84,16 @@ fn between_equals_a_round_takes_two_messages_or_one_push() {
 #[test]
 fn a_gap_that_a_push_shows_is_repaired_by_a_pull() {
     let (mut sim, [ann, bob]) = a_pair(3, Mode::Push);
-    sim.network.loss = Share(1_000);
+    sim.network.loss = PerMille(1_000);
     sim.set(bob, "color", "green");
     // Not so long that ann's address would have to be proved again.
     sim.run(4 * MINUTE);
     assert!(sim.value(ann, bob, "color").is_none());
-    let repairs = sim.core(ann).repairs();
-    sim.network.loss = Share(0);
+    let repairs = sim.core(ann).repair_count();
+    sim.network.loss = PerMille(0);
     let spent = spent(&mut sim, |sim| sim.value(ann, bob, "color").is_some());
     assert_eq!((spent.pushes, spent.syns, spent.acks, spent.ack2s), (1, 1, 1, 0));
-    assert_eq!(sim.core(ann).repairs() - repairs, 1);
+    assert_eq!(sim.core(ann).repair_count() - repairs, 1);
 }
 
 /// Clusters of one mode, and one of all three: all converge from a cold start, and stay calm, also where a quarter is lost.
@@ -109,26 +109,26 @@ fn every_mode_converges_and_stays_calm() {
     ];
     for (seed, modes) in mixtures.into_iter().enumerate() {
         let mut sim = Simulation::new(100 + seed as u64);
-        sim.network.loss = Share(250);
+        sim.network.loss = PerMille(250);
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
-        let first = Place(0);
+        let first = NodeIndex(0);
         let nodes: Vec<_> = (0..24)
             .map(|n| sim.start(&format!("node-{n}"), with(modes[n % modes.len()]), &[first]))
             .collect();
-        sim.until(5 * MINUTE, |sim| knows_all(sim, &nodes)).expect("the cluster forms");
+        sim.run_until(5 * MINUTE, |sim| knows_all(sim, &nodes)).expect("the cluster forms");
         for (turn, &node) in nodes.iter().enumerate() {
             sim.set(node, "turn", &turn.to_string());
         }
-        sim.until(5 * MINUTE, Simulation::is_equal).unwrap_or_else(|| panic!("{modes:?}"));
+        sim.run_until(5 * MINUTE, Simulation::has_converged).unwrap_or_else(|| panic!("{modes:?}"));
         assert_eq!(text(&sim, nodes[3], nodes[9], "turn").as_deref(), Some("9"));
-        sim.network.loss = Share(0);
+        sim.network.loss = PerMille(0);
         for &node in &nodes {
             sim.set(node, "turn", "last");
         }
-        sim.until(MINUTE, Simulation::is_equal).unwrap_or_else(|| panic!("{modes:?}, without loss"));
+        sim.run_until(MINUTE, Simulation::has_converged).unwrap_or_else(|| panic!("{modes:?}, without loss"));
         let since = sim.now();
         sim.run(30 * MINUTE);
-        let calm = |node: &Place| {
+        let calm = |node: &NodeIndex| {
             let convicts =
                 |kind: &tidings_core::EventKind| matches!(kind, tidings_core::EventKind::Unreachable { .. });
             !sim.events(*node)
@@ -145,8 +145,8 @@ fn a_crash_and_a_departure_are_seen_in_every_mode() {
     for (seed, mode) in MODES.into_iter().enumerate() {
         let mut sim = Simulation::new(200 + seed as u64);
         let nodes: Vec<_> =
-            (0..8).map(|n| sim.start(&format!("node-{n}"), with(mode), &[Place(0)])).collect();
-        sim.until(MINUTE, |sim| knows_all(sim, &nodes)).expect("the cluster forms");
+            (0..8).map(|n| sim.start(&format!("node-{n}"), with(mode), &[NodeIndex(0)])).collect();
+        sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("the cluster forms");
         sim.run(MINUTE);
         sim.crash(nodes[5]);
         sim.leave(nodes[6]);
@@ -156,7 +156,7 @@ fn a_crash_and_a_departure_are_seen_in_every_mode() {
                     && standing(sim, node, nodes[6]) == Some(MemberState::Departed)
             })
         };
-        sim.until(MINUTE, seen).unwrap_or_else(|| panic!("{mode}"));
+        sim.run_until(MINUTE, seen).unwrap_or_else(|| panic!("{mode}"));
     }
 }
 
@@ -168,11 +168,11 @@ fn an_old_miss_comes_to_light_by_push_alone() {
         let nodes = sim.start_warm(100, &Config { threshold: 100.0, patience: 1_000, ..with(Mode::Push) });
         sim.run(30 * SECOND);
         let others: Vec<_> = nodes.iter().copied().filter(|node| *node != nodes[5]).collect();
-        sim.network.part(&[nodes[5]], &others);
+        sim.network.partition(&[nodes[5]], &others);
         sim.set(nodes[9], "color", "green");
         sim.run(3 * MINUTE);
         sim.network.heal();
-        let repairs = sim.core(nodes[5]).repairs();
+        let repairs = sim.core(nodes[5]).repair_count();
         // Long enough for somebody to push there: not so in one of four hundred cases.
         sim.run(6 * SECOND);
         let mut seconds = 6;
@@ -182,6 +182,6 @@ fn an_old_miss_comes_to_light_by_push_alone() {
             sim.run(SECOND);
             seconds += 1;
         }
-        assert!(sim.core(nodes[5]).repairs() - repairs <= 2, "seed {seed}");
+        assert!(sim.core(nodes[5]).repair_count() - repairs <= 2, "seed {seed}");
     }
 }

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Config, DigestEntry, EventKind, Flaw, Generation, Heartbeat, HeartbeatState, Instance, MemberState,
-    Message, Namesake, News, NodeId, Seal, Sender, Summary, Syn, Version, plant,
+    Body, Config, DeltaBatch, DigestEntry, EventKind, Generation, Heartbeat, HeartbeatState, Instance,
+    MemberState, Message, MessageCodec, NameHolder, NodeId, PlantedFault, Sender, Summary, Syn, Version,
+    plant,
 };
-use tidings_sim::{Arrivals, Disk, Place, Share, Simulation};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config, durable, knows_all, live, standing, text};
 
 /// How often `viewer` saw `name` begin another life.
-fn restarts(sim: &Simulation, viewer: Place, name: &str) -> usize {
+fn restarts(sim: &Simulation, viewer: NodeIndex, name: &str) -> usize {
     let restarted = |kind: &EventKind| matches!(kind, EventKind::Restarted);
     sim.events(viewer)
         .iter()
@@ -26,16 +27,16 @@ fn r10_a_newcomer_whose_name_is_taken_does_not_take_part() {
         let mut sim = Simulation::new(seed);
         let nodes = cluster(&mut sim, 6, &config());
         sim.set(nodes[3], "color", "green");
-        sim.until(MINUTE, Simulation::is_equal).expect("all have it");
+        sim.run_until(MINUTE, Simulation::has_converged).expect("all have it");
         let twin = sim.start("node-3", config(), &[nodes[1]]);
-        sim.until(3 * SECOND, |sim| sim.core(twin).conflict().is_some()).expect("it gives way");
-        let conflict = sim.core(twin).conflict().unwrap();
+        sim.run_until(3 * SECOND, |sim| sim.core(twin).name_conflict().is_some()).expect("it gives way");
+        let conflict = sim.core(twin).name_conflict().unwrap();
         assert_eq!((conflict.here, conflict.there), (twin.address(), nodes[3].address()));
         assert!(conflict.at_start);
         sim.run(MINUTE);
         assert!(nodes.iter().all(|&node| restarts(&sim, node, "node-3") == 0));
         assert_eq!(text(&sim, nodes[0], nodes[3], "color").as_deref(), Some("green"));
-        assert!(sim.core(nodes[3]).conflict().is_none());
+        assert!(sim.core(nodes[3]).name_conflict().is_none());
     }
 }
 
@@ -46,30 +47,31 @@ fn r44_a_name_taken_is_found_though_the_seed_was_down_at_the_start() {
     for seed in 0..10 {
         let mut sim = Simulation::new(100 + seed);
         let nodes = cluster(&mut sim, 6, &config());
-        sim.network.part(&[Place(6)], &nodes);
+        sim.network.partition(&[NodeIndex(6)], &nodes);
         let twin = sim.start("node-3", config(), &[nodes[0]]);
         sim.run(MINUTE);
-        assert!(sim.core(twin).has_begun());
+        assert!(sim.core(twin).has_started());
         sim.set(nodes[3], "mine", "first");
         sim.set(twin, "mine", "second");
         sim.network.heal();
-        let lost =
-            |sim: &Simulation| [nodes[3], twin].into_iter().find(|&node| sim.core(node).conflict().is_some());
-        sim.until(20 * SECOND, |sim| lost(sim).is_some()).expect("one of them stops");
+        let lost = |sim: &Simulation| {
+            [nodes[3], twin].into_iter().find(|&node| sim.core(node).name_conflict().is_some())
+        };
+        sim.run_until(20 * SECOND, |sim| lost(sim).is_some()).expect("one of them stops");
         let loser = lost(&sim).unwrap();
         let winner = if loser == twin { nodes[3] } else { twin };
-        assert!(!sim.core(loser).conflict().unwrap().at_start);
+        assert!(!sim.core(loser).name_conflict().unwrap().at_start);
         sim.crash(loser);
         let others: Vec<_> = nodes.iter().copied().filter(|&node| node != nodes[3]).collect();
         let mine = if winner == twin { "second" } else { "first" };
-        sim.until(MINUTE, |sim| {
+        sim.run_until(MINUTE, |sim| {
             others.iter().all(|&node| text(sim, node, winner, "mine").as_deref() == Some(mine))
         })
         .expect("the winner is believed");
         let before: Vec<_> = others.iter().map(|&node| restarts(&sim, node, "node-3")).collect();
         assert!(before.iter().all(|&times| times <= 4), "{before:?}");
         sim.run(2 * MINUTE);
-        assert!(sim.core(winner).conflict().is_none());
+        assert!(sim.core(winner).name_conflict().is_none());
         assert!(others.iter().zip(before).all(|(&node, before)| restarts(&sim, node, "node-3") == before));
         assert!(others.iter().all(|&node| live(&sim, node) == 6));
     }
@@ -79,7 +81,7 @@ fn r44_a_name_taken_is_found_though_the_seed_was_down_at_the_start() {
 #[derive(Debug, Clone, Copy)]
 enum Away {
     /// It stands still, and its messages wait for it, or are lost.
-    Frozen(Arrivals),
+    Frozen(PausedDelivery),
     CutOff,
     /// It is cut off together with another node.
     WithAnother,
@@ -97,20 +99,21 @@ fn a_replacement_stays(seed: u64, away: Away, before: Duration, span: Duration) 
     if let Away::Frozen(arrivals) = away {
         sim.pause(nodes[3], arrivals);
     } else {
-        let others = nodes.iter().copied().chain([Place(6)]).filter(|node| !together.contains(node));
-        sim.network.part(together, &others.collect::<Vec<_>>());
+        let others = nodes.iter().copied().chain([NodeIndex(6)]).filter(|node| !together.contains(node));
+        sim.network.partition(together, &others.collect::<Vec<_>>());
     }
     sim.run(10 * SECOND);
     let new = sim.start("node-3", config(), &[nodes[0]]);
-    sim.until(5 * SECOND, |sim| sim.core(new).has_begun()).expect("nobody has the name");
+    sim.run_until(5 * SECOND, |sim| sim.core(new).has_started()).expect("nobody has the name");
     sim.set(new, "who", "new");
     sim.run(span);
     sim.network.heal();
     if matches!(away, Away::Frozen(_)) {
         sim.resume(nodes[3]);
     }
-    let conflict = |sim: &Simulation, place| sim.core(place).conflict().is_some();
-    sim.until(MINUTE, |sim| conflict(sim, nodes[3]) || conflict(sim, new)).expect("one of them gives way");
+    let conflict = |sim: &Simulation, place| sim.core(place).name_conflict().is_some();
+    sim.run_until(MINUTE, |sim| conflict(sim, nodes[3]) || conflict(sim, new))
+        .expect("one of them gives way");
     let loser = if conflict(&sim, new) { new } else { nodes[3] };
     sim.crash(loser);
     sim.run(MINUTE / 2);
@@ -124,8 +127,12 @@ fn a_replacement_stays(seed: u64, away: Away, before: Duration, span: Duration) 
 /// young it is.
 #[test]
 fn a_lost_node_that_returns_gives_way_to_its_replacement() {
-    let all =
-        [Away::Frozen(Arrivals::Wait), Away::Frozen(Arrivals::AreLost), Away::CutOff, Away::WithAnother];
+    let all = [
+        Away::Frozen(PausedDelivery::Wait),
+        Away::Frozen(PausedDelivery::AreLost),
+        Away::CutOff,
+        Away::WithAnother,
+    ];
     let mut seed = 800;
     for away in all {
         for before in [SECOND, MINUTE, 5 * MINUTE] {
@@ -134,7 +141,7 @@ fn a_lost_node_that_returns_gives_way_to_its_replacement() {
                 assert!(a_replacement_stays(seed, away, before, span), "{away:?}, {before:?}, {span:?}");
             }
         }
-        plant(Some(Flaw::Ousted));
+        plant(Some(PlantedFault::YieldsNameToReplacedProcess));
         let stays = a_replacement_stays(seed, away, MINUTE, SECOND);
         plant(None);
         assert!(!stays, "the fault that this rule mends");
@@ -148,8 +155,8 @@ fn r10_a_cloned_disk_makes_one_node_and_not_two() {
     let nodes = cluster(&mut sim, 4, &durable());
     sim.set(nodes[2], "color", "green");
     sim.run(5 * SECOND);
-    let clone = sim.clone_disk(nodes[2], &[nodes[0]]);
-    sim.until(3 * SECOND, |sim| sim.core(clone).conflict().is_some()).expect("it gives way");
+    let clone = sim.start_from_disk_copy(nodes[2], &[nodes[0]]);
+    sim.run_until(3 * SECOND, |sim| sim.core(clone).name_conflict().is_some()).expect("it gives way");
     sim.run(MINUTE);
     assert!(nodes.iter().all(|&node| text(&sim, node, nodes[2], "color").as_deref() == Some("green")));
 }
@@ -164,7 +171,7 @@ fn a_restart_at_another_address_meets_silence_and_starts() {
     sim.crash(nodes[2]);
     let moved = sim.start("node-2", config(), &[nodes[0]]);
     let others: Vec<_> = [0, 1, 3, 4].map(|n| nodes[n]).into();
-    sim.until(10 * SECOND, |sim| {
+    sim.run_until(10 * SECOND, |sim| {
         others.iter().all(|&node| sim.member(node, moved).unwrap().address == moved.address())
     })
     .expect("all know where it is");
@@ -181,10 +188,10 @@ fn r12_twenty_lives_are_one_member() {
     for turn in 0..20 {
         sim.crash(nodes[3]);
         sim.run(SECOND / 2 * (turn % 7));
-        sim.restart(nodes[3], if turn % 2 == 0 { Disk::Lost } else { Disk::Kept });
+        sim.restart(nodes[3], if turn % 2 == 0 { DiskAfterCrash::Lost } else { DiskAfterCrash::Kept });
         sim.run(SECOND * (turn % 5));
     }
-    sim.until(MINUTE, |sim| knows_all(sim, &nodes)).expect("all are live");
+    sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("all are live");
     for &node in &nodes {
         assert_eq!(sim.core(node).members(sim.moment()).len(), 5);
     }
@@ -199,7 +206,7 @@ fn r40_two_nodes_that_swap_addresses_are_not_mistaken_for_each_other() {
         sim.set(nodes[2], "who", "two");
         sim.set(nodes[4], "who", "four");
         sim.run(5 * SECOND);
-        sim.swap(nodes[2], nodes[4]);
+        sim.swap_addresses(nodes[2], nodes[4]);
         let right = |sim: &Simulation| {
             nodes.iter().all(|&viewer| {
                 nodes.iter().all(|&node| {
@@ -210,9 +217,9 @@ fn r40_two_nodes_that_swap_addresses_are_not_mistaken_for_each_other() {
                 })
             })
         };
-        sim.until(MINUTE, right).expect("each is known to be where it is");
+        sim.run_until(MINUTE, right).expect("each is known to be where it is");
         sim.set(nodes[2], "who", "again");
-        sim.until(MINUTE, Simulation::is_equal).expect("all is told");
+        sim.run_until(MINUTE, Simulation::has_converged).expect("all is told");
         assert_eq!(text(&sim, nodes[0], nodes[2], "who").as_deref(), Some("again"));
         assert_eq!(live(&sim, nodes[0]), 6);
     }
@@ -226,7 +233,7 @@ fn r11_a_newcomer_at_a_known_address_evicts_nobody() {
     sim.crash(nodes[3]);
     sim.rename(nodes[3], "other");
     let rest: Vec<_> = [0, 1, 2, 4].map(|n| nodes[n]).into();
-    sim.until(2 * MINUTE, |sim| {
+    sim.run_until(2 * MINUTE, |sim| {
         rest.iter().all(|&node| standing(sim, node, nodes[3]) == Some(MemberState::Live))
     })
     .expect("the newcomer is known");
@@ -237,7 +244,7 @@ fn r11_a_newcomer_at_a_known_address_evicts_nobody() {
             state.is_some_and(|state| state.member.standing == MemberState::Unreachable)
         })
     };
-    sim.until(2 * MINUTE, gone).expect("the old one is not taken for the new one");
+    sim.run_until(2 * MINUTE, gone).expect("the old one is not taken for the new one");
     sim.run(5 * MINUTE);
     assert!(gone(&sim) && rest.iter().all(|&node| live(&sim, node) == 5));
 }
@@ -249,12 +256,12 @@ fn r38_clusters_whose_addresses_are_reused_stay_apart() {
     let ours = cluster(&mut sim, 4, &config());
     let other = Config::new("other");
     let theirs: Vec<_> =
-        (0..4).map(|n| sim.start(&format!("their-{n}"), other.clone(), &[Place(4)])).collect();
-    sim.until(MINUTE, |sim| knows_all(sim, &theirs)).expect("the other cluster forms");
+        (0..4).map(|n| sim.start(&format!("their-{n}"), other.clone(), &[NodeIndex(4)])).collect();
+    sim.run_until(MINUTE, |sim| knows_all(sim, &theirs)).expect("the other cluster forms");
     sim.set(ours[2], "color", "green");
     sim.set(theirs[2], "color", "red");
     sim.run(5 * SECOND);
-    sim.swap(ours[2], theirs[2]);
+    sim.swap_addresses(ours[2], theirs[2]);
     sim.run(2 * MINUTE);
     for (nodes, others) in [(&ours, "their-"), (&theirs, "node-")] {
         for &node in nodes.iter() {
@@ -273,12 +280,12 @@ fn r38_clusters_whose_addresses_are_reused_stay_apart() {
 fn r39_a_wrong_address_is_corrected_by_whoever_is_heard_from_elsewhere() {
     let mut sim = Simulation::new(39);
     let nodes = cluster(&mut sim, 4, &config());
-    sim.advertise(nodes[3], Place(77).address());
+    sim.restart_advertising(nodes[3], NodeIndex(77).address());
     let near = |sim: &Simulation| {
         nodes[..3].iter().all(|&node| sim.member(node, nodes[3]).unwrap().address == nodes[3].address())
     };
-    sim.until(MINUTE, |sim| !near(sim)).expect("it says that it is elsewhere");
-    sim.until(2 * MINUTE, near).expect("it is found");
+    sim.run_until(MINUTE, |sim| !near(sim)).expect("it says that it is elsewhere");
+    sim.run_until(2 * MINUTE, near).expect("it is found");
     sim.run(Duration::from_secs(600));
     assert!(nodes[..3].iter().all(|&node| standing(&sim, node, nodes[3]) == Some(MemberState::Live)));
 }
@@ -293,19 +300,19 @@ fn a_newcomer_gives_way_also_where_answers_are_late_or_lost() {
         let nodes = cluster(&mut sim, 5, &config());
         let fresh = sim.start("fresh", config(), &[]);
         match seed % 4 {
-            0 => sim.network.loss = Share(100),
+            0 => sim.network.loss = PerMille(100),
             1 => sim.network.latency = (SECOND / 10, 2 * SECOND / 5),
             _ => {}
         }
         let twin = sim.start("node-3", config(), &[nodes[1], fresh]);
         if seed % 4 == 2 {
             sim.run(SECOND / 1_000);
-            sim.pause(twin, Arrivals::Wait);
+            sim.pause(twin, PausedDelivery::Wait);
             sim.run(3 * SECOND);
             sim.resume(twin);
         }
         sim.run(30 * SECOND);
-        let conflicts = [twin, nodes[3]].map(|node| sim.core(node).conflict().is_some());
+        let conflicts = [twin, nodes[3]].map(|node| sim.core(node).name_conflict().is_some());
         assert_eq!(conflicts.iter().filter(|conflict| **conflict).count(), 1, "seed {seed}");
         lost += u32::from(conflicts[1]);
     }
@@ -317,9 +324,9 @@ fn a_newcomer_gives_way_also_where_answers_are_late_or_lost() {
 fn strangers_in_a_nodes_name_do_it_no_harm() {
     let mut sim = Simulation::new(600);
     let nodes = cluster(&mut sim, 4, &config());
-    let seal = Seal::new("test");
+    let seal = MessageCodec::new("test");
     let id = sim.name(nodes[2]).id();
-    let stranger = Place(77).address();
+    let stranger = NodeIndex(77).address();
     let head = HeartbeatState { generation: Generation(u64::MAX), heartbeat: Heartbeat(1) };
     let say = |sim: &mut Simulation,
                head: HeartbeatState,
@@ -330,17 +337,17 @@ fn strangers_in_a_nodes_name_do_it_no_harm() {
         sim.inject(nodes[2], from, &seal.encode(&Message { sender, exchange, body }));
     };
     for turn in 0..100 {
-        say(&mut sim, head, turn, Body::Ack2(News::default()), stranger);
-        say(&mut sim, head, turn, Body::Namesake(Namesake::Me(Instance(u64::MAX))), stranger);
+        say(&mut sim, head, turn, Body::Ack2(DeltaBatch::default()), stranger);
+        say(&mut sim, head, turn, Body::Namesake(NameHolder::Me(Instance(u64::MAX))), stranger);
         let young = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
         for seed in &nodes[..2] {
             say(&mut sim, young, turn, Body::Who(Instance(turn.into())), seed.address());
         }
         sim.run(SECOND / 10);
     }
-    assert!(sim.core(nodes[2]).conflict().is_none());
-    assert_eq!(sim.core(nodes[2]).seeds(), 1);
-    sim.until(MINUTE, |sim| knows_all(sim, &nodes)).expect("all is well");
+    assert!(sim.core(nodes[2]).name_conflict().is_none());
+    assert_eq!(sim.core(nodes[2]).seed_count(), 1);
+    sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("all is well");
 }
 
 /// Whoever pretends again and again to have a node's name does not keep it from answering a claim.
@@ -348,14 +355,14 @@ fn strangers_in_a_nodes_name_do_it_no_harm() {
 fn claims_do_not_wait_for_ever() {
     let mut sim = Simulation::new(700);
     let nodes = cluster(&mut sim, 4, &config());
-    let seal = Seal::new("test");
+    let seal = MessageCodec::new("test");
     let id = sim.name(nodes[2]).id();
     let before = sim.core(nodes[2]).generation();
     let head = HeartbeatState { generation: before, heartbeat: Heartbeat(1) };
     let own = Message {
         sender: Sender { id, head, max: Version(0) },
         exchange: 3,
-        body: Body::Ack2(News::default()),
+        body: Body::Ack2(DeltaBatch::default()),
     };
     let claimed = Generation(before.0 + 3_600_000);
     let line = DigestEntry { id, generation: claimed, max: Version(9) };
@@ -381,9 +388,9 @@ fn claims_do_not_wait_for_ever() {
         body: Body::Syn(syn),
     };
     for turn in 0..50 {
-        sim.inject(nodes[2], Place(50 + turn % 3).address(), &seal.encode(&own));
+        sim.inject(nodes[2], NodeIndex(50 + turn % 3).address(), &seal.encode(&own));
         if turn == 5 {
-            sim.inject(nodes[2], Place(60).address(), &seal.encode(&claim));
+            sim.inject(nodes[2], NodeIndex(60).address(), &seal.encode(&claim));
         }
         sim.run(SECOND / 10);
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Config, EventKind, Heartbeat, HeartbeatState, Message, Mode, Moment, News, RumorSpread, Seal,
-    Sender, Version,
+    Body, Config, DeltaBatch, EventKind, Heartbeat, HeartbeatState, Message, MessageCodec, Mode, Moment,
+    RumorSpread, Sender, Version,
 };
-use tidings_sim::{Place, Simulation};
+use tidings_sim::{NodeIndex, Simulation};
 
 use crate::{MINUTE, SECOND, config, knows_all};
 
@@ -30,21 +30,21 @@ fn star(count: usize) -> Links {
 }
 
 /// A cluster whose datagrams [`only_links_are_used`] can check.
-fn start(seed: u64, links: &Links) -> (Simulation, Vec<Place>) {
+fn start(seed: u64, links: &Links) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
-    sim.keep_trace();
+    sim.enable_trace();
     start_in(sim, links, &config())
 }
 
-fn start_with(seed: u64, links: &Links, config: &Config) -> (Simulation, Vec<Place>) {
+fn start_with(seed: u64, links: &Links, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     start_in(Simulation::new(seed), links, config)
 }
 
-fn start_in(mut sim: Simulation, links: &Links, config: &Config) -> (Simulation, Vec<Place>) {
+fn start_in(mut sim: Simulation, links: &Links, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let nodes: Vec<_> =
         (0..links.len()).map(|n| sim.start(&format!("node-{n}"), config.clone(), &[])).collect();
     for (&node, near) in nodes.iter().zip(links) {
-        sim.neighbours(node, &near.iter().map(|&n| nodes[n]).collect::<Vec<_>>());
+        sim.set_neighbours(node, &near.iter().map(|&n| nodes[n]).collect::<Vec<_>>());
     }
     (sim, nodes)
 }
@@ -63,7 +63,7 @@ fn only_links_are_used(sim: &Simulation, links: &Links) {
 }
 
 /// Nobody convicted anybody since then, and all know that they hold the same.
-fn all_were_calm(sim: &Simulation, nodes: &[Place], since: Duration) {
+fn all_were_calm(sim: &Simulation, nodes: &[NodeIndex], since: Duration) {
     for &node in nodes {
         let after = |at: &Moment| at.since(Moment::default()) > since;
         let convictions = sim
@@ -79,7 +79,7 @@ fn all_were_calm(sim: &Simulation, nodes: &[Place], since: Duration) {
 #[test]
 fn a_long_line_stays_calm() {
     let (mut sim, nodes) = start_with(9, &line(60), &config());
-    sim.until(20 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+    sim.run_until(20 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
     sim.run(10 * MINUTE);
     let since = sim.now();
     sim.run(60 * MINUTE);
@@ -91,13 +91,13 @@ fn a_long_line_stays_calm() {
 fn line_ring_and_star_converge_and_stay_calm() {
     for (seed, links) in [line(COUNT), ring(), star(COUNT)].into_iter().enumerate() {
         let (mut sim, nodes) = start(seed as u64, &links);
-        sim.until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+        sim.run_until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
         sim.run(2 * MINUTE);
         let since = sim.now();
         for &node in &nodes {
             sim.set(node, "color", "green");
         }
-        sim.until(MINUTE, Simulation::is_equal).expect("all hold the same");
+        sim.run_until(MINUTE, Simulation::has_converged).expect("all hold the same");
         sim.run(60 * MINUTE);
         all_were_calm(&sim, &nodes, since);
         only_links_are_used(&sim, &links);
@@ -116,10 +116,10 @@ fn news_travels_in_about_as_many_rounds_as_there_are_links() {
         for seed in 0..40 {
             let by_rounds = Config { mongering: RumorSpread::Off, ..config() };
             let (mut sim, nodes) = start_with(1_000 + seed, &links, &by_rounds);
-            sim.until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+            sim.run_until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
             sim.run(MINUTE + u32::try_from(seed).unwrap() * SECOND / 40);
             sim.set(nodes[from], "color", "green");
-            sum += sim.until(10 * MINUTE, Simulation::is_equal).expect("it arrives").as_secs_f64();
+            sum += sim.run_until(10 * MINUTE, Simulation::has_converged).expect("it arrives").as_secs_f64();
         }
         println!("{:.2} intervals", sum / 40.0);
         assert!((least..most).contains(&(sum / 40.0)), "{:.2}", sum / 40.0);
@@ -131,7 +131,7 @@ fn news_travels_in_about_as_many_rounds_as_there_are_links() {
 fn a_crash_is_seen_past_the_neighbours() {
     let (mut sim, nodes) = start(7, &ring());
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
-    sim.until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+    sim.run_until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
     sim.run(2 * MINUTE);
     sim.crash(nodes[5]);
     let rest: Vec<_> = nodes.iter().copied().filter(|&node| node != nodes[5]).collect();
@@ -139,9 +139,9 @@ fn a_crash_is_seen_past_the_neighbours() {
         rest.iter()
             .all(|&node| crate::standing(sim, node, nodes[5]) == Some(tidings_core::MemberState::Unreachable))
     };
-    sim.until(5 * MINUTE, gone).expect("all miss it");
-    sim.restart(nodes[5], tidings_sim::Disk::Kept);
-    sim.until(5 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all again");
+    sim.run_until(5 * MINUTE, gone).expect("all miss it");
+    sim.restart(nodes[5], tidings_sim::DiskAfterCrash::Kept);
+    sim.run_until(5 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all again");
     only_links_are_used(&sim, &ring());
 }
 
@@ -149,16 +149,16 @@ fn a_crash_is_seen_past_the_neighbours() {
 #[test]
 fn a_forged_sender_is_no_neighbour() {
     let (mut sim, nodes) = start(8, &line(5));
-    sim.until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+    sim.run_until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
     let id = sim.name(nodes[4]).id();
     let head = HeartbeatState { generation: sim.core(nodes[4]).generation(), heartbeat: Heartbeat(1) };
     let message = Message {
         sender: Sender { id, head, max: Version(0) },
         exchange: 7,
-        body: Body::Ack2(News::default()),
+        body: Body::Ack2(DeltaBatch::default()),
     };
     for _ in 0..60 {
-        sim.inject(nodes[0], nodes[1].address(), &Seal::new("test").encode(&message));
+        sim.inject(nodes[0], nodes[1].address(), &MessageCodec::new("test").encode(&message));
         sim.run(SECOND);
     }
     only_links_are_used(&sim, &line(5));
@@ -172,8 +172,9 @@ fn the_hub_of_a_star_tells_each_leaf_of_all_the_others() {
         let config = Config { fanout, ..config() };
         let (mut sim, nodes) = start_with(seed as u64, &star(count), &config);
         sim.run(3 * MINUTE);
-        let beats =
-            |at: Place, of: Place| sim.core(at).head(sim.name(of).id()).map_or(0, |head| head.heartbeat.0);
+        let beats = |at: NodeIndex, of: NodeIndex| {
+            sim.core(at).heartbeat_state(sim.name(of).id()).map_or(0, |head| head.heartbeat.0)
+        };
         for &of in &nodes[1..] {
             let latest = nodes[1..].iter().map(|&at| beats(at, of)).min().unwrap();
             assert!(latest + 45 > beats(of, of), "{count} nodes: {latest} of {}", beats(of, of));

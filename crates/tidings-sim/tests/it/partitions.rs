@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use tidings_core::{EventKind, MemberState};
-use tidings_services::{Health, Label, Registration, instances};
-use tidings_sim::{Place, Simulation, StreamFault};
+use tidings_services::{Health, Label, Registration, collect_instances};
+use tidings_sim::{NodeIndex, Simulation, StreamFault};
 
 use crate::{MINUTE, SECOND, cluster, config, live, standing};
 
 /// A cluster of six nodes that has run for a minute, in which the last node has a healthy instance.
-fn settled(seed: u64) -> (Simulation, Vec<Place>) {
+fn settled(seed: u64) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     let nodes = cluster(&mut sim, 6, &config());
     set_health(&mut sim, nodes[5], Health::Passing);
@@ -17,22 +17,24 @@ fn settled(seed: u64) -> (Simulation, Vec<Place>) {
     (sim, nodes)
 }
 
-fn set_health(sim: &mut Simulation, owner: Place, health: Health) {
+fn set_health(sim: &mut Simulation, owner: NodeIndex, health: Health) {
     let label = Label::new("web").expect("a label");
     let mut registration = Registration::new(8080);
     registration.health = health;
     let key = Registration::key(&label, &label);
-    sim.set(owner, key.as_str(), registration.value().as_str().expect("it is JSON"));
+    sim.set(owner, key.as_str(), registration.to_value().as_str().expect("it is JSON"));
 }
 
-fn reports_live(sim: &Simulation, viewer: Place) -> bool {
+fn reports_live(sim: &Simulation, viewer: NodeIndex) -> bool {
     let core = sim.core(viewer);
     let now = sim.moment();
-    instances(&core.snapshot(now).nodes, &core.silent(now)).iter().any(|instance| instance.is_live)
+    collect_instances(&core.snapshot(now).nodes, &core.unresponsive_nodes(now))
+        .iter()
+        .any(|instance| instance.is_live)
 }
 
 /// Drops everything that the nodes in `from` send to those in `to`.
-fn cut(sim: &mut Simulation, from: &[Place], to: &[Place]) {
+fn cut(sim: &mut Simulation, from: &[NodeIndex], to: &[NodeIndex]) {
     for &sender in from {
         for &receiver in to {
             sim.network.cut(sender, receiver);
@@ -40,7 +42,7 @@ fn cut(sim: &mut Simulation, from: &[Place], to: &[Place]) {
     }
 }
 
-fn became_live(sim: &Simulation, viewer: Place, subject: Place, since: Duration) -> bool {
+fn became_live(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex, since: Duration) -> bool {
     sim.events(viewer).iter().any(|(at, event)| {
         at.since(Default::default()) >= since
             && event.node == *sim.name(subject)
@@ -70,12 +72,12 @@ fn a_node_that_died_during_a_partition_does_not_come_back_when_it_heals() {
 fn an_instance_that_failed_during_a_partition_is_not_live_when_it_heals() {
     for seed in 0..20 {
         let (mut sim, nodes) = settled(seed);
-        sim.network.part(&nodes[..5], &nodes[5..]);
+        sim.network.partition(&nodes[..5], &nodes[5..]);
         set_health(&mut sim, nodes[5], Health::Failing);
         sim.run(20 * SECOND);
         sim.network.heal();
         let is_wrong = |sim: &Simulation| nodes.iter().any(|&viewer| reports_live(sim, viewer));
-        assert_eq!(sim.until(20 * SECOND, is_wrong), None, "seed {seed}");
+        assert_eq!(sim.run_until(20 * SECOND, is_wrong), None, "seed {seed}");
     }
 }
 
@@ -83,11 +85,11 @@ fn an_instance_that_failed_during_a_partition_is_not_live_when_it_heals() {
 fn a_healthy_instance_is_live_again_soon_after_a_partition() {
     for seed in 0..20 {
         let (mut sim, nodes) = settled(seed);
-        sim.network.part(&nodes[..5], &nodes[5..]);
+        sim.network.partition(&nodes[..5], &nodes[5..]);
         sim.run(20 * SECOND);
         sim.network.heal();
         let is_back = |sim: &Simulation| nodes.iter().all(|&viewer| reports_live(sim, viewer));
-        assert!(sim.until(5 * SECOND, is_back).is_some(), "seed {seed}");
+        assert!(sim.run_until(5 * SECOND, is_back).is_some(), "seed {seed}");
     }
 }
 
@@ -99,7 +101,7 @@ fn a_node_that_cannot_send_does_not_keep_a_failed_instance_live() {
         sim.run(10 * SECOND);
         set_health(&mut sim, nodes[5], Health::Failing);
         sim.run(8 * SECOND);
-        assert_eq!(sim.until(MINUTE, |sim| reports_live(sim, nodes[0])), None, "seed {seed}");
+        assert_eq!(sim.run_until(MINUTE, |sim| reports_live(sim, nodes[0])), None, "seed {seed}");
     }
 }
 
@@ -123,7 +125,7 @@ fn a_failed_instance_of_a_node_that_cannot_receive_is_not_live_for_newcomers() {
                 .into_iter()
                 .any(|node| sim.core(node).has_joined() && reports_live(sim, node))
         };
-        assert_eq!(sim.until(MINUTE, is_wrong), None, "seed {seed}");
+        assert_eq!(sim.run_until(MINUTE, is_wrong), None, "seed {seed}");
     }
 }
 
@@ -138,7 +140,7 @@ fn a_failed_instance_stays_doubtful_while_the_missed_updates_are_fetched() {
         sim.run(15 * SECOND);
         sim.network.streams = StreamFault::Slow(3 * SECOND);
         sim.network.heal();
-        assert_eq!(sim.until(MINUTE, |sim| reports_live(sim, nodes[0])), None, "seed {seed}");
+        assert_eq!(sim.run_until(MINUTE, |sim| reports_live(sim, nodes[0])), None, "seed {seed}");
     }
 }
 
@@ -146,10 +148,10 @@ fn a_failed_instance_stays_doubtful_while_the_missed_updates_are_fetched() {
 fn an_instance_stays_live_if_its_updates_arrive_through_other_nodes() {
     for seed in 0..10 {
         let (mut sim, nodes) = settled(seed);
-        sim.network.part(&nodes[..1], &nodes[5..]);
+        sim.network.partition(&nodes[..1], &nodes[5..]);
         for turn in 0..60 {
             sim.set(nodes[5], "turn", &turn.to_string());
-            assert_eq!(sim.until(SECOND, |sim| !reports_live(sim, nodes[0])), None, "seed {seed}");
+            assert_eq!(sim.run_until(SECOND, |sim| !reports_live(sim, nodes[0])), None, "seed {seed}");
         }
     }
 }
@@ -159,7 +161,7 @@ fn an_instance_stays_live_if_its_updates_arrive_through_other_nodes() {
 fn a_newcomer_does_not_report_a_node_as_live_whose_verdict_is_pending() {
     for seed in 0..10 {
         let (mut sim, nodes) = settled(seed);
-        sim.network.part(&nodes[..5], &nodes[5..]);
+        sim.network.partition(&nodes[..5], &nodes[5..]);
         sim.run(20 * SECOND);
         sim.network.heal();
         sim.run(10 * SECOND);
@@ -167,6 +169,6 @@ fn a_newcomer_does_not_report_a_node_as_live_whose_verdict_is_pending() {
         sim.run(10 * SECOND);
         assert_eq!(standing(&sim, nodes[0], nodes[5]), Some(MemberState::Live));
         let newcomer = sim.start("newcomer", config(), &nodes[..1]);
-        assert_eq!(sim.until(20 * SECOND, |sim| reports_live(sim, newcomer)), None, "seed {seed}");
+        assert_eq!(sim.run_until(20 * SECOND, |sim| reports_live(sim, newcomer)), None, "seed {seed}");
     }
 }

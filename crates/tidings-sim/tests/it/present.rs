@@ -1,7 +1,7 @@
 //! What a node says of its present reaches the others whatever its disk does: S13.
 
 use tidings_core::MemberState;
-use tidings_sim::{Disk, Simulation};
+use tidings_sim::{DiskAfterCrash, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, durable, standing, text};
 
@@ -25,13 +25,13 @@ fn a_disk_in_trouble_keeps_no_health_back() {
         sim.run(SECOND);
         sim.try_announce(me, "service/web/1", Some("failing")).unwrap();
         let fails = |sim: &Simulation| text(sim, nodes[0], me, "service/web/1").as_deref() == Some("failing");
-        sim.until(3 * SECOND, fails).expect("the others are told");
+        sim.run_until(3 * SECOND, fails).expect("the others are told");
         assert_eq!(text(&sim, nodes[0], me, "color").as_deref(), Some("green"));
         sim.leave(me);
-        sim.until(8 * SECOND, |sim| sim.core(me).has_left()).expect("it takes eight seconds at most");
+        sim.run_until(8 * SECOND, |sim| sim.core(me).has_left()).expect("it takes eight seconds at most");
         sim.crash(me);
         let left = |sim: &Simulation| standing(sim, nodes[1], me) == Some(MemberState::Departed);
-        sim.until(SECOND, left).expect("nobody takes it for a crash");
+        sim.run_until(SECOND, left).expect("nobody takes it for a crash");
     }
 }
 
@@ -49,7 +49,7 @@ fn after_a_crash_the_present_is_told_anew() {
     sim.run(5 * SECOND);
     sim.crash(me);
     sim.break_disk(me, false);
-    sim.restart(me, Disk::Kept);
+    sim.restart(me, DiskAfterCrash::Kept);
     assert_eq!(text(&sim, me, me, "service/web/1").as_deref(), Some("passing"));
     sim.try_announce(me, "service/web/1", None).unwrap();
     let is_gone = |sim: &Simulation| {
@@ -57,5 +57,5 @@ fn after_a_crash_the_present_is_told_anew() {
         is_back && text(sim, nodes[0], me, "service/web/1").is_none()
     };
     sim.run(2 * SECOND);
-    sim.until(MINUTE, is_gone).expect("what was just said counts");
+    sim.run_until(MINUTE, is_gone).expect("what was just said counts");
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Config, DeathCertificate, Delta, EventKind, Flaw, Heartbeat, HeartbeatState, MemberState, Message,
-    Moment, News, NodeId, NodeName, RemoveError, Seal, Sender, Version, plant,
+    Body, Config, DeathCertificate, Delta, DeltaBatch, EventKind, Heartbeat, HeartbeatState, MemberState,
+    Message, MessageCodec, Moment, NodeId, NodeName, PlantedFault, RemoveError, Sender, Version, plant,
 };
-use tidings_sim::{Arrivals, Disk, Place, Share, Simulation};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config, knows_all, live, standing, text};
 
@@ -15,35 +15,35 @@ fn brief() -> Config {
     Config { forget_after: 2 * MINUTE, ..config() }
 }
 
-fn knows(sim: &Simulation, viewer: Place, subject: Place) -> bool {
+fn knows(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> bool {
     sim.member(viewer, subject).is_some()
 }
 
-fn is_remembered(sim: &Simulation, viewer: Place, subject: Place) -> bool {
-    let forgotten = sim.core(viewer).forgotten(sim.moment());
+fn is_remembered(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> bool {
+    let forgotten = sim.core(viewer).forgotten_nodes(sim.moment());
     forgotten.iter().any(|one| one.name == *sim.name(subject))
 }
 
-fn until_convicted(sim: &mut Simulation, by: &[Place], subject: Place) {
+fn until_convicted(sim: &mut Simulation, by: &[NodeIndex], subject: NodeIndex) {
     let all = |sim: &Simulation| {
         by.iter().all(|&place| standing(sim, place, subject) == Some(MemberState::Unreachable))
     };
-    sim.until(2 * MINUTE, all).expect("all convict it");
+    sim.run_until(2 * MINUTE, all).expect("all convict it");
 }
 
-fn until_forgotten(sim: &mut Simulation, by: &[Place], subject: Place, limit: Duration) -> Duration {
-    sim.until(limit, |sim| by.iter().all(|&place| !knows(sim, place, subject))).expect("all forget it")
+fn until_forgotten(sim: &mut Simulation, by: &[NodeIndex], subject: NodeIndex, limit: Duration) -> Duration {
+    sim.run_until(limit, |sim| by.iter().all(|&place| !knows(sim, place, subject))).expect("all forget it")
 }
 
 /// A node leaves, and its process ends.
-fn leave(sim: &mut Simulation, place: Place) {
+fn leave(sim: &mut Simulation, place: NodeIndex) {
     sim.leave(place);
-    sim.until(MINUTE, |sim| sim.core(place).has_left()).expect("it leaves");
+    sim.run_until(MINUTE, |sim| sim.core(place).has_left()).expect("it leaves");
     sim.crash(place);
 }
 
 /// How often a node told its user that another one joined.
-fn joins(sim: &Simulation, viewer: Place, subject: Place) -> usize {
+fn joins(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> usize {
     let is_join =
         |event: &tidings_core::Event| event.kind == EventKind::Joined && event.node == *sim.name(subject);
     sim.events(viewer).iter().filter(|(_, event)| is_join(event)).count()
@@ -52,7 +52,7 @@ fn joins(sim: &Simulation, viewer: Place, subject: Place) -> usize {
 #[test]
 fn whoever_is_removed_is_forgotten_by_all_at_once_and_the_command_says_what_it_did() {
     let mut sim = Simulation::new(1);
-    sim.check();
+    sim.enable_checker();
     let nodes = cluster(&mut sim, 16, &config());
     sim.set(nodes[3], "color", "green");
     sim.run(5 * SECOND);
@@ -68,7 +68,7 @@ fn whoever_is_removed_is_forgotten_by_all_at_once_and_the_command_says_what_it_d
     let again = sim.remove(nodes[5], nodes[3]).expect("it was forgotten before");
     assert_eq!((again.was, again.keys), (None, 0));
     sim.run(MINUTE);
-    assert!(sim.is_equal() && sim.broken().is_none(), "{:?}", sim.broken());
+    assert!(sim.has_converged() && sim.first_violation().is_none(), "{:?}", sim.first_violation());
 }
 
 #[test]
@@ -89,27 +89,31 @@ fn the_live_oneself_and_strangers_are_not_removed() {
 fn a_living_node_refutes_its_removal() {
     for seed in 0..10 {
         let mut sim = Simulation::new(300 + seed);
-        sim.check();
+        sim.enable_checker();
         let nodes = cluster(&mut sim, 8, &config());
         sim.set(nodes[5], "color", "green");
         sim.run(5 * SECOND);
         let paused = nodes[5];
         let others = [&nodes[..5], &nodes[6..]].concat();
         let life = sim.core(paused).generation();
-        sim.pause(paused, Arrivals::AreLost);
+        sim.pause(paused, PausedDelivery::AreLost);
         until_convicted(&mut sim, &others, paused);
         sim.remove(nodes[0], paused).expect("it is unreachable");
         until_forgotten(&mut sim, &others, paused, MINUTE);
         sim.resume(paused);
-        let took = sim.until(MINUTE, |sim| knows_all(sim, &nodes)).expect("all know it again");
+        let took = sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("all know it again");
         assert!(took < 15 * SECOND, "seed {seed}: all know it again in {took:?}");
         let green = |sim: &Simulation| {
             others.iter().all(|&place| text(sim, place, paused, "color").as_deref() == Some("green"))
         };
-        sim.until(MINUTE, green).expect("all have its key");
+        sim.run_until(MINUTE, green).expect("all have its key");
         assert_eq!(sim.core(paused).generation(), life, "it goes on in its life");
         sim.run(2 * MINUTE);
-        assert!(sim.is_equal() && sim.broken().is_none(), "seed {seed}: {:?}", sim.broken());
+        assert!(
+            sim.has_converged() && sim.first_violation().is_none(),
+            "seed {seed}: {:?}",
+            sim.first_violation()
+        );
     }
 }
 
@@ -120,12 +124,12 @@ fn r19_whoever_is_removed_while_a_peer_is_away_never_reappears() {
     for (seed, away) in (0..6).zip([MINUTE, 3 * MINUTE / 2, 3 * MINUTE, 5 * MINUTE, 8 * MINUTE, 12 * MINUTE])
     {
         let mut sim = Simulation::new(1_900 + seed);
-        sim.check();
+        sim.enable_checker();
         let nodes = cluster(&mut sim, 10, &brief());
         let dead = nodes[4];
         let peer = nodes[7];
         let others: Vec<_> = nodes.iter().copied().filter(|&node| node != dead && node != peer).collect();
-        sim.network.part(&[peer], &others);
+        sim.network.partition(&[peer], &others);
         // The peer sees more of it than the others do.
         sim.run(3 * SECOND);
         sim.crash(dead);
@@ -138,13 +142,17 @@ fn r19_whoever_is_removed_while_a_peer_is_away_never_reappears() {
         let settled = |sim: &Simulation| {
             !knows(sim, peer, dead) && rest.iter().all(|&place| live(sim, place) == rest.len())
         };
-        let took = sim.until(3 * MINUTE, settled).expect("the peer forgets it");
+        let took = sim.run_until(3 * MINUTE, settled).expect("the peer forgets it");
         sim.run(10 * MINUTE);
         for &place in &others {
             assert_eq!(joins(&sim, place, dead), 1, "away for {away:?}, heal took {took:?}");
             assert!(!knows(&sim, place, dead));
         }
-        assert!(sim.is_equal() && sim.broken().is_none(), "away for {away:?}: {:?}", sim.broken());
+        assert!(
+            sim.has_converged() && sim.first_violation().is_none(),
+            "away for {away:?}: {:?}",
+            sim.first_violation()
+        );
     }
 }
 
@@ -153,7 +161,7 @@ fn r19_whoever_is_removed_while_a_peer_is_away_never_reappears() {
 #[test]
 fn r20_after_two_hundred_names_the_table_is_as_small_as_before() {
     let mut sim = Simulation::new(20);
-    sim.check();
+    sim.enable_checker();
     let nodes = cluster(&mut sim, 8, &brief());
     for turn in 0..50 {
         let guests: Vec<_> =
@@ -162,19 +170,23 @@ fn r20_after_two_hundred_names_the_table_is_as_small_as_before() {
         for (number, guest) in guests.into_iter().enumerate() {
             if number % 2 == 0 { sim.crash(guest) } else { leave(&mut sim, guest) }
         }
-        let most = nodes.iter().map(|&place| sim.core(place).ids().len()).max().unwrap();
+        let most = nodes.iter().map(|&place| sim.core(place).node_ids().len()).max().unwrap();
         // Those of the last two minutes, and who is being convicted.
         assert!(most <= 8 + 4 * 12, "{most} nodes are known in turn {turn}");
     }
     sim.run(2 * brief().forget_after);
     for &place in &nodes {
-        assert_eq!(sim.core(place).ids().len(), nodes.len(), "{:?}", sim.broken());
+        assert_eq!(sim.core(place).node_ids().len(), nodes.len(), "{:?}", sim.first_violation());
     }
     sim.run(2 * brief().forget_after);
     for &place in &nodes {
-        assert_eq!(sim.core(place).load(sim.moment()).certificates, 0, "certificates end");
+        assert_eq!(sim.core(place).bookkeeping_stats(sim.moment()).certificates, 0, "certificates end");
     }
-    assert!(knows_all(&sim, &nodes) && sim.is_equal() && sim.broken().is_none(), "{:?}", sim.broken());
+    assert!(
+        knows_all(&sim, &nodes) && sim.has_converged() && sim.first_violation().is_none(),
+        "{:?}",
+        sim.first_violation()
+    );
 }
 
 /// I6: while ten times as many nodes join and leave as there are, no more is held than of the live and of those that departed
@@ -193,8 +205,8 @@ fn i6_what_is_held_under_churn_is_of_the_live_and_the_lately_gone() {
         gone.push(sim.moment());
         let recent = gone.iter().filter(|at| sim.moment().since(**at) <= brief().forget_after + pace).count();
         for &place in &nodes {
-            let held = sim.core(place).ids().len();
-            let load = sim.core(place).load(sim.moment());
+            let held = sim.core(place).node_ids().len();
+            let load = sim.core(place).bookkeeping_stats(sim.moment());
             assert!(held <= 20 + 1 + recent, "{held} nodes are held, {recent} left of late");
             assert!(load.certificates <= 2 * (recent + 1), "{load:?}");
         }
@@ -217,7 +229,7 @@ fn r28_departed_nodes_are_purged() {
     sim.run(MINUTE);
     guests.iter().for_each(|&guest| leave(&mut sim, guest));
     sim.run(brief().forget_after + MINUTE / 2);
-    assert!(nodes.iter().all(|&place| sim.core(place).ids().len() == 12));
+    assert!(nodes.iter().all(|&place| sim.core(place).node_ids().len() == 12));
     let while_told = idle(&mut sim);
     // One after the other ceases to be told, not quite at the same time.
     let while_ending = idle(&mut sim);
@@ -234,7 +246,7 @@ fn the_dead_return_with_a_sleeper() -> bool {
     let sleeper = nodes[0];
     let dead = nodes[1];
     let others = &nodes[2..];
-    sim.pause(sleeper, Arrivals::AreLost);
+    sim.pause(sleeper, PausedDelivery::AreLost);
     sim.crash(dead);
     until_forgotten(&mut sim, others, dead, 4 * MINUTE);
     sim.run(3 * brief().forget_after);
@@ -249,7 +261,7 @@ fn the_dead_return_with_a_sleeper() -> bool {
 #[test]
 fn nobody_returns_with_a_node_that_slept_for_longer_than_death_certificates_last() {
     assert!(!the_dead_return_with_a_sleeper());
-    plant(Some(Flaw::Awakened));
+    plant(Some(PlantedFault::AcceptsExpiredIntroduction));
     let returned = the_dead_return_with_a_sleeper();
     plant(None);
     assert!(returned, "the fault that this rule mends");
@@ -261,10 +273,10 @@ fn a_node_that_slept_while_it_was_cut_off_forgets_nobody_who_runs() {
     let mut sim = Simulation::new(31);
     let nodes = cluster(&mut sim, 5, &brief());
     let (sleeper, others) = nodes.split_first().unwrap();
-    sim.network.part(&nodes[..1], others);
+    sim.network.partition(&nodes[..1], others);
     sim.run(MINUTE / 2);
     assert_eq!(live(&sim, *sleeper), 1);
-    sim.pause(*sleeper, Arrivals::AreLost);
+    sim.pause(*sleeper, PausedDelivery::AreLost);
     sim.network.heal();
     sim.run(2 * brief().forget_after);
     sim.resume(*sleeper);
@@ -279,20 +291,20 @@ fn a_node_that_slept_while_it_was_cut_off_forgets_nobody_who_runs() {
 #[test]
 fn r29_a_cluster_knows_as_many_nodes_as_it_has_however_often_they_restart() {
     let mut sim = Simulation::new(29);
-    let nodes = sim.start_acquainted(100, &brief());
-    sim.network.loss = Share(200);
+    let nodes = sim.start_with_known_members(100, &brief());
+    sim.network.loss = PerMille(200);
     for turn in 0..20 {
         for part in nodes.chunks(10).skip(turn % 2).step_by(2) {
             part.iter().for_each(|&place| sim.crash(place));
             sim.run(SECOND);
-            part.iter().for_each(|&place| sim.restart(place, Disk::Lost));
+            part.iter().for_each(|&place| sim.restart(place, DiskAfterCrash::Lost));
         }
         sim.run(5 * SECOND);
-        assert!(nodes.iter().all(|&place| sim.core(place).ids().len() <= nodes.len()));
+        assert!(nodes.iter().all(|&place| sim.core(place).node_ids().len() <= nodes.len()));
     }
-    sim.network.loss = Share(0);
-    sim.until(3 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
-    assert!(nodes.iter().all(|&place| sim.core(place).load(sim.moment()).certificates == 0));
+    sim.network.loss = PerMille(0);
+    sim.run_until(3 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+    assert!(nodes.iter().all(|&place| sim.core(place).bookkeeping_stats(sim.moment()).certificates == 0));
 }
 
 /// M14 (CASSANDRA-14001): a node that all believe to be dead comes back, and all know it within twice the time that news takes,
@@ -301,14 +313,14 @@ fn r29_a_cluster_knows_as_many_nodes_as_it_has_however_often_they_restart() {
 fn m14_whoever_returns_from_the_dead_is_known_to_all_at_once() {
     for is_removed in [false, true] {
         let mut sim = Simulation::new(14);
-        let nodes = sim.start_acquainted(1_000, &config());
+        let nodes = sim.start_with_known_members(1_000, &config());
         let dead = nodes[777];
         let others = [&nodes[..777], &nodes[778..]].concat();
         sim.run(10 * SECOND);
         // How long news takes, by rounds and rumors together.
         sim.set(nodes[3], "key", "value");
         let spread = sim
-            .until(MINUTE, |sim| others.iter().all(|&place| text(sim, place, nodes[3], "key").is_some()))
+            .run_until(MINUTE, |sim| others.iter().all(|&place| text(sim, place, nodes[3], "key").is_some()))
             .expect("the news spreads");
         sim.crash(dead);
         until_convicted(&mut sim, &others, dead);
@@ -316,12 +328,12 @@ fn m14_whoever_returns_from_the_dead_is_known_to_all_at_once() {
             sim.remove(nodes[3], dead).expect("it is unreachable");
             until_forgotten(&mut sim, &others, dead, MINUTE);
         }
-        sim.restart(dead, Disk::Lost);
-        sim.until(MINUTE, |sim| sim.core(dead).has_begun()).expect("it begins");
+        sim.restart(dead, DiskAfterCrash::Lost);
+        sim.run_until(MINUTE, |sim| sim.core(dead).has_started()).expect("it begins");
         let back = |sim: &Simulation| {
             others.iter().all(|&place| standing(sim, place, dead) == Some(MemberState::Live))
         };
-        let took = sim.until(MINUTE, back).expect("all take it for live");
+        let took = sim.run_until(MINUTE, back).expect("all take it for live");
         // It begins with a round, and learns of somebody to tell.
         let most = 2 * spread + 2 * config().interval;
         assert!(took <= most, "removed: {is_removed}: {took:?}, and news takes {spread:?}");
@@ -333,37 +345,42 @@ fn m14_whoever_returns_from_the_dead_is_known_to_all_at_once() {
 fn halves_that_forgot_each_other_are_one_again() {
     for seed in 0..6 {
         let mut sim = Simulation::new(500 + seed);
-        sim.check();
+        sim.enable_checker();
         let nodes = cluster(&mut sim, 12, &brief());
         nodes.iter().for_each(|&place| sim.set(place, "key", "value"));
         sim.run(10 * SECOND);
         let lives: Vec<_> = nodes.iter().map(|&place| sim.core(place).generation()).collect();
         let (one, other) = nodes.split_at(6);
-        sim.network.part(one, other);
+        sim.network.partition(one, other);
         sim.run(4 * MINUTE);
-        assert!(nodes.iter().all(|&place| sim.core(place).ids().len() == 6));
+        assert!(nodes.iter().all(|&place| sim.core(place).node_ids().len() == 6));
         sim.network.heal();
-        let took = sim.until(5 * MINUTE, |sim| knows_all(sim, &nodes)).expect("they are one again");
+        let took = sim.run_until(5 * MINUTE, |sim| knows_all(sim, &nodes)).expect("they are one again");
         sim.run(2 * MINUTE);
         assert!(took < MINUTE, "seed {seed}: after {took:?}");
         assert!(nodes.iter().map(|&place| sim.core(place).generation()).eq(lives), "nobody begins a life");
-        assert!(sim.is_equal() && sim.broken().is_none(), "seed {seed}: {:?}", sim.broken());
+        assert!(
+            sim.has_converged() && sim.first_violation().is_none(),
+            "seed {seed}: {:?}",
+            sim.first_violation()
+        );
     }
 }
 
 /// A message of somebody who is no node, with a proper checksum.
-fn inject(sim: &mut Simulation, to: Place, deltas: Vec<Delta>) {
+fn inject(sim: &mut Simulation, to: NodeIndex, deltas: Vec<Delta>) {
     let head = HeartbeatState { generation: sim.core(to).generation(), heartbeat: Heartbeat(1) };
     let sender = Sender { id: NodeId(99), head, max: Version(0) };
-    let message = Message { sender, exchange: 7, body: Body::Ack2(News { deltas, ..News::default() }) };
-    sim.inject(to, Place(200).address(), &Seal::new("test").encode(&message));
+    let message =
+        Message { sender, exchange: 7, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
+    sim.inject(to, NodeIndex(200).address(), &MessageCodec::new("test").encode(&message));
 }
 
 /// Whatever a stranger says of a node that runs, those that hear from it keep it, and others know it again once it refuted that.
 #[test]
 fn a_strangers_certificate_does_not_silence_a_living_node() {
     let mut sim = Simulation::new(40);
-    sim.check();
+    sim.enable_checker();
     let nodes = cluster(&mut sim, 6, &config());
     sim.run(10 * SECOND);
     let victim = nodes[2];
@@ -378,12 +395,12 @@ fn a_strangers_certificate_does_not_silence_a_living_node() {
         let delta = Delta::forgotten(name.id(), DeathCertificate { name, head, entered, until });
         nodes.iter().chain([&newcomer]).for_each(|&to| inject(&mut sim, to, vec![delta.clone()]));
         let keeps = |sim: &Simulation| nodes.iter().chain([&newcomer]).all(|&place| live(sim, place) == 7);
-        sim.until(MINUTE, keeps).expect("all believe that all run");
+        sim.run_until(MINUTE, keeps).expect("all believe that all run");
         sim.run(20 * SECOND);
         assert!(keeps(&sim), "all keep it");
     }
     assert!(sim.core(victim).heartbeat() > Heartbeat(50));
-    assert!(sim.is_equal() && sim.broken().is_none(), "{:?}", sim.broken());
+    assert!(sim.has_converged() && sim.first_violation().is_none(), "{:?}", sim.first_violation());
 }
 
 /// No number of certificates of nodes that nobody knows takes more room than is configured, and all of it is given back.
@@ -404,10 +421,11 @@ fn strangers_certificates_are_bounded() {
             vec![Delta::forgotten(name.id(), DeathCertificate { name, head, entered, until })],
         );
     }
-    let held =
-        |sim: &Simulation| nodes.iter().map(|&place| sim.core(place).load(sim.moment()).certificates).max();
+    let held = |sim: &Simulation| {
+        nodes.iter().map(|&place| sim.core(place).bookkeeping_stats(sim.moment()).certificates).max()
+    };
     assert_eq!(held(&sim), Some(50));
     sim.run(2 * brief().forget_after + MINUTE);
     assert_eq!(held(&sim), Some(0), "they end when this node's own would");
-    assert!(knows_all(&sim, &nodes) && sim.is_equal());
+    assert!(knows_all(&sim, &nodes) && sim.has_converged());
 }

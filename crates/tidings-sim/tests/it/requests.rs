@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Config, EventKind, Key, Lifetime, Outcome, Policy, Request, RequestError, RequestId, Revision,
-    Unanswered, Value,
+    Config, EventKind, Key, Lifetime, Request, RequestError, RequestId, RequestOutcome, RequestPolicy,
+    Revision, UnansweredReason, Value,
 };
-use tidings_sim::{Disk, Place, Share, Simulation};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config, durable, text};
 
 fn open(config: Config) -> Config {
-    Config { requests: Policy::Keys(vec!["config/*".to_owned()]), ..config }
+    Config { requests: RequestPolicy::Keys(vec!["config/*".to_owned()]), ..config }
 }
 
 fn change(key: &str, value: Option<&str>, expected: Option<Revision>) -> Request {
@@ -19,51 +19,51 @@ fn change(key: &str, value: Option<&str>, expected: Option<Revision>) -> Request
 }
 
 /// Asks `owner` to set `config/color`, for a minute.
-fn ask(sim: &mut Simulation, requester: Place, owner: Place, value: &str) -> RequestId {
+fn ask(sim: &mut Simulation, requester: NodeIndex, owner: NodeIndex, value: &str) -> RequestId {
     sim.request(requester, owner, change("config/color", Some(value), None), MINUTE).expect("it asks")
 }
 
 /// A watched cluster of three whose last node grants requests, and the three: who asks, who stands between, who owns.
-fn three(seed: u64, config: Config) -> (Simulation, [Place; 3]) {
+fn three(seed: u64, config: Config) -> (Simulation, [NodeIndex; 3]) {
     let mut sim = Simulation::new(seed);
-    sim.check();
+    sim.enable_checker();
     let nodes = cluster(&mut sim, 3, &open(config));
     (sim, [nodes[0], nodes[1], nodes[2]])
 }
 
-fn until_answered(sim: &mut Simulation, requester: Place, count: usize) -> Duration {
-    let took = sim.until(2 * MINUTE, |sim| sim.answers(requester).len() == count);
-    took.unwrap_or_else(|| panic!("no answer: {:?} {:?}", sim.answers(requester), sim.broken()))
+fn until_answered(sim: &mut Simulation, requester: NodeIndex, count: usize) -> Duration {
+    let took = sim.run_until(2 * MINUTE, |sim| sim.answers(requester).len() == count);
+    took.unwrap_or_else(|| panic!("no answer: {:?} {:?}", sim.answers(requester), sim.first_violation()))
 }
 
 /// What the last request of `requester` led to.
-fn outcome(sim: &Simulation, requester: Place) -> &Result<Outcome, Unanswered> {
+fn outcome(sim: &Simulation, requester: NodeIndex) -> &Result<RequestOutcome, UnansweredReason> {
     &sim.answers(requester).last().expect("an answer").1
 }
 
-fn is_applied(sim: &Simulation, requester: Place) -> bool {
-    matches!(outcome(sim, requester), Ok(Outcome::Applied(_)))
+fn is_applied(sim: &Simulation, requester: NodeIndex) -> bool {
+    matches!(outcome(sim, requester), Ok(RequestOutcome::Applied(_)))
 }
 
 /// How often `viewer` saw `config/color` of `owner` become `value`.
-fn sights(sim: &Simulation, viewer: Place, owner: Place, shown: &str) -> usize {
+fn sights(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, shown: &str) -> usize {
     let is_it = |kind: &EventKind| matches!(kind, EventKind::Set { key, value, .. } if key.as_str() == "config/color" && value.as_str() == Some(shown));
     let of_owner = sim.events(viewer).iter().filter(|(_, event)| event.node == *sim.name(owner));
     of_owner.filter(|(_, event)| is_it(&event.kind)).count()
 }
 
 /// How many entries under `prefix` a node shows of its own.
-fn kept(sim: &Simulation, place: Place, prefix: &str) -> usize {
+fn kept(sim: &Simulation, place: NodeIndex, prefix: &str) -> usize {
     let own = sim.core(place).replica(sim.name(place).id()).expect("it knows itself");
     own.entries().filter(|(key, entry)| key.as_str().starts_with(prefix) && entry.value.is_some()).count()
 }
 
 /// All is over: nothing is asked for any more, and no promise was broken.
-fn ends_well(sim: &mut Simulation, requester: Place) {
+fn ends_well(sim: &mut Simulation, requester: NodeIndex) {
     sim.run(20 * SECOND);
-    assert_eq!(sim.broken(), None);
+    assert_eq!(sim.first_violation(), None);
     assert_eq!(kept(sim, requester, "tidings/req/"), 0);
-    assert!(sim.is_equal());
+    assert!(sim.has_converged());
 }
 
 #[test]
@@ -72,7 +72,9 @@ fn an_owner_that_can_be_reached_answers_within_a_few_round_trips() {
     ask(&mut sim, requester, owner, "green");
     let took = until_answered(&mut sim, requester, 1);
     assert!(took < SECOND / 10, "{took:?}");
-    let Ok(Outcome::Applied((generation, version))) = outcome(&sim, requester).clone() else { panic!() };
+    let Ok(RequestOutcome::Applied((generation, version))) = outcome(&sim, requester).clone() else {
+        panic!()
+    };
     let shown = sim.value(owner, owner, "config/color").unwrap();
     assert_eq!((sim.core(owner).generation(), shown.version), (generation, version));
     assert_eq!(text(&sim, requester, owner, "config/color").as_deref(), Some("green"), "with the answer");
@@ -83,7 +85,7 @@ fn an_owner_that_can_be_reached_answers_within_a_few_round_trips() {
 #[test]
 fn a_request_and_its_answer_go_through_a_third_node() {
     let (mut sim, [requester, _, owner]) = three(2, config());
-    sim.network.part(&[requester], &[owner]);
+    sim.network.partition(&[requester], &[owner]);
     ask(&mut sim, requester, owner, "green");
     let took = until_answered(&mut sim, requester, 1);
     assert!(is_applied(&sim, requester) && took < 5 * SECOND, "{took:?}");
@@ -94,12 +96,12 @@ fn a_request_and_its_answer_go_through_a_third_node() {
 #[test]
 fn neighbours_that_share_only_one_ask_through_it() {
     let mut sim = Simulation::new(3);
-    sim.check();
+    sim.enable_checker();
     let nodes: Vec<_> = (0..3).map(|n| sim.start(&format!("node-{n}"), open(config()), &[])).collect();
     for (node, near) in [(0, vec![nodes[1]]), (1, vec![nodes[0], nodes[2]]), (2, vec![nodes[1]])] {
-        sim.neighbours(nodes[node], &near);
+        sim.set_neighbours(nodes[node], &near);
     }
-    sim.until(MINUTE, |sim| sim.is_equal()).expect("all know all");
+    sim.run_until(MINUTE, |sim| sim.has_converged()).expect("all know all");
     ask(&mut sim, nodes[0], nodes[2], "green");
     until_answered(&mut sim, nodes[0], 1);
     assert!(is_applied(&sim, nodes[0]));
@@ -110,8 +112,8 @@ fn neighbours_that_share_only_one_ask_through_it() {
 #[test]
 fn every_request_is_granted_once_where_much_is_lost_and_doubled() {
     let (mut sim, [requester, between, owner]) = three(4, config());
-    sim.network.loss = Share(250);
-    sim.network.duplicates = Share(250);
+    sim.network.loss = PerMille(250);
+    sim.network.duplicates = PerMille(250);
     for turn in 0..200 {
         let asking = if turn % 2 == 0 { requester } else { between };
         ask(&mut sim, asking, owner, &format!("{turn}"));
@@ -120,12 +122,14 @@ fn every_request_is_granted_once_where_much_is_lost_and_doubled() {
     until_answered(&mut sim, requester, 100);
     until_answered(&mut sim, between, 100);
     for asking in [requester, between] {
-        assert!(sim.answers(asking).iter().all(|(_, answer)| matches!(answer, Ok(Outcome::Applied(_)))));
+        assert!(
+            sim.answers(asking).iter().all(|(_, answer)| matches!(answer, Ok(RequestOutcome::Applied(_))))
+        );
     }
     for turn in 0..200 {
         assert_eq!(sights(&sim, owner, owner, &format!("{turn}")), 1, "{turn}");
     }
-    sim.network.loss = Share(0);
+    sim.network.loss = PerMille(0);
     ends_well(&mut sim, requester);
 }
 
@@ -141,7 +145,7 @@ fn a_requester_that_restarts_has_asked_once() {
         // What came through meanwhile must not come again.
         sim.set(owner, "config/color", "black");
         sim.run(SECOND);
-        sim.restart(requester, Disk::Kept);
+        sim.restart(requester, DiskAfterCrash::Kept);
         sim.run(30 * SECOND);
         ends_well(&mut sim, requester);
         let was_saved = pause > 2_000;
@@ -160,15 +164,15 @@ fn an_owner_that_restarts_half_way_grants_once() {
         sim.run(step * Duration::from_millis(1));
         sim.crash(owner);
         sim.run(SECOND);
-        sim.restart(owner, Disk::Kept);
+        sim.restart(owner, DiskAfterCrash::Kept);
         until_answered(&mut sim, requester, 1);
         assert!(is_applied(&sim, requester), "step {step}: {:?}", sim.answers(requester));
         sim.run(5 * SECOND);
         sim.set(owner, "config/color", "black");
         sim.run(SECOND);
         sim.crash(owner);
-        sim.restart(owner, Disk::Kept);
-        sim.until(MINUTE, |sim| text(sim, between, owner, "config/color").as_deref() == Some("black"))
+        sim.restart(owner, DiskAfterCrash::Kept);
+        sim.run_until(MINUTE, |sim| text(sim, between, owner, "config/color").as_deref() == Some("black"))
             .unwrap();
         ends_well(&mut sim, requester);
         assert_eq!(text(&sim, owner, owner, "config/color").as_deref(), Some("black"));
@@ -185,7 +189,7 @@ fn without_a_disk_an_owner_grants_once_in_each_life() {
         sim.run(step * Duration::from_millis(5));
         sim.crash(owner);
         sim.run(SECOND);
-        sim.restart(owner, Disk::Lost);
+        sim.restart(owner, DiskAfterCrash::Lost);
         until_answered(&mut sim, requester, 1);
         sim.run(10 * SECOND);
         sim.set(owner, "config/color", "black");
@@ -206,8 +210,8 @@ fn a_new_life_of_the_requester_asks_anew() {
         until_answered(&mut sim, requester, 2);
         sim.crash(requester);
         sim.run(5 * SECOND);
-        sim.skew(requester, skew);
-        sim.restart(requester, Disk::Lost);
+        sim.set_clock_skew(requester, skew);
+        sim.restart(requester, DiskAfterCrash::Lost);
         sim.run(20 * SECOND);
         ask(&mut sim, requester, owner, "blue");
         until_answered(&mut sim, requester, 3);
@@ -228,11 +232,13 @@ fn who_expects_another_write_is_told_which_there_is() {
     };
     let generation = sim.core(owner).generation();
     let never = (generation, sim.core(owner).own_version());
-    assert_eq!(expect(&mut sim, Some("red"), Some(never)), Outcome::Conflict(None));
-    let Outcome::Applied(first) = expect(&mut sim, Some("red"), None) else { panic!("it is granted") };
-    let Outcome::Applied(second) = expect(&mut sim, Some("green"), Some(first)) else { panic!("it fits") };
-    assert_eq!(expect(&mut sim, None, Some(first)), Outcome::Conflict(Some(second)));
-    assert!(matches!(expect(&mut sim, None, Some(second)), Outcome::Applied(_)));
+    assert_eq!(expect(&mut sim, Some("red"), Some(never)), RequestOutcome::Conflict(None));
+    let RequestOutcome::Applied(first) = expect(&mut sim, Some("red"), None) else { panic!("it is granted") };
+    let RequestOutcome::Applied(second) = expect(&mut sim, Some("green"), Some(first)) else {
+        panic!("it fits")
+    };
+    assert_eq!(expect(&mut sim, None, Some(first)), RequestOutcome::Conflict(Some(second)));
+    assert!(matches!(expect(&mut sim, None, Some(second)), RequestOutcome::Applied(_)));
     assert_eq!(sim.value(owner, owner, "config/color"), None);
     ends_well(&mut sim, requester);
 }
@@ -245,9 +251,9 @@ fn a_refusal_says_why() {
         sim.request(requester, owner, change(key, value, None), MINUTE).unwrap();
         until_answered(sim, requester, count);
         match outcome(sim, requester) {
-            Ok(Outcome::Refused(why)) => why.clone(),
-            Ok(Outcome::NotAllowed) => "not allowed".to_owned(),
-            Ok(Outcome::Absent) => "absent".to_owned(),
+            Ok(RequestOutcome::Refused(why)) => why.clone(),
+            Ok(RequestOutcome::NotAllowed) => "not allowed".to_owned(),
+            Ok(RequestOutcome::Absent) => "absent".to_owned(),
             other => panic!("{key}: {other:?}"),
         }
     };
@@ -273,7 +279,7 @@ fn nothing_is_granted_unless_that_is_said() {
     let nodes = cluster(&mut sim, 2, &config());
     ask(&mut sim, nodes[0], nodes[1], "green");
     until_answered(&mut sim, nodes[0], 1);
-    assert!(matches!(outcome(&sim, nodes[0]), Ok(Outcome::NotAllowed)));
+    assert!(matches!(outcome(&sim, nodes[0]), Ok(RequestOutcome::NotAllowed)));
     assert_eq!(sim.value(nodes[1], nodes[1], "config/color"), None);
 }
 
@@ -285,9 +291,9 @@ fn a_request_without_an_answer_is_withdrawn() {
     let request = change("config/color", Some("green"), None);
     sim.request(requester, owner, request, 3 * SECOND).unwrap();
     assert_eq!(until_answered(&mut sim, requester, 1), 3 * SECOND);
-    assert_eq!(*outcome(&sim, requester), Err(Unanswered::Late));
+    assert_eq!(*outcome(&sim, requester), Err(UnansweredReason::Late));
     sim.run(10 * SECOND);
-    sim.restart(owner, Disk::Kept);
+    sim.restart(owner, DiskAfterCrash::Kept);
     sim.run(30 * SECOND);
     ends_well(&mut sim, requester);
     assert_eq!(text(&sim, between, owner, "config/color"), None);
@@ -298,7 +304,7 @@ fn a_request_without_an_answer_is_withdrawn() {
 #[test]
 fn requests_are_bounded_and_leave_nothing_but_a_watermark() {
     let (mut sim, [requester, _, owner]) = three(9, config());
-    sim.network.part(&[requester], &[owner]);
+    sim.network.partition(&[requester], &[owner]);
     for turn in 0..64 {
         ask(&mut sim, requester, owner, &format!("{turn}"));
     }
@@ -321,7 +327,7 @@ fn a_request_that_cannot_be_saved_is_not_sent() {
     sim.break_disk(requester, true);
     ask(&mut sim, requester, owner, "green");
     until_answered(&mut sim, requester, 1);
-    assert_eq!(*outcome(&sim, requester), Err(Unanswered::Unsaved));
+    assert_eq!(*outcome(&sim, requester), Err(UnansweredReason::Unsaved));
     sim.break_disk(requester, false);
     sim.run(5 * SECOND);
     ask(&mut sim, requester, owner, "blue");
@@ -354,13 +360,13 @@ fn a_requester_that_leaves_withdraws_what_it_asked() {
     ask(&mut sim, requester, owner, "green");
     sim.run(SECOND);
     sim.leave(requester);
-    assert_eq!(*outcome(&sim, requester), Err(Unanswered::Left));
-    sim.until(10 * SECOND, |sim| sim.core(requester).has_left()).expect("it leaves");
+    assert_eq!(*outcome(&sim, requester), Err(UnansweredReason::Left));
+    sim.run_until(10 * SECOND, |sim| sim.core(requester).has_left()).expect("it leaves");
     sim.crash(requester);
-    sim.restart(owner, Disk::Kept);
-    sim.until(MINUTE, |sim| sim.member(owner, requester).is_some()).expect("it hears of the other one");
+    sim.restart(owner, DiskAfterCrash::Kept);
+    sim.run_until(MINUTE, |sim| sim.member(owner, requester).is_some()).expect("it hears of the other one");
     sim.run(MINUTE);
-    assert_eq!(sim.broken(), None);
+    assert_eq!(sim.first_violation(), None);
     assert_eq!(text(&sim, between, owner, "config/color"), None);
 }
 
@@ -369,7 +375,7 @@ fn a_requester_that_leaves_withdraws_what_it_asked() {
 fn a_request_is_answered_once_though_its_withdrawal_is_lost() {
     let (mut sim, [requester, _, owner]) = three(13, durable());
     ask(&mut sim, requester, owner, "green");
-    sim.until(SECOND, |sim| kept(sim, requester, "tidings/req/") == 1).expect("it is saved");
+    sim.run_until(SECOND, |sim| kept(sim, requester, "tidings/req/") == 1).expect("it is saved");
     sim.break_disk(requester, true);
     until_answered(&mut sim, requester, 1);
     sim.run(2 * MINUTE);
@@ -392,7 +398,7 @@ fn what_was_asked_for_ends_as_it_was_asked() {
     sim.crash(owner);
     sim.request(requester, owner, ends(Lifetime::ttl(5 * SECOND)), MINUTE).unwrap();
     sim.run(10 * SECOND);
-    sim.restart(owner, Disk::Kept);
+    sim.restart(owner, DiskAfterCrash::Kept);
     until_answered(&mut sim, requester, 1);
     assert!(is_applied(&sim, requester));
     sim.run(4 * SECOND);
@@ -405,7 +411,7 @@ fn what_was_asked_for_ends_as_it_was_asked() {
     sim.run(5 * SECOND);
     assert_eq!(text(&sim, between, owner, "config/color").as_deref(), Some("green"));
     sim.crash(owner);
-    sim.restart(owner, Disk::Kept);
+    sim.restart(owner, DiskAfterCrash::Kept);
     ends_well(&mut sim, requester);
     assert_eq!(text(&sim, between, owner, "config/color"), None);
     assert_eq!(sim.answers(requester).len(), 2);
@@ -417,7 +423,7 @@ fn a_request_that_expires_on_its_way_to_the_disk_is_not_sent() {
     let (mut sim, [requester, _, owner]) = three(15, durable());
     sim.request(requester, owner, change("config/color", Some("green"), None), SECOND / 1_000).unwrap();
     until_answered(&mut sim, requester, 1);
-    assert_eq!(*outcome(&sim, requester), Err(Unanswered::Late));
+    assert_eq!(*outcome(&sim, requester), Err(UnansweredReason::Late));
     ends_well(&mut sim, requester);
     assert_eq!(sights(&sim, owner, owner, "green"), 0);
 }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Generation, MemberState, NodeName, Rng};
-use tidings_sim::checker::Broken;
-use tidings_sim::{Disk, Links, Place, Rule, Share, Simulation, Trouble};
+use tidings_sim::checker::Violation;
+use tidings_sim::{DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config, durable, knows_all, live, standing, text};
 
@@ -16,22 +16,22 @@ const YEAR: i64 = 365 * DAY;
 /// A simulation that is held against the promises at every step.
 fn checked(seed: u64) -> Simulation {
     let mut sim = Simulation::new(seed);
-    sim.check();
+    sim.enable_checker();
     sim
 }
 
 /// Waits until all of `nodes` know all, in their present lives, and hold the same.
 #[track_caller]
-fn settle(sim: &mut Simulation, nodes: &[Place], limit: Duration) {
+fn settle(sim: &mut Simulation, nodes: &[NodeIndex], limit: Duration) {
     // What was written just now is on its way to the disk, and not yet a difference.
     sim.run(SECOND / 10);
-    let took = sim.until(limit, |sim| are_one(sim, nodes));
-    assert_eq!(sim.broken(), None::<&Broken>);
+    let took = sim.run_until(limit, |sim| are_one(sim, nodes));
+    assert_eq!(sim.first_violation(), None::<&Violation>);
     took.expect("all are one in time");
 }
 
-fn are_one(sim: &Simulation, nodes: &[Place]) -> bool {
-    knows_all(sim, nodes) && sim.is_equal()
+fn are_one(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
+    knows_all(sim, nodes) && sim.has_converged()
 }
 
 /// How long news takes to the last of so many nodes by rounds alone, in intervals of a second: log2 n + ln n.
@@ -41,21 +41,21 @@ fn t_last(nodes: usize) -> Duration {
 }
 
 /// Holds back what `from` sends to `to`, until so much later.
-fn delay(sim: &mut Simulation, from: &[Place], to: &[Place], by: Duration) -> tidings_sim::RuleId {
+fn delay(sim: &mut Simulation, from: &[NodeIndex], to: &[NodeIndex], by: Duration) -> tidings_sim::RuleId {
     let links = Links::from_to(from.iter().copied(), to.iter().copied());
     let until = sim.now() + by;
-    sim.network.impose(Rule { links, trouble: Trouble::Wait { until } })
+    sim.network.add_rule(Rule { links, trouble: LinkFault::Wait { until } })
 }
 
 /// Lets a node say good-bye, and ends it.
-fn leave(sim: &mut Simulation, place: Place) {
+fn leave(sim: &mut Simulation, place: NodeIndex) {
     sim.leave(place);
-    sim.until(20 * SECOND, |sim| sim.core(place).has_left()).expect("it leaves");
+    sim.run_until(20 * SECOND, |sim| sim.core(place).has_left()).expect("it leaves");
     sim.crash(place);
 }
 
 /// What `viewer` was told of the node `name` since `from`.
-fn told(sim: &Simulation, viewer: Place, name: &str, from: Duration) -> Vec<EventKind> {
+fn told(sim: &Simulation, viewer: NodeIndex, name: &str, from: Duration) -> Vec<EventKind> {
     let since = |at: tidings_core::Moment| at.since(tidings_core::Moment::default()) > from;
     let events = sim.events(viewer).iter().filter(|(at, event)| since(*at) && event.node.as_str() == name);
     events.map(|(_, event)| event.kind.clone()).collect()
@@ -64,23 +64,27 @@ fn told(sim: &Simulation, viewer: Place, name: &str, from: Duration) -> Vec<Even
 /// R08: back at once after leaving, by way of one that heard the departure and one that could not, and that answers late.
 #[test]
 fn r08_a_return_by_peers_that_know_different_things_is_a_new_life() {
-    for (seed, disk) in [Disk::Kept, Disk::Lost, Disk::Kept, Disk::Lost].into_iter().enumerate() {
+    for (seed, disk) in
+        [DiskAfterCrash::Kept, DiskAfterCrash::Lost, DiskAfterCrash::Kept, DiskAfterCrash::Lost]
+            .into_iter()
+            .enumerate()
+    {
         let mut sim = checked(800 + seed as u64);
         let mut nodes = cluster(&mut sim, 5, &durable());
         let last = sim.start("returns", durable(), &nodes[..2]);
         nodes.push(last);
         settle(&mut sim, &nodes, MINUTE);
         let before = sim.core(last).generation();
-        sim.network.part(&nodes[1..2], &[nodes[0], nodes[2], nodes[3], nodes[4], last]);
+        sim.network.partition(&nodes[1..2], &[nodes[0], nodes[2], nodes[3], nodes[4], last]);
         leave(&mut sim, last);
         let heard = |sim: &Simulation, at| standing(sim, at, last) == Some(MemberState::Departed);
-        sim.until(10 * SECOND, |sim| heard(sim, nodes[0])).expect("one of its seeds hears of it");
+        sim.run_until(10 * SECOND, |sim| heard(sim, nodes[0])).expect("one of its seeds hears of it");
         assert!(!heard(&sim, nodes[1]), "and the other one can't");
         sim.network.heal();
         let late = delay(&mut sim, &nodes[seed % 2..=seed % 2], &[last], 3 * SECOND);
         sim.restart(last, disk);
         sim.run(3 * SECOND);
-        sim.network.lift(late);
+        sim.network.remove_rule(late);
         settle(&mut sim, &nodes, MINUTE);
         sim.run(MINUTE);
         assert!(are_one(&sim, &nodes), "and it stays");
@@ -99,8 +103,8 @@ fn r09_a_departure_that_comes_after_the_next_life_does_not_end_it() {
         let others = &nodes[..5];
         let late = delay(&mut sim, &[last], others, 20 * SECOND);
         leave(&mut sim, last);
-        sim.network.lift(late);
-        sim.restart(last, if seed % 2 == 0 { Disk::Kept } else { Disk::Lost });
+        sim.network.remove_rule(late);
+        sim.restart(last, if seed % 2 == 0 { DiskAfterCrash::Kept } else { DiskAfterCrash::Lost });
         let generation = sim.core(last).generation();
         let known = |sim: &Simulation| {
             others.iter().all(|&viewer| {
@@ -108,10 +112,10 @@ fn r09_a_departure_that_comes_after_the_next_life_does_not_end_it() {
                 member.is_some_and(|m| m.generation == generation && m.standing == MemberState::Live)
             })
         };
-        sim.until(10 * SECOND, known).expect("the new life is known first");
+        sim.run_until(10 * SECOND, known).expect("the new life is known first");
         let since = sim.now();
         sim.run(MINUTE);
-        assert_eq!(sim.broken(), None);
+        assert_eq!(sim.first_violation(), None);
         for &viewer in others {
             assert_eq!(told(&sim, viewer, "node-5", since), [], "seed {seed}: the late departure is no news");
         }
@@ -128,7 +132,7 @@ fn r10_values_of_two_owners_of_one_name_come_to_rest() {
     for seed in 0..40 {
         let mut sim = Simulation::new(1_000 + seed);
         let nodes = cluster(&mut sim, 6, &config());
-        sim.network.part(&[Place(6)], &nodes);
+        sim.network.partition(&[NodeIndex(6)], &nodes);
         let twin = sim.start("node-3", config(), &[nodes[0]]);
         sim.run(10 * SECOND);
         for (owner, value) in [(nodes[3], "first"), (twin, "second")] {
@@ -138,9 +142,9 @@ fn r10_values_of_two_owners_of_one_name_come_to_rest() {
         sim.run(10 * SECOND);
         sim.network.heal();
         let since = sim.now();
-        let conflict = |sim: &Simulation, place| sim.core(place).conflict().is_some();
+        let conflict = |sim: &Simulation, place| sim.core(place).name_conflict().is_some();
         let met = |sim: &Simulation| conflict(sim, nodes[3]) || conflict(sim, twin);
-        slowest = slowest.max(sim.until(20 * SECOND, met).expect("one of them gives way"));
+        slowest = slowest.max(sim.run_until(20 * SECOND, met).expect("one of them gives way"));
         assert!(!(conflict(&sim, nodes[3]) && conflict(&sim, twin)), "and only one");
         assert!(conflict(&sim, twin), "seed {seed}: whoever has just begun gives way");
         let loser = twin;
@@ -169,9 +173,9 @@ fn r10_of_two_owners_that_a_newcomer_brings_together_the_elder_stays() {
         let younger = sim.start("twin", config(), &[]);
         sim.run(SECOND / 3);
         sim.start("between", config(), &[elder, younger]);
-        let conflict = |sim: &Simulation, place| sim.core(place).conflict().is_some();
+        let conflict = |sim: &Simulation, place| sim.core(place).name_conflict().is_some();
         let met = |sim: &Simulation| conflict(sim, elder) || conflict(sim, younger);
-        sim.until(20 * SECOND, met).expect("one of them gives way");
+        sim.run_until(20 * SECOND, met).expect("one of them gives way");
         assert!(!conflict(&sim, elder), "seed {seed}: the one that began first stays");
     }
 }
@@ -190,7 +194,7 @@ fn r11_late_words_of_the_old_name_at_an_address_do_not_mix_the_two_up() {
         sim.set(place, "mine", "older");
         sim.run(2 * SECOND);
         sim.crash(place);
-        sim.network.lift(late);
+        sim.network.remove_rule(late);
         sim.rename(place, "other");
         let old = NodeName::new("node-3").unwrap();
         let told_apart = |sim: &Simulation| {
@@ -200,9 +204,9 @@ fn r11_late_words_of_the_old_name_at_an_address_do_not_mix_the_two_up() {
                 gone && standing(sim, viewer, place) == Some(MemberState::Live)
             })
         };
-        sim.until(2 * MINUTE, told_apart).expect("both are known for what they are");
+        sim.run_until(2 * MINUTE, told_apart).expect("both are known for what they are");
         sim.run(2 * MINUTE);
-        assert_eq!(sim.broken(), None);
+        assert_eq!(sim.first_violation(), None);
         assert!(told_apart(&sim) && rest.iter().all(|&viewer| text(&sim, viewer, place, "mine").is_none()));
     }
 }
@@ -221,9 +225,9 @@ fn r13_a_wiped_node_is_the_same_member_in_a_new_life() {
         if elsewhere {
             nodes[4] = sim.start("node-4", durable(), &[nodes[0]]);
         } else {
-            sim.restart(nodes[4], Disk::Lost);
+            sim.restart(nodes[4], DiskAfterCrash::Lost);
         }
-        sim.until(10 * SECOND, |sim| sim.core(nodes[4]).has_begun()).expect("it begins");
+        sim.run_until(10 * SECOND, |sim| sim.core(nodes[4]).has_started()).expect("it begins");
         sim.set(nodes[4], "again", "2");
         settle(&mut sim, &nodes, MINUTE);
         for &viewer in &nodes {
@@ -242,19 +246,19 @@ fn r35_answers_to_the_life_before_change_nothing_of_the_next() {
     for seed in 0..10 {
         let mut sim = checked(3_500 + seed);
         let mut nodes = cluster(&mut sim, 5, &durable());
-        let late = delay(&mut sim, &nodes, &[Place(5)], 8 * SECOND);
+        let late = delay(&mut sim, &nodes, &[NodeIndex(5)], 8 * SECOND);
         let last = sim.start("late", durable(), &nodes[..2]);
         nodes.push(last);
         sim.run(SECOND * u32::try_from(1 + seed % 5).unwrap());
         sim.crash(last);
-        sim.network.lift(late);
-        sim.restart(last, if seed % 2 == 0 { Disk::Kept } else { Disk::Lost });
+        sim.network.remove_rule(late);
+        sim.restart(last, if seed % 2 == 0 { DiskAfterCrash::Kept } else { DiskAfterCrash::Lost });
         let generation = sim.core(last).generation();
         settle(&mut sim, &nodes, MINUTE);
         sim.run(MINUTE);
         assert!(are_one(&sim, &nodes));
         assert_eq!(sim.core(last).generation(), generation, "no late answer moved it to another life");
-        assert!(sim.core(last).conflict().is_none(), "nor made it give way to itself");
+        assert!(sim.core(last).name_conflict().is_none(), "nor made it give way to itself");
     }
 }
 
@@ -278,10 +282,11 @@ fn r42_a_crash_at_any_step_of_a_start_does_not_hinder_the_successor() {
             let states = nodes.iter().filter_map(|&viewer| sim.core(viewer).state(&old, sim.moment()));
             states.into_iter().all(|state| state.member.standing == MemberState::Unreachable)
         };
-        sim.until(30 * SECOND, |sim| gone(sim) && knows_all(sim, &nodes)).expect("the orphan is given up");
+        sim.run_until(30 * SECOND, |sim| gone(sim) && knows_all(sim, &nodes))
+            .expect("the orphan is given up");
         let is_known = sim.core(nodes[0]).state(&old, sim.moment()).is_some();
         *(if is_known { &mut known } else { &mut unknown }) += 1;
-        assert_eq!(sim.broken(), None);
+        assert_eq!(sim.first_violation(), None);
     }
     println!("nobody had heard of {unknown} orphans, and of {known} all had");
     assert!(unknown > 20 && known > 20);
@@ -305,9 +310,9 @@ fn a_stale_copy_of_a_disk_goes_on_above_what_was_told() {
         let before = sim.core(last).generation();
         sim.crash(last);
         sim.run(SECOND * 10);
-        sim.skew(last, skew);
-        sim.restart(last, Disk::Stale);
-        sim.until(10 * SECOND, |sim| sim.core(last).has_begun()).expect("it begins");
+        sim.set_clock_skew(last, skew);
+        sim.restart(last, DiskAfterCrash::Stale);
+        sim.run_until(10 * SECOND, |sim| sim.core(last).has_started()).expect("it begins");
         sim.set(last, "turn-11", "new");
         settle(&mut sim, &nodes, MINUTE);
         assert!(sim.core(last).generation() > before);
@@ -335,22 +340,22 @@ fn i2_a_boot_ten_years_ahead_is_over_soon_after_the_clock_is_right() {
         settle(&mut sim, &nodes, MINUTE);
         let right = sim.core(last).generation();
         sim.crash(last);
-        sim.network.part(&[last], others);
-        sim.skew(last, 10 * YEAR);
-        sim.restart(last, Disk::Kept);
-        sim.until(10 * SECOND, |sim| sim.core(last).has_begun()).expect("it begins, alone");
+        sim.network.partition(&[last], others);
+        sim.set_clock_skew(last, 10 * YEAR);
+        sim.restart(last, DiskAfterCrash::Kept);
+        sim.run_until(10 * SECOND, |sim| sim.core(last).has_started()).expect("it begins, alone");
         assert!(sim.core(last).generation().0 > right.0 + YEAR.unsigned_abs());
         sim.set(last, "ahead", "1");
         sim.run(10 * SECOND);
         sim.crash(last);
         sim.network.heal();
-        sim.skew(last, 0);
-        sim.restart(last, Disk::Kept);
-        sim.until(5 * SECOND, |sim| sim.core(last).has_begun()).expect("it begins");
+        sim.set_clock_skew(last, 0);
+        sim.restart(last, DiskAfterCrash::Kept);
+        sim.run_until(5 * SECOND, |sim| sim.core(last).has_started()).expect("it begins");
         sim.set(last, "after", "1");
         let bound = Generation(right.0 + 2 * DAY.unsigned_abs());
         let is_seen = |sim: &Simulation| {
-            let seen = |&viewer: &Place| {
+            let seen = |&viewer: &NodeIndex| {
                 let believed = sim.member(viewer, last).unwrap().generation;
                 assert!(believed < bound, "{believed} is adopted");
                 let all = ["before", "ahead", "after"];
@@ -359,8 +364,8 @@ fn i2_a_boot_ten_years_ahead_is_over_soon_after_the_clock_is_right() {
             };
             others.iter().all(seen)
         };
-        let took = sim.until(MINUTE, is_seen).expect("it is seen");
-        assert_eq!(sim.broken(), None);
+        let took = sim.run_until(MINUTE, is_seen).expect("it is seen");
+        assert_eq!(sim.first_violation(), None);
         slowest = slowest.max(took);
     }
     println!("seen by all {:.1} intervals after its start at most", slowest.as_secs_f64());
@@ -377,22 +382,22 @@ fn i3_a_rolling_restart_after_four_hundred_days_rejects_nobody() {
     }
     settle(&mut sim, &nodes, MINUTE);
     for &node in &nodes {
-        sim.skew(node, 400 * DAY);
+        sim.set_clock_skew(node, 400 * DAY);
     }
     sim.run(10 * SECOND);
     for (turn, &node) in nodes.iter().enumerate() {
         let before = sim.core(node).generation();
         sim.crash(node);
         sim.run(SECOND * u32::try_from(turn % 4).unwrap());
-        let disk = if turn % 3 == 2 { Disk::Lost } else { Disk::Kept };
+        let disk = if turn % 3 == 2 { DiskAfterCrash::Lost } else { DiskAfterCrash::Kept };
         sim.restart(node, disk);
         settle(&mut sim, &nodes, 20 * SECOND);
         assert!(sim.core(node).generation() > before);
-        assert_eq!(text(&sim, nodes[0], node, "kept").is_some(), disk == Disk::Kept);
+        assert_eq!(text(&sim, nodes[0], node, "kept").is_some(), disk == DiskAfterCrash::Kept);
     }
     assert_eq!(sim.counts().refusals, 0);
     for &node in &nodes {
-        assert_eq!(sim.core(node).dropped().get("unbelievable"), None);
+        assert_eq!(sim.core(node).drop_counts().get("unbelievable"), None);
     }
 }
 
@@ -401,19 +406,19 @@ fn i3_a_rolling_restart_after_four_hundred_days_rejects_nobody() {
 fn restart_storm(count: usize, seed: u64) -> Duration {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
-    sim.network.loss = Share(10);
-    let nodes = sim.start_acquainted(count, &Config { max_nodes: 2 * count, ..config() });
+    sim.network.loss = PerMille(10);
+    let nodes = sim.start_with_known_members(count, &Config { max_nodes: 2 * count, ..config() });
     let mut order = nodes.clone();
     Rng::new(seed).shuffle(&mut order);
     let pause = 10 * SECOND / u32::try_from(count).unwrap();
     for &node in &order {
         sim.crash(node);
-        sim.restart(node, Disk::Lost);
+        sim.restart(node, DiskAfterCrash::Lost);
         sim.run(pause);
     }
     let since = sim.now();
     let limit = 3 * t_last(count);
-    while !(nodes.iter().all(|&viewer| live(&sim, viewer) == count) && sim.is_equal()) {
+    while !(nodes.iter().all(|&viewer| live(&sim, viewer) == count) && sim.has_converged()) {
         assert!(sim.now() - since <= limit, "somebody is not seen by everybody after {limit:?}");
         sim.run(SECOND / 2);
     }
@@ -422,7 +427,7 @@ fn restart_storm(count: usize, seed: u64) -> Duration {
     for &viewer in &nodes {
         let core = sim.core(viewer);
         for &(id, generation) in &lives {
-            assert_eq!(core.head(id).map(|head| head.generation), Some(generation));
+            assert_eq!(core.heartbeat_state(id).map(|head| head.generation), Some(generation));
         }
     }
     sim.now() - since

@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_core::NodeName;
-use tidings_services::{About, Asker, By, Chooser, Directory, Health, Label, Registration, Unnamed, Within};
-use tidings_sim::{Place, Simulation};
+use tidings_services::{
+    BalancingStrategy, ClientKind, Directory, Health, Label, LookupError, NodeDescription, Registration,
+    ZoneAwarePicker, ZonePreference,
+};
+use tidings_sim::{NodeIndex, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config};
 
@@ -13,38 +16,38 @@ fn web() -> Label {
     Label::new("web").expect("a label")
 }
 
-fn register(sim: &mut Simulation, place: Place, health: Health) {
+fn register(sim: &mut Simulation, place: NodeIndex, health: Health) {
     let key = Registration::key(&web(), &web());
     let mut registration = Registration::new(8080);
     registration.health = health;
-    let value = registration.value();
+    let value = registration.to_value();
     sim.set(place, key.as_str(), value.as_str().expect("it is JSON"));
 }
 
 /// What `viewer` knows. The nodes of each list in `zones` are in one zone.
-fn directory(sim: &Simulation, viewer: Place, zones: &[&[Place]]) -> Directory {
+fn directory(sim: &Simulation, viewer: NodeIndex, zones: &[&[NodeIndex]]) -> Directory {
     let core = sim.core(viewer);
     let now = sim.moment();
     let mut about = BTreeMap::new();
     for (zone, nodes) in zones.iter().enumerate() {
         for node in *nodes {
-            let mut of_node = About::default();
+            let mut of_node = NodeDescription::default();
             of_node.zone = Some(format!("zone-{zone}"));
             about.insert(sim.name(*node).clone(), of_node);
         }
     }
-    let nodes = core.snapshot_under(Registration::PREFIX, now).nodes;
-    Directory::new(&nodes, &core.silent(now), &about, core.has_joined())
+    let nodes = core.snapshot_with_prefix(Registration::PREFIX, now).nodes;
+    Directory::new(&nodes, &core.unresponsive_nodes(now), &about, core.has_joined())
 }
 
 /// The nodes whose instances `viewer` names.
-fn named(sim: &Simulation, viewer: Place, to: Asker) -> Result<BTreeSet<NodeName>, Unnamed> {
+fn named(sim: &Simulation, viewer: NodeIndex, to: ClientKind) -> Result<BTreeSet<NodeName>, LookupError> {
     let known = directory(sim, viewer, &[]);
-    let named = known.named(to, Some(&web()), |_| true)?;
+    let named = known.lookup(to, Some(&web()), |_| true)?;
     Ok(named.into_iter().map(|one| one.node.clone()).collect())
 }
 
-fn names(sim: &Simulation, places: &[Place]) -> BTreeSet<NodeName> {
+fn names(sim: &Simulation, places: &[NodeIndex]) -> BTreeSet<NodeName> {
     places.iter().map(|place| sim.name(*place).clone()).collect()
 }
 
@@ -54,27 +57,33 @@ fn the_last_instances_are_named_until_it_is_known_that_they_are_gone() {
     let mut sim = Simulation::new(40);
     let nodes = cluster(&mut sim, 8, &config());
     let caller = nodes[7];
-    assert_eq!(named(&sim, caller, Asker::Caller), Err(Unnamed::NoSuchService));
+    assert_eq!(named(&sim, caller, ClientKind::Caller), Err(LookupError::NoSuchService));
     for node in &nodes[..3] {
         register(&mut sim, *node, Health::Passing);
     }
     register(&mut sim, nodes[3], Health::Failing);
     let all = names(&sim, &nodes[..3]);
-    sim.until(MINUTE, |sim| named(sim, caller, Asker::Caller).as_ref() == Ok(&all)).expect("all are known");
+    sim.run_until(MINUTE, |sim| named(sim, caller, ClientKind::Caller).as_ref() == Ok(&all))
+        .expect("all are known");
 
     // One is lost, and the others are live.
     sim.crash(nodes[0]);
     let rest = names(&sim, &nodes[1..3]);
-    sim.until(4 * SECOND, |sim| named(sim, caller, Asker::Caller).as_ref() == Ok(&rest)).expect("it is gone");
+    sim.run_until(4 * SECOND, |sim| named(sim, caller, ClientKind::Caller).as_ref() == Ok(&rest))
+        .expect("it is gone");
     // One leaves, and the last one is lost.
     sim.leave(nodes[1]);
     sim.run(2 * SECOND);
     sim.crash(nodes[2]);
     sim.run(MINUTE);
     let lost = names(&sim, &[nodes[0], nodes[2]]);
-    assert_eq!(named(&sim, caller, Asker::Caller), Ok(lost), "they may run, and the one that left does not");
+    assert_eq!(
+        named(&sim, caller, ClientKind::Caller),
+        Ok(lost),
+        "they may run, and the one that left does not"
+    );
     let registered = names(&sim, &[nodes[0], nodes[2], nodes[3]]);
-    assert_eq!(named(&sim, caller, Asker::Monitor), Ok(registered));
+    assert_eq!(named(&sim, caller, ClientKind::Monitor), Ok(registered));
 }
 
 /// The gossip of one node is blocked, and all services go on.
@@ -87,18 +96,21 @@ fn a_node_that_is_cut_off_goes_on_naming_what_it_knows() {
         let with_web = if has_own { &nodes[..] } else { others };
         with_web.iter().for_each(|node| register(&mut sim, *node, Health::Passing));
         let all = names(&sim, with_web);
-        sim.until(MINUTE, |sim| named(sim, *own, Asker::Caller).as_ref() == Ok(&all)).expect("all are known");
+        sim.run_until(MINUTE, |sim| named(sim, *own, ClientKind::Caller).as_ref() == Ok(&all))
+            .expect("all are known");
 
-        sim.network.part(&[*own], others);
+        sim.network.partition(&[*own], others);
         for _ in 0..300 {
             sim.run(SECOND);
-            assert_eq!(named(&sim, *own, Asker::Balancer).as_ref(), Ok(&all), "after {:?}", sim.now());
-            let called = named(&sim, *own, Asker::Caller).expect("there is one");
+            assert_eq!(named(&sim, *own, ClientKind::Balancer).as_ref(), Ok(&all), "after {:?}", sim.now());
+            let called = named(&sim, *own, ClientKind::Caller).expect("there is one");
             assert!(called == all || has_own && called == names(&sim, &[*own]), "{called:?}");
         }
-        assert!(!named(&sim, others[0], Asker::Balancer).expect("there are some").contains(sim.name(*own)));
+        assert!(
+            !named(&sim, others[0], ClientKind::Balancer).expect("there are some").contains(sim.name(*own))
+        );
         sim.network.heal();
-        sim.until(MINUTE, |sim| !directory(sim, *own, &[]).instances().iter().any(|one| one.is_doubtful))
+        sim.run_until(MINUTE, |sim| !directory(sim, *own, &[]).instances().iter().any(|one| one.is_doubtful))
             .expect("it knows again that they are live");
     }
 }
@@ -110,12 +122,14 @@ fn requests_stay_in_their_zone_and_none_goes_to_a_zone_that_is_lost() {
     let nodes = cluster(&mut sim, 12, &config());
     nodes.iter().for_each(|node| register(&mut sim, *node, Health::Passing));
     let all = names(&sim, &nodes);
-    let knows_all = |sim: &Simulation, node: &Place| named(sim, *node, Asker::Caller).as_ref() == Ok(&all);
-    sim.until(MINUTE, |sim| nodes.iter().all(|node| knows_all(sim, node))).expect("all are known");
+    let knows_all =
+        |sim: &Simulation, node: &NodeIndex| named(sim, *node, ClientKind::Caller).as_ref() == Ok(&all);
+    sim.run_until(MINUTE, |sim| nodes.iter().all(|node| knows_all(sim, node))).expect("all are known");
     let zones: Vec<_> = nodes.chunks(4).collect();
-    let mut choosers: Vec<_> = (0..12).map(|seed| Chooser::new(By::default(), seed)).collect();
+    let mut choosers: Vec<_> =
+        (0..12).map(|seed| ZoneAwarePicker::new(BalancingStrategy::default(), seed)).collect();
     // How many requests stay in their zone, and how many go to nodes that are gone.
-    let mut send = |sim: &mut Simulation, span: Duration, from: &[Place]| {
+    let mut send = |sim: &mut Simulation, span: Duration, from: &[NodeIndex]| {
         let mut requests = 0_u32;
         let mut near = 0_u32;
         let mut failed = 0_u32;
@@ -124,11 +138,13 @@ fn requests_stay_in_their_zone_and_none_goes_to_a_zone_that_is_lost() {
             sim.run(SECOND / 10);
             for caller in from {
                 let known = directory(sim, *caller, &zones);
-                let portions = known.portions(&web(), &Within::Near, |_| true).expect("there are instances");
+                let portions = known
+                    .traffic_shares(&web(), &ZonePreference::Near, |_| true)
+                    .expect("there are instances");
                 let chooser = &mut choosers[caller.0];
                 chooser.update(&portions, sim.moment());
                 let picked = chooser.pick(sim.moment()).expect("there is one");
-                chooser.done(&picked);
+                chooser.release(&picked);
                 let zone = zones.iter().find(|zone| zone.contains(caller)).expect("each is in one");
                 requests += 1;
                 near += u32::from(names(sim, zone).contains(&picked.node));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tidings_core::{
     Body, Config, Delta, DigestEntry, EventKind, Generation, Heartbeat, HeartbeatState, Key, MemberState,
-    Message, Moment, NodeId, Rumor, RumorSpread, Seal, Sender, Version,
+    Message, MessageCodec, Moment, NodeId, Rumor, RumorSpread, Sender, Version,
 };
-use tidings_sim::{Counts, Place, Share, Simulation};
+use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
 use crate::{MINUTE, SECOND, cluster, config, live, text};
 
@@ -18,20 +18,20 @@ fn with(mongering: &str) -> Config {
 }
 
 /// Nodes on a local network that have known each other for a while.
-fn warm(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<Place>) {
+fn warm(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (MILLISECOND / 2, MILLISECOND * 3 / 2);
-    let nodes = sim.start_acquainted(count, config);
+    let nodes = sim.start_with_known_members(count, config);
     sim.run(3 * SECOND + u32::try_from(seed).unwrap() * SECOND / 64);
     (sim, nodes)
 }
 
 /// One write of 64 bytes: when the last had it, and what went over the network by then.
-fn write(sim: &mut Simulation, nodes: &[Place], writer: Place) -> (Duration, Counts) {
+fn write(sim: &mut Simulation, nodes: &[NodeIndex], writer: NodeIndex) -> (Duration, TrafficCounts) {
     let owner = sim.name(writer).clone();
     let before = sim.counts();
     sim.set(writer, "key", &"v".repeat(64));
-    let times = sim.until_each(nodes, MINUTE, |core| core.value(&owner, "key").is_some());
+    let times = sim.run_until_each(nodes, MINUTE, |core| core.value(&owner, "key").is_some());
     assert_eq!(times.len(), nodes.len());
     (times[times.len() - 1], sim.counts() - before)
 }
@@ -61,7 +61,7 @@ fn a_lossy_network_takes_longer_and_misses_nobody() {
     let mut times = Vec::new();
     for seed in 0..40 {
         let (mut sim, nodes) = warm(seed, 128, &config());
-        sim.network.loss = Share(250);
+        sim.network.loss = PerMille(250);
         sim.run(10 * SECOND);
         times.push(write(&mut sim, &nodes, nodes[0]).0);
     }
@@ -85,7 +85,7 @@ fn under_load_rumors_keep_to_their_budget_and_nothing_is_lost() {
     let most = 32 * (40 * seconds as u64 + 40);
     assert!(spent.rumors <= most && spent.asks <= most, "{spent:?}, {most}");
     assert!(spent.rumors > most / 2, "the budget is used: {spent:?}");
-    sim.until(MINUTE, Simulation::is_equal).expect("nothing is lost");
+    sim.run_until(MINUTE, Simulation::has_converged).expect("nothing is lost");
 }
 
 /// Many updates share a datagram: what one node writes in a while is offered at once.
@@ -98,7 +98,7 @@ fn what_is_written_together_is_offered_together() {
         sim.set(nodes[3], &format!("key-{key}"), "value");
         sim.run(MILLISECOND / 2);
     }
-    sim.until_each(&nodes, SECOND, |core| core.value(&owner, "key-19").is_some());
+    sim.run_until_each(&nodes, SECOND, |core| core.value(&owner, "key-19").is_some());
     let spent = sim.counts() - before;
     assert!(spent.rumors <= 32 * 6 && spent.asks <= 40, "{spent:?}");
 }
@@ -108,13 +108,13 @@ fn what_is_written_together_is_offered_together() {
 fn what_anti_entropy_finds_is_offered_again() {
     let (mut sim, nodes) = warm(3, 40, &Config { patience: 1_000, threshold: 100.0, ..config() });
     let (one, other) = nodes.split_at(20);
-    sim.network.part(one, other);
+    sim.network.partition(one, other);
     sim.set(nodes[0], "key", "value");
     sim.run(20 * SECOND);
     assert!(other.iter().all(|&node| text(&sim, node, nodes[0], "key").is_none()));
     sim.network.heal();
     let owner = sim.name(nodes[0]).clone();
-    let times = sim.until_each(other, MINUTE, |core| core.value(&owner, "key").is_some());
+    let times = sim.run_until_each(other, MINUTE, |core| core.value(&owner, "key").is_some());
     let first = times[0];
     let last = times[19];
     assert!(last - first < 100 * MILLISECOND, "{first:?} and {last:?}");
@@ -126,7 +126,7 @@ fn joins_and_departures_are_rumors_too() {
     let (mut sim, mut nodes) = warm(4, 60, &config());
     let new = sim.start("newcomer", config(), &[nodes[0]]);
     let id = sim.name(new).id();
-    let times = sim.until_each(&nodes, MINUTE, |core| core.standing(id).is_some());
+    let times = sim.run_until_each(&nodes, MINUTE, |core| core.member_state(id).is_some());
     assert!(times[59] - times[0] < 60 * MILLISECOND, "{:?} and {:?}", times[0], times[59]);
     nodes.push(new);
     sim.run(5 * SECOND);
@@ -134,7 +134,8 @@ fn joins_and_departures_are_rumors_too() {
     let leaver = nodes.swap_remove(7);
     let id = sim.name(leaver).id();
     sim.leave(leaver);
-    let times = sim.until_each(&nodes, MINUTE, |core| core.standing(id) == Some(MemberState::Departed));
+    let times =
+        sim.run_until_each(&nodes, MINUTE, |core| core.member_state(id) == Some(MemberState::Departed));
     assert!(times[59] < 100 * MILLISECOND, "{:?}", times[59]);
 }
 
@@ -145,7 +146,7 @@ fn a_large_value_is_offered_and_fetched() {
     let owner = sim.name(nodes[2]).clone();
     let before = sim.counts();
     sim.set(nodes[2], "large", &"v".repeat(20_000));
-    let times = sim.until_each(&nodes, MINUTE, |core| core.value(&owner, "large").is_some());
+    let times = sim.run_until_each(&nodes, MINUTE, |core| core.value(&owner, "large").is_some());
     let spent = sim.counts() - before;
     assert_eq!(times.len(), 16);
     assert!(times[15] < SECOND && spent.largest <= 1_200, "{:?} {spent:?}", times[15]);
@@ -164,7 +165,8 @@ fn a_gap_is_repaired_from_its_sender_in_one_round_trip() {
     sim.network.heal();
     assert_eq!(text(&sim, nodes[1], nodes[0], "first"), None);
     sim.set(nodes[0], "second", "2");
-    let took = sim.until(SECOND, |sim| text(sim, nodes[1], nodes[0], "first").is_some()).expect("it comes");
+    let took =
+        sim.run_until(SECOND, |sim| text(sim, nodes[1], nodes[0], "first").is_some()).expect("it comes");
     // 20 ms of holding, one way for the push, and a round trip for the request.
     assert!(took <= 24 * MILLISECOND, "{took:?}");
     assert_eq!(text(&sim, nodes[1], nodes[0], "second").as_deref(), Some("2"));
@@ -187,9 +189,10 @@ fn random_rumors_reach_most_and_rounds_the_rest() {
             let owner = sim.name(nodes[9]).clone();
             let before = sim.counts();
             sim.set(nodes[9], "key", "value");
-            reached += sim.until_each(&nodes, SECOND / 2, |core| core.value(&owner, "key").is_some()).len();
+            reached +=
+                sim.run_until_each(&nodes, SECOND / 2, |core| core.value(&owner, "key").is_some()).len();
             copies += (sim.counts() - before).entries;
-            sim.until(MINUTE, Simulation::is_equal).expect("the rounds reach all");
+            sim.run_until(MINUTE, Simulation::has_converged).expect("the rounds reach all");
         }
         println!("{way}: {reached} of 600, {copies} copies");
         assert!(reached as f64 >= least * 600.0, "{way}: {reached}");
@@ -204,13 +207,13 @@ fn a_stranger_that_asks_gets_three_times_what_it_sent() {
     let nodes = cluster(&mut sim, 2, &config());
     sim.set(nodes[0], "key", &"v".repeat(900));
     sim.run(SECOND);
-    let seal = Seal::new("test");
+    let seal = MessageCodec::new("test");
     let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
     let sender = Sender { id: NodeId(77), head, max: Version(0) };
     let ask = Body::Ask(vec![DigestEntry::unknown(sim.name(nodes[0]).id())]);
     let bytes = seal.encode(&Message { sender, exchange: 1_234, body: ask });
     let before = sim.counts();
-    sim.inject(nodes[0], Place(9).address(), &bytes);
+    sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
     let spent = sim.counts() - before;
     assert!(spent.bytes <= 3 * bytes.len() as u64, "{spent:?}");
 }
@@ -220,7 +223,7 @@ fn a_stranger_that_asks_gets_three_times_what_it_sent() {
 fn a_forged_offer_costs_one_request() {
     let mut sim = Simulation::new(8);
     let nodes = cluster(&mut sim, 2, &config());
-    let seal = Seal::new("test");
+    let seal = MessageCodec::new("test");
     let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
     let sender = Sender { id: NodeId(77), head, max: Version(0) };
     let line = DigestEntry {
@@ -234,11 +237,11 @@ fn a_forged_offer_costs_one_request() {
     let rumor = Rumor { lines: vec![line], deltas: Vec::<Delta>::new(), ..Rumor::default() };
     let bytes = seal.encode(&Message { sender, exchange: 5, body: Body::Rumor(rumor) });
     let before = sim.counts();
-    sim.inject(nodes[0], Place(9).address(), &bytes);
+    sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
     sim.run(10 * SECOND);
     let spent = sim.counts() - before;
     assert_eq!(spent.asks, 1, "{spent:?}");
-    assert_eq!(sim.core(nodes[0]).load(sim.moment()).wanted, 0);
+    assert_eq!(sim.core(nodes[0]).bookkeeping_stats(sim.moment()).wanted, 0);
 }
 
 /// Rumors can be turned off, and nothing of them is sent then.
@@ -259,7 +262,7 @@ fn h5_h6_gossip_glomers_are_passed_with_one_setting() {
         let mut sim = Simulation::new(10);
         sim.network.latency = (100 * MILLISECOND, 100 * MILLISECOND);
         let config = Config { hold, rumor_datagrams: 100, ..with("blind-counter-10x5") };
-        let nodes = sim.start_acquainted(25, &config);
+        let nodes = sim.start_with_known_members(25, &config);
         (sim, nodes)
     };
     sim.run(5 * SECOND);

@@ -3,28 +3,31 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings_core::{Config, NodeName, Silence};
-use tidings_services::{Label, Registration, Ring, instances};
-use tidings_sim::{Arrivals, Disk, Place, Share, Simulation};
+use tidings_core::{Config, NodeName, UnresponsiveNodes};
+use tidings_services::{Label, Registration, Ring, collect_instances};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, cluster, config};
 
 /// The nodes whose instances `viewer` lists as live.
-fn live(sim: &Simulation, viewer: Place) -> BTreeSet<NodeName> {
+fn live(sim: &Simulation, viewer: NodeIndex) -> BTreeSet<NodeName> {
     let core = sim.core(viewer);
     let now = sim.moment();
-    let all = instances(&core.snapshot_under(Registration::PREFIX, now).nodes, &core.silent(now));
+    let all = collect_instances(
+        &core.snapshot_with_prefix(Registration::PREFIX, now).nodes,
+        &core.unresponsive_nodes(now),
+    );
     all.into_iter().filter(|instance| instance.is_live).map(|instance| instance.node).collect()
 }
 
-fn names(sim: &Simulation, places: &[Place]) -> BTreeSet<NodeName> {
+fn names(sim: &Simulation, places: &[NodeIndex]) -> BTreeSet<NodeName> {
     places.iter().map(|place| sim.name(*place).clone()).collect()
 }
 
-fn register(sim: &mut Simulation, place: Place) {
+fn register(sim: &mut Simulation, place: NodeIndex) {
     let label = |text| Label::new(text).expect("a label");
     let key = Registration::key(&label("web"), &label("1"));
-    let value = Registration::new(8080).value();
+    let value = Registration::new(8080).to_value();
     sim.set(place, key.as_str(), value.as_str().expect("it is JSON"));
 }
 
@@ -35,7 +38,7 @@ fn instances_of_nodes_that_are_gone_are_live_nowhere() {
     let nodes = cluster(&mut sim, 20, &config());
     nodes.iter().for_each(|node| register(&mut sim, *node));
     let all = names(&sim, &nodes);
-    assert!(sim.until(MINUTE, |sim| nodes.iter().all(|node| live(sim, *node) == all)).is_some());
+    assert!(sim.run_until(MINUTE, |sim| nodes.iter().all(|node| live(sim, *node) == all)).is_some());
 
     let (gone, left) = nodes.split_at(4);
     gone[..2].iter().for_each(|node| sim.crash(*node));
@@ -50,7 +53,12 @@ fn instances_of_nodes_that_are_gone_are_live_nowhere() {
 }
 
 /// Runs for `span`, and counts how often one of the `healthy` nodes leaves another one out of its lookups.
-fn count_omissions(sim: &mut Simulation, healthy: &[Place], viewers: &[Place], span: Duration) -> usize {
+fn count_omissions(
+    sim: &mut Simulation,
+    healthy: &[NodeIndex],
+    viewers: &[NodeIndex],
+    span: Duration,
+) -> usize {
     let end = sim.now() + span;
     let healthy = names(sim, healthy);
     let mut omissions = 0;
@@ -74,7 +82,7 @@ fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others()
         for &node in &nodes {
             register(&mut sim, node);
         }
-        sim.network.loss = Share(loss);
+        sim.network.loss = PerMille(loss);
         sim.run(2 * MINUTE);
         let (healthy, doomed) = nodes.split_at(count - 2);
         for turn in 0..20 {
@@ -85,13 +93,13 @@ fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others()
                 sim.crash(node);
             }
             let mut omissions = count_omissions(&mut sim, healthy, &viewers, SECOND);
-            sim.pause(paused, Arrivals::Wait);
+            sim.pause(paused, PausedDelivery::Wait);
             omissions += count_omissions(&mut sim, healthy, &viewers, patience * SECOND * 9 / 10);
             sim.resume(paused);
             omissions += count_omissions(&mut sim, healthy, &viewers, 5 * SECOND);
             assert_eq!(omissions, 0, "{count} nodes, patience {patience}, loss {loss}, turn {turn}");
             for &node in crashing {
-                sim.restart(node, Disk::Lost);
+                sim.restart(node, DiskAfterCrash::Lost);
             }
         }
     }
@@ -102,9 +110,9 @@ fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others()
 fn nodes_agree_on_owners() {
     let mut sim = Simulation::new(8);
     let nodes = cluster(&mut sim, 12, &config());
-    let owners = |sim: &Simulation, viewer: Place| -> Vec<Vec<NodeName>> {
+    let owners = |sim: &Simulation, viewer: NodeIndex| -> Vec<Vec<NodeName>> {
         let members = sim.core(viewer).members(sim.moment());
-        let ring = Ring::of_nodes(&members, &Default::default(), &Silence::default());
+        let ring = Ring::from_nodes(&members, &Default::default(), &UnresponsiveNodes::default());
         (0..200_u32).map(|key| ring.owners(key.to_be_bytes(), 3).into_iter().cloned().collect()).collect()
     };
     let before = owners(&sim, nodes[0]);
@@ -115,7 +123,7 @@ fn nodes_agree_on_owners() {
     let is_seen = |sim: &Simulation| {
         rest.iter().all(|node| owners(sim, *node) == owners(sim, rest[0]) && owners(sim, *node) != before)
     };
-    assert!(sim.until(MINUTE, is_seen).is_some());
+    assert!(sim.run_until(MINUTE, is_seen).is_some());
     for (old, new) in before.iter().zip(owners(&sim, rest[0])) {
         let kept: Vec<_> = old.iter().filter(|node| **node != gone).collect();
         assert!(new.iter().take(kept.len()).eq(kept), "{old:?} became {new:?}");

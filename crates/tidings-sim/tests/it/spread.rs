@@ -21,7 +21,7 @@ fn mean_spread(fanout: usize, runs: u64) -> (f64, f64) {
         let owner = sim.name(writer).clone();
         let before = sim.counts().entries;
         sim.set(writer, "key", "value");
-        let times = sim.until_each(&nodes, MINUTE, |core| core.value(&owner, "key").is_some());
+        let times = sim.run_until_each(&nodes, MINUTE, |core| core.value(&owner, "key").is_some());
         assert_eq!(times.len(), nodes.len(), "seed {seed}: somebody never learns");
         time += times.last().unwrap().as_secs_f64();
         copies += (sim.counts().entries - before) as f64 / nodes.len() as f64;

@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Lifetime, MemberState, Mode, StreamEnd};
-use tidings_sim::{Counts, Disk, Place, Share, Simulation, StreamFault};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation, StreamFault, TrafficCounts};
 
 use crate::{MINUTE, SECOND, cluster, config, text};
 
@@ -37,10 +37,10 @@ fn r61_a_value_larger_than_a_datagram_arrives_whatever_becomes_of_streams() {
         let arrived = |sim: &Simulation| {
             nodes.iter().all(|&node| text(sim, node, nodes[0], "small").as_deref() == Some("y"))
         };
-        sim.until(3 * MINUTE, arrived).unwrap_or_else(|| panic!("{fault:?}: {:?}", sim.counts()));
+        sim.run_until(3 * MINUTE, arrived).unwrap_or_else(|| panic!("{fault:?}: {:?}", sim.counts()));
         assert!(nodes.iter().all(|&node| text(&sim, node, nodes[0], "large") == Some(large("x"))));
-        assert!(sim.is_equal());
-        let failed = |place: &Place| {
+        assert!(sim.has_converged());
+        let failed = |place: &NodeIndex| {
             sim.events(*place).iter().find_map(|(_, event)| {
                 if let EventKind::StreamFailed { end, .. } = event.kind { Some(end) } else { None }
             })
@@ -59,15 +59,15 @@ fn pieces_arrive_through_loss() {
     let mut sim = Simulation::new(5);
     let nodes = cluster(&mut sim, 4, &config());
     sim.network.streams = StreamFault::Refused;
-    sim.network.loss = Share(250);
-    sim.network.duplicates = Share(100);
+    sim.network.loss = PerMille(250);
+    sim.network.duplicates = PerMille(100);
     sim.network.latency = (SECOND / 1_000, SECOND / 20);
     sim.set(nodes[1], "large", &large("x"));
     for turn in 0..20 {
         sim.set(nodes[1], "turn", &turn.to_string());
         sim.run(SECOND);
     }
-    sim.until(3 * MINUTE, Simulation::is_equal).expect("all is told in the end");
+    sim.run_until(3 * MINUTE, Simulation::has_converged).expect("all is told in the end");
     assert!(nodes.iter().all(|&node| text(&sim, node, nodes[1], "large") == Some(large("x"))));
     assert!(sim.counts().largest <= 1_200);
 }
@@ -76,14 +76,14 @@ fn pieces_arrive_through_loss() {
 #[test]
 fn what_comes_in_pieces_lives_no_longer() {
     let mut sim = Simulation::new(9);
-    sim.check();
+    sim.enable_checker();
     sim.network.streams = StreamFault::Refused;
     let owner = sim.start("owner", config(), &[]);
     sim.run(3 * SECOND);
     sim.set_for(owner, "large", &large("x"), Lifetime::ttl(MINUTE));
     let written = sim.moment();
     let mut met = 0;
-    let newcomers: Vec<Place> = (0..9)
+    let newcomers: Vec<NodeIndex> = (0..9)
         .map(|number| {
             let newcomer = sim.start(&format!("n{number}"), config(), &[owner]);
             sim.run(6 * SECOND);
@@ -94,7 +94,7 @@ fn what_comes_in_pieces_lives_no_longer() {
     assert!(met > 6 && sim.counts().pieces > 0, "{met} have it");
     sim.run(MINUTE.saturating_sub(sim.moment().since(written)) + 2 * SECOND);
     assert!(newcomers.iter().all(|&newcomer| text(&sim, newcomer, owner, "large").is_none()));
-    assert_eq!(sim.broken(), None);
+    assert_eq!(sim.first_violation(), None);
 }
 
 /// Each node fetches each value once, from whoever told it: no copy goes to one who has it or has asked elsewhere.
@@ -105,8 +105,8 @@ fn a_large_value_is_fetched_once_by_each() {
     sim.run(10 * SECOND);
     let before = sim.counts();
     sim.set(nodes[3], "large", &large("x"));
-    sim.until(MINUTE, Simulation::is_equal).expect("all have it");
-    let Counts { entries, stream_bytes, .. } = sim.counts() - before;
+    sim.run_until(MINUTE, Simulation::has_converged).expect("all have it");
+    let TrafficCounts { entries, stream_bytes, .. } = sim.counts() - before;
     assert_eq!(entries, 31, "copies");
     assert!(stream_bytes < 32 * (LARGE as u64 + 1_000), "{stream_bytes}");
 }
@@ -128,7 +128,7 @@ fn three_hundred_nodes_with_large_values_converge_with_streams_and_without() {
                 core.value(&name, "large").is_some()
             })
         };
-        let times = sim.until_each(&nodes, MINUTE, has_all);
+        let times = sim.run_until_each(&nodes, MINUTE, has_all);
         assert_eq!(times.len(), nodes.len(), "{fault:?}: {:?}", sim.counts());
         println!("{fault:?}: all after {:?}, {:?}", times.last().unwrap(), sim.counts());
         assert!(sim.counts().largest <= 1_200);
@@ -149,7 +149,7 @@ fn a_cold_join_goes_by_stream() {
         }
         sim.set(ann, "large", &large("x"));
         let bob = sim.start("bob", config(), &[ann]);
-        let took = sim.until(10 * MINUTE, Simulation::is_equal).expect("all is told in the end");
+        let took = sim.run_until(10 * MINUTE, Simulation::has_converged).expect("all is told in the end");
         assert_eq!(sim.member(bob, ann).unwrap().keys, 3_001);
         if fault == StreamFault::None {
             assert!(took < 3 * SECOND, "{took:?}");
@@ -166,7 +166,7 @@ fn a_write_larger_than_a_datagram_arrives_whole() {
     let pairs: Vec<(String, String)> = (0..40).map(|n| (format!("key-{n}"), "v".repeat(5_000))).collect();
     let pairs: Vec<(&str, &str)> = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
     sim.set_many(nodes[1], &pairs);
-    sim.until(MINUTE, |sim| {
+    sim.run_until(MINUTE, |sim| {
         let keys = sim.member(nodes[2], nodes[1]).unwrap().keys;
         assert!(keys == 0 || keys == 40, "{keys}");
         keys == 40
@@ -182,16 +182,16 @@ fn the_value_comes_from_elsewhere_where_a_stream_hangs() {
     let nodes = cluster(&mut sim, 6, &config());
     sim.network.streams = StreamFault::Slow(5 * SECOND);
     sim.set(nodes[0], "large", &large("x"));
-    sim.until(MINUTE, |sim| sim.counts().streams > 0).expect("somebody fetches it");
+    sim.run_until(MINUTE, |sim| sim.counts().streams > 0).expect("somebody fetches it");
     sim.run(SECOND / 10);
-    sim.network.part(&nodes[..1], &nodes[1..]);
+    sim.network.partition(&nodes[..1], &nodes[1..]);
     sim.run(30 * SECOND);
     sim.network.heal();
     sim.network.streams = StreamFault::None;
-    sim.until(3 * MINUTE, Simulation::is_equal).expect("all have it");
+    sim.run_until(3 * MINUTE, Simulation::has_converged).expect("all have it");
     sim.crash(nodes[0]);
-    sim.restart(nodes[0], Disk::Lost);
-    sim.until(3 * MINUTE, Simulation::is_equal).expect("all forget it");
+    sim.restart(nodes[0], DiskAfterCrash::Lost);
+    sim.run_until(3 * MINUTE, Simulation::has_converged).expect("all forget it");
 }
 
 /// More streams than a node serves: the rest is turned away, comes again, and nothing is lost.
@@ -202,9 +202,9 @@ fn a_node_serves_a_bounded_number_of_streams() {
     let ann = sim.start("ann", Config { fanout: 32, ..config() }, &[]);
     sim.set(ann, "large", &large("x"));
     let newcomers: Vec<_> = (0..60).map(|n| sim.start(&format!("node-{n}"), config(), &[ann])).collect();
-    sim.until(5 * MINUTE, |sim| newcomers.iter().all(|&n| text(sim, n, ann, "large").is_some()))
+    sim.run_until(5 * MINUTE, |sim| newcomers.iter().all(|&n| text(sim, n, ann, "large").is_some()))
         .expect("all have it");
-    assert!(sim.core(ann).dropped()["stream_refused"] > 0, "some were turned away");
+    assert!(sim.core(ann).drop_counts()["stream_refused"] > 0, "some were turned away");
     sim.run(Duration::from_secs(5));
 }
 
@@ -219,7 +219,7 @@ fn four_million_bytes_arrive_in_pieces() {
     let pairs: Vec<(&str, &str)> = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
     sim.set_many(ann, &pairs);
     let bob = sim.start("bob", config(), &[ann]);
-    let took = sim.until(2 * MINUTE, |sim| sim.member(bob, ann).is_some_and(|member| member.keys == 100));
+    let took = sim.run_until(2 * MINUTE, |sim| sim.member(bob, ann).is_some_and(|member| member.keys == 100));
     assert!(took.is_some(), "{:?}", sim.counts());
 }
 
@@ -233,10 +233,14 @@ fn what_is_refused_is_not_fetched_for_ever() {
         sim.run(10 * SECOND);
         sim.set(nodes[1], "large", &large("x"));
         sim.run(10 * MINUTE);
-        assert!(sim.core(small).dropped()["too_large"] < 20, "{mode}: {:?}", sim.core(small).dropped());
-        assert!(sim.core(small).repairs() < 40, "{mode}: {}", sim.core(small).repairs());
+        assert!(
+            sim.core(small).drop_counts()["too_large"] < 20,
+            "{mode}: {:?}",
+            sim.core(small).drop_counts()
+        );
+        assert!(sim.core(small).repair_count() < 40, "{mode}: {}", sim.core(small).repair_count());
         sim.set(nodes[2], "color", "green");
-        sim.until(MINUTE, |sim| text(sim, small, nodes[2], "color").is_some()).expect("all else arrives");
+        sim.run_until(MINUTE, |sim| text(sim, small, nodes[2], "color").is_some()).expect("all else arrives");
     }
 }
 
@@ -255,7 +259,7 @@ fn a_reset_arrives_over_a_slow_link_and_is_sent_once() {
         sim.network.bandwidth = NonZeroU32::new(25_000);
         let edge = sim.start("edge", config(), &[hq]);
         let arrived =
-            sim.until(2 * MINUTE, |sim| sim.member(edge, hq).is_some_and(|member| member.keys == 32));
+            sim.run_until(2 * MINUTE, |sim| sim.member(edge, hq).is_some_and(|member| member.keys == 32));
         assert!(arrived.is_some(), "{fault:?}: {:?}", sim.counts());
         if fault == StreamFault::None {
             assert_eq!((sim.counts().streams, sim.counts().pieces), (1, 0));
@@ -279,6 +283,6 @@ fn an_owner_that_crashed_while_its_state_crossed_a_slow_link_does_not_arrive_as_
     let edge = sim.start("edge", config(), &[relay]);
     sim.run(3 * SECOND);
     sim.crash(owner);
-    sim.until(10 * MINUTE, |sim| sim.member(edge, owner).is_some()).expect("its state arrives");
+    sim.run_until(10 * MINUTE, |sim| sim.member(edge, owner).is_some()).expect("its state arrives");
     assert_eq!(sim.member(edge, owner).unwrap().standing, MemberState::Unreachable);
 }

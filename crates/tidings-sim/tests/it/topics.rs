@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings_core::{Config, Delivery, EventKind, Gap, Moment};
-use tidings_sim::{Counts, Disk, Place, Share, Simulation, Subscriber};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation, SubscriberId, TrafficCounts};
 
 use crate::{MINUTE, SECOND, cluster, config, durable, live, text};
 
@@ -14,15 +14,15 @@ fn keeps(retention: Duration) -> Config {
 }
 
 /// A watched cluster.
-fn watched(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<Place>) {
+fn watched(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
-    sim.check();
+    sim.enable_checker();
     let nodes = cluster(&mut sim, count, config);
     (sim, nodes)
 }
 
 /// What a subscriber got, as text: messages, and how many are missing.
-fn read(sim: &Simulation, subscriber: Subscriber) -> Vec<String> {
+fn read(sim: &Simulation, subscriber: SubscriberId) -> Vec<String> {
     let text = |(_, delivery): &(Moment, Delivery)| match delivery {
         Delivery::Message(message) => message.value.to_string(),
         Delivery::Gap(Gap { missed: Some(missed), .. }) => format!("-{missed}"),
@@ -37,7 +37,7 @@ fn numbers(from: usize, until: usize) -> Vec<String> {
 }
 
 /// Lets a node publish the numbers of a range, one after each `pause`.
-fn publish(sim: &mut Simulation, place: Place, from: usize, until: usize, pause: Duration) {
+fn publish(sim: &mut Simulation, place: NodeIndex, from: usize, until: usize, pause: Duration) {
     for number in from..until {
         sim.publish(place, "news", &number.to_string());
         sim.run(pause);
@@ -46,7 +46,7 @@ fn publish(sim: &mut Simulation, place: Place, from: usize, until: usize, pause:
 
 fn ends_well(sim: &mut Simulation) {
     sim.run(10 * SECOND);
-    assert_eq!(sim.broken(), None);
+    assert_eq!(sim.first_violation(), None);
 }
 
 #[test]
@@ -87,10 +87,10 @@ fn a_newcomer_reads_a_long_first_state_in_order() {
 #[test]
 fn a_gap_is_told_after_a_crash_and_not_after_a_departure() {
     for (seed, disk, leaves, expected) in [
-        (3, Disk::Kept, true, None),
-        (4, Disk::Kept, false, Some("-?")),
-        (5, Disk::Lost, false, Some("-?")),
-        (6, Disk::Lost, true, Some("-?")),
+        (3, DiskAfterCrash::Kept, true, None),
+        (4, DiskAfterCrash::Kept, false, Some("-?")),
+        (5, DiskAfterCrash::Lost, false, Some("-?")),
+        (6, DiskAfterCrash::Lost, true, Some("-?")),
     ] {
         let (mut sim, nodes) = watched(seed, 4, &durable());
         let reader = sim.subscribe(nodes[1], "news", Duration::ZERO);
@@ -98,7 +98,7 @@ fn a_gap_is_told_after_a_crash_and_not_after_a_departure() {
         sim.publish(nodes[3], "news", "3");
         if leaves {
             sim.leave(nodes[3]);
-            sim.until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();
+            sim.run_until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();
         }
         sim.crash(nodes[3]);
         sim.run(5 * SECOND);
@@ -127,7 +127,7 @@ fn an_old_disk_that_is_put_back_repeats_nothing() {
     }
     sim.crash(nodes[2]);
     sim.run(SECOND);
-    sim.restart(nodes[2], Disk::Stale);
+    sim.restart(nodes[2], DiskAfterCrash::Stale);
     sim.run(10 * SECOND);
     publish(&mut sim, nodes[2], 20, 30, SECOND / 4);
     sim.run(SECOND);
@@ -145,7 +145,7 @@ fn all_get_the_last_message_of_a_node_that_leaves() {
         let readers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
         publish(&mut sim, nodes[7], 0, 20, Duration::ZERO);
         sim.leave(nodes[7]);
-        sim.until(MINUTE, |sim| sim.core(nodes[7]).has_left()).unwrap();
+        sim.run_until(MINUTE, |sim| sim.core(nodes[7]).has_left()).unwrap();
         sim.crash(nodes[7]);
         sim.run(10 * SECOND);
         for (node, reader) in nodes.iter().zip(readers) {
@@ -161,10 +161,10 @@ fn a_gap_is_told_of_a_publisher_that_left_unheard() {
     let (mut sim, nodes) = watched(23, 4, &Config { forget_after: MINUTE, ..config() });
     let reader = sim.subscribe(nodes[1], "news", Duration::ZERO);
     publish(&mut sim, nodes[3], 0, 3, SECOND);
-    sim.network.part(&nodes[..3], &nodes[3..]);
+    sim.network.partition(&nodes[..3], &nodes[3..]);
     publish(&mut sim, nodes[3], 3, 4, 10 * SECOND);
     sim.leave(nodes[3]);
-    sim.until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();
+    sim.run_until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();
     sim.crash(nodes[3]);
     sim.run(30 * SECOND);
     assert_eq!(read(&sim, reader), numbers(0, 3));
@@ -180,7 +180,7 @@ fn a_partition_is_a_gap_only_if_it_is_longer_than_the_retention() {
         let (mut sim, nodes) = watched(seed, 6, &keeps(20 * SECOND));
         let reader = sim.subscribe(nodes[5], "news", Duration::ZERO);
         publish(&mut sim, nodes[0], 0, 10, SECOND / 2);
-        sim.network.part(&nodes[..5], &nodes[5..]);
+        sim.network.partition(&nodes[..5], &nodes[5..]);
         publish(&mut sim, nodes[0], 10, 10 + 2 * cut, SECOND / 2);
         sim.network.heal();
         publish(&mut sim, nodes[0], 10 + 2 * cut, 50 + 2 * cut, SECOND / 2);
@@ -195,7 +195,7 @@ fn a_partition_is_a_gap_only_if_it_is_longer_than_the_retention() {
 #[test]
 fn a_lossy_network_loses_no_message() {
     let (mut sim, nodes) = watched(30, 30, &config());
-    sim.network.loss = Share(250);
+    sim.network.loss = PerMille(250);
     let readers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
     publish(&mut sim, nodes[3], 0, 100, SECOND / 20);
     sim.run(20 * SECOND);
@@ -225,10 +225,10 @@ fn a_reader_moves_and_misses_nothing() {
 }
 
 /// Nodes on a local network that have known each other for a while.
-fn warm(seed: u64, count: usize, config: &Config, latency: Duration) -> (Simulation, Vec<Place>) {
+fn warm(seed: u64, count: usize, config: &Config, latency: Duration) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (latency, latency * 11 / 10);
-    let nodes = sim.start_acquainted(count, config);
+    let nodes = sim.start_with_known_members(count, config);
     sim.run(5 * SECOND);
     (sim, nodes)
 }
@@ -282,14 +282,14 @@ fn beside(seed: u64, rate: u32) -> [Duration; 3] {
     let begun = sim.now();
     until(&mut sim, &|sim| sim.now() - begun > 3 * SECOND);
     sim.set(others[0], "key", "value");
-    let has_it = |sim: &Simulation, node: &Place| text(sim, *node, others[0], "key").is_some();
+    let has_it = |sim: &Simulation, node: &NodeIndex| text(sim, *node, others[0], "key").is_some();
     let write = until(&mut sim, &|sim| nodes.iter().all(|node| has_it(sim, node)));
     sim.crash(others[1]);
     let all_know = |sim: &Simulation, count| {
         nodes.iter().filter(|node| sim.is_up(**node)).all(|&node| live(sim, node) == count)
     };
     let crash = until(&mut sim, &|sim| all_know(sim, 29));
-    sim.restart(others[1], Disk::Lost);
+    sim.restart(others[1], DiskAfterCrash::Lost);
     let back = until(&mut sim, &|sim| all_know(sim, 30));
     let is_conviction = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
     let convicted = sim.events(nodes[0]).iter().filter(|(_, event)| is_conviction(&event.kind)).count();
@@ -317,7 +317,7 @@ fn a_busy_topic_delays_no_other_news() {
 struct Cost {
     median: Duration,
     last: Duration,
-    spent: Counts,
+    spent: TrafficCounts,
     messages: u32,
 }
 

@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_core::{Arrival, Config, EventKind, NodeName, Reply, Way};
-use tidings_sim::wave::Wave;
-use tidings_sim::{Place, Simulation};
+use tidings_core::{ArrivalPath, Config, EventKind, NodeName, QueryReply, TraceArrival};
+use tidings_sim::wave::SpreadModel;
+use tidings_sim::{NodeIndex, Simulation};
 
 use crate::{MINUTE, SECOND, config};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-fn warm(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<Place>) {
+fn warm(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (MILLISECOND, MILLISECOND);
-    let nodes = sim.start_acquainted(count, config);
+    let nodes = sim.start_with_known_members(count, config);
     sim.run(3 * SECOND + u32::try_from(seed).unwrap() * SECOND / 64);
     (sim, nodes)
 }
 
 /// After how long each node had the write of `key`, which began `begun` after the start.
-fn truth(sim: &Simulation, nodes: &[Place], key: &str, begun: Duration) -> BTreeMap<NodeName, Duration> {
+fn truth(sim: &Simulation, nodes: &[NodeIndex], key: &str, begun: Duration) -> BTreeMap<NodeName, Duration> {
     let mut had = BTreeMap::new();
     for &place in nodes {
         let is_it = |kind: &EventKind| matches!(kind, EventKind::Set { key: set, .. } if set.as_str() == key);
@@ -31,9 +31,9 @@ fn truth(sim: &Simulation, nodes: &[Place], key: &str, begun: Duration) -> BTree
     had
 }
 
-fn arrivals(sim: &mut Simulation, place: Place) -> BTreeMap<NodeName, Arrival> {
+fn arrivals(sim: &mut Simulation, place: NodeIndex) -> BTreeMap<NodeName, TraceArrival> {
     let arrivals = sim.replies(place).into_iter().filter_map(|reply| {
-        let Reply::Arrival(arrival) = reply else { return None };
+        let QueryReply::Arrival(arrival) = reply else { return None };
         Some((arrival.node.clone(), arrival))
     });
     arrivals.collect()
@@ -42,7 +42,9 @@ fn arrivals(sim: &mut Simulation, place: Place) -> BTreeMap<NodeName, Arrival> {
 /// A trace is right for what goes in datagrams and for what goes by stream, on links of all lengths.
 #[test]
 fn what_a_trace_says_is_what_happened() {
-    for (seed, len, way) in [(1, 20, Way::Rumor), (2, 60_000, Way::Stream), (3, 900, Way::Rumor)] {
+    for (seed, len, way) in
+        [(1, 20, ArrivalPath::Rumor), (2, 60_000, ArrivalPath::Stream), (3, 900, ArrivalPath::Rumor)]
+    {
         let (mut sim, nodes) = warm(seed, 40, &config());
         sim.network.latency = (MILLISECOND / 2, 40 * MILLISECOND);
         let begun = sim.now();
@@ -73,7 +75,7 @@ fn what_is_expected_is_what_simulations_take() {
         ("off", 30, 30),
     ] {
         let config = Config { mongering: spread.parse().unwrap(), ..config() };
-        let wave = Wave {
+        let wave = SpreadModel {
             nodes: count,
             link: MILLISECOND,
             interval: config.interval,
@@ -81,15 +83,15 @@ fn what_is_expected_is_what_simulations_take() {
             hold: config.hold,
             spread: config.mongering,
         };
-        let expected = wave.expected(7);
-        assert_eq!(expected, wave.expected(7));
+        let expected = wave.estimate(7);
+        assert_eq!(expected, wave.estimate(7));
         let took = (0..runs).map(|seed| {
             let (mut sim, nodes) = warm(seed, count, &config);
             let begun = sim.now();
             let writer = nodes[usize::try_from(seed).unwrap() % count];
             let owner = sim.name(writer).clone();
             sim.set(writer, "key", "value");
-            sim.until_each(&nodes, MINUTE, |core| core.value(&owner, "key").is_some());
+            sim.run_until_each(&nodes, MINUTE, |core| core.value(&owner, "key").is_some());
             let mut had: Vec<_> = truth(&sim, &nodes, "key", begun).into_values().collect();
             had.sort_unstable();
             (had[count.div_ceil(2) - 1], had[count - 1])

@@ -3,25 +3,27 @@
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Gossiper, MemberState, Moment};
-use tidings_sim::{Arrivals, Disk, Links, Place, Rule, RuleId, Share, Simulation, Trouble};
+use tidings_sim::{
+    DiskAfterCrash, LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, RuleId, Simulation,
+};
 
 use crate::{SECOND, config, standing};
 
 /// A cluster on a local network that has known itself for a while.
-fn lan(seed: u64, nodes: usize, config: &Config) -> (Simulation, Vec<Place>) {
+fn lan(seed: u64, nodes: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (SECOND / 2_000, SECOND * 3 / 2_000);
-    let places = sim.start_acquainted(nodes, config);
+    let places = sim.start_with_known_members(nodes, config);
     sim.run(30 * config.interval + config.interval * u32::try_from(seed % 10).unwrap() / 10);
     (sim, places)
 }
 
 /// Lets nodes leave, and their processes end when they have.
-fn leave(sim: &mut Simulation, places: &[Place]) {
+fn leave(sim: &mut Simulation, places: &[NodeIndex]) {
     places.iter().for_each(|&place| sim.leave(place));
     for _ in 0..600 {
         sim.run(SECOND / 100);
-        let ended = |place: &&Place| sim.is_up(**place) && sim.core(**place).has_left();
+        let ended = |place: &&NodeIndex| sim.is_up(**place) && sim.core(**place).has_left();
         let ended: Vec<_> = places.iter().filter(ended).copied().collect();
         ended.into_iter().for_each(|place| sim.crash(place));
     }
@@ -29,8 +31,8 @@ fn leave(sim: &mut Simulation, places: &[Place]) {
 }
 
 /// How often one of `by` came to believe that one of `of` is gone, or is back, since `since`.
-fn changes(sim: &Simulation, by: &[Place], of: &[Place], since: Moment) -> Vec<usize> {
-    let count = |by: Place, of: Place| {
+fn changes(sim: &Simulation, by: &[NodeIndex], of: &[NodeIndex], since: Moment) -> Vec<usize> {
+    let count = |by: NodeIndex, of: NodeIndex| {
         let is_change = |kind: &EventKind| matches!(kind, EventKind::Live | EventKind::Unreachable { .. });
         let events = sim.events(by).iter().filter(|(at, _)| *at > since);
         events.filter(|(_, event)| event.node == *sim.name(of) && is_change(&event.kind)).count()
@@ -39,7 +41,7 @@ fn changes(sim: &Simulation, by: &[Place], of: &[Place], since: Moment) -> Vec<u
     pairs.filter(|(by, of)| by != of).map(|(by, of)| count(by, of)).collect()
 }
 
-fn all_take_for(sim: &Simulation, by: &[Place], of: &[Place], wanted: MemberState) -> bool {
+fn all_take_for(sim: &Simulation, by: &[NodeIndex], of: &[NodeIndex], wanted: MemberState) -> bool {
     by.iter().all(|&by| of.iter().all(|&of| by == of || standing(sim, by, of) == Some(wanted)))
 }
 
@@ -55,9 +57,9 @@ fn when(sim: &mut Simulation, limit: Duration, holds: impl Fn(&Simulation) -> bo
     None
 }
 
-fn cut(sim: &mut Simulation, from: &[Place], to: &[Place]) -> RuleId {
+fn cut(sim: &mut Simulation, from: &[NodeIndex], to: &[NodeIndex]) -> RuleId {
     let links = Links::from_to(from.iter().copied(), to.iter().copied());
-    sim.network.impose(Rule { links, trouble: Trouble::Cut })
+    sim.network.add_rule(Rule { links, trouble: LinkFault::Cut })
 }
 
 #[test]
@@ -65,7 +67,7 @@ fn whoever_leaves_with_others_is_departed_for_all_who_stay() {
     for (nodes, leavers, loss) in [(8, 5, 0), (10, 9, 0), (10, 9, 250), (40, 39, 250)] {
         for seed in 0..10 {
             let (mut sim, places) = lan(seed, nodes, &config());
-            sim.network.loss = Share(loss);
+            sim.network.loss = PerMille(loss);
             sim.run(10 * SECOND);
             leave(&mut sim, &places[..leavers]);
             let stay = &places[leavers..];
@@ -81,7 +83,7 @@ fn one_of_two_that_comes_back_and_leaves_at_once_is_departed() {
     for seed in 0..10 {
         let (mut sim, places) = lan(seed, 2, &config());
         leave(&mut sim, &places[1..]);
-        sim.restart(places[1], Disk::Kept);
+        sim.restart(places[1], DiskAfterCrash::Kept);
         sim.run(SECOND / 2);
         leave(&mut sim, &places[1..]);
         sim.run(5 * SECOND);
@@ -97,12 +99,12 @@ fn whoever_sleeps_while_it_leaves_is_departed() {
         let link = cut(&mut sim, &places[4..], &places[..4]);
         sim.leave(places[4]);
         sim.run(SECOND / 10);
-        sim.pause(places[4], Arrivals::AreLost);
-        sim.network.lift(link);
+        sim.pause(places[4], PausedDelivery::AreLost);
+        sim.network.remove_rule(link);
         sim.run(60 * SECOND);
         sim.resume(places[4]);
         let is_over = |sim: &Simulation| sim.core(places[4]).has_left();
-        sim.until(3 * SECOND, is_over).expect("it leaves soon after it wakes up");
+        sim.run_until(3 * SECOND, is_over).expect("it leaves soon after it wakes up");
         assert!(sim.core(places[4]).is_departure_confirmed(), "seed {seed}");
         sim.crash(places[4]);
         sim.run(5 * SECOND);
@@ -136,7 +138,7 @@ fn those_who_are_left_know_it_soon_whatever_share_crashes() {
 fn pairs_that_are_parted_give_each_other_up_within_twelve_intervals() {
     for seed in 0..10 {
         let (mut sim, places) = lan(seed, 4, &config());
-        sim.network.part(&places[..2], &places[2..]);
+        sim.network.partition(&places[..2], &places[2..]);
         sim.run(12 * SECOND);
         let (one, other) = places.split_at(2);
         assert!(all_take_for(&sim, one, other, MemberState::Unreachable), "seed {seed}");
@@ -156,17 +158,17 @@ fn a_node_whose_own_network_is_gone_says_so_and_waits() {
         let alone = &places[..1];
         let others = &places[1..];
         let since = sim.moment();
-        sim.network.part(alone, others);
+        sim.network.partition(alone, others);
         sim.run(SECOND * 31 / 10);
-        let silence = sim.core(places[0]).silent(sim.moment());
+        let silence = sim.core(places[0]).unresponsive_nodes(sim.moment());
         assert!(silence.is_alone && silence.nodes.len() == others.len(), "{nodes} nodes: {silence:?}");
         sim.run(SECOND * 49 / 10);
         assert_eq!(changes(&sim, alone, others, since).into_iter().max(), Some(0), "{nodes} nodes");
         sim.network.heal();
         sim.run(30 * SECOND);
         assert_eq!(changes(&sim, alone, others, since).into_iter().max(), Some(0), "{nodes} nodes");
-        assert!(sim.core(places[0]).silent(sim.moment()).nodes.is_empty());
-        sim.network.part(alone, others);
+        assert!(sim.core(places[0]).unresponsive_nodes(sim.moment()).nodes.is_empty());
+        sim.network.partition(alone, others);
         sim.run(12 * SECOND);
         assert!(all_take_for(&sim, alone, others, MemberState::Unreachable), "{nodes} nodes");
     }
@@ -180,7 +182,9 @@ fn whoever_does_not_answer_is_named_before_it_is_given_up() {
         let (mut sim, places) = lan(seed, 12, &config());
         places[..10].iter().for_each(|&place| sim.crash(place));
         let named = |sim: &Simulation| {
-            let named = |core: &Gossiper| core.silent(sim.moment()).nodes.len() + core.counts()[1].1;
+            let named = |core: &Gossiper| {
+                core.unresponsive_nodes(sim.moment()).nodes.len() + core.member_counts()[1].1
+            };
             places[10..].iter().all(|&viewer| named(sim.core(viewer)) == 10)
         };
         times.push(when(&mut sim, 12 * SECOND, named).expect("they are named"));
@@ -197,7 +201,7 @@ fn the_dead_never_answer_again() {
         let mut sim = Simulation::new(seed);
         let places = sim.start_warm(nodes, &config());
         sim.run(5 * SECOND + SECOND * u32::try_from(seed % 7).unwrap() / 7);
-        sim.pause(places[1], Arrivals::Wait);
+        sim.pause(places[1], PausedDelivery::Wait);
         sim.run(4 * SECOND);
         sim.resume(places[1]);
         sim.run(3 * SECOND);
@@ -205,8 +209,8 @@ fn the_dead_never_answer_again() {
         let dead = &places[1..];
         let since = sim.now();
         dead.iter().for_each(|&place| sim.crash(place));
-        let answers = |sim: &Simulation, place: Place| {
-            let silent = sim.core(viewer).silent(sim.moment()).nodes;
+        let answers = |sim: &Simulation, place: NodeIndex| {
+            let silent = sim.core(viewer).unresponsive_nodes(sim.moment()).nodes;
             standing(sim, viewer, place) == Some(MemberState::Live) && !silent.contains(sim.name(place))
         };
         let mut named = vec![None; dead.len()];
@@ -232,11 +236,11 @@ fn the_dead_never_answer_again() {
 fn whoever_runs_answers_also_where_a_quarter_is_lost() {
     for (seed, nodes, minutes) in [(0, 2, 60), (1, 3, 60), (2, 12, 60), (3, 40, 20), (4, 300, 2)] {
         let (mut sim, places) = lan(seed, nodes, &config());
-        sim.network.loss = Share(250);
+        sim.network.loss = PerMille(250);
         sim.run(30 * SECOND);
         for _ in 0..60 * minutes {
             sim.run(SECOND);
-            let silent = |&place: &Place| sim.core(place).silent(sim.moment()).nodes;
+            let silent = |&place: &NodeIndex| sim.core(place).unresponsive_nodes(sim.moment()).nodes;
             let silent: Vec<_> = places.iter().flat_map(silent).collect();
             assert!(silent.is_empty(), "{silent:?}: {nodes} nodes, at {:?}", sim.now());
         }
@@ -253,7 +257,7 @@ fn links_that_come_and_go_one_way_convict_no_bystander() {
         for _ in 0..3 {
             let rule = if is_deaf { cut(&mut sim, well, ill) } else { cut(&mut sim, ill, well) };
             sim.run(20 * SECOND);
-            sim.network.lift(rule);
+            sim.network.remove_rule(rule);
             sim.run(20 * SECOND);
         }
         assert_eq!(changes(&sim, well, well, since).into_iter().max(), Some(0), "deaf: {is_deaf}");
@@ -269,7 +273,7 @@ fn the_end_of_a_cut_convicts_nobody() {
         let (mut sim, places) = lan(seed, 100, &config());
         let (few, many) = places.split_at(5);
         let since = sim.moment();
-        sim.network.part(few, many);
+        sim.network.partition(few, many);
         sim.run(seconds * SECOND);
         sim.network.heal();
         when(&mut sim, 10 * SECOND, |sim| all_take_for(sim, &places, &places, MemberState::Live))
@@ -286,13 +290,13 @@ fn the_end_of_a_cut_convicts_nobody() {
 fn the_end_of_a_cut_leaves_no_advice_behind() {
     let (mut sim, places) = lan(3, 60, &config());
     let (one, other) = places.split_at(30);
-    sim.network.part(one, other);
+    sim.network.partition(one, other);
     sim.run(60 * SECOND);
     sim.network.heal();
-    sim.until(60 * SECOND, |sim| all_take_for(sim, &places, &places, MemberState::Live))
+    sim.run_until(60 * SECOND, |sim| all_take_for(sim, &places, &places, MemberState::Live))
         .expect("all are back");
     for _ in 0..60 {
-        let told = places.iter().map(|&place| sim.core(place).silent(sim.moment()).one_way.len());
+        let told = places.iter().map(|&place| sim.core(place).unresponsive_nodes(sim.moment()).one_way.len());
         assert_eq!(told.sum::<usize>(), 0, "at {:?}", sim.now());
         sim.run(SECOND);
     }
@@ -304,7 +308,7 @@ fn loss_that_begins_suddenly_convicts_nobody() {
         let (mut sim, places) = lan(6, 100, &config());
         sim.run(600 * SECOND);
         let since = sim.moment();
-        sim.network.loss = Share(loss);
+        sim.network.loss = PerMille(loss);
         sim.run(60 * SECOND);
         assert_eq!(changes(&sim, &places, &places, since).into_iter().max(), Some(0), "loss {loss}");
     }
@@ -318,13 +322,15 @@ fn long_links_are_waited_for() {
         let config = Config { interval, ..config() };
         let mut sim = Simulation::new(seed);
         sim.network.latency = (Duration::from_millis(one_way), Duration::from_millis(one_way + 10));
-        let places = sim.start_acquainted(8, &config);
+        let places = sim.start_with_known_members(8, &config);
         sim.run(60 * interval);
         let since = sim.moment();
         for _ in 0..300 {
             sim.run(interval);
-            let accused =
-                places.iter().map(|&place| sim.core(place).load(sim.moment()).accused).sum::<usize>();
+            let accused = places
+                .iter()
+                .map(|&place| sim.core(place).bookkeeping_stats(sim.moment()).accused)
+                .sum::<usize>();
             assert_eq!(accused, 0, "{one_way} ms one way, at {:?}", sim.now());
         }
         assert_eq!(changes(&sim, &places, &places, since).into_iter().max(), Some(0));
@@ -346,7 +352,7 @@ fn flapping_is_damped() {
         let (flapping, others) = places.split_at(1);
         let since = sim.moment();
         for _ in 0..6 {
-            sim.network.part(flapping, others);
+            sim.network.partition(flapping, others);
             sim.run(spans.0 * SECOND);
             sim.network.heal();
             sim.run(spans.1 * SECOND);
@@ -384,9 +390,9 @@ fn what_was_to_end_while_a_machine_slept_has_ended() {
     sim.set_for(places[0], "lease", "held", lease);
     sim.run(3 * SECOND);
     let since = sim.moment();
-    sim.pause(places[0], Arrivals::AreLost);
+    sim.pause(places[0], PausedDelivery::AreLost);
     sim.run(3_600 * SECOND);
-    sim.network.part(&places[..1], &places[1..]);
+    sim.network.partition(&places[..1], &places[1..]);
     sim.resume(places[0]);
     assert!(sim.value(places[0], places[0], "lease").is_none(), "its own lease is over");
     sim.run(SECOND);

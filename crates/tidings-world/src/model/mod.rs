@@ -15,17 +15,17 @@
 //! assert!(found.states > 100);
 //! ```
 
+mod invariants;
+mod memoized_core;
 mod owner;
-mod promises;
-mod real;
 mod search;
-mod story;
-mod tally;
+mod stats;
+mod transition;
 
 use std::fmt;
 
 pub use search::explore;
-pub use tally::Tally;
+pub use stats::SearchStats;
 
 /// The limits of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct Bounds {
     /// any number of times or never. All other deltas arrive at once, or never.
     pub delayed: usize,
     /// To which version the owner raises its `gc_version`.
-    pub raises: Raises,
+    pub raises: GcRaisePolicy,
     /// Whether the owner can write values that expire. They expire at each node by itself, at any later time.
     pub expiry: bool,
     /// Whether a reset may hide a key that was written again, until the newer write is known.
@@ -50,7 +50,7 @@ pub struct Bounds {
 
 /// To which version an owner raises its `gc_version`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Raises {
+pub enum GcRaisePolicy {
     /// To its newest version.
     ToNewest,
     /// To any version that it has taken.
@@ -65,7 +65,7 @@ impl Default for Bounds {
             versions: 3,
             lives: 1,
             delayed: 0,
-            raises: Raises::ToNewest,
+            raises: GcRaisePolicy::ToNewest,
             expiry: false,
             may_hide: false,
         }
@@ -74,21 +74,21 @@ impl Default for Bounds {
 
 /// How far a search went, and what it found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Explored {
+pub struct SearchResult {
     /// The number of states that were reached. States that differ only in the names of the other nodes count as one.
     pub states: usize,
     /// The number of steps to the farthest state.
     pub depth: usize,
     /// How often things happened.
-    pub tally: Tally,
-    /// The first broken promise, on a shortest way to it. The search ends with it, unless it is [`Promise::Settles`].
+    pub tally: SearchStats,
+    /// The first broken promise, on a shortest way to it. The search ends with it, unless it is [`Invariant::Settles`].
     /// Any other broken promise is worse, and is reported instead.
-    pub broken: Option<Broken>,
+    pub broken: Option<Counterexample>,
 }
 
 /// A promise that a search checks in every state and at every step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Promise {
+pub enum Invariant {
     /// The owner wrote every entry of a replica in that incarnation and under that version. Tombstones count, too.
     NoInvention,
     /// (generation, `max_version`) of a replica never falls, nor does the version of a key within an incarnation. A
@@ -116,16 +116,16 @@ pub enum Promise {
 
 /// A broken promise, and the steps that led to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct Counterexample {
     /// Which promise.
-    pub promise: Promise,
+    pub promise: Invariant,
     /// What is wrong in the end.
     pub what: String,
     /// A shortest way there, step by step.
     pub story: Vec<String>,
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (step, line) in self.story.iter().enumerate() {
             writeln!(f, "{:>3}. {line}", step + 1)?;
@@ -134,7 +134,7 @@ impl fmt::Display for Broken {
     }
 }
 
-impl fmt::Display for Promise {
+impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoInvention => "S1 no invention",
@@ -150,3 +150,10 @@ impl fmt::Display for Promise {
         })
     }
 }
+
+// Earlier names, which programs may still use.
+#[doc(hidden)]
+pub use {
+    Counterexample as Broken, GcRaisePolicy as Raises, Invariant as Promise, SearchResult as Explored,
+    SearchStats as Tally,
+};

@@ -2,248 +2,274 @@
 
 use tidings_core::{Entry, Generation, Key, Moment, Replica, Value, Version};
 
-use super::real::{Real, ReplicaId};
-use super::{Bounds, Raises};
+use super::memoized_core::{MemoizedCore, ReplicaId};
+use super::{Bounds, GcRaisePolicy};
 
 /// All keys.
 pub(super) const KEYS: [&str; 2] = ["a", "b"];
 
 /// The most lives that are remembered.
-pub(super) const MOST_LIVES: usize = 4;
+pub(super) const MAX_INCARNATIONS: usize = 4;
 
 /// Something that the owner does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum OwnerAction {
     /// Takes a version that changes one key or both.
-    Write([Option<Change>; 2]),
+    Write([Option<KeyChange>; 2]),
     /// Lets all its values expire that can.
-    Expire,
+    ExpireValues,
     /// Takes a version that raises `gc_version` to this one.
-    Raise(u8),
+    RaiseGcVersion(u8),
     /// Begins a new life with all that it has: from the disk, or because another node claimed a later life.
-    GoOn,
+    RestartWithState,
     /// Begins a new life with nothing.
-    StartAnew,
+    RestartEmpty,
 }
 
 /// What a write does to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum KeyChange {
     Put,
     /// Writes a value that can expire.
-    Lend,
+    PutExpiring,
     Delete,
 }
 
 /// The write that a value comes from. The value says it itself, so no two writes have the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Mark {
+pub(super) struct WriteTag {
     /// The life in which the count of versions began.
-    pub era: u8,
+    pub origin_generation: u8,
     pub version: u8,
-    pub key: u8,
+    pub key_index: u8,
     /// Whether the value can expire.
-    pub is_mortal: bool,
+    pub can_expire: bool,
 }
 
 /// The owner, and all that the search remembers of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Owner {
+pub(super) struct ModelOwner {
     pub replica: ReplicaId,
     pub generation: u8,
     /// How many versions were taken in all lives.
-    taken: u8,
-    lives: [Life; MOST_LIVES],
+    versions_used: u8,
+    incarnations: [ModelIncarnation; MAX_INCARNATIONS],
 }
 
 /// What was written in one life, as far as later states depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(super) struct Life {
-    pub era: u8,
-    pub max: u8,
-    pub keys: [Written; 2],
+pub(super) struct ModelIncarnation {
+    pub origin_generation: u8,
+    pub max_version: u8,
+    pub keys: [KeyHistory; 2],
     /// The versions that changed both keys, one bit each.
-    together: u16,
+    both_key_versions: u16,
 }
 
 /// What was written under one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(super) struct Written {
+pub(super) struct KeyHistory {
     /// The version of the newest write. 0 if there is none.
-    pub newest: u8,
+    pub latest_version: u8,
     /// The versions that deleted the key, and those whose values can expire, one bit each.
-    deletes: u16,
-    mortals: u16,
+    delete_versions: u16,
+    expiring_versions: u16,
 }
 
-impl Mark {
-    pub(super) fn value(self) -> Value {
-        Value::from([self.era, self.version, self.key, self.is_mortal.into()])
+impl WriteTag {
+    pub(super) fn to_value(self) -> Value {
+        Value::from([self.origin_generation, self.version, self.key_index, self.can_expire.into()])
     }
 
-    pub(super) fn read(value: &Value) -> Self {
+    pub(super) fn from_value(value: &Value) -> Self {
         let [era, version, key, mortal] = *value.as_bytes() else { panic!("the model wrote each value") };
-        Self { era, version, key, is_mortal: mortal == 1 }
+        Self { origin_generation: era, version, key_index: key, can_expire: mortal == 1 }
     }
 }
 
-impl Owner {
+impl ModelOwner {
     /// An owner in its first life, which has done nothing yet.
-    pub(super) fn new(real: &mut Real) -> Self {
-        let lives = [Life { era: 1, ..Life::default() }, Life::default(), Life::default(), Life::default()];
-        Self { replica: real.keep(Replica::new(Generation(1))), generation: 1, taken: 0, lives }
+    pub(super) fn new(real: &mut MemoizedCore) -> Self {
+        let lives = [
+            ModelIncarnation { origin_generation: 1, ..ModelIncarnation::default() },
+            ModelIncarnation::default(),
+            ModelIncarnation::default(),
+            ModelIncarnation::default(),
+        ];
+        Self {
+            replica: real.intern_replica(Replica::new(Generation(1))),
+            generation: 1,
+            versions_used: 0,
+            incarnations: lives,
+        }
     }
 
     /// What was written in the life of this generation. `None` if there was no such life.
-    pub(super) fn life(&self, generation: u8) -> Option<&Life> {
+    pub(super) fn incarnation(&self, generation: u8) -> Option<&ModelIncarnation> {
         let known = (1..=self.generation).contains(&generation);
-        known.then(|| &self.lives[usize::from(generation) - 1])
+        known.then(|| &self.incarnations[usize::from(generation) - 1])
     }
 
     /// The same owner without the memory of lives that no replica and no delta is of. It keeps the present life, and
     /// those for which `generations` is true.
-    pub(super) fn forget_all_but(mut self, generations: impl Fn(u8) -> bool) -> Self {
+    pub(super) fn retain_incarnations(mut self, generations: impl Fn(u8) -> bool) -> Self {
         for generation in 1..self.generation {
             if !generations(generation) {
-                self.lives[usize::from(generation) - 1] = Life::default();
+                self.incarnations[usize::from(generation) - 1] = ModelIncarnation::default();
             }
         }
         self
     }
 
     /// All that the owner can do next, each with the owner after it.
-    pub(super) fn deeds(&self, real: &mut Real, bounds: Bounds) -> Vec<(Deed, Self)> {
+    pub(super) fn possible_actions(
+        &self,
+        real: &mut MemoizedCore,
+        bounds: Bounds,
+    ) -> Vec<(OwnerAction, Self)> {
         let mut deeds = Vec::new();
-        if self.taken < bounds.versions {
-            let changes = [None, Some(Change::Put), Some(Change::Delete), Some(Change::Lend)];
+        if self.versions_used < bounds.versions {
+            let changes = [None, Some(KeyChange::Put), Some(KeyChange::Delete), Some(KeyChange::PutExpiring)];
             let changes = &changes[..if bounds.expiry { 4 } else { 3 }];
             for &a in changes {
                 for &b in changes {
-                    deeds.extend(self.write(real, [a, b]).map(|next| (Deed::Write([a, b]), next)));
+                    deeds.extend(
+                        self.after_write(real, [a, b]).map(|next| (OwnerAction::Write([a, b]), next)),
+                    );
                 }
             }
-            let own = real.view(self.replica);
+            let own = real.compact_replica(self.replica);
             let least = match bounds.raises {
-                Raises::ToNewest => own.max.max(own.gc + 1),
-                Raises::ToAny => own.gc + 1,
+                GcRaisePolicy::ToNewest => own.max_version.max(own.gc_version + 1),
+                GcRaisePolicy::ToAny => own.gc_version + 1,
             };
-            let raises = least..=own.max;
-            deeds.extend(raises.map(|gc| (Deed::Raise(gc), self.raise(real, gc))));
+            let raises = least..=own.max_version;
+            deeds.extend(raises.map(|gc| (OwnerAction::RaiseGcVersion(gc), self.after_gc_raise(real, gc))));
         }
-        let replica = real.expire(self.replica).then;
+        let replica = real.expire_values(self.replica).replica_after;
         if replica != self.replica {
-            deeds.push((Deed::Expire, Self { replica, ..*self }));
+            deeds.push((OwnerAction::ExpireValues, Self { replica, ..*self }));
         }
         if self.generation < bounds.lives {
-            deeds.push((Deed::GoOn, self.go_on(real)));
-            deeds.push((Deed::StartAnew, self.start_anew(real)));
+            deeds.push((OwnerAction::RestartWithState, self.after_restart_with_state(real)));
+            deeds.push((OwnerAction::RestartEmpty, self.after_empty_restart(real)));
         }
         deeds
     }
 
     /// Writes `changes` as one version. `None` if they change nothing, or delete a key that is not there.
-    fn write(&self, real: &mut Real, changes: [Option<Change>; 2]) -> Option<Self> {
+    fn after_write(&self, real: &mut MemoizedCore, changes: [Option<KeyChange>; 2]) -> Option<Self> {
         let own = real.replica(self.replica)?;
-        let absent = |(key, change): (&str, Option<Change>)| {
-            change == Some(Change::Delete) && own.entry(key).is_none_or(|entry| entry.value.is_none())
+        let absent = |(key, change): (&str, Option<KeyChange>)| {
+            change == Some(KeyChange::Delete) && own.entry(key).is_none_or(|entry| entry.value.is_none())
         };
         if changes == [None, None] || KEYS.into_iter().zip(changes).any(absent) {
             return None;
         }
         let mut next = *self;
-        let version = next.take_version();
-        let life = next.present();
+        let version = next.allocate_version();
+        let life = next.current_incarnation_mut();
         let mut entries: Vec<_> = own.entries().map(|(key, entry)| (key.clone(), entry.clone())).collect();
         for (key, change) in (0_u8..).zip(changes) {
             let Some(change) = change else { continue };
             let written = &mut life.keys[usize::from(key)];
-            written.newest = version;
-            written.deletes |= u16::from(change == Change::Delete) << version;
-            written.mortals |= u16::from(change == Change::Lend) << version;
-            let mark = Mark { era: life.era, version, key, is_mortal: change == Change::Lend };
-            let value = (change != Change::Delete).then(|| mark.value());
-            let expires = if mark.is_mortal { Real::END } else { Moment::NEVER };
+            written.latest_version = version;
+            written.delete_versions |= u16::from(change == KeyChange::Delete) << version;
+            written.expiring_versions |= u16::from(change == KeyChange::PutExpiring) << version;
+            let mark = WriteTag {
+                origin_generation: life.origin_generation,
+                version,
+                key_index: key,
+                can_expire: change == KeyChange::PutExpiring,
+            };
+            let value = (change != KeyChange::Delete).then(|| mark.to_value());
+            let expires = if mark.can_expire { MemoizedCore::EXPIRY_TIME } else { Moment::NEVER };
             let key = Key::new(KEYS[usize::from(key)]).expect("it is a key");
             entries.retain(|(other, _)| *other != key);
             entries.push((key, Entry { expires, ..Entry::new(value, Version(version.into())) }));
         }
-        life.together |= u16::from(changes.iter().all(Option::is_some)) << version;
+        life.both_key_versions |= u16::from(changes.iter().all(Option::is_some)) << version;
         let generation = own.generation();
         let gc = own.gc_version();
-        next.replica = real.keep(Replica::restored(generation, Version(version.into()), gc, entries));
+        next.replica =
+            real.intern_replica(Replica::restored(generation, Version(version.into()), gc, entries));
         Some(next)
     }
 
-    fn raise(&self, real: &mut Real, gc: u8) -> Self {
+    fn after_gc_raise(&self, real: &mut MemoizedCore, gc: u8) -> Self {
         let mut next = *self;
-        let version = Version(next.take_version().into());
+        let version = Version(next.allocate_version().into());
         let own = real.replica(self.replica).expect("the owner knows itself");
         let entries: Vec<_> = own.entries().map(|(key, entry)| (key.clone(), entry.clone())).collect();
         let raised = Replica::restored(own.generation(), version, Version(gc.into()), entries);
-        next.replica = real.keep(raised);
+        next.replica = real.intern_replica(raised);
         next
     }
 
-    fn go_on(&self, real: &mut Real) -> Self {
+    fn after_restart_with_state(&self, real: &mut MemoizedCore) -> Self {
         let mut next = *self;
         next.generation += 1;
-        let own = real.view(self.replica);
-        let mut life = self.lives[usize::from(self.generation) - 1];
+        let own = real.compact_replica(self.replica);
+        let mut life = self.incarnations[usize::from(self.generation) - 1];
         // An expired value counts as deleted, since no replica of the new life ever had it.
         for (held, written) in own.keys.iter().zip(&mut life.keys) {
-            written.deletes |= u16::from(held.shown().is_none() && written.newest > 0) << written.newest;
+            written.delete_versions |=
+                u16::from(held.visible_version().is_none() && written.latest_version > 0)
+                    << written.latest_version;
         }
-        next.lives[usize::from(self.generation)] = life;
+        next.incarnations[usize::from(self.generation)] = life;
         let replica = real.replica(self.replica).expect("the owner knows itself");
         let shown = replica.entries().filter(|(_, entry)| entry.value.is_some());
         let shown: Vec<_> = shown.map(|(key, entry)| (key.clone(), entry.clone())).collect();
         let generation = Generation(next.generation.into());
-        next.replica = real.keep(Replica::restored(generation, replica.max_version(), Version(0), shown));
+        next.replica =
+            real.intern_replica(Replica::restored(generation, replica.max_version(), Version(0), shown));
         next
     }
 
-    fn start_anew(&self, real: &mut Real) -> Self {
+    fn after_empty_restart(&self, real: &mut MemoizedCore) -> Self {
         let mut next = *self;
         next.generation += 1;
-        *next.present() = Life { era: next.generation, ..Life::default() };
-        next.replica = real.keep(Replica::new(Generation(next.generation.into())));
+        *next.current_incarnation_mut() =
+            ModelIncarnation { origin_generation: next.generation, ..ModelIncarnation::default() };
+        next.replica = real.intern_replica(Replica::new(Generation(next.generation.into())));
         next
     }
 
-    fn take_version(&mut self) -> u8 {
-        self.taken += 1;
-        self.present().max += 1;
-        self.present().max
+    fn allocate_version(&mut self) -> u8 {
+        self.versions_used += 1;
+        self.current_incarnation_mut().max_version += 1;
+        self.current_incarnation_mut().max_version
     }
 
-    fn present(&mut self) -> &mut Life {
-        &mut self.lives[usize::from(self.generation) - 1]
+    fn current_incarnation_mut(&mut self) -> &mut ModelIncarnation {
+        &mut self.incarnations[usize::from(self.generation) - 1]
     }
 }
 
-impl Life {
+impl ModelIncarnation {
     /// Whether `version` changed both keys.
-    pub(super) fn wrote_together(&self, version: u8) -> bool {
-        self.together >> version & 1 == 1
+    pub(super) fn wrote_both_keys_at(&self, version: u8) -> bool {
+        self.both_key_versions >> version & 1 == 1
     }
 }
 
-impl Written {
+impl KeyHistory {
     /// Whether `version` deleted the key.
     pub(super) fn was_deleted_at(&self, version: u8) -> bool {
-        self.deletes >> version & 1 == 1
+        self.delete_versions >> version & 1 == 1
     }
 
     /// Whether `version` wrote a value that can expire.
-    pub(super) fn is_mortal_at(&self, version: u8) -> bool {
-        self.mortals >> version & 1 == 1
+    pub(super) fn can_expire_at(&self, version: u8) -> bool {
+        self.expiring_versions >> version & 1 == 1
     }
 
     /// Whether the value that was written as `version` may be gone at a replica that knows everything up to `through`.
     /// It can expire, it was deleted since, or it was written again with a value that can expire.
     pub(super) fn may_be_gone(&self, version: u8, through: u8) -> bool {
-        self.is_mortal_at(version)
+        self.can_expire_at(version)
             || (version + 1..=through)
-                .any(|version| self.was_deleted_at(version) || self.is_mortal_at(version))
+                .any(|version| self.was_deleted_at(version) || self.can_expire_at(version))
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use super::{Sent, Share, StreamFault, Verdict, happens, up_to};
-use crate::node::Place;
+use super::{LinkEffects, PerMille, SentDatagram, StreamFault, sample_bernoulli, sample_uniform_duration};
+use crate::node::NodeIndex;
 
 /// The id of a rule that holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,7 +19,7 @@ pub struct Rule {
     /// The links.
     pub links: Links,
     /// The fault.
-    pub trouble: Trouble,
+    pub trouble: LinkFault,
 }
 
 /// Links, each in one direction.
@@ -28,13 +28,13 @@ pub enum Links {
     /// All links.
     All,
     /// The links from a node in the first set to a node in the second one.
-    FromTo(BTreeSet<Place>, BTreeSet<Place>),
+    FromTo(BTreeSet<NodeIndex>, BTreeSet<NodeIndex>),
     /// All links from these nodes.
-    FromAny(BTreeSet<Place>),
+    FromAny(BTreeSet<NodeIndex>),
     /// All links to these nodes.
-    ToAny(BTreeSet<Place>),
+    ToAny(BTreeSet<NodeIndex>),
     /// The links between a node in the first set and a node in the second one, both ways.
-    Between(BTreeSet<Place>, BTreeSet<Place>),
+    Between(BTreeSet<NodeIndex>, BTreeSet<NodeIndex>),
     /// The links between nodes that are more than `reach` places apart on a ring of `nodes` nodes. If `reach` is a
     /// quarter of the ring or more, each node sees a majority, and no two nodes see the same one.
     BeyondRing {
@@ -47,27 +47,27 @@ pub enum Links {
 
 /// A fault of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
+pub enum LinkFault {
     /// Nothing comes through.
     Cut,
     /// This share of datagrams is lost.
-    Loss(Share),
+    Loss(PerMille),
     /// Losses come in bursts. At each datagram, a link may turn bad, or well again. A bad link loses the share `loss`
     /// (Gilbert 1960, Elliott 1963).
     Bursts {
         /// How often a link that is well turns bad.
-        begins: Share,
+        begins: PerMille,
         /// How often a bad link turns well.
-        ends: Share,
+        ends: PerMille,
         /// The share of datagrams that a bad link loses.
-        loss: Share,
+        loss: PerMille,
     },
     /// This share of datagrams arrives twice.
-    Duplicates(Share),
+    Duplicates(PerMille),
     /// A share of datagrams is held back.
     Hold {
         /// Which share.
-        share: Share,
+        share: PerMille,
         /// For how long at most.
         most: Duration,
     },
@@ -77,7 +77,7 @@ pub enum Trouble {
         until: Duration,
     },
     /// This share of datagrams is damaged: a bit is flipped, the end is lost, or noise takes its place.
-    Damage(Share),
+    Damage(PerMille),
     /// Datagrams of more bytes are lost.
     Largest(usize),
     /// Streams have this fault.
@@ -87,17 +87,23 @@ pub enum Trouble {
 impl Links {
     /// The links from any node in `from` to any node in `to`.
     #[must_use]
-    pub fn from_to(from: impl IntoIterator<Item = Place>, to: impl IntoIterator<Item = Place>) -> Self {
+    pub fn from_to(
+        from: impl IntoIterator<Item = NodeIndex>,
+        to: impl IntoIterator<Item = NodeIndex>,
+    ) -> Self {
         Self::FromTo(from.into_iter().collect(), to.into_iter().collect())
     }
 
     /// The links between any node in `one` and any node in `other`, both ways.
     #[must_use]
-    pub fn between(one: impl IntoIterator<Item = Place>, other: impl IntoIterator<Item = Place>) -> Self {
+    pub fn between(
+        one: impl IntoIterator<Item = NodeIndex>,
+        other: impl IntoIterator<Item = NodeIndex>,
+    ) -> Self {
         Self::Between(one.into_iter().collect(), other.into_iter().collect())
     }
 
-    pub(crate) fn contain(&self, from: Place, to: Place) -> bool {
+    pub(crate) fn contains(&self, from: NodeIndex, to: NodeIndex) -> bool {
         match self {
             Self::All => true,
             Self::FromTo(one, other) => one.contains(&from) && other.contains(&to),
@@ -116,49 +122,51 @@ impl Links {
 
 /// A rule that holds, with its state.
 #[derive(Debug, Clone)]
-pub(super) struct Standing {
+pub(super) struct ActiveRule {
     rule: Rule,
     /// Whether a link is in a burst of losses.
-    bad: BTreeMap<(Place, Place), bool>,
+    is_in_loss_burst: BTreeMap<(NodeIndex, NodeIndex), bool>,
 }
 
-impl Standing {
+impl ActiveRule {
     pub(super) fn new(rule: Rule) -> Self {
-        Self { rule, bad: BTreeMap::new() }
+        Self { rule, is_in_loss_burst: BTreeMap::new() }
     }
 
-    pub(super) fn concerns(&self, from: Place, to: Place) -> bool {
-        self.rule.links.contain(from, to)
+    pub(super) fn affects_link(&self, from: NodeIndex, to: NodeIndex) -> bool {
+        self.rule.links.contains(from, to)
     }
 
     pub(super) fn is_cut(&self) -> bool {
-        self.rule.trouble == Trouble::Cut
+        self.rule.trouble == LinkFault::Cut
     }
 
     pub(super) fn stream_fault(&self) -> Option<StreamFault> {
-        if let Trouble::Streams(fault) = self.rule.trouble { Some(fault) } else { None }
+        if let LinkFault::Streams(fault) = self.rule.trouble { Some(fault) } else { None }
     }
 
-    pub(super) fn judge(&mut self, rng: &mut Rng, sent: Sent, verdict: &mut Verdict) {
-        let Sent { at, from, to, len } = sent;
+    pub(super) fn apply_to_datagram(&mut self, rng: &mut Rng, sent: SentDatagram, verdict: &mut LinkEffects) {
+        let SentDatagram { sent_at: at, from, to, len } = sent;
         match self.rule.trouble {
-            Trouble::Cut => verdict.lost = true,
-            Trouble::Loss(share) => verdict.lost |= happens(rng, share),
-            Trouble::Bursts { begins, ends, loss } => {
-                let bad = self.bad.entry((from, to)).or_default();
-                *bad ^= happens(rng, if *bad { ends } else { begins });
-                verdict.lost |= *bad && happens(rng, loss);
+            LinkFault::Cut => verdict.is_lost = true,
+            LinkFault::Loss(share) => verdict.is_lost |= sample_bernoulli(rng, share),
+            LinkFault::Bursts { begins, ends, loss } => {
+                let bad = self.is_in_loss_burst.entry((from, to)).or_default();
+                *bad ^= sample_bernoulli(rng, if *bad { ends } else { begins });
+                verdict.is_lost |= *bad && sample_bernoulli(rng, loss);
             }
-            Trouble::Duplicates(share) => verdict.twice |= happens(rng, share),
-            Trouble::Hold { share, most } => {
-                if happens(rng, share) {
-                    verdict.late += up_to(rng, most);
+            LinkFault::Duplicates(share) => verdict.is_duplicated |= sample_bernoulli(rng, share),
+            LinkFault::Hold { share, most } => {
+                if sample_bernoulli(rng, share) {
+                    verdict.extra_delay += sample_uniform_duration(rng, most);
                 }
             }
-            Trouble::Wait { until } => verdict.late = verdict.late.max(until.saturating_sub(at)),
-            Trouble::Damage(share) => verdict.damaged |= happens(rng, share),
-            Trouble::Largest(most) => verdict.lost |= len > most,
-            Trouble::Streams(_) => {}
+            LinkFault::Wait { until } => {
+                verdict.extra_delay = verdict.extra_delay.max(until.saturating_sub(at));
+            }
+            LinkFault::Damage(share) => verdict.is_corrupted |= sample_bernoulli(rng, share),
+            LinkFault::Largest(most) => verdict.is_lost |= len > most,
+            LinkFault::Streams(_) => {}
         }
     }
 }
@@ -167,33 +175,36 @@ impl Standing {
 mod tests {
     use super::*;
 
-    fn places(of: &[usize]) -> Vec<Place> {
-        of.iter().copied().map(Place).collect()
+    fn places(of: &[usize]) -> Vec<NodeIndex> {
+        of.iter().copied().map(NodeIndex).collect()
     }
 
     #[test]
     fn links_have_directions() {
         let one_way = Links::from_to(places(&[1]), places(&[2, 3]));
-        assert!(one_way.contain(Place(1), Place(3)) && !one_way.contain(Place(3), Place(1)));
+        assert!(
+            one_way.contains(NodeIndex(1), NodeIndex(3)) && !one_way.contains(NodeIndex(3), NodeIndex(1))
+        );
         let both = Links::between(places(&[1]), places(&[2]));
-        assert!(both.contain(Place(1), Place(2)) && both.contain(Place(2), Place(1)));
+        assert!(both.contains(NodeIndex(1), NodeIndex(2)) && both.contains(NodeIndex(2), NodeIndex(1)));
         // On a ring of five nodes, each node reaches its two neighbours.
         let ring = Links::BeyondRing { reach: 1, nodes: 5 };
-        assert!(!ring.contain(Place(0), Place(4)) && ring.contain(Place(0), Place(2)));
-        assert!(!ring.contain(Place(0), Place(7)), "newcomers are beside the ring");
+        assert!(!ring.contains(NodeIndex(0), NodeIndex(4)) && ring.contains(NodeIndex(0), NodeIndex(2)));
+        assert!(!ring.contains(NodeIndex(0), NodeIndex(7)), "newcomers are beside the ring");
     }
 
     #[test]
     fn bursts_lose_as_much_as_they_say_and_in_a_row() {
-        let bursts = Trouble::Bursts { begins: Share(50), ends: Share(200), loss: Share(1_000) };
-        let mut rule = Standing::new(Rule { links: Links::All, trouble: bursts });
+        let bursts = LinkFault::Bursts { begins: PerMille(50), ends: PerMille(200), loss: PerMille(1_000) };
+        let mut rule = ActiveRule::new(Rule { links: Links::All, trouble: bursts });
         let mut rng = Rng::new(1);
         let lost: Vec<bool> = (0..50_000)
             .map(|_| {
-                let mut verdict = Verdict::default();
-                let sent = Sent { at: Duration::ZERO, from: Place(0), to: Place(1), len: 100 };
-                rule.judge(&mut rng, sent, &mut verdict);
-                verdict.lost
+                let mut verdict = LinkEffects::default();
+                let sent =
+                    SentDatagram { sent_at: Duration::ZERO, from: NodeIndex(0), to: NodeIndex(1), len: 100 };
+                rule.apply_to_datagram(&mut rng, sent, &mut verdict);
+                verdict.is_lost
             })
             .collect();
         let all = lost.iter().filter(|lost| **lost).count();

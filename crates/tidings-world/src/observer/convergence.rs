@@ -6,34 +6,34 @@ use std::time::Duration;
 use tidings_core::MemberState;
 
 use super::{Convergence, Disturbance};
-use crate::{Place, Simulation};
+use crate::{NodeIndex, Simulation};
 
 #[derive(Debug, Default)]
 pub(super) struct ConvergenceTracker {
     disturbance: Disturbance,
     disturbed_at: Duration,
     /// A node that is behind. The cluster cannot converge until this node takes a step, so other steps need no check.
-    straggler: Option<Place>,
+    straggler: Option<NodeIndex>,
     pub(super) result: Option<Convergence>,
 }
 
 impl ConvergenceTracker {
     pub(super) fn on_disturbance(&mut self, sim: &Simulation, disturbance: Disturbance) {
         *self = Self { disturbance, disturbed_at: sim.now(), straggler: None, result: None };
-        self.check(sim);
+        self.check_converged(sim);
     }
 
-    pub(super) fn on_step(&mut self, sim: &Simulation, place: Place) {
+    pub(super) fn on_step(&mut self, sim: &Simulation, place: NodeIndex) {
         if self.straggler == Some(place) {
-            self.check(sim);
+            self.check_converged(sim);
         }
     }
 
-    pub(super) fn check(&mut self, sim: &Simulation) {
+    pub(super) fn check_converged(&mut self, sim: &Simulation) {
         if self.result.is_some() {
             return;
         }
-        let running = sim.running();
+        let running = sim.running_nodes();
         // The nodes before the last straggler were up to date a moment ago, so they are checked last.
         let (earlier, later) =
             running.split_at(running.partition_point(|&place| Some(place) < self.straggler));
@@ -45,31 +45,31 @@ impl ConvergenceTracker {
 }
 
 /// Whether `place` has a wrong view of some node, or a change of its own that is not complete.
-fn is_behind(sim: &Simulation, place: Place, running: &[Place]) -> bool {
+fn is_behind(sim: &Simulation, place: NodeIndex, running: &[NodeIndex]) -> bool {
     let core = sim.core(place);
-    let is_current = |&owner: &Place| {
+    let is_current = |&owner: &NodeIndex| {
         owner == place
-            || (core.standing(sim.id(owner)) == Some(MemberState::Live)
-                && sim.copy_at(place, owner) == sim.copy_at(owner, owner))
+            || (core.member_state(sim.id(owner)) == Some(MemberState::Live)
+                && sim.replica_revision(place, owner) == sim.replica_revision(owner, owner))
     };
     let sees_stopped_node_as_live = || {
         let live = core
-            .ids()
+            .node_ids()
             .iter()
-            .filter(|&&id| id != sim.id(place) && core.standing(id) == Some(MemberState::Live));
+            .filter(|&&id| id != sim.id(place) && core.member_state(id) == Some(MemberState::Live));
         live.count() >= running.len()
     };
     !running.iter().all(is_current)
         || sees_stopped_node_as_live()
-        || core.unsaved().is_some()
-        || core.load(sim.nodes[place.0].moment(sim.now)).requests > 0
+        || core.pending_persist_mark().is_some()
+        || core.bookkeeping_stats(sim.nodes[place.0].local_moment(sim.now)).requests > 0
 }
 
 impl Simulation {
     /// Groups the running nodes so that no node knows a node of another group.
-    pub(crate) fn islands(&self) -> Vec<Vec<Place>> {
-        let knows = |one: Place, other: Place| self.core(one).standing(self.id(other)).is_some();
-        let mut unassigned: BTreeSet<Place> = self.running().into_iter().collect();
+    pub(crate) fn islands(&self) -> Vec<Vec<NodeIndex>> {
+        let knows = |one: NodeIndex, other: NodeIndex| self.core(one).member_state(self.id(other)).is_some();
+        let mut unassigned: BTreeSet<NodeIndex> = self.running_nodes().into_iter().collect();
         let mut islands = Vec::new();
         while let Some(first) = unassigned.pop_first() {
             let mut island = vec![first];

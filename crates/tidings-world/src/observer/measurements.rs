@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tidings_core::{Outcome, RoundTargets, Unanswered};
+use tidings_core::{RequestOutcome, RoundTargets, UnansweredReason};
 
-use crate::{Counts, Place};
+use crate::{NodeIndex, TrafficCounts};
 
 /// How a cluster behaved during a scenario. All times are simulated.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -13,7 +13,7 @@ pub struct Measurements {
     /// When the cluster converged. `None` if it did not, or if a broken promise ended the run.
     pub convergence: Option<Convergence>,
     /// The groups of running nodes that did not know each other at the end. Empty if there was only one group.
-    pub islands: Vec<Vec<Place>>,
+    pub islands: Vec<Vec<NodeIndex>>,
     /// How many nodes were running at the end.
     pub running: usize,
     /// The sets and deletes of the scenario, in order of time.
@@ -64,7 +64,7 @@ pub struct Convergence {
 #[non_exhaustive]
 pub struct WriteSpread {
     /// The node that wrote.
-    pub owner: Place,
+    pub owner: NodeIndex,
     /// The key, or the first of several keys.
     pub key: String,
     /// When it was written.
@@ -86,13 +86,13 @@ pub struct WriteSpread {
 #[non_exhaustive]
 pub struct RequestResult {
     /// The node that asked.
-    pub requester: Place,
+    pub requester: NodeIndex,
     /// The owner of the key.
-    pub owner: Place,
+    pub owner: NodeIndex,
     /// The key.
     pub key: String,
     /// The answer. `None` if the requester crashed, or the run ended, before there was one.
-    pub answer: Option<Result<Outcome, Unanswered>>,
+    pub answer: Option<Result<RequestOutcome, UnansweredReason>>,
 }
 
 /// How a crash was detected by the nodes that saw the crashed node as live.
@@ -100,7 +100,7 @@ pub struct RequestResult {
 #[non_exhaustive]
 pub struct CrashDetection {
     /// The node that crashed.
-    pub node: Place,
+    pub node: NodeIndex,
     /// When it crashed.
     pub at: Duration,
     /// How many nodes marked it as unreachable before it restarted.
@@ -114,8 +114,8 @@ pub struct CrashDetection {
 #[non_exhaustive]
 pub struct Traffic {
     /// The messages and their bytes.
-    pub counts: Counts,
-    /// How many of [`Counts::syns`] were PULLs.
+    pub counts: TrafficCounts,
+    /// How many of [`TrafficCounts::syns`] were PULLs.
     pub pulls: u64,
     /// The gossip rounds and their targets.
     pub targets: RoundTargets,
@@ -127,16 +127,16 @@ impl Traffic {
     /// The datagrams that an average node sent per second. `None` if no time passed.
     #[must_use]
     pub fn messages_per_node_second(&self) -> Option<f64> {
-        self.rate(self.counts.messages())
+        self.per_node_second(self.counts.messages())
     }
 
     /// The bytes that an average node sent per second, in datagrams and on streams. `None` if no time passed.
     #[must_use]
     pub fn bytes_per_node_second(&self) -> Option<f64> {
-        self.rate(self.counts.bytes + self.counts.stream_bytes)
+        self.per_node_second(self.counts.bytes + self.counts.stream_bytes)
     }
 
-    fn rate(&self, total: u64) -> Option<f64> {
+    fn per_node_second(&self, total: u64) -> Option<f64> {
         (!self.uptime.is_zero()).then(|| total as f64 / self.uptime.as_secs_f64())
     }
 

@@ -6,18 +6,18 @@ use std::time::Duration;
 use tidings_core::{Body, Message};
 
 use super::Traffic;
-use crate::{Place, Simulation};
+use crate::{NodeIndex, Simulation};
 
 /// Over how many intervals the traffic at rest is measured. The calm ends with at least twice as many quiet ones.
-const REST_INTERVALS: usize = 30;
+const IDLE_SAMPLE_INTERVALS: usize = 30;
 
 #[derive(Debug, Default)]
 pub(crate) struct TrafficMeter {
     pulls: u64,
     /// When each running node started.
-    started: BTreeMap<Place, Duration>,
+    started_at: BTreeMap<NodeIndex, Duration>,
     /// The rounds and uptime of the processes that have stopped.
-    stopped: Traffic,
+    stopped_totals: Traffic,
     /// The totals after each of the latest calm intervals.
     samples: VecDeque<Traffic>,
 }
@@ -27,38 +27,38 @@ impl TrafficMeter {
         self.pulls += u64::from(matches!(&message.body, Body::Syn(syn) if syn.is_pull));
     }
 
-    pub(super) fn on_start(&mut self, sim: &Simulation, place: Place) {
-        self.started.insert(place, sim.now());
+    pub(super) fn on_start(&mut self, sim: &Simulation, place: NodeIndex) {
+        self.started_at.insert(place, sim.now());
     }
 
-    pub(super) fn on_stop(&mut self, sim: &Simulation, place: Place) {
-        if let Some(started) = self.started.remove(&place) {
-            add_process(&mut self.stopped, sim, place, started);
+    pub(super) fn on_stop(&mut self, sim: &Simulation, place: NodeIndex) {
+        if let Some(started) = self.started_at.remove(&place) {
+            add_rounds_and_uptime(&mut self.stopped_totals, sim, place, started);
         }
     }
 
-    pub(crate) fn on_calm_interval(&mut self, sim: &Simulation) {
+    pub(crate) fn on_fault_free_interval(&mut self, sim: &Simulation) {
         self.samples.push_back(self.total(sim));
-        if self.samples.len() > REST_INTERVALS + 1 {
+        if self.samples.len() > IDLE_SAMPLE_INTERVALS + 1 {
             self.samples.pop_front();
         }
     }
 
     /// The traffic since the start of the simulation.
     pub(super) fn total(&self, sim: &Simulation) -> Traffic {
-        let mut total = Traffic { counts: sim.counts(), pulls: self.pulls, ..self.stopped };
-        for (&place, &started) in &self.started {
-            add_process(&mut total, sim, place, started);
+        let mut total = Traffic { counts: sim.counts(), pulls: self.pulls, ..self.stopped_totals };
+        for (&place, &started) in &self.started_at {
+            add_rounds_and_uptime(&mut total, sim, place, started);
         }
         total
     }
 
-    pub(super) fn at_rest(&self) -> Option<Traffic> {
-        Some(self.samples.get(REST_INTERVALS)?.since(*self.samples.front()?))
+    pub(super) fn idle_traffic(&self) -> Option<Traffic> {
+        Some(self.samples.get(IDLE_SAMPLE_INTERVALS)?.since(*self.samples.front()?))
     }
 }
 
-fn add_process(total: &mut Traffic, sim: &Simulation, place: Place, started: Duration) {
+fn add_rounds_and_uptime(total: &mut Traffic, sim: &Simulation, place: NodeIndex, started: Duration) {
     let targets = sim.core(place).round_targets();
     total.targets.rounds += targets.rounds;
     total.targets.live += targets.live;

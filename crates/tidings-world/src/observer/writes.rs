@@ -6,12 +6,12 @@ use tidings_core::{Generation, Gossiper, NodeId, Value, Version};
 
 use super::traffic::TrafficMeter;
 use super::{Traffic, WriteSpread};
-use crate::{Place, Simulation};
+use crate::{NodeIndex, Simulation};
 
 /// A write that its owner has just accepted.
 #[derive(Debug)]
-pub(crate) struct Written {
-    pub(crate) owner: Place,
+pub(crate) struct AcceptedWrite {
+    pub(crate) owner: NodeIndex,
     pub(crate) key: String,
     /// `None` for a delete.
     pub(crate) value: Option<Value>,
@@ -22,7 +22,7 @@ pub(crate) struct Written {
 struct TrackedWrite {
     owner: NodeId,
     generation: Generation,
-    written: Written,
+    accepted: AcceptedWrite,
     traffic_before: Traffic,
     spread: WriteSpread,
 }
@@ -31,15 +31,15 @@ struct TrackedWrite {
 pub(super) struct WriteTracker {
     writes: Vec<TrackedWrite>,
     /// The indices of the writes that each node still lacks.
-    lacking: BTreeMap<Place, Vec<usize>>,
+    missing_writes_by_node: BTreeMap<NodeIndex, Vec<usize>>,
 }
 
 impl WriteTracker {
-    pub(super) fn on_write(&mut self, sim: &Simulation, meter: &TrafficMeter, written: Written) {
+    pub(super) fn on_write(&mut self, sim: &Simulation, meter: &TrafficMeter, written: AcceptedWrite) {
         let owner = sim.id(written.owner);
         let mut missing = 0;
-        for place in sim.running().into_iter().filter(|&place| sim.id(place) != owner) {
-            self.lacking.entry(place).or_default().push(self.writes.len());
+        for place in sim.running_nodes().into_iter().filter(|&place| sim.id(place) != owner) {
+            self.missing_writes_by_node.entry(place).or_default().push(self.writes.len());
             missing += 1;
         }
         let spread = WriteSpread {
@@ -56,15 +56,21 @@ impl WriteTracker {
         self.writes.push(TrackedWrite {
             owner,
             generation,
-            written,
+            accepted: written,
             traffic_before: meter.total(sim),
             spread,
         });
     }
 
     /// Records the writes that `place` has just received.
-    pub(super) fn on_step(&mut self, sim: &Simulation, meter: &TrafficMeter, place: Place, is_rumor: bool) {
-        let Some(lacking) = self.lacking.get_mut(&place) else { return };
+    pub(super) fn on_step(
+        &mut self,
+        sim: &Simulation,
+        meter: &TrafficMeter,
+        place: NodeIndex,
+        is_rumor: bool,
+    ) {
+        let Some(lacking) = self.missing_writes_by_node.get_mut(&place) else { return };
         lacking.retain(|&index| {
             let write = &mut self.writes[index];
             if !write.is_held_by(sim.core(place)) {
@@ -82,8 +88,8 @@ impl WriteTracker {
         });
     }
 
-    pub(super) fn on_stop(&mut self, place: Place) {
-        for index in self.lacking.remove(&place).unwrap_or_default() {
+    pub(super) fn on_stop(&mut self, place: NodeIndex) {
+        for index in self.missing_writes_by_node.remove(&place).unwrap_or_default() {
             self.writes[index].spread.missing -= 1;
         }
     }
@@ -101,10 +107,10 @@ impl TrackedWrite {
     fn is_held_by(&self, core: &Gossiper) -> bool {
         let Some(replica) = core.replica(self.owner) else { return false };
         if replica.generation() == self.generation {
-            return replica.max_version() >= self.written.version;
+            return replica.max_version() >= self.accepted.version;
         }
         // The owner may have lost the write when it restarted, so versions prove nothing in a later generation.
-        let value = replica.entry(&self.written.key).and_then(|entry| entry.value.as_ref());
-        replica.generation() > self.generation && value == self.written.value.as_ref()
+        let value = replica.entry(&self.accepted.key).and_then(|entry| entry.value.as_ref());
+        replica.generation() > self.generation && value == self.accepted.value.as_ref()
     }
 }

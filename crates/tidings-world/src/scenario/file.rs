@@ -31,7 +31,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    const KEYS: [&str; 2] = ["seed-rule", "start"];
+    const TOML_KEYS: [&str; 2] = ["seed-rule", "start"];
 }
 
 impl Default for Setup {
@@ -59,7 +59,7 @@ impl ScenarioFile {
         };
         let mut table = DeTable::parse(text).map_err(syntax)?;
         let setup = Setup::deserialize(Deserializer::from(table.clone())).map_err(syntax)?;
-        for key in Setup::KEYS {
+        for key in Setup::TOML_KEYS {
             table.get_mut().remove(key);
         }
         let scenario = Scenario::deserialize(Deserializer::from(table)).map_err(syntax)?.validated()?;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::span;
-use crate::{Disk, Place};
-use crate::{Links, Rule, Share, StreamFault, Trouble};
+use crate::{DiskAfterCrash, NodeIndex};
+use crate::{LinkFault, Links, PerMille, Rule, StreamFault};
 
 /// Something that happens in a scenario.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct Step {
 
 impl Step {
     /// All times at which it happens before `end`.
-    pub(super) fn times(&self, end: Duration) -> impl Iterator<Item = Duration> + use<> {
+    pub(super) fn occurrence_times(&self, end: Duration) -> impl Iterator<Item = Duration> + use<> {
         let every = self.every.filter(|every| !every.is_zero());
         let next = move |at: &Duration| Some(*at + every?).filter(|at| *at < end);
         std::iter::successors(Some(self.at), next)
@@ -66,7 +66,7 @@ pub enum Action {
         #[serde(default)]
         delete: bool,
         #[serde(default)]
-        expected: Expected,
+        expected: WritePrecondition,
         #[serde(default, with = "lasting", skip_serializing_if = "Option::is_none")]
         ttl: Option<Duration>,
         #[serde(default)]
@@ -95,10 +95,10 @@ pub enum Action {
         stays: bool,
     },
     /// A node that is down starts again.
-    Restart { node: usize, disk: Disk },
+    Restart { node: usize, disk: DiskAfterCrash },
     /// All nodes crash, and start again within a span.
     MassRestart {
-        disk: Disk,
+        disk: DiskAfterCrash,
         #[serde(with = "span")]
         within: Duration,
     },
@@ -145,7 +145,7 @@ pub enum Action {
         nodes: Vec<usize>,
         share: f64,
         #[serde(default)]
-        way: Way,
+        way: LossDirection,
     },
     /// Losses come in bursts.
     Bursts { begins: f64, ends: f64, loss: f64 },
@@ -170,13 +170,13 @@ pub enum Action {
     /// Each node reaches only the nodes that are at most `reach` places away on the ring of all nodes.
     Ring { reach: usize },
     /// Streams fail.
-    Streams { fault: Streams },
+    Streams { fault: StreamFaultKind },
 }
 
 /// Which write a key has to show before an owner grants a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Expected {
+pub enum WritePrecondition {
     /// Any write, or none.
     #[default]
     Any,
@@ -189,7 +189,7 @@ pub enum Expected {
 /// Which datagrams of a node are lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Way {
+pub enum LossDirection {
     /// Both those that it sends and those that are sent to it.
     #[default]
     Both,
@@ -202,7 +202,7 @@ pub enum Way {
 /// What goes wrong with streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Streams {
+pub enum StreamFaultKind {
     /// No stream can be opened.
     Refused,
     /// Nothing comes through.
@@ -213,8 +213,8 @@ pub enum Streams {
     Cut,
 }
 
-impl Streams {
-    pub(super) fn fault(self) -> StreamFault {
+impl StreamFaultKind {
+    pub(super) fn to_stream_fault(self) -> StreamFault {
         match self {
             Self::Refused => StreamFault::Refused,
             Self::Stalled => StreamFault::Stalled,
@@ -289,11 +289,11 @@ impl Action {
             Self::MoveSubscribers { .. } => "moves of subscribers",
             Self::Leave { .. } => "leaves",
             Self::Crash { .. } => "crashes",
-            Self::Restart { disk: Disk::Kept, .. } => "restarts with a disk",
-            Self::Restart { disk: Disk::Lost, .. } => "restarts without a disk",
-            Self::Restart { disk: Disk::Torn, .. } => "restarts with a torn disk",
-            Self::Restart { disk: Disk::Stale, .. } => "restarts with a stale disk",
-            Self::Restart { disk: Disk::Collected, .. } => "restarts with collected tombstones",
+            Self::Restart { disk: DiskAfterCrash::Kept, .. } => "restarts with a disk",
+            Self::Restart { disk: DiskAfterCrash::Lost, .. } => "restarts without a disk",
+            Self::Restart { disk: DiskAfterCrash::Torn, .. } => "restarts with a torn disk",
+            Self::Restart { disk: DiskAfterCrash::Stale, .. } => "restarts with a stale disk",
+            Self::Restart { disk: DiskAfterCrash::Collected, .. } => "restarts with collected tombstones",
             Self::MassRestart { .. } => "mass restarts",
             Self::Pause { .. } => "pauses",
             Self::Slow { .. } => "slow nodes",
@@ -321,10 +321,10 @@ impl Action {
             Self::Split { .. } => "splits",
             Self::OneWay { .. } => "one-way links",
             Self::Ring { .. } => "ring partitions",
-            Self::Streams { fault: Streams::Refused } => "refused streams",
-            Self::Streams { fault: Streams::Stalled } => "stalled streams",
-            Self::Streams { fault: Streams::Slow } => "slow streams",
-            Self::Streams { fault: Streams::Cut } => "cut streams",
+            Self::Streams { fault: StreamFaultKind::Refused } => "refused streams",
+            Self::Streams { fault: StreamFaultKind::Stalled } => "stalled streams",
+            Self::Streams { fault: StreamFaultKind::Slow } => "slow streams",
+            Self::Streams { fault: StreamFaultKind::Cut } => "cut streams",
         }
     }
 }
@@ -332,36 +332,38 @@ impl Action {
 impl Action {
     /// The rules that it brings to a cluster that begins with `nodes` nodes. There are none if it concerns nodes, not
     /// links.
-    pub(super) fn rules(&self, nodes: usize) -> Vec<Rule> {
+    pub(super) fn link_rules(&self, nodes: usize) -> Vec<Rule> {
         let on_all = |trouble| vec![Rule { links: Links::All, trouble }];
-        let cut = |links| Rule { links, trouble: Trouble::Cut };
-        let places = |nodes: &[usize]| nodes.iter().copied().map(Place).collect::<Vec<_>>();
+        let cut = |links| Rule { links, trouble: LinkFault::Cut };
+        let places = |nodes: &[usize]| nodes.iter().copied().map(NodeIndex).collect::<Vec<_>>();
         match self {
-            Self::Loss { share: lost } => on_all(Trouble::Loss(share(*lost))),
+            Self::Loss { share: lost } => on_all(LinkFault::Loss(to_per_mille(*lost))),
             Self::LossAt { nodes: lossy, share: lost, way } => {
                 let lossy = places(lossy);
-                let trouble = Trouble::Loss(share(*lost));
+                let trouble = LinkFault::Loss(to_per_mille(*lost));
                 let out = Rule { links: Links::FromAny(lossy.iter().copied().collect()), trouble };
                 let back = Rule { links: Links::ToAny(lossy.into_iter().collect()), trouble };
                 match way {
-                    Way::Both => vec![out, back],
-                    Way::Out => vec![out],
-                    Way::In => vec![back],
+                    LossDirection::Both => vec![out, back],
+                    LossDirection::Out => vec![out],
+                    LossDirection::In => vec![back],
                 }
             }
             Self::Bursts { begins, ends, loss } => {
-                let begins = share(*begins);
-                let ends = share(*ends);
-                let loss = share(*loss);
-                on_all(Trouble::Bursts { begins, ends, loss })
+                let begins = to_per_mille(*begins);
+                let ends = to_per_mille(*ends);
+                let loss = to_per_mille(*loss);
+                on_all(LinkFault::Bursts { begins, ends, loss })
             }
-            Self::Duplicates { share: twice } => on_all(Trouble::Duplicates(share(*twice))),
-            Self::Hold { share: held, most } => on_all(Trouble::Hold { share: share(*held), most: *most }),
-            Self::Damage { share: damaged } => on_all(Trouble::Damage(share(*damaged))),
-            Self::Largest { bytes } => on_all(Trouble::Largest(*bytes)),
+            Self::Duplicates { share: twice } => on_all(LinkFault::Duplicates(to_per_mille(*twice))),
+            Self::Hold { share: held, most } => {
+                on_all(LinkFault::Hold { share: to_per_mille(*held), most: *most })
+            }
+            Self::Damage { share: damaged } => on_all(LinkFault::Damage(to_per_mille(*damaged))),
+            Self::Largest { bytes } => on_all(LinkFault::Largest(*bytes)),
             // The network itself limits the bandwidth. This rule only tells the checker that all links are in trouble.
-            Self::Bandwidth { .. } => on_all(Trouble::Loss(Share(0))),
-            Self::Streams { fault } => on_all(Trouble::Streams(fault.fault())),
+            Self::Bandwidth { .. } => on_all(LinkFault::Loss(PerMille(0))),
+            Self::Streams { fault } => on_all(LinkFault::Streams(fault.to_stream_fault())),
             Self::OneWay { from, to } => vec![cut(Links::from_to(places(from), places(to)))],
             Self::Ring { reach } => vec![cut(Links::BeyondRing { reach: *reach, nodes })],
             Self::Split { sides } => {
@@ -387,7 +389,7 @@ impl Action {
 
 impl Action {
     /// How many bytes the node at `place` writes by it.
-    pub(super) fn writes(&self, place: Place) -> usize {
+    pub(super) fn bytes_written_by(&self, place: NodeIndex) -> usize {
         if let Self::Set { node, bytes, .. } = self
             && *node == place.0
         {
@@ -408,7 +410,7 @@ impl Action {
 
     /// Whether it may leave nodes without a way to each other, if each of them has only a few neighbours.
     #[must_use]
-    pub fn may_sever(&self) -> bool {
+    pub fn may_disconnect_topology(&self) -> bool {
         let stays = if let Self::Crash { stays, .. } = self { *stays } else { false };
         // Neighbours are known by their addresses.
         let moves = matches!(self, Self::Swap { .. } | Self::Successor { .. });
@@ -430,7 +432,7 @@ impl Action {
     }
 
     /// Whether it can last for a while.
-    pub(super) fn lasts(&self) -> bool {
+    pub(super) fn can_have_duration(&self) -> bool {
         let ends =
             matches!(self, Self::Leave { .. } | Self::Crash { .. } | Self::Swap { .. } | Self::Remove { .. });
         let starts = matches!(self, Self::Restart { .. } | Self::MassRestart { .. } | Self::Clock { .. });
@@ -439,7 +441,7 @@ impl Action {
     }
 
     /// All nodes that it names.
-    pub(super) fn nodes(&self) -> Vec<usize> {
+    pub(super) fn referenced_nodes(&self) -> Vec<usize> {
         match self {
             Self::Set { node, .. } | Self::SetMany { node, .. } | Self::Delete { node, .. } => vec![*node],
             Self::SetFor { node, .. } | Self::Successor { node } => vec![*node],
@@ -469,7 +471,7 @@ impl Action {
     }
 
     /// Whether it gives no reason to convict a running node, if datagrams are held back for `short` at most.
-    pub(super) fn is_harmless(&self, short: Duration) -> bool {
+    pub(super) fn cannot_cause_false_conviction(&self, short: Duration) -> bool {
         let loses = if let Self::Loss { share } = self { *share } else { 1.0 };
         let holds = if let Self::Hold { most, .. } = self { *most } else { Duration::MAX };
         let ends = matches!(self, Self::Leave { .. } | Self::Crash { .. } | Self::Restart { .. });
@@ -480,7 +482,7 @@ impl Action {
     }
 
     /// Whether it delays no messages.
-    pub(super) fn is_prompt(&self) -> bool {
+    pub(super) fn adds_no_delay(&self) -> bool {
         !matches!(self, Self::Hold { .. } | Self::Pause { .. } | Self::Slow { .. } | Self::Overload { .. })
             && !matches!(self, Self::Bandwidth { .. })
     }
@@ -488,8 +490,8 @@ impl Action {
 
 /// A share in thousandths, as the network takes it.
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // It is cut to its range.
-fn share(part: f64) -> Share {
-    Share((part.clamp(0.0, 1.0) * 1_000.0) as u16)
+fn to_per_mille(part: f64) -> PerMille {
+    PerMille((part.clamp(0.0, 1.0) * 1_000.0) as u16)
 }
 
 mod lasting {

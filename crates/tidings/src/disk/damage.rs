@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 /// The damage that was found when the data directory was opened.
 #[derive(Debug, Default)]
-pub(crate) struct Damage {
+pub(crate) struct DamageReport {
     /// The damaged files that no other copy replaces, under the names by which they were set aside.
-    pub(crate) set_aside: Vec<PathBuf>,
+    pub(crate) quarantined_files: Vec<PathBuf>,
     /// The damage that the node recovered from.
     pub(crate) recoveries: Vec<Recovery>,
 }
@@ -18,12 +18,12 @@ pub(crate) enum Recovery {
         "one of the two copies of the state was damaged, and the other one is used: after a crash nothing is missing; \
          otherwise check the disk, since the last writes may be lost"
     )]
-    Slot,
+    DamagedSlot,
     #[error(
         "the end of the journal was damaged: after a power cut nothing is missing; otherwise check the disk, since the \
          last writes may be lost"
     )]
-    JournalEnd,
+    DamagedJournalEnd,
     #[error(
         "the journal was damaged or cut short, and the last acknowledged writes before this start are lost: check the \
          disk, and repeat them"
@@ -34,20 +34,20 @@ pub(crate) enum Recovery {
     #[error(
         "the journal could not be read ({error}) and was set aside as {}, so acknowledged writes may be lost: check the \
          disk, and repeat the last writes",
-        kept_as.display()
+        quarantined_as.display()
     )]
-    UnreadableJournal { error: String, kept_as: PathBuf },
+    UnreadableJournal { error: String, quarantined_as: PathBuf },
     #[error(
         "the file `{file}` in the data directory could not be used ({error}), so this node remembers less about the other \
          nodes until it reaches one: check the disk"
     )]
-    NodeList { file: &'static str, error: String },
+    UnusableNodeList { file: &'static str, error: String },
 }
 
-impl Damage {
+impl DamageReport {
     /// Logs all damage.
     pub(crate) fn log(&self) {
-        for path in &self.set_aside {
+        for path in &self.quarantined_files {
             tracing::error!(path = %path.display(), "a damaged file was set aside, and is ignored");
         }
         for recovery in &self.recoveries {
@@ -65,7 +65,10 @@ impl Recovery {
     fn loses_writes(&self) -> bool {
         match self {
             Self::LostRecords | Self::UnreadableJournal { .. } => true,
-            Self::Slot | Self::JournalEnd | Self::JournalReread { .. } | Self::NodeList { .. } => false,
+            Self::DamagedSlot
+            | Self::DamagedJournalEnd
+            | Self::JournalReread { .. }
+            | Self::UnusableNodeList { .. } => false,
         }
     }
 }

@@ -4,94 +4,97 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::files::Files;
+use super::files::FileSystem;
 
 /// The files of a disk, with their content.
-pub(super) type Image = BTreeMap<String, Vec<u8>>;
+pub(super) type DiskImage = BTreeMap<String, Vec<u8>>;
 
 /// A disk in memory. Its clones are the same disk.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Fake(Arc<Mutex<Inner>>);
+pub(super) struct FakeDisk(Arc<Mutex<FakeDiskState>>);
 
 #[derive(Debug, Default)]
-struct Inner {
-    names: BTreeMap<String, usize>,
+struct FakeDiskState {
+    file_ids: BTreeMap<String, usize>,
     contents: Vec<Vec<u8>>,
-    done: Vec<Deed>,
+    operations: Vec<DiskOperation>,
     /// The files that cannot be read.
-    unreadable: Vec<(String, io::ErrorKind)>,
+    unreadable_files: Vec<(String, io::ErrorKind)>,
     /// The file whose next read fails.
-    fails_once: Option<String>,
+    file_failing_next_read: Option<String>,
     /// How many bytes all files together may have. `None` if there is no limit.
-    room: Option<usize>,
+    capacity: Option<usize>,
 }
 
 /// What was done to the disk. Files are numbered in the order in which they were created.
 #[derive(Debug, Clone)]
-enum Deed {
-    Make(String, usize),
+enum DiskOperation {
+    Create(String, usize),
     Rename(String, String),
     Remove(String),
     /// All changes of names are safe.
-    SyncNames,
+    SyncDirectory,
     /// Bytes were written to the file, from a place on.
     Write(usize, usize, Vec<u8>),
     /// The bytes that were written to the file are safe.
-    Sync(usize),
+    SyncFile(usize),
 }
 
-impl Fake {
+impl FakeDisk {
     /// A disk on which the files of `image` are safe.
-    pub(super) fn holding(image: &Image) -> Self {
+    pub(super) fn from_image(image: &DiskImage) -> Self {
         let fake = Self::default();
         for (file, bytes) in image {
             fake.write(file, 0, bytes).expect("there is room");
         }
-        fake.sync().expect("names need no room");
+        fake.sync_directory().expect("names need no room");
         fake
     }
 
     /// How many deeds were done so far.
-    pub(super) fn moment(&self) -> usize {
-        self.lock().done.len()
+    pub(super) fn operation_count(&self) -> usize {
+        self.lock().operations.len()
     }
 
     /// Makes a file unreadable.
-    pub(super) fn break_file(&self, file: &str) {
+    pub(super) fn set_unreadable(&self, file: &str) {
         self.fail_reads(file, io::ErrorKind::Other);
     }
 
     /// Makes reads of a file fail with this kind of error.
     pub(super) fn fail_reads(&self, file: &str, kind: io::ErrorKind) {
-        self.lock().unreadable.push((file.to_owned(), kind));
+        self.lock().unreadable_files.push((file.to_owned(), kind));
     }
 
     /// Makes only the next read of a file fail.
     pub(super) fn fail_next_read(&self, file: &str) {
-        self.lock().fails_once = Some(file.to_owned());
+        self.lock().file_failing_next_read = Some(file.to_owned());
     }
 
     /// Leaves room for this many more bytes. `None` removes the limit.
-    pub(super) fn leave_room(&self, more: Option<usize>) {
+    pub(super) fn set_free_space(&self, more: Option<usize>) {
         let mut inner = self.lock();
-        inner.room = more.map(|more| inner.used() + more);
+        inner.capacity = more.map(|more| inner.used_bytes() + more);
     }
 
     /// All that a power cut after the first `moment` deeds could leave. Bytes that were not safe are there in part, in
     /// all ways in which disks leave them. Of the changes of names that were not safe, any number of the first is there.
-    pub(super) fn after_power_cut(&self, moment: usize) -> Vec<Image> {
+    pub(super) fn images_after_power_cut(&self, moment: usize) -> Vec<DiskImage> {
         let inner = self.lock();
-        let done = &inner.done[..moment];
+        let done = &inner.operations[..moment];
         let mut safe = vec![Vec::new(); inner.contents.len()];
         let mut torn: Option<(usize, usize, &Vec<u8>)> = None;
         for deed in done {
             match deed {
-                Deed::Write(file, at, bytes) => torn = Some((*file, *at, bytes)),
-                Deed::Sync(file) => {
+                DiskOperation::Write(file, at, bytes) => torn = Some((*file, *at, bytes)),
+                DiskOperation::SyncFile(file) => {
                     let (_, at, bytes) = torn.take().expect("what is synced was written");
                     overwrite(&mut safe[*file], at, bytes);
                 }
-                Deed::Make(..) | Deed::Rename(..) | Deed::Remove(_) | Deed::SyncNames => {}
+                DiskOperation::Create(..)
+                | DiskOperation::Rename(..)
+                | DiskOperation::Remove(_)
+                | DiskOperation::SyncDirectory => {}
             }
         }
         let contents = torn.map_or_else(
@@ -102,11 +105,11 @@ impl Fake {
                     contents[file] = left;
                     contents
                 };
-                tears(&safe[file], at, bytes).into_iter().map(with).collect()
+                torn_writes_at(&safe[file], at, bytes).into_iter().map(with).collect()
             },
         );
-        let sure = done.iter().rposition(|deed| matches!(deed, Deed::SyncNames)).unwrap_or(0);
-        let mut listings: Vec<_> = (sure..=moment).map(|last| names(&done[..last])).collect();
+        let sure = done.iter().rposition(|deed| matches!(deed, DiskOperation::SyncDirectory)).unwrap_or(0);
+        let mut listings: Vec<_> = (sure..=moment).map(|last| file_ids_after(&done[..last])).collect();
         // Most deeds change no name.
         listings.dedup();
         let mut images = Vec::new();
@@ -119,52 +122,53 @@ impl Fake {
         images
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, FakeDiskState> {
         self.0.lock().expect("no test goes on after a panic")
     }
 }
 
-impl Inner {
-    fn used(&self) -> usize {
-        self.names.values().map(|file| self.contents[*file].len()).sum()
+impl FakeDiskState {
+    fn used_bytes(&self) -> usize {
+        self.file_ids.values().map(|file| self.contents[*file].len()).sum()
     }
 }
 
-impl Files for Fake {
+impl FileSystem for FakeDisk {
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>> {
         let mut inner = self.lock();
-        if inner.fails_once.take_if(|failing| failing == file).is_some() {
+        if inner.file_failing_next_read.take_if(|failing| failing == file).is_some() {
             return Err(io::ErrorKind::Other.into());
         }
-        if let Some((_, kind)) = inner.unreadable.iter().find(|(unreadable, _)| unreadable == file) {
+        if let Some((_, kind)) = inner.unreadable_files.iter().find(|(unreadable, _)| unreadable == file) {
             return Err((*kind).into());
         }
-        Ok(inner.names.get(file).map(|file| inner.contents[*file].clone()))
+        Ok(inner.file_ids.get(file).map(|file| inner.contents[*file].clone()))
     }
 
     fn len(&self, file: &str) -> io::Result<usize> {
         let inner = self.lock();
-        Ok(inner.names.get(file).map_or(0, |file| inner.contents[*file].len()))
+        Ok(inner.file_ids.get(file).map_or(0, |file| inner.contents[*file].len()))
     }
 
     fn write(&self, file: &str, at: usize, bytes: &[u8]) -> io::Result<()> {
         let mut inner = self.lock();
         let inner = &mut *inner;
-        let number = *inner.names.entry(file.to_owned()).or_insert_with(|| {
+        let number = *inner.file_ids.entry(file.to_owned()).or_insert_with(|| {
             inner.contents.push(Vec::new());
-            inner.done.push(Deed::Make(file.to_owned(), inner.contents.len() - 1));
+            inner.operations.push(DiskOperation::Create(file.to_owned(), inner.contents.len() - 1));
             inner.contents.len() - 1
         });
-        let used = inner.used();
+        let used = inner.used_bytes();
         let has = inner.contents[number].len();
-        let fits =
-            inner.room.map_or(bytes.len(), |room| bytes.len().min((room + has - used).saturating_sub(at)));
+        let fits = inner
+            .capacity
+            .map_or(bytes.len(), |room| bytes.len().min((room + has - used).saturating_sub(at)));
         overwrite(&mut inner.contents[number], at, &bytes[..fits]);
-        inner.done.push(Deed::Write(number, at, bytes[..fits].to_vec()));
+        inner.operations.push(DiskOperation::Write(number, at, bytes[..fits].to_vec()));
         if fits < bytes.len() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        inner.done.push(Deed::Sync(number));
+        inner.operations.push(DiskOperation::SyncFile(number));
         Ok(())
     }
 
@@ -175,38 +179,38 @@ impl Files for Fake {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut inner = self.lock();
-        let file = inner.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
-        inner.names.insert(to.to_owned(), file);
-        inner.done.push(Deed::Rename(from.to_owned(), to.to_owned()));
+        let file = inner.file_ids.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        inner.file_ids.insert(to.to_owned(), file);
+        inner.operations.push(DiskOperation::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
     fn remove(&self, file: &str) -> io::Result<()> {
         let mut inner = self.lock();
-        if inner.names.remove(file).is_some() {
-            inner.done.push(Deed::Remove(file.to_owned()));
+        if inner.file_ids.remove(file).is_some() {
+            inner.operations.push(DiskOperation::Remove(file.to_owned()));
         }
         Ok(())
     }
 
-    fn sync(&self) -> io::Result<()> {
-        self.lock().done.push(Deed::SyncNames);
+    fn sync_directory(&self) -> io::Result<()> {
+        self.lock().operations.push(DiskOperation::SyncDirectory);
         Ok(())
     }
 }
 
 /// The names of all files after the deeds `done`, with the number of each file.
-fn names(done: &[Deed]) -> BTreeMap<String, usize> {
+fn file_ids_after(done: &[DiskOperation]) -> BTreeMap<String, usize> {
     let mut names = BTreeMap::new();
     for deed in done {
         match deed {
-            Deed::Make(name, file) => drop(names.insert(name.clone(), *file)),
-            Deed::Rename(from, to) => {
+            DiskOperation::Create(name, file) => drop(names.insert(name.clone(), *file)),
+            DiskOperation::Rename(from, to) => {
                 let file = names.remove(from).expect("what is renamed is there");
                 names.insert(to.clone(), file);
             }
-            Deed::Remove(name) => drop(names.remove(name)),
-            Deed::SyncNames | Deed::Write(..) | Deed::Sync(_) => {}
+            DiskOperation::Remove(name) => drop(names.remove(name)),
+            DiskOperation::SyncDirectory | DiskOperation::Write(..) | DiskOperation::SyncFile(_) => {}
         }
     }
     names
@@ -220,17 +224,17 @@ fn overwrite(contents: &mut Vec<u8>, at: usize, bytes: &[u8]) {
 }
 
 /// What a power cut could leave of `old` while `new` is written over it from `at` on.
-fn tears(old: &[u8], at: usize, new: &[u8]) -> Vec<Vec<u8>> {
+fn torn_writes_at(old: &[u8], at: usize, new: &[u8]) -> Vec<Vec<u8>> {
     let mut before = old.to_vec();
     before.resize(old.len().max(at), 0);
-    let torn = torn(&before.split_off(at), new).into_iter();
+    let torn = torn_writes(&before.split_off(at), new).into_iter();
     torn.map(|rest| [before.as_slice(), &rest].concat()).collect()
 }
 
 /// The same from the start on. The new bytes end at any byte of the first 150 and the last 50, and at some in between,
 /// before old bytes or before NULs. Or, with sectors of either size, all sectors but one are new, or only one is, or only
 /// the last ones are.
-fn torn(old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
+fn torn_writes(old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
     let mut before = old.to_vec();
     before.resize(old.len().max(new.len()), 0);
     let mut after = old.to_vec();

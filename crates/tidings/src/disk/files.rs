@@ -9,7 +9,7 @@ use super::fsync;
 
 /// The files of a directory, by name. Tests use a disk in memory instead, which can be full or lose its power at any
 /// moment.
-pub(crate) trait Files: fmt::Debug + Send + Sync {
+pub(crate) trait FileSystem: fmt::Debug + Send + Sync {
     /// The content of a file. `None` if the file does not exist.
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>>;
 
@@ -31,26 +31,26 @@ pub(crate) trait Files: fmt::Debug + Send + Sync {
     fn remove(&self, file: &str) -> io::Result<()>;
 
     /// Returns once all changes of names are safe.
-    fn sync(&self) -> io::Result<()>;
+    fn sync_directory(&self) -> io::Result<()>;
 }
 
 /// A directory of this machine.
 #[derive(Debug)]
-pub(crate) struct Directory(pub(crate) PathBuf);
+pub(crate) struct OsDirectory(pub(crate) PathBuf);
 
-impl Directory {
+impl OsDirectory {
     fn open_for_writing(&self, file: &str) -> io::Result<File> {
         OpenOptions::new().write(true).create(true).truncate(false).open(self.0.join(file))
     }
 }
 
-impl Files for Directory {
+impl FileSystem for OsDirectory {
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>> {
-        found(fs::read(self.0.join(file)))
+        none_if_missing(fs::read(self.0.join(file)))
     }
 
     fn len(&self, file: &str) -> io::Result<usize> {
-        let found = found(fs::metadata(self.0.join(file)))?;
+        let found = none_if_missing(fs::metadata(self.0.join(file)))?;
         Ok(found.map_or(0, |found| usize::try_from(found.len()).unwrap_or(usize::MAX)))
     }
 
@@ -70,17 +70,17 @@ impl Files for Directory {
     }
 
     fn remove(&self, file: &str) -> io::Result<()> {
-        found(fs::remove_file(self.0.join(file))).map(|_| ())
+        none_if_missing(fs::remove_file(self.0.join(file))).map(|_| ())
     }
 
-    fn sync(&self) -> io::Result<()> {
+    fn sync_directory(&self) -> io::Result<()> {
         fsync::sync_dir(&self.0)
     }
 }
 
 /// Creates `dir`, with the directories above it that do not exist. Each is new in another one, which is then given to
 /// `sync`: without that, a power cut could take all that was saved in `dir`.
-pub(super) fn create(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn create_dir_durably(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let all = dir.ancestors().filter(|dir| !dir.as_os_str().is_empty());
     let new: Vec<_> = all.take_while(|dir| !dir.exists()).collect();
     fs::create_dir_all(dir)?;
@@ -92,12 +92,12 @@ pub(super) fn create(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::
 }
 
 /// Returns a function that adds the name of `file` to an error, since the system's errors name no file.
-pub(super) fn in_file(file: &str) -> impl Fn(io::Error) -> io::Error {
+pub(super) fn with_file_context(file: &str) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{file}: {error}"))
 }
 
 /// Whether a failed read says something about the file, and not about the permissions or resources of this process.
-pub(super) fn is_damage(error: &io::Error) -> bool {
+pub(super) fn is_file_damage(error: &io::Error) -> bool {
     // std has no error kind for these two, and all Unix systems number them alike.
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
@@ -107,7 +107,7 @@ pub(super) fn is_damage(error: &io::Error) -> bool {
 }
 
 /// Turns the error for a missing file into `None`.
-fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -128,7 +128,7 @@ mod tests {
         let synced = RefCell::new(Vec::new());
         for _ in 0..2 {
             let note = |dir: &Path| fsync::sync_dir(dir).map(|()| synced.borrow_mut().push(dir.to_owned()));
-            create(&top.join("a/b"), note).unwrap();
+            create_dir_durably(&top.join("a/b"), note).unwrap();
         }
         assert_eq!(synced.take(), [top.join("a"), top.to_owned()]);
     }

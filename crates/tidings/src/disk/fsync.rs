@@ -6,12 +6,12 @@ use std::path::Path;
 
 /// Flushes the contents of `file`.
 pub(crate) fn sync_data(file: &File) -> io::Result<()> {
-    or_plain_fsync(file.sync_data(), file)
+    fall_back_to_fsync(file.sync_data(), file)
 }
 
 /// Flushes the contents and the metadata of `file`.
 pub(crate) fn sync_all(file: &File) -> io::Result<()> {
-    or_plain_fsync(file.sync_all(), file)
+    fall_back_to_fsync(file.sync_all(), file)
 }
 
 /// Flushes the entries of `dir`, so that created and renamed files survive a power cut.
@@ -32,7 +32,7 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 /// On Apple systems, std syncs with `F_FULLFSYNC`, which SMB mounts and others refuse although they support `fsync`.
 /// Other errors are not retried: a second sync can succeed even though the data is lost.
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
-fn or_plain_fsync(synced: io::Result<()>, file: &File) -> io::Result<()> {
+fn fall_back_to_fsync(synced: io::Result<()>, file: &File) -> io::Result<()> {
     match synced {
         Err(error) if is_unsupported(&error) => Ok(rustix::fs::fsync(file)?),
         synced => synced,
@@ -40,7 +40,7 @@ fn or_plain_fsync(synced: io::Result<()>, file: &File) -> io::Result<()> {
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
-fn or_plain_fsync(synced: io::Result<()>, _: &File) -> io::Result<()> {
+fn fall_back_to_fsync(synced: io::Result<()>, _: &File) -> io::Result<()> {
     synced
 }
 
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn a_refused_full_sync_falls_back_to_fsync_and_a_failed_one_does_not() {
         let file = tempfile::tempfile().unwrap();
-        or_plain_fsync(Err(Errno::NOTSUP.into()), &file).unwrap();
-        assert!(or_plain_fsync(Err(Errno::IO.into()), &file).is_err());
+        fall_back_to_fsync(Err(Errno::NOTSUP.into()), &file).unwrap();
+        assert!(fall_back_to_fsync(Err(Errno::IO.into()), &file).is_err());
     }
 }

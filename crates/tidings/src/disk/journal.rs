@@ -11,36 +11,36 @@
 
 use std::io;
 
-use tidings_core::{Saved, SavedChanges};
+use tidings_core::{SavedChanges, SavedState};
 
-use super::files::Files;
+use super::files::FileSystem;
 use super::format;
 
-pub(super) const JOURNAL: &str = "journal";
-pub(super) const COUNT: &str = "journal.count";
+pub(super) const JOURNAL_FILE: &str = "journal";
+pub(super) const RECORD_COUNT_FILE: &str = "journal.count";
 
 /// What a disk writes at once.
-const BLOCK: usize = 4_096;
+const BLOCK_BYTES: usize = 4_096;
 /// How long the journal is at least.
-const LEAST: usize = if cfg!(test) { 4 * BLOCK } else { 64 * BLOCK };
+const MIN_JOURNAL_BYTES: usize = if cfg!(test) { 4 * BLOCK_BYTES } else { 64 * BLOCK_BYTES };
 
 /// The journal of the state that was written last.
 #[derive(Debug)]
 pub(super) struct Journal {
     /// The sequence number of that state.
     sequence: u64,
-    records: u32,
+    record_count: u32,
     /// Where the next record begins, and where the file ends.
-    next: usize,
-    end: usize,
+    next_offset: usize,
+    end_offset: usize,
 }
 
 /// Whether a replay found all changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Integrity {
+pub(super) enum JournalIntegrity {
     Intact,
     /// The journal ends in an unexpected way, which may be a write that was never acknowledged.
-    Doubtful,
+    TornEnd,
     /// Records that were safe once are missing or damaged.
     RecordsLost,
 }
@@ -48,101 +48,114 @@ pub(super) enum Integrity {
 impl Journal {
     /// The journal of the state `sequence`, which is `len` bytes long. If there is no room for the file to grow, it stays
     /// as long as it is.
-    pub(super) fn begin(files: &dyn Files, sequence: u64, len: usize) -> io::Result<Self> {
-        let is = files.len(JOURNAL)?;
+    pub(super) fn create(files: &dyn FileSystem, sequence: u64, len: usize) -> io::Result<Self> {
+        let is = files.len(JOURNAL_FILE)?;
         // A longer state is written again more rarely, since that takes longer.
-        let wanted = len.next_multiple_of(BLOCK).max(LEAST);
-        let has_grown = is >= wanted || files.write(JOURNAL, is, &vec![0; wanted - is]).is_ok();
+        let wanted = len.next_multiple_of(BLOCK_BYTES).max(MIN_JOURNAL_BYTES);
+        let has_grown = is >= wanted || files.write(JOURNAL_FILE, is, &vec![0; wanted - is]).is_ok();
         let end = if has_grown { is.max(wanted) } else { is };
-        let journal = Self { sequence, records: 0, next: 0, end: end.min(wanted) / BLOCK * BLOCK };
-        journal.save_count(files);
+        let journal = Self {
+            sequence,
+            record_count: 0,
+            next_offset: 0,
+            end_offset: end.min(wanted) / BLOCK_BYTES * BLOCK_BYTES,
+        };
+        journal.save_record_count(files);
         Ok(journal)
     }
 
     /// How many bytes the next record may have.
-    pub(super) fn room(&self) -> usize {
-        (self.end - self.next).saturating_sub(format::RECORD)
+    pub(super) fn remaining_capacity(&self) -> usize {
+        (self.end_offset - self.next_offset).saturating_sub(format::RECORD_OVERHEAD_BYTES)
     }
 
     /// Whether there is any record.
     pub(super) fn is_empty(&self) -> bool {
-        self.records == 0
+        self.record_count == 0
     }
 
     /// Adds a record. Once this returns, it is safe.
-    pub(super) fn add(&mut self, files: &dyn Files, body: &[u8]) -> io::Result<()> {
-        let mut record = format::record(self.sequence, self.records, body);
-        record.resize(record.len().next_multiple_of(BLOCK), 0);
-        if self.next + record.len() > self.end {
+    pub(super) fn append(&mut self, files: &dyn FileSystem, body: &[u8]) -> io::Result<()> {
+        let mut record = format::encode_record(self.sequence, self.record_count, body);
+        record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
+        if self.next_offset + record.len() > self.end_offset {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        files.write(JOURNAL, self.next, &record)?;
-        self.next += record.len();
-        self.records += 1;
-        self.save_count(files);
+        files.write(JOURNAL_FILE, self.next_offset, &record)?;
+        self.next_offset += record.len();
+        self.record_count += 1;
+        self.save_record_count(files);
         Ok(())
     }
 
     /// A failure refuses no write: the records are safe, and a count that is too low only makes damage harder to see.
-    fn save_count(&self, files: &dyn Files) {
-        let count = format::sealed(&format::write_count(self.sequence, self.records));
-        if let Err(error) = files.write_unsynced(COUNT, &count) {
+    fn save_record_count(&self, files: &dyn FileSystem) {
+        let count = format::add_checksum(&format::encode_record_count(self.sequence, self.record_count));
+        if let Err(error) = files.write_unsynced(RECORD_COUNT_FILE, &count) {
             tracing::debug!(%error, "the journal's record count could not be saved");
         }
     }
 }
 
 /// How many records were saved after the state `sequence`, at least. `None` if that is unknown.
-fn saved_count(files: &dyn Files, sequence: u64) -> Option<u32> {
-    let bytes = files.read(COUNT).ok()??;
-    let (counted_sequence, records) = format::read_count(format::opened(&bytes)?)?;
+fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
+    let bytes = files.read(RECORD_COUNT_FILE).ok()??;
+    let (counted_sequence, records) = format::decode_record_count(format::verify_checksum(&bytes)?)?;
     (counted_sequence == sequence).then_some(records)
 }
 
 /// Overwrites the journal, which has `bytes`, if it does not follow the state `sequence`. Sequence numbers are used again
 /// after both slots were damaged, or replaced by older ones: what is left here would then follow a state that it does not
 /// belong to.
-pub(super) fn forget_others(files: &dyn Files, bytes: &[u8], sequence: u64) -> io::Result<()> {
-    let is_blank = bytes.chunks(BLOCK).all(|block| *block == [0; BLOCK][..block.len()]);
-    if is_blank || format::open_record(bytes, sequence, 0).is_some() {
+pub(super) fn clear_if_stale(files: &dyn FileSystem, bytes: &[u8], sequence: u64) -> io::Result<()> {
+    let is_blank = bytes.chunks(BLOCK_BYTES).all(|block| *block == [0; BLOCK_BYTES][..block.len()]);
+    if is_blank || format::decode_record(bytes, sequence, 0).is_some() {
         return Ok(());
     }
-    files.write(JOURNAL, 0, &vec![0; bytes.len()])
+    files.write(JOURNAL_FILE, 0, &vec![0; bytes.len()])
 }
 
 /// Applies the changes in the journal, which has `bytes`, to the state `saved`, which was written as `sequence`. Stops at
 /// the first record that is not whole.
-pub(super) fn replay(files: &dyn Files, bytes: &[u8], sequence: u64, saved: Saved) -> (Saved, Integrity) {
+pub(super) fn replay(
+    files: &dyn FileSystem,
+    bytes: &[u8],
+    sequence: u64,
+    saved: SavedState,
+) -> (SavedState, JournalIntegrity) {
     let mut blocks = bytes;
     let mut changes: Vec<SavedChanges> = Vec::new();
     let mut index = 0;
-    while let Some(body) = format::open_record(blocks, sequence, index)
-        && let Some(change) = format::read_changes(body)
+    while let Some(body) = format::decode_record(blocks, sequence, index)
+        && let Some(change) = format::decode_changes(body)
     {
-        let len = (format::RECORD + body.len()).next_multiple_of(BLOCK);
+        let len = (format::RECORD_OVERHEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
         blocks = blocks.get(len..).unwrap_or_default();
         changes.push(change);
         index += 1;
     }
-    let count = saved_count(files, sequence);
+    let count = load_record_count(files, sequence);
     // Records are written one after the other. So there is one after a damaged one only if that was whole once.
-    let is_later = |block: &[u8]| format::record_of(block).is_some_and(|of| of.0 == sequence && of.1 > index);
+    let is_later =
+        |block: &[u8]| format::decode_record_header(block).is_some_and(|of| of.0 == sequence && of.1 > index);
     // Without a count, the only sign of truncation is a file that is shorter than it was made, and ends with its records.
-    let looks_truncated = count.is_none() && index > 0 && bytes.len() < LEAST && blocks.len() < BLOCK;
-    let integrity = if count.is_some_and(|count| count > index) || blocks.chunks(BLOCK).any(is_later) {
-        Integrity::RecordsLost
+    let looks_truncated =
+        count.is_none() && index > 0 && bytes.len() < MIN_JOURNAL_BYTES && blocks.len() < BLOCK_BYTES;
+    let integrity = if count.is_some_and(|count| count > index) || blocks.chunks(BLOCK_BYTES).any(is_later) {
+        JournalIntegrity::RecordsLost
     } else if looks_truncated || starts_with_broken_block(blocks, sequence, index) {
-        Integrity::Doubtful
+        JournalIntegrity::TornEnd
     } else {
-        Integrity::Intact
+        JournalIntegrity::Intact
     };
-    (saved.after(changes), integrity)
+    (saved.with_changes(changes), integrity)
 }
 
 /// Whether `bytes`, which replay could not use, start with the record `index` and that fits one block. Only a power cut
 /// or damage breaks such a record, whereas `kill -9` can interrupt the write of a longer one.
 fn starts_with_broken_block(bytes: &[u8], sequence: u64, index: u32) -> bool {
-    format::record_of(bytes).is_some_and(|(found_sequence, found_index, len)| {
-        (found_sequence, found_index) == (sequence, index) && len as usize <= BLOCK - format::RECORD
+    format::decode_record_header(bytes).is_some_and(|(found_sequence, found_index, len)| {
+        (found_sequence, found_index) == (sequence, index)
+            && len as usize <= BLOCK_BYTES - format::RECORD_OVERHEAD_BYTES
     })
 }

@@ -97,11 +97,11 @@ pub struct ClockDifference {
 
 impl ClockDifference {
     /// From which difference on the node that is behind ignores the clock of the other one.
-    pub const MOST: Duration = Duration::from_secs(24 * 3_600);
+    pub const MAX_TOLERATED: Duration = Duration::from_secs(24 * 3_600);
 
     /// How far the clocks are apart, whichever is ahead.
     #[must_use]
-    pub fn apart(&self) -> Duration {
+    pub fn magnitude(&self) -> Duration {
         Duration::from_millis(self.ahead.unsigned_abs())
     }
 }

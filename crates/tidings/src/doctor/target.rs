@@ -2,147 +2,154 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::{Generation, Namesake, NodeId, NodeName, Seen, Sender};
+use tidings_core::{CheckResponse, Generation, NameHolder, NodeId, NodeName, Sender};
 
 use super::diagnosis::{AddressDiagnosis, ClockDifference, StreamDiagnosis};
 
 /// A question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum ProbeKind {
     /// Who is there? Each release answers that.
-    Who,
+    Identify,
     /// The same without encryption, by a node with keys.
-    PlainWho,
+    IdentifyInPlaintext,
     /// Who has this node's name?
-    Name,
+    NameConflict,
     /// How does a datagram of this length arrive?
-    Check(usize),
+    DatagramSize(usize),
 }
 
 /// An address that is asked.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct ProbeTarget {
     pub address: SocketAddr,
     /// Whether it is a seed's. Otherwise it is only asked who is there.
     pub is_seed: bool,
     /// Whether this node's socket can send there.
-    pub is_covered: bool,
+    pub is_ip_version_supported: bool,
     /// Whether questions came back to the socket that they came from.
-    pub leads_back: bool,
+    pub loops_back: bool,
     /// The node that answers.
-    pub node: Option<Sender>,
+    pub responder: Option<Sender>,
     /// What that node knows of the name.
-    pub namesake: Option<Namesake>,
-    pub seen: Option<Seen>,
-    pub clock: Option<ClockDifference>,
+    pub name_check_reply: Option<NameHolder>,
+    pub diagnostic_reply: Option<CheckResponse>,
+    pub clock_difference: Option<ClockDifference>,
     /// The length of the longest check that was answered.
-    pub longest: usize,
+    pub max_answered_bytes: usize,
     pub stream: StreamDiagnosis,
     /// Whether nothing more is to come on the stream.
     pub has_stream_ended: bool,
-    pub other_key: Option<String>,
-    pub is_plain: bool,
-    pub unsent: Option<String>,
+    pub unknown_key_fingerprint: Option<String>,
+    pub is_plaintext_only: bool,
+    pub send_error: Option<String>,
 }
 
 /// The length of a question whose answer tells the clock and the address. The answer is not longer in any case.
-const SHORT: usize = 150;
+const SMALL_PROBE_BYTES: usize = 150;
 /// Lengths that are tried if the longest does not arrive. The first one is about the least that a node can be told to send.
-const STEPS: [usize; 10] = [550, 600, 700, 800, 900, 1_000, 1_100, 1_200, 1_400, 4_000];
+const FALLBACK_PROBE_SIZES: [usize; 10] = [550, 600, 700, 800, 900, 1_000, 1_100, 1_200, 1_400, 4_000];
 /// At which turn a long datagram that was not answered is taken for lost.
-const LOST: u32 = 2;
+const SIZE_FALLBACK_TICK: u32 = 2;
 /// At which turn a node that does not say how datagrams arrive is taken for one that can't.
-const NEVER: u32 = 5;
+const SIZE_PROBE_GIVE_UP_TICK: u32 = 5;
 /// At which turn a node that answers nothing is asked without encryption, too. One with keys warns of that.
-const PLAIN: u32 = 6;
+const PLAINTEXT_FALLBACK_TICK: u32 = 6;
 
-impl Target {
-    pub(super) fn seed(address: SocketAddr) -> Self {
-        Self { is_seed: true, ..Self::named(address) }
+impl ProbeTarget {
+    pub(super) fn for_seed(address: SocketAddr) -> Self {
+        Self { is_seed: true, ..Self::for_name_conflict(address) }
     }
 
     /// Not a seed, but an address at which a node with this node's name may be.
-    pub(super) fn named(address: SocketAddr) -> Self {
+    pub(super) fn for_name_conflict(address: SocketAddr) -> Self {
         Self {
             address,
             is_seed: false,
-            is_covered: true,
-            leads_back: false,
-            node: None,
-            namesake: None,
-            seen: None,
-            clock: None,
-            longest: 0,
+            is_ip_version_supported: true,
+            loops_back: false,
+            responder: None,
+            name_check_reply: None,
+            diagnostic_reply: None,
+            clock_difference: None,
+            max_answered_bytes: 0,
             stream: StreamDiagnosis::Silent,
             has_stream_ended: false,
-            other_key: None,
-            is_plain: false,
-            unsent: None,
+            unknown_key_fingerprint: None,
+            is_plaintext_only: false,
+            send_error: None,
         }
     }
 
     /// What to ask in this turn. `me` is the id of the node's name, and `full` the length of its longest datagram.
-    pub(super) fn questions(&self, turn: u32, me: NodeId, full: usize, has_keys: bool) -> Vec<What> {
-        if !self.is_covered || self.leads_back {
+    pub(super) fn due_probes(&self, turn: u32, me: NodeId, full: usize, has_keys: bool) -> Vec<ProbeKind> {
+        if !self.is_ip_version_supported || self.loops_back {
             return Vec::new();
         }
-        let Some(node) = self.node else {
-            let others = [(What::Check(full), turn == 0), (What::PlainWho, has_keys && turn >= PLAIN)];
+        let Some(node) = self.responder else {
+            let others = [
+                (ProbeKind::DatagramSize(full), turn == 0),
+                (ProbeKind::IdentifyInPlaintext, has_keys && turn >= PLAINTEXT_FALLBACK_TICK),
+            ];
             let others =
                 others.into_iter().filter(|(_, is_due)| *is_due && self.is_seed).map(|(what, _)| what);
-            return [What::Who].into_iter().chain(others).collect();
+            return [ProbeKind::Identify].into_iter().chain(others).collect();
         };
         let mut all = Vec::new();
-        if !self.is_seed || self.is_plain {
+        if !self.is_seed || self.is_plaintext_only {
             return all;
         }
-        if self.namesake.is_none() && node.id != me {
-            all.push(What::Name);
+        if self.name_check_reply.is_none() && node.id != me {
+            all.push(ProbeKind::NameConflict);
         }
-        if self.seen.is_none() && turn < NEVER {
-            all.push(What::Check(SHORT));
+        if self.diagnostic_reply.is_none() && turn < SIZE_PROBE_GIVE_UP_TICK {
+            all.push(ProbeKind::DatagramSize(SMALL_PROBE_BYTES));
         }
-        if self.seen.is_some() && self.longest < full {
-            all.push(What::Check(full));
-            let steps =
-                STEPS.into_iter().filter(|step| turn >= LOST && (self.longest + 1..full).contains(step));
-            all.extend(steps.map(What::Check));
+        if self.diagnostic_reply.is_some() && self.max_answered_bytes < full {
+            all.push(ProbeKind::DatagramSize(full));
+            let steps = FALLBACK_PROBE_SIZES.into_iter().filter(|step| {
+                turn >= SIZE_FALLBACK_TICK && (self.max_answered_bytes + 1..full).contains(step)
+            });
+            all.extend(steps.map(ProbeKind::DatagramSize));
         }
         all
     }
 
     /// Whether to open a stream there.
-    pub(super) fn wants_stream(&self) -> bool {
-        self.is_seed && self.is_covered && !self.leads_back && !self.has_stream_ended
+    pub(super) fn should_open_stream(&self) -> bool {
+        self.is_seed && self.is_ip_version_supported && !self.loops_back && !self.has_stream_ended
     }
 
     /// Whether nothing more is to come from there.
     pub(super) fn is_done(&self, turn: u32, me: NodeId, full: usize) -> bool {
-        let has_other_key = self.other_key.is_some() && turn > 1;
-        let Some(node) = self.node else { return !self.is_covered || self.leads_back || has_other_key };
-        let is_checked = self.longest >= full || self.seen.is_none() && turn >= NEVER;
-        let is_named = node.id == me || self.namesake.is_some();
-        !self.is_seed || self.is_plain || is_checked && is_named && self.has_stream_ended
+        let has_other_key = self.unknown_key_fingerprint.is_some() && turn > 1;
+        let Some(node) = self.responder else {
+            return !self.is_ip_version_supported || self.loops_back || has_other_key;
+        };
+        let is_checked = self.max_answered_bytes >= full
+            || self.diagnostic_reply.is_none() && turn >= SIZE_PROBE_GIVE_UP_TICK;
+        let is_named = node.id == me || self.name_check_reply.is_some();
+        !self.is_seed || self.is_plaintext_only || is_checked && is_named && self.has_stream_ended
     }
 
     /// The life of the node `name`, if that answers here.
-    pub(super) fn life_of(&self, name: &NodeName) -> Option<Generation> {
-        self.node.filter(|node| node.id == name.id()).map(|node| node.head.generation)
+    pub(super) fn generation_if_named(&self, name: &NodeName) -> Option<Generation> {
+        self.responder.filter(|node| node.id == name.id()).map(|node| node.head.generation)
     }
 
     pub(super) fn diagnosis(&self, is_self: bool) -> AddressDiagnosis {
         AddressDiagnosis {
             address: self.address,
-            is_self: is_self || self.leads_back,
-            is_covered: self.is_covered,
-            answers: self.node.is_some(),
-            unsent: self.unsent.clone(),
+            is_self: is_self || self.loops_back,
+            is_covered: self.is_ip_version_supported,
+            answers: self.responder.is_some(),
+            unsent: self.send_error.clone(),
             stream: self.stream,
-            longest: self.seen.map(|_| self.longest),
-            seen: self.seen.map(|seen| seen.from),
-            clock: self.clock,
-            other_key: self.other_key.clone(),
-            is_plain: self.is_plain,
+            longest: self.diagnostic_reply.map(|_| self.max_answered_bytes),
+            seen: self.diagnostic_reply.map(|seen| seen.from),
+            clock: self.clock_difference,
+            other_key: self.unknown_key_fingerprint.clone(),
+            is_plain: self.is_plaintext_only,
         }
     }
 }

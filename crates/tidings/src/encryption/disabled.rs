@@ -13,42 +13,42 @@ use crate::key_file::KeyChange;
 enum Never {}
 
 #[derive(Debug)]
-pub(crate) struct Sealer(Never);
+pub(crate) struct Encryptor(Never);
 
 #[derive(Debug, Clone)]
-pub(crate) struct Ciphers(Never);
+pub(crate) struct StreamCipherFactory(Never);
 
 #[derive(Debug)]
 pub(crate) struct StreamCipher(Never);
 
 #[derive(Debug)]
-pub(crate) struct Refused(Never);
+pub(crate) struct DecryptError(Never);
 
 #[derive(Debug)]
-pub(crate) struct Reload(Never);
+pub(crate) struct KeyReload(Never);
 
 #[derive(Debug)]
 pub(crate) struct ReloadedKeys(Never);
 
 /// Encrypts nothing: without the feature, no node has keys.
-pub(crate) async fn open(_: Option<&Path>, _: &mut Config) -> Result<Option<Sealer>, Error> {
+pub(crate) async fn load_encryptor(_: Option<&Path>, _: &mut Config) -> Result<Option<Encryptor>, Error> {
     Ok(None)
 }
 
-impl Refused {
+impl DecryptError {
     pub(crate) fn reason(self) -> &'static str {
         match self.0 {}
     }
 }
 
-impl Reload {
+impl KeyReload {
     pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
         match self.0 {}
     }
 }
 
-impl Sealer {
-    pub(crate) fn begin_reload(&self) -> Reload {
+impl Encryptor {
+    pub(crate) fn begin_reload(&self) -> KeyReload {
         match self.0 {}
     }
 
@@ -60,31 +60,31 @@ impl Sealer {
         match self.0 {}
     }
 
-    pub(crate) fn change(&mut self, _: &KeyChange, _: u64, _: u64) -> Result<(), Error> {
+    pub(crate) fn change_keys(&mut self, _: &KeyChange, _: u64, _: u64) -> Result<(), Error> {
         match self.0 {}
     }
 
-    pub(crate) fn hear(&mut self, _: &str) -> bool {
+    pub(crate) fn adopt_keyring_if_newer(&mut self, _: &str) -> bool {
         match self.0 {}
     }
 
-    pub(crate) fn saving(&self) -> fn() -> std::io::Result<()> {
+    pub(crate) fn save_keys_job(&self) -> fn() -> std::io::Result<()> {
         match self.0 {}
     }
 
-    pub(crate) fn keyring(&self) -> (Option<String>, u64) {
+    pub(crate) fn sealed_keyring(&self) -> (Option<String>, u64) {
         match self.0 {}
     }
 
-    pub(crate) fn renew(&mut self) {
+    pub(crate) fn renew_session(&mut self) {
         match self.0 {}
     }
 
-    pub(crate) fn accept_plain(&mut self, _: bool) {
+    pub(crate) fn set_accept_plaintext(&mut self, _: bool) {
         match self.0 {}
     }
 
-    pub(crate) fn is_sealed(&self, _: SocketAddr) -> bool {
+    pub(crate) fn is_encrypted_to(&self, _: SocketAddr) -> bool {
         match self.0 {}
     }
 
@@ -104,7 +104,7 @@ impl Sealer {
         match self.0 {}
     }
 
-    pub(crate) fn take(
+    pub(crate) fn decrypt_datagram(
         &mut self,
         _: Moment,
         _: SocketAddr,
@@ -117,17 +117,17 @@ impl Sealer {
         match self.0 {}
     }
 
-    pub(crate) fn key_in_use(&self, _: Moment) -> Option<String> {
+    pub(crate) fn unknown_peer_key(&self, _: Moment) -> Option<String> {
         match self.0 {}
     }
 
-    pub(crate) fn ciphers(&self) -> Ciphers {
+    pub(crate) fn cipher_factory(&self) -> StreamCipherFactory {
         match self.0 {}
     }
 }
 
-impl Ciphers {
-    pub(crate) fn stream(&self, _: bool) -> StreamCipher {
+impl StreamCipherFactory {
+    pub(crate) fn new_cipher(&self, _: bool) -> StreamCipher {
         match self.0 {}
     }
 }
@@ -145,7 +145,7 @@ impl StreamCipher {
         match self.0 {}
     }
 
-    pub(crate) fn take(&mut self, _: &[u8]) -> Result<Vec<u8>, Refused> {
+    pub(crate) fn receive(&mut self, _: &[u8]) -> Result<Vec<u8>, DecryptError> {
         match self.0 {}
     }
 }

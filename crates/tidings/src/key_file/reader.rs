@@ -13,23 +13,23 @@ use super::file;
 use crate::error::Error;
 
 /// How many reads may be stuck at a time. Each of them holds a thread.
-const MAX_READS: usize = 8;
+const MAX_CONCURRENT_READS: usize = 8;
 
 type ReadResult = Result<(Keyring, u64), Error>;
 
 /// Reads one key file. Clones share the limit on stuck reads.
 #[derive(Debug, Clone)]
-pub(crate) struct Reader {
+pub(crate) struct KeyFileReader {
     path: PathBuf,
-    reads: Arc<Semaphore>,
+    read_permits: Arc<Semaphore>,
 }
 
 /// Ends the wait for a read when its future is dropped.
 struct CancelOnDrop(mpsc::Sender<Option<ReadResult>>);
 
-impl Reader {
+impl KeyFileReader {
     pub(crate) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), reads: Arc::new(Semaphore::new(MAX_READS)) }
+        Self { path: path.to_owned(), read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)) }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -39,8 +39,9 @@ impl Reader {
     /// Returns the keys, and since when they are as they are. Fails if that takes longer than `timeout`.
     pub(crate) async fn read(&self, timeout: Duration) -> ReadResult {
         let failed = |reason: String| Error::Keys { path: self.path.clone(), reason };
-        let permit = Arc::clone(&self.reads).try_acquire_owned();
-        let permit = permit.map_err(|_| failed(format!("{MAX_READS} earlier reads of it still hang")))?;
+        let permit = Arc::clone(&self.read_permits).try_acquire_owned();
+        let permit =
+            permit.map_err(|_| failed(format!("{MAX_CONCURRENT_READS} earlier reads of it still hang")))?;
         let (sender, receiver) = mpsc::channel();
         let _cancel = CancelOnDrop(sender.clone());
         let path = self.path.clone();

@@ -9,16 +9,16 @@ use domain::resolv::stub::conf::{ResolvConf, SearchSuffix};
 /// The resolver configuration and the static host names of this machine.
 #[derive(Debug)]
 pub(super) struct ResolverFiles {
-    pub(super) conf: ResolvConf,
+    pub(super) resolv_conf: ResolvConf,
     /// The text of the hosts file.
-    pub(super) hosts: String,
+    pub(super) hosts_file: String,
 }
 
 impl ResolverFiles {
     /// Reads both files, and blocks meanwhile. A file that can't be read counts as empty, as it does for the C library.
     pub(super) fn read() -> Self {
         let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        Self { conf: parse_resolv_conf(&read("/etc/resolv.conf")), hosts: read("/etc/hosts") }
+        Self { resolv_conf: parse_resolv_conf(&read("/etc/resolv.conf")), hosts_file: read("/etc/hosts") }
     }
 }
 
@@ -30,7 +30,7 @@ fn parse_resolv_conf(text: &str) -> ResolvConf {
         let _ = conf.parse(&mut format!("{keyword} {value}").as_bytes());
     };
     for line in text.lines() {
-        match words(line, &['#', ';']).as_slice() {
+        match words_before_comment(line, &['#', ';']).as_slice() {
             ["nameserver", server, ..] if is_ip_address(server) => apply("nameserver", server),
             ["domain", domain, ..] => apply("domain", domain),
             ["search", domains @ ..] if !domains.is_empty() => {
@@ -54,7 +54,7 @@ fn parse_resolv_conf(text: &str) -> ResolvConf {
 /// The addresses that the text of a hosts file gives for `host`.
 pub(super) fn static_addresses(hosts: &str, host: &str) -> Vec<IpAddr> {
     let address_in = |line| {
-        let words = words(line, &['#']);
+        let words = words_before_comment(line, &['#']);
         let (address, names) = words.split_first()?;
         let is_named = names.iter().any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host));
         if is_named { address.parse().ok() } else { None }
@@ -63,7 +63,7 @@ pub(super) fn static_addresses(hosts: &str, host: &str) -> Vec<IpAddr> {
 }
 
 /// The words of `line` before a comment.
-fn words<'a>(line: &'a str, comment_marks: &[char]) -> Vec<&'a str> {
+fn words_before_comment<'a>(line: &'a str, comment_marks: &[char]) -> Vec<&'a str> {
     line.split(comment_marks).next().unwrap_or_default().split_whitespace().collect()
 }
 

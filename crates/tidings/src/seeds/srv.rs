@@ -13,20 +13,20 @@ use tokio::task::JoinSet;
 use super::resolver_files::{ResolverFiles, static_addresses};
 
 /// How many hosts of one name count at most. Any live one is enough.
-const MOST: usize = 64;
+const MAX_SRV_TARGETS: usize = 64;
 
 /// Whether `name` has the form of a name with SRV records, such as `_tidings._udp.example.org`.
-pub(super) fn is_service(name: &str) -> bool {
+pub(super) fn is_srv_name(name: &str) -> bool {
     let is_marked = |label: &str| label.len() > 1 && label.starts_with('_');
     let labels: Vec<_> = name.splitn(3, '.').collect();
     matches!(labels[..], [service, protocol, domain] if is_marked(service) && is_marked(protocol) && !domain.is_empty())
 }
 
 /// The addresses of the hosts in the SRV records of `name`.
-pub(super) async fn look_up(name: &str) -> io::Result<Vec<SocketAddr>> {
+pub(super) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     // The files are read anew each time, since the name servers of a machine change.
     let files = tokio::task::spawn_blocking(ResolverFiles::read).await?;
-    look_up_by(&StubResolver::from_conf(files.conf), &files.hosts, resolve_host, name).await
+    resolve_with(&StubResolver::from_conf(files.resolv_conf), &files.hosts_file, resolve_host, name).await
 }
 
 async fn resolve_host(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
@@ -34,7 +34,7 @@ async fn resolve_host(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Looks up the SRV records of `name` with `resolver`, and their targets in `hosts_file` or else with `resolve_host`.
-async fn look_up_by<R>(
+async fn resolve_with<R>(
     resolver: &StubResolver,
     hosts_file: &str,
     resolve_host: impl Fn(String, u16) -> R,
@@ -46,7 +46,7 @@ where
     let mut found = Vec::new();
     let mut failed = None;
     let mut hosts = JoinSet::new();
-    for (host, port) in hosts_of(resolver, name).await?.into_iter().take(MOST) {
+    for (host, port) in search_srv_targets(resolver, name).await?.into_iter().take(MAX_SRV_TARGETS) {
         // A target is an absolute name: without its final dot, the C library may try the search domains first. With the
         // dot, however, it recognizes neither IP addresses nor the names in the hosts file.
         let known =
@@ -73,7 +73,7 @@ where
 
 /// The hosts and ports in the SRV records of `name`. If there are none, the name is looked up below each domain that
 /// this machine searches. There are none for certain only if all answers say so.
-async fn hosts_of(resolver: &StubResolver, name: &str) -> io::Result<Vec<(String, u16)>> {
+async fn search_srv_targets(resolver: &StubResolver, name: &str) -> io::Result<Vec<(String, u16)>> {
     let invalid = |error: &dyn Display| io::Error::new(io::ErrorKind::InvalidInput, error.to_string());
     let absolute: Name<Vec<u8>> = name.parse().map_err(|error| invalid(&error))?;
     let relative: RelativeName<Vec<u8>> =
@@ -85,7 +85,7 @@ async fn hosts_of(resolver: &StubResolver, name: &str) -> io::Result<Vec<(String
     }
     let mut none = io::Error::new(io::ErrorKind::NotFound, "it has no SRV records");
     for name in names {
-        match records_of(resolver, &name).await {
+        match query_srv_targets(resolver, &name).await {
             Ok(hosts) if hosts.is_empty() => {}
             Ok(hosts) => return Ok(hosts),
             Err(error) => none = error,
@@ -95,7 +95,7 @@ async fn hosts_of(resolver: &StubResolver, name: &str) -> io::Result<Vec<(String
 }
 
 /// The hosts and ports in the SRV records of exactly this name.
-async fn records_of(resolver: &StubResolver, name: &Name<Vec<u8>>) -> io::Result<Vec<(String, u16)>> {
+async fn query_srv_targets(resolver: &StubResolver, name: &Name<Vec<u8>>) -> io::Result<Vec<(String, u16)>> {
     let answer = resolver.query((name, Rtype::SRV)).await?;
     if !answer.is_final() {
         return Err(io::Error::other(format!("the name server answers {}", answer.header().rcode())));
@@ -166,7 +166,7 @@ mod tests {
     async fn srv_records_name_hosts_and_ports() {
         let resolver = resolver_with(&[("127.0.0.1", 7), ("localhost", 8)]).await;
         let look_up =
-            async |name| look_up_by(&resolver, "127.0.0.1 localhost", resolve_with_wildcard, name).await;
+            async |name| resolve_with(&resolver, "127.0.0.1 localhost", resolve_with_wildcard, name).await;
         let known = ["_gossip._udp.east.example.org", "_Gossip._udp.East.example.org.", "_gossip._udp.east"];
         for name in known {
             let expected = [7, 8].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
@@ -180,7 +180,7 @@ mod tests {
     #[tokio::test]
     async fn targets_are_not_looked_up_below_search_domains() {
         let resolver = resolver_with(&[("node-1.example.org", 7), ("gone.example.org", 8)]).await;
-        let found = look_up_by(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
+        let found = resolve_with(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
         assert_eq!(found, [SocketAddr::from(([127, 0, 0, 7], 7))]);
     }
 }

@@ -114,7 +114,8 @@ async fn a_node_remembers_its_peers() {
 
 #[tokio::test]
 async fn what_cannot_work_is_refused_with_its_reason() {
-    let refused = |result: Result<Node, Error>| result.err().map(|error| (error.to_string(), error.fix()));
+    let refused =
+        |result: Result<Node, Error>| result.err().map(|error| (error.to_string(), error.suggested_fix()));
     let any = (Ipv4Addr::UNSPECIFIED, 0);
     let (error, fix) = refused(builder("ann", &[]).listen(any).start().await).unwrap();
     assert!(error.starts_with("no other node can reach this one at 0.0.0.0:"), "{error}");
@@ -126,13 +127,13 @@ async fn what_cannot_work_is_refused_with_its_reason() {
     assert!(refused(builder("a b", &[]).start().await).unwrap().0.contains("' '"));
     let bad = Node::builder("bob").listen(ANY).seeds(["no where"]).start().await;
     assert_eq!(refused(bad).unwrap().0, "the seed \"no where\" is not host:port");
-    let (error, _) = refused(builder("bob", &[]).loss(2.0).start().await).unwrap();
+    let (error, _) = refused(builder("bob", &[]).packet_loss(2.0).start().await).unwrap();
     assert_eq!(error, "the share of datagrams to lose is 2: it must be from 0 to 0.9");
     let huge = ann.set("k", vec![0; 65_537]).await.unwrap_err();
     assert_eq!(huge.to_string(), "the value of k has 65537 bytes: the limit is 65536");
     assert!(ann.delete("k").await.unwrap_err().to_string().contains("no key k"));
     assert_eq!(
-        ann.set("tidings/x", "").await.unwrap_err().fix().unwrap(),
+        ann.set("tidings/x", "").await.unwrap_err().suggested_fix().unwrap(),
         "choose a key that does not begin with `tidings/`"
     );
 }
@@ -171,8 +172,8 @@ async fn a_name_that_is_taken_is_refused_with_both_addresses() {
     }
     let taken = builder("bob", &[ann.address()]).start().await.unwrap_err();
     assert!(matches!(&taken, Error::NameTaken { there, .. } if *there == bob.address()), "{taken}");
-    assert!(taken.fix().unwrap().contains(&bob.address().to_string()));
-    assert!(bob.conflict().is_none() && bob.status().await.is_ok());
+    assert!(taken.suggested_fix().unwrap().contains(&bob.address().to_string()));
+    assert!(bob.name_conflict_error().is_none() && bob.status().await.is_ok());
 }
 
 #[tokio::test]
@@ -215,7 +216,7 @@ async fn a_node_that_moves_is_known_at_its_new_address() {
     let ann = builder("ann", &[]).listen((Ipv4Addr::UNSPECIFIED, 0)).advertise(ANY).start().await.unwrap();
     let bob = builder("bob", &[ann.address()]).start().await.unwrap();
     let next = SocketAddr::from(([127, 0, 0, 2], ann.address().port()));
-    let mut live = bob.live().await.unwrap();
+    let mut live = bob.live_nodes().await.unwrap();
     live.wait_for(|nodes| nodes.get("ann").is_some()).await.unwrap();
     for (wrong, why) in [
         ("[::1]:0", "of the other IP version"),

@@ -6,7 +6,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use tidings::{DiskHealth, Error, EventKind, Health, Lifetime, NOTHING, Node, Notice, Registration, Request};
+use tidings::{
+    ABSENT_REVISION, DiskHealth, Error, EventKind, Health, Lifetime, Node, Notice, Registration, Request,
+};
 
 mod damage;
 
@@ -45,7 +47,7 @@ async fn r70_a_disk_that_takes_nothing_refuses_writes_until_it_does() {
     let refused = ann.set("color", "red").await.unwrap_err();
     assert!(matches!(refused, Error::Disk(_)), "{refused}");
     assert!(refused.to_string().starts_with("the write could not be saved: "));
-    assert!(refused.fix().unwrap().starts_with("check the disk"));
+    assert!(refused.suggested_fix().unwrap().starts_with("check the disk"));
     assert!(says(&ann, "the state cannot be saved (").await);
     assert_eq!(ann.status().await.unwrap().disk, DiskHealth::Failing);
     let mut events = ann.events();
@@ -184,7 +186,7 @@ async fn r70_a_disk_in_trouble_keeps_no_health_back() {
         }
         assert!(ann.deregister("web", "1").await.unwrap());
         until_health(&bob, None).await;
-        ann.set_for([("session", "a")], Lifetime::ephemeral()).await.unwrap();
+        ann.set_with_lifetime([("session", "a")], Lifetime::ephemeral()).await.unwrap();
         assert!(ann.get("ann", "color").await.unwrap().is_none(), "that has to last");
         if hangs {
             while !says(&ann, "the disk has not answered for ").await {
@@ -240,7 +242,7 @@ async fn the_directory_of_a_dropped_node_is_free_once_it_has_ended() {
     let dir = tempfile::tempdir().expect("a directory");
     let network = tidings::Network::new();
     let ann = Node::builder("ann").network(&network).start().await.expect("it starts");
-    let mut live = ann.live().await.expect("it runs");
+    let mut live = ann.live_nodes().await.expect("it runs");
     let bob_dir = dir.path().join("bob");
     let bob = Node::builder("bob").network(&network).seeds(["ann"]).data_dir(&bob_dir);
     let bob = bob.start().await.expect("it starts");
@@ -266,7 +268,7 @@ async fn a_lease_outlives_restarts_of_its_owner() {
     let network = tidings::Network::new();
     let start = || Node::builder("owner").network(&network).data_dir(dir.path()).start();
     let renew = |lease| Request::set("lease", "ann").map(|request| request.expecting(lease)).expect("a key");
-    let mut lease = NOTHING;
+    let mut lease = ABSENT_REVISION;
     for restarts in [1, 2, 5] {
         let owner = start().await.expect("it starts");
         lease = owner.change(renew(lease)).await.expect("it has the lease");

@@ -5,7 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tidings::{AddressDiagnosis, Builder, ClockDifference, Diagnosis, Error, Node, StreamDiagnosis};
-use tidings_core::{Config, Gossiper, Identity, Moment, NodeName, Peer, Seal, Time, Transmit, WallClock};
+use tidings_core::{
+    Config, Gossiper, Identity, MessageCodec, MessageSource, Moment, NodeName, Time, Transmit, WallClock,
+};
 use tokio::net::UdpSocket;
 
 const ANY: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
@@ -32,7 +34,7 @@ async fn a_seed_that_is_well_answers_in_every_way() {
     assert_eq!((found.stream, found.longest), (StreamDiagnosis::Answered, Some(1_200)));
     assert_eq!(found.seen, Some(diagnosis.advertised));
     let clock = found.clock.unwrap();
-    assert!(clock.apart() <= clock.error, "{clock:?}: it is the same clock");
+    assert!(clock.magnitude() <= clock.error, "{clock:?}: it is the same clock");
     assert!(diagnosis.faults.is_empty() && !diagnosis.runs && diagnosis.namesake.is_none(), "{diagnosis:?}");
     // Nobody has heard of ann, who did not start.
     assert_eq!(bob.members().await.unwrap().len(), 1);
@@ -56,7 +58,7 @@ async fn a_process_that_has_the_name_is_found_at_the_seed_and_through_it() {
 /// What is lost is asked again.
 #[tokio::test]
 async fn a_seed_that_loses_datagrams_is_not_taken_for_a_narrow_path() {
-    let bob = builder("bob", &[]).loss(0.3).rng_seed(7).start().await.unwrap();
+    let bob = builder("bob", &[]).packet_loss(0.3).rng_seed(7).start().await.unwrap();
     for _ in 0..10 {
         let diagnosis = builder("ann", &[bob.address()]).diagnose().await.unwrap();
         assert_eq!(only(&diagnosis).longest, Some(1_200));
@@ -87,7 +89,7 @@ async fn a_clock_that_is_days_ahead_is_told() {
     seed.abort();
     let found = only(&diagnosis);
     let clock = found.clock.unwrap();
-    assert!(clock.apart() >= ClockDifference::MOST && clock.ahead > 0, "{clock:?}");
+    assert!(clock.magnitude() >= ClockDifference::MAX_TOLERATED && clock.ahead > 0, "{clock:?}");
     // It takes no streams.
     assert_eq!((found.answers, found.stream), (true, StreamDiagnosis::Refused));
 }
@@ -95,7 +97,7 @@ async fn a_clock_that_is_days_ahead_is_told() {
 /// A node that speaks by datagrams alone, with a wall clock that is `ahead` by so many milliseconds.
 async fn seed(socket: UdpSocket, ahead: u64) {
     let config = Config::new("doctor");
-    let seal = Seal::new(&config.cluster);
+    let seal = MessageCodec::new(&config.cluster);
     let since_1970 = u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let now = Time { moment: Moment::default(), wall: WallClock(since_1970 + ahead) };
     let me =
@@ -106,7 +108,7 @@ async fn seed(socket: UdpSocket, ahead: u64) {
     loop {
         let (len, from) = socket.recv_from(&mut buffer).await.unwrap();
         let message = seal.decode(&buffer[..len]).unwrap();
-        node.handle_message(now, Peer::Datagram { from, len }, message).unwrap();
+        node.handle_message(now, MessageSource::Datagram { from, len }, message).unwrap();
         while let Some(Transmit::Datagram { to, message }) = node.poll_transmit() {
             socket.send_to(&seal.encode(&message), to).await.unwrap();
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings::{Drained, Health, Instance, Lifetime, Network, Node, Registration, Trouble};
+use tidings::{DrainReport, Health, Instance, Lifetime, Network, NetworkFaults, Node, Registration};
 use tokio::time::Instant;
 
 const LONG: Duration = Duration::from_secs(10);
@@ -15,8 +15,8 @@ async fn cluster(network: &Network, size: usize) -> Vec<Node> {
         nodes.push(node.start().await.unwrap());
     }
     for node in &nodes {
-        node.live().await.unwrap().wait_for(|live| live.len() == size).await.unwrap();
-        node.trouble(&Trouble::default().delay(Duration::from_millis(1))).await.unwrap();
+        node.live_nodes().await.unwrap().wait_for(|live| live.len() == size).await.unwrap();
+        node.inject_faults(&NetworkFaults::default().delay(Duration::from_millis(1))).await.unwrap();
     }
     nodes[0].register("web", "1", &Registration::new(80)).await.unwrap();
     for node in &nodes {
@@ -55,7 +55,7 @@ async fn nodes_that_do_not_answer_are_named() {
     let network = Network::new();
     let nodes = cluster(&network, 4).await;
     let paused = nodes[2].pause().await.unwrap();
-    let Drained { known_by, silent, older, .. } =
+    let DrainReport { known_by, silent, older, .. } =
         nodes[0].drain("web", "1", Duration::from_millis(500)).await.unwrap();
     assert_eq!((known_by.len(), older.len()), (2, 0));
     assert_eq!(silent.iter().map(ToString::to_string).collect::<Vec<_>>(), ["node-2"]);
@@ -83,11 +83,11 @@ async fn instances_are_back_after_a_restart_as_they_were() {
     let dir = tempfile::tempdir().unwrap();
     let start = || Node::builder("ann").listen(([127, 0, 0, 1], 0)).data_dir(dir.path()).start();
     let node = start().await.unwrap();
-    node.register("web", "1", &Registration::new(80).tagged("version", "2")).await.unwrap();
+    node.register("web", "1", &Registration::new(80).with_tag("version", "2")).await.unwrap();
     let in_maintenance = br#"{"port": 81, "health": "maintenance"}"#;
     node.set("service/web/2", in_maintenance).await.unwrap();
     node.set("service/web/3", br#"{"port": 82, "owner": "me"}"#).await.unwrap();
-    node.set_for([("service/web/4", r#"{"port": 83}"#)], Lifetime::ephemeral()).await.unwrap();
+    node.set_with_lifetime([("service/web/4", r#"{"port": 83}"#)], Lifetime::ephemeral()).await.unwrap();
     node.drain("web", "1", LONG).await.unwrap();
     assert_eq!(web(&node).await.reason.as_deref(), Some("it was drained"));
     node.leave().await.unwrap();

@@ -44,7 +44,7 @@ async fn three(dir: &Path, builder: impl Fn(&str, &[SocketAddr]) -> Builder) -> 
     for name in NAMES {
         let seeds: Vec<_> = nodes.iter().map(Node::address).collect();
         let file = key_file(dir, name, &[ONE]);
-        nodes.push(builder(name, &seeds).keys(file).start().await.expect("it starts"));
+        nodes.push(builder(name, &seeds).key_file(file).start().await.expect("it starts"));
     }
     nodes
 }
@@ -70,10 +70,10 @@ async fn nodes_with_a_key_share_all_also_by_stream() {
     let dir = tempfile::tempdir().expect("a directory");
     let [ours, theirs] = [&[ONE, OTHER][..], &[OTHER, ONE]]
         .map(|keys| key_file(dir.path(), &format!("keys-{}", keys[0]), keys));
-    let ann = builder("ann", &[]).keys(&ours).start().await.expect("it starts");
+    let ann = builder("ann", &[]).key_file(&ours).start().await.expect("it starts");
     let large = vec![7; 64 << 10];
     ann.set("large", &large).await.expect("it is written");
-    let bob = builder("bob", &[ann.address()]).keys(&theirs).start().await.expect("it starts");
+    let bob = builder("bob", &[ann.address()]).key_file(&theirs).start().await.expect("it starts");
     let mut events = bob.events();
     while bob.get("ann", "large").await.expect("it runs").is_none() {
         events.next().await;
@@ -88,10 +88,10 @@ async fn nodes_with_a_key_share_all_also_by_stream() {
 async fn each_finds_in_its_own_status_which_key_it_lacks() {
     let dir = tempfile::tempdir().expect("a directory");
     let ours = key_file(dir.path(), "ours", &[ONE]);
-    let ann = builder("ann", &[]).keys(&ours).start().await.expect("it starts");
+    let ann = builder("ann", &[]).key_file(&ours).start().await.expect("it starts");
     let plain = builder("plain", &[ann.address()]).start().await.expect("it starts");
     let theirs = key_file(dir.path(), "theirs", &[OTHER]);
-    let wrong = builder("wrong", &[ann.address()]).keys(&theirs).start().await.expect("it starts");
+    let wrong = builder("wrong", &[ann.address()]).key_file(&theirs).start().await.expect("it starts");
     let warns = |of: &'static str| {
         move |status: &tidings::Status| status.warnings.iter().any(|text| text.contains(of))
     };
@@ -113,15 +113,15 @@ async fn a_key_file_that_cannot_be_used_is_named_and_not_told() {
         ("text", "secret word\n", "line 1 has no key: it is not base64"),
     ] {
         let path = key_file(dir.path(), name, &[keys]);
-        let error = builder("ann", &[]).keys(&path).start().await.expect_err("it can't start");
+        let error = builder("ann", &[]).key_file(&path).start().await.expect_err("it can't start");
         assert!(matches!(error, Error::Keys { .. }));
-        let text = format!("{error} {}", error.fix().expect("a fix"));
+        let text = format!("{error} {}", error.suggested_fix().expect("a fix"));
         assert!(text.contains(why) && text.contains(name) && !text.contains("secret"), "{text}");
     }
-    let missing = builder("ann", &[]).keys(dir.path().join("missing")).start().await;
+    let missing = builder("ann", &[]).key_file(dir.path().join("missing")).start().await;
     assert!(matches!(missing, Err(Error::Keys { .. })));
     let ours = key_file(dir.path(), "ours", &[ONE]);
-    let small = builder("ann", &[]).keys(ours).datagram(512).start().await;
+    let small = builder("ann", &[]).key_file(ours).datagram(512).start().await;
     assert!(small.expect_err("too small").to_string().contains("541"));
 }
 
@@ -169,7 +169,7 @@ async fn a_cluster_begins_to_encrypt() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = key_file(dir.path(), "keys", &[ONE]);
     let plain = builder("plain", &[]).start().await.expect("it starts");
-    let accept = |name| builder(name, &[plain.address()]).keys(&file).encryption(Encryption::Accept);
+    let accept = |name| builder(name, &[plain.address()]).key_file(&file).encryption(Encryption::Accept);
     let both = accept("both").start().await.expect("it starts");
     let too = accept("too").start().await.expect("it starts");
     let large = vec![7; 64 << 10];
@@ -184,11 +184,11 @@ async fn a_cluster_begins_to_encrypt() {
     let status = until_status(&both, |status| status.live == 3).await;
     assert!(!status.encrypted);
     assert_eq!(status.unencrypted.iter().map(ToString::to_string).collect::<Vec<_>>(), ["plain"]);
-    let locked = both.demand_encryption(true).await.expect_err("the plain one would be locked out");
+    let locked = both.require_encryption(true).await.expect_err("the plain one would be locked out");
     assert_eq!(locked.to_string(), "this would lock out plain");
     plain.leave().await.expect("it leaves");
     until_status(&both, |status| status.live == 2).await;
-    both.demand_encryption(true).await.expect("nobody is locked out");
+    both.require_encryption(true).await.expect("nobody is locked out");
     assert!(both.status().await.expect("it runs").encrypted);
     both.set("color", "green").await.expect("it is written");
     let mut events = too.events();
@@ -208,8 +208,8 @@ async fn the_keys_of_a_cluster_are_rotated_by_command() {
     let has = async |wanted: usize, first: &str| {
         for node in &nodes {
             loop {
-                let about = node.about().await.expect("it runs");
-                let has = |about: &tidings::About| {
+                let about = node.descriptions().await.expect("it runs");
+                let has = |about: &tidings::NodeDescription| {
                     about.keys.len() == wanted && about.keys[0] == first && !about.keys_unsaved
                 };
                 if about.len() == 3 && about.values().all(has) {
@@ -219,10 +219,12 @@ async fn the_keys_of_a_cluster_are_rotated_by_command() {
             }
         }
     };
-    let one = nodes[0].about().await.expect("it runs").values().next().expect("a node").keys[0].clone();
+    let one =
+        nodes[0].descriptions().await.expect("it runs").values().next().expect("a node").keys[0].clone();
     nodes[0].install_keys(OTHER).await.expect("it is installed");
     has(2, &one).await;
-    let other = nodes[2].about().await.expect("it runs").values().next().expect("a node").keys[1].clone();
+    let other =
+        nodes[2].descriptions().await.expect("it runs").values().next().expect("a node").keys[1].clone();
     let early = nodes[1].remove_key(&one, false).await.expect_err("all encrypt with it");
     assert!(early.to_string().starts_with("this would lock out ann, bob"), "{early}");
     nodes[1].use_key(&other, false).await.expect("all have it");
@@ -246,7 +248,7 @@ async fn the_keys_of_a_cluster_are_rotated_by_command() {
     }
     nodes[2].stop().await;
     let seeds = [nodes[0].address()];
-    let back = builder("cyd", &seeds).keys(dir.path().join("cyd")).start().await.expect("it starts");
+    let back = builder("cyd", &seeds).key_file(dir.path().join("cyd")).start().await.expect("it starts");
     until_status(&back, |status| status.live == 3).await;
 }
 
@@ -261,7 +263,7 @@ async fn one_call_rotates_the_keys() {
     until_status(&nodes[0], |status| status.live == 2).await;
     let away = nodes[0].rotate_keys(OTHER, LONG).await.expect_err("cyd lacks the key");
     assert_eq!(away.to_string(), "this would lock out cyd");
-    let cyd = builder("cyd", &[nodes[0].address()]).keys(dir.path().join("cyd"));
+    let cyd = builder("cyd", &[nodes[0].address()]).key_file(dir.path().join("cyd"));
     nodes.push(cyd.start().await.expect("it starts"));
     until_status(&nodes[0], |status| status.live == 3).await;
     nodes[0].rotate_keys(OTHER, LONG).await.expect("all have the key");
@@ -278,11 +280,11 @@ async fn one_call_rotates_the_keys() {
 async fn a_diagnosis_tells_which_side_lacks_the_key() {
     let dir = tempfile::tempdir().expect("a directory");
     let [one, other] = [ONE, OTHER].map(|key| key_file(dir.path(), &key[..4], &[key]));
-    let sealed = builder("bob", &[]).keys(&one).start().await.expect("it starts");
+    let sealed = builder("bob", &[]).key_file(&one).start().await.expect("it starts");
     let plain = builder("cyd", &[]).start().await.expect("it starts");
     let ask = async |seed: &Node, keys: Option<&PathBuf>| {
         let ann = builder("ann", &[seed.address()]);
-        let ann = keys.into_iter().fold(ann, |ann, keys| ann.keys(keys));
+        let ann = keys.into_iter().fold(ann, |ann, keys| ann.key_file(keys));
         ann.diagnose().await.expect("it can ask").seeds.remove(0).addresses.remove(0)
     };
     let found = ask(&sealed, Some(&one)).await;

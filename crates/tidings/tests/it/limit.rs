@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use tidings::{Error, Limit, Network, Node};
+use tidings::{Error, Network, Node, RateLimit};
 use tokio::time::sleep;
 
 mod first_second;
 
 const LIMIT: f64 = 400.0;
 
-async fn nodes<const N: usize>(network: &Network) -> [(Node, Limit); N] {
+async fn nodes<const N: usize>(network: &Network) -> [(Node, RateLimit); N] {
     let mut all = Vec::new();
     for number in 0..N {
         let node =
             Node::builder(format!("node-{number}")).network(network).seeds(["node-0"]).start().await.unwrap();
-        let limit = node.limit("api", LIMIT).await.unwrap();
+        let limit = node.rate_limit("api", LIMIT).await.unwrap();
         all.push((node, limit));
     }
     all.try_into().expect("there are N")
@@ -23,7 +23,7 @@ async fn nodes<const N: usize>(network: &Network) -> [(Node, Limit); N] {
 /// Sends so many requests a second to each node. Returns how many each has admitted, and the most that all together admitted
 /// in a second.
 async fn send<const N: usize>(
-    nodes: &[(Node, Limit); N],
+    nodes: &[(Node, RateLimit); N],
     demand: [u32; N],
     seconds: usize,
 ) -> ([usize; N], usize) {
@@ -34,7 +34,7 @@ async fn send<const N: usize>(
         let before: usize = admitted.iter().sum();
         for ((admitted, demand), (_, limit)) in admitted.iter_mut().zip(demand).zip(nodes) {
             let came = (step + 1) * demand / 1_000 - step * demand / 1_000;
-            *admitted += (0..came).filter(|_| limit.take(1).is_ok()).count();
+            *admitted += (0..came).filter(|_| limit.try_acquire(1).is_ok()).count();
         }
         steps.push(admitted.iter().sum::<usize>() - before);
     }
@@ -63,7 +63,8 @@ async fn a_cut_lets_no_more_through_until_the_time_is_over() {
     for (node, (_, limit)) in nodes.iter().enumerate() {
         // One side gives up the shares of the other one, and that one never does.
         let limit = limit.clone();
-        let _ = if node < 2 { limit.keeping(Duration::from_secs(40)) } else { limit.strict() };
+        let _ =
+            if node < 2 { limit.with_unreachable_share_ttl(Duration::from_secs(40)) } else { limit.strict() };
     }
     send(&nodes, [300, 300, 300, 300], 5).await;
     network.cut(["node-0", "node-1"], ["node-2", "node-3"]);
@@ -91,7 +92,7 @@ async fn whoever_ends_leaves_its_share() {
     send(&nodes, [300, 300, 300], 5).await;
     let [(ann, of_ann), (bob, of_bob), (cid, of_cid)] = nodes;
     bob.leave().await.unwrap();
-    assert_eq!((of_bob.take(1), of_bob.share()), (Err(Duration::from_secs(1)), 0.0));
+    assert_eq!((of_bob.try_acquire(1), of_bob.share()), (Err(Duration::from_secs(1)), 0.0));
     drop(of_cid);
     let alone = [(ann, of_ann)];
     send(&alone, [1_000], 5).await;
@@ -111,23 +112,23 @@ async fn what_can_be_no_limit_is_refused() {
         ("", 5.0, "\"\" can't be the name of a limit"),
         ("a\nb", 5.0, "can't be the name"),
     ] {
-        let refused = ann.limit(name, number).await.unwrap_err();
+        let refused = ann.rate_limit(name, number).await.unwrap_err();
         assert!(matches!(refused, Error::Limit(_)) && refused.to_string().contains(why), "{refused}");
     }
-    assert_eq!((one.take(0), one.take(u32::MAX)), (Ok(()), Err(Duration::MAX)));
-    assert_eq!(one.take_within(u32::MAX, Duration::from_secs(9)).await, Err(Duration::MAX));
+    assert_eq!((one.try_acquire(0), one.try_acquire(u32::MAX)), (Ok(()), Err(Duration::MAX)));
+    assert_eq!(one.acquire_timeout(u32::MAX, Duration::from_secs(9)).await, Err(Duration::MAX));
     for _ in 0..40 {
-        assert_eq!(one.take_within(1, Duration::from_secs(1)).await, Ok(()));
+        assert_eq!(one.acquire_timeout(1, Duration::from_secs(1)).await, Ok(()));
     }
     // The lowest of two numbers holds for both nodes, and both say so.
-    bob.limit("api", 100.0).await.unwrap();
+    bob.rate_limit("api", 100.0).await.unwrap();
     sleep(Duration::from_secs(5)).await;
     assert!((one.share() + other.share() - 100.0).abs() < 1.0, "{one:?} {other:?}");
     for node in [&ann, &bob] {
         let warnings = node.status().await.unwrap().warnings;
         assert!(warnings.iter().any(|warning| warning.contains("the lowest holds")), "{warnings:?}");
     }
-    bob.limit("api", LIMIT).await.unwrap();
+    bob.rate_limit("api", LIMIT).await.unwrap();
     sleep(Duration::from_secs(5)).await;
     assert!((one.share() + other.share() - LIMIT).abs() < 4.0, "{one:?} {other:?}");
     assert_eq!(ann.status().await.unwrap().warnings, Vec::<String>::new());

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use tidings::{Error, EventKind, Events, Lifetime, LiveNodes, Network, Node, Notice, Trouble};
+use tidings::{Error, EventKind, Events, Lifetime, LiveNodes, Network, NetworkFaults, Node, Notice};
 use tokio::time::Instant;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -16,7 +16,7 @@ async fn cluster<const N: usize>(network: &Network, names: [&str; N]) -> [Node; 
         nodes.push(Node::builder(name).network(network).seeds([names[0]]).start().await.unwrap());
     }
     for node in &nodes {
-        node.live().await.unwrap().wait_for(|live| live.len() == N).await.unwrap();
+        node.live_nodes().await.unwrap().wait_for(|live| live.len() == N).await.unwrap();
     }
     nodes.try_into().unwrap()
 }
@@ -31,7 +31,7 @@ async fn live_nodes_are_current_and_can_be_awaited() {
     let began = Instant::now();
     let network = Network::new();
     let [ann, bob, cid, dan] = cluster(&network, ["ann", "bob", "cid", "dan"]).await;
-    let mut live = ann.live().await.unwrap();
+    let mut live = ann.live_nodes().await.unwrap();
     bob.set("service/web", "10.0.0.7:80").await.unwrap();
     let has_web = |nodes: &LiveNodes| nodes.get("bob").is_some_and(|bob| bob.get("service/web").is_some());
     let nodes = live.wait_for(has_web).await.unwrap();
@@ -44,17 +44,17 @@ async fn live_nodes_are_current_and_can_be_awaited() {
 
     // A reading of before stays as it was.
     assert!(live.nodes() == nodes && bob_now != nodes.get("ann").unwrap());
-    assert_eq!(bob.live().await.unwrap().nodes(), nodes, "bob sees the same");
+    assert_eq!(bob.live_nodes().await.unwrap().nodes(), nodes, "bob sees the same");
     cid.stop().await;
     assert_eq!(names(&live.wait_for(|nodes| nodes.len() == 3).await.unwrap()), ["ann", "bob", "dan"]);
     assert_eq!(names(&nodes), ["ann", "bob", "cid", "dan"]);
     assert_ne!(live.nodes(), nodes);
 
-    let apart = Trouble::default()
+    let apart = NetworkFaults::default()
         .cut([ann.address(), bob.address()].into_iter().collect::<std::collections::BTreeSet<_>>());
-    dan.trouble(&apart).await.unwrap();
+    dan.inject_faults(&apart).await.unwrap();
     assert_eq!(names(&live.wait_for(|nodes| nodes.len() == 2).await.unwrap()), ["ann", "bob"]);
-    dan.trouble(&Trouble::default()).await.unwrap();
+    dan.inject_faults(&NetworkFaults::default()).await.unwrap();
     live.wait_for(|nodes| nodes.get("dan").is_some()).await.unwrap();
     bob.leave().await.unwrap();
     assert_eq!(names(&live.wait_for(|nodes| nodes.get("bob").is_none()).await.unwrap()), ["ann", "dan"]);
@@ -82,8 +82,8 @@ impl Wake for ReadsEvents {
 async fn whoever_sees_a_change_of_the_live_nodes_finds_its_event_told() {
     let network = Network::new();
     let [ann, bob] = cluster(&network, ["ann", "bob"]).await;
-    let mut live = ann.live().await.unwrap();
-    let mut other = ann.live().await.unwrap();
+    let mut live = ann.live_nodes().await.unwrap();
+    let mut other = ann.live_nodes().await.unwrap();
     live.changed().await.unwrap();
     let reader = Arc::new(ReadsEvents(Mutex::new((ann.events(), Vec::new()))));
     let mut changed = pin!(live.changed());
@@ -106,8 +106,8 @@ async fn a_read_shows_each_write_that_has_returned_and_nothing_that_has_expired(
     }
     ann.delete("number").await.unwrap();
     assert_eq!(ann.get("ann", "number").await.unwrap(), None);
-    ann.set_for([("lease", "1")], Lifetime::ttl(MINUTE)).await.unwrap();
-    let mut live = bob.live().await.unwrap();
+    ann.set_with_lifetime([("lease", "1")], Lifetime::ttl(MINUTE)).await.unwrap();
+    let mut live = bob.live_nodes().await.unwrap();
     let has_lease = |nodes: &LiveNodes| nodes.get("ann").is_some_and(|ann| ann.get("lease").is_some());
     live.wait_for(has_lease).await.unwrap();
     let left = bob.get("ann", "lease").await.unwrap().unwrap().lifetime.ttl.unwrap();
@@ -123,14 +123,18 @@ async fn a_read_shows_each_write_that_has_returned_and_nothing_that_has_expired(
 async fn a_new_reader_is_told_what_there_is_and_nodes_begin_with_their_keys() {
     let network = Network::new();
     let ann = Node::builder("ann").network(&network).start().await.unwrap();
-    let mut live = ann.live().await.unwrap();
+    let mut live = ann.live_nodes().await.unwrap();
     assert_eq!(names(&live.changed().await.unwrap()), ["ann"]);
     let pairs = [("job/load", "3"), ("job/address", "10.0.0.7:80")];
-    let bob =
-        Node::builder("bob").network(&network).seeds(["ann"]).with(pairs, Lifetime::ephemeral()).unwrap();
+    let bob = Node::builder("bob")
+        .network(&network)
+        .seeds(["ann"])
+        .try_set_with_lifetime(pairs, Lifetime::ephemeral())
+        .unwrap();
     let bob = bob.start().await.unwrap();
     let nodes = live.changed().await.unwrap();
-    let keys: Vec<_> = nodes.get("bob").unwrap().under("job/").map(|(key, _)| key.as_str()).collect();
+    let keys: Vec<_> =
+        nodes.get("bob").unwrap().keys_with_prefix("job/").map(|(key, _)| key.as_str()).collect();
     assert_eq!(keys, ["job/address", "job/load"]);
     assert_eq!((&nodes).into_iter().count(), 2);
     let again = Node::builder("bob").network(&network).seeds(["ann"]).start().await;
@@ -159,7 +163,7 @@ async fn a_network_in_memory_has_streams_and_refuses_an_address_that_is_taken() 
     let has_it = |nodes: &LiveNodes| {
         nodes.get("ann").and_then(|ann| ann.get("large")).is_some_and(|value| value.len() == 60_000)
     };
-    bob.live().await.unwrap().wait_for(has_it).await.unwrap();
+    bob.live_nodes().await.unwrap().wait_for(has_it).await.unwrap();
     assert!(bob.status().await.unwrap().received.streams + ann.status().await.unwrap().received.streams > 0);
     let taken = Node::builder("cid").network(&network).listen(ann.address()).start().await;
     assert!(matches!(taken, Err(Error::Bind { .. })), "{taken:?}");
@@ -173,8 +177,8 @@ async fn seeds_are_added_to_those_that_there_are() {
     let cid = Node::builder("cid").network(&network).start().await.unwrap();
     cid.add_seeds(["bob"]).await.unwrap();
     cid.add_seeds(["nobody"]).await.unwrap();
-    ann.live().await.unwrap().wait_for(|live| live.len() == 3).await.unwrap();
-    cid.live().await.unwrap().wait_for(|live| live.len() == 3).await.unwrap();
+    ann.live_nodes().await.unwrap().wait_for(|live| live.len() == 3).await.unwrap();
+    cid.live_nodes().await.unwrap().wait_for(|live| live.len() == 3).await.unwrap();
 }
 
 #[cfg(feature = "serde")]
@@ -186,12 +190,12 @@ async fn what_is_known_can_be_serialised() {
     let network = Network::new();
     let [ann] = cluster(&network, ["ann"]).await;
     ann.set_many([("color", &b"green"[..]), ("odd", &[255][..])]).await.unwrap();
-    let live = serde_json::to_value(ann.live().await.unwrap().nodes()).unwrap();
+    let live = serde_json::to_value(ann.live_nodes().await.unwrap().nodes()).unwrap();
     assert_eq!(live[0]["keys"], json!({"color": "green", "odd": [255]}));
     let snapshot = ann.snapshot().await.unwrap();
     let text = serde_json::to_string(&snapshot).unwrap();
     assert_eq!(serde_json::from_str::<Snapshot>(&text).unwrap(), snapshot);
-    ann.register("web", "1", &tidings::Registration::new(80).within("a")).await.unwrap();
+    ann.register("web", "1", &tidings::Registration::new(80).with_zone("a")).await.unwrap();
     let web = serde_json::to_value(&*ann.live_service("web").await.unwrap().instances()).unwrap();
     let expected = json!([{
         "service": "web", "id": "1", "node": "ann", "address": "10.0.0.1", "port": 80, "tags": {}, "weight": 1, "zone": "a",
@@ -203,7 +207,7 @@ async fn what_is_known_can_be_serialised() {
         (&status["name"], &status["mode"], &status["disk"]),
         (&json!("ann"), &json!("push-pull"), &json!("none"))
     );
-    ann.set_for([("lease", "7")], Lifetime::ephemeral()).await.unwrap();
+    ann.set_with_lifetime([("lease", "7")], Lifetime::ephemeral()).await.unwrap();
     let lease = serde_json::to_value(ann.get("ann", "lease").await.unwrap()).unwrap();
     assert_eq!(
         (&lease["value"], &lease["ephemeral"], lease.get("ttl_ms")),
@@ -213,7 +217,7 @@ async fn what_is_known_can_be_serialised() {
     ann.publish("news", "one").await.unwrap();
     let message = serde_json::to_value(news.next().await.unwrap()).unwrap();
     assert_eq!((&message["node"], &message["value"]), (&json!("ann"), &json!("one")));
-    let views = serde_json::to_value(ann.views(MINUTE).await.unwrap()).unwrap();
+    let views = serde_json::to_value(ann.query_views(MINUTE).await.unwrap()).unwrap();
     let expected = json!({"state": "answered", "name": "ann", "agrees": true, "behind": {}, "not_live": {}});
     assert_eq!(views, json!({"nodes": [expected]}));
     assert!(serde_json::from_str::<NodeName>("\"no name\"").is_err());

@@ -54,6 +54,6 @@ async fn all_subscribers_are_asked_and_who_does_not_answer_is_named() {
         all.missing.into_iter().map(|(node, number)| (node.to_string(), number)).collect::<Vec<_>>(),
         [("bob".to_owned(), 1)]
     );
-    assert!(!ann.answer("0123456789abcdef-0", "nobody asked").await.unwrap());
+    assert!(!ann.answer_query("0123456789abcdef-0", "nobody asked").await.unwrap());
     assert!(matches!(ann.query("load", vec![0; 70_000], long).await, Err(Error::Publish(_))));
 }

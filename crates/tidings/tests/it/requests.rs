@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidings::{Builder, Error, Key, Node, Outcome, Request, WriteError};
+use tidings::{Builder, Error, Key, Node, Request, RequestOutcome, WriteError};
 use tokio::runtime::Handle;
 
 fn builder(name: &str) -> Builder {
@@ -36,16 +36,23 @@ async fn the_user_decides_who_may_change_what() {
         }
     }))
     .await;
-    let Outcome::Applied(first) = other.request("owner", "color", Some("green".into()), None).await.unwrap()
+    let RequestOutcome::Applied(first) =
+        other.request("owner", "color", Some("green".into()), None).await.unwrap()
     else {
         panic!("it is granted")
     };
     let found = owner.get("owner", "color").await.unwrap().unwrap();
     assert_eq!(((found.generation, found.version), found.value.as_str()), (first, Some("green")));
     let refused = other.request("owner", "color", Some("vermilion".into()), None).await.unwrap();
-    assert_eq!(refused, Outcome::Refused("other asks for too much".to_owned()));
-    assert!(matches!(other.request("owner", "color", None, Some(first)).await, Ok(Outcome::Applied(_))));
-    assert_eq!(other.request("owner", "color", None, Some(first)).await.unwrap(), Outcome::Conflict(None));
+    assert_eq!(refused, RequestOutcome::Refused("other asks for too much".to_owned()));
+    assert!(matches!(
+        other.request("owner", "color", None, Some(first)).await,
+        Ok(RequestOutcome::Applied(_))
+    ));
+    assert_eq!(
+        other.request("owner", "color", None, Some(first)).await.unwrap(),
+        RequestOutcome::Conflict(None)
+    );
 }
 
 #[tokio::test]
@@ -57,7 +64,7 @@ async fn what_cannot_be_asked_is_said() {
     assert!(matches!(reserved, Err(Error::Write(WriteError::Reserved { .. }))));
     let large = other.request("owner", "color", Some(vec![0; 65_536].into()), None).await;
     assert!(matches!(large, Err(Error::Write(WriteError::ValueTooLong { .. }))));
-    assert!(matches!(other.request("owner", "color", None, None).await, Ok(Outcome::NotAllowed)));
+    assert!(matches!(other.request("owner", "color", None, None).await, Ok(RequestOutcome::NotAllowed)));
     owner.stop().await;
     let wait = Duration::from_millis(100);
     let late = other.request_change("owner", Request::new(key("color"), None), wait).await.unwrap_err();
@@ -69,7 +76,8 @@ async fn what_cannot_be_asked_is_said() {
 #[tokio::test]
 async fn a_node_changes_its_own_keys_on_terms() {
     let node = builder("owner").start().await.unwrap();
-    let Outcome::Applied(first) = node.request("owner", "color", Some("red".into()), None).await.unwrap()
+    let RequestOutcome::Applied(first) =
+        node.request("owner", "color", Some("red".into()), None).await.unwrap()
     else {
         panic!("nobody else decides")
     };
@@ -79,7 +87,7 @@ async fn a_node_changes_its_own_keys_on_terms() {
     assert!(matches!(&conflict, Error::Write(WriteError::Conflict { current: Some(_), .. })), "{conflict}");
     assert!(matches!(
         node.request("owner", "color", None, Some(first)).await.unwrap(),
-        Outcome::Conflict(Some(now)) if now.1 > first.1
+        RequestOutcome::Conflict(Some(now)) if now.1 > first.1
     ));
 }
 
@@ -96,13 +104,13 @@ async fn what_a_policy_does_is_no_danger_to_its_node() {
     .await;
     own.set(owner.clone()).unwrap();
     for (value, expected) in [
-        ("high", Outcome::Refused("its policy for requests failed".to_owned())),
-        ("3", Outcome::Refused("count again".to_owned())),
+        ("high", RequestOutcome::Refused("its policy for requests failed".to_owned())),
+        ("3", RequestOutcome::Refused("count again".to_owned())),
     ] {
         assert_eq!(other.request("owner", "level", Some(value.into()), None).await.unwrap(), expected);
     }
     let granted = other.request("owner", "level", Some("2".into()), None).await.unwrap();
-    assert!(matches!(granted, Outcome::Applied(_)), "{granted:?}");
+    assert!(matches!(granted, RequestOutcome::Applied(_)), "{granted:?}");
     assert!(owner.status().await.is_ok());
 }
 
@@ -110,9 +118,15 @@ async fn what_a_policy_does_is_no_danger_to_its_node() {
 #[tokio::test]
 async fn a_running_node_takes_other_terms() {
     let (owner, other) = two(builder("owner")).await;
-    assert!(matches!(other.request("owner", "a", Some("1".into()), None).await, Ok(Outcome::NotAllowed)));
+    assert!(matches!(
+        other.request("owner", "a", Some("1".into()), None).await,
+        Ok(RequestOutcome::NotAllowed)
+    ));
     owner.set_allowed_requests(["a*"]).await.unwrap();
-    assert!(matches!(other.request("owner", "a", Some("1".into()), None).await, Ok(Outcome::Applied(_))));
+    assert!(matches!(
+        other.request("owner", "a", Some("1".into()), None).await,
+        Ok(RequestOutcome::Applied(_))
+    ));
     owner.set_patience(7).await.unwrap();
     assert!(matches!(owner.set_patience(1_001).await, Err(Error::Config(_))));
     let third = builder("third").start().await.unwrap();

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use tidings::{
-    Balancer, Builder, By, Error, LiveNode, LiveNodes, Network, Node, Registration, Unnamed, Within,
+    Balancer, BalancingStrategy, Builder, Error, LiveNode, LiveNodes, LookupError, Network, Node,
+    Registration, ZonePreference,
 };
 
 fn web(network: &Network, name: &str) -> Builder {
@@ -26,20 +27,20 @@ async fn requests_stay_in_the_zone_of_their_node_unless_it_has_no_room() {
     let network = Network::new();
     let start = async |name, zone| web(&network, name).zone(zone).start().await.unwrap();
     let nodes = [start("ann", "a").await, start("bob", "b").await, start("cyd", "b").await];
-    let balancer = nodes[0].balancer("web", By::default()).await.unwrap();
+    let balancer = nodes[0].balancer("web", BalancingStrategy::default()).await.unwrap();
     nodes[0].live_service("web").await.unwrap().wait_for(|all| all.len() == 3).await.unwrap();
     assert_eq!(spread(&balancer, 30).await.into_iter().collect::<Vec<_>>(), [("ann".to_owned(), 30)]);
-    let balancer = balancer.within(Within::Any);
+    let balancer = balancer.with_zone_preference(ZonePreference::Any);
     assert_eq!(spread(&balancer, 30).await.len(), 3);
-    let balancer = balancer.within("b".parse().unwrap());
+    let balancer = balancer.with_zone_preference("b".parse().unwrap());
     assert_eq!(spread(&balancer, 30).await.into_keys().collect::<Vec<_>>(), ["bob", "cyd"]);
-    let balancer = balancer.within(Within::Zone("c".to_owned()));
-    assert!(matches!(balancer.choose().await, Err(Error::NoInstance(Unnamed::NoneLive))));
+    let balancer = balancer.with_zone_preference(ZonePreference::Zone("c".to_owned()));
+    assert!(matches!(balancer.choose().await, Err(Error::NoInstance(LookupError::NoneLive))));
 
     // The zone of ann has two thirds of the callers now, and a third of the instances.
-    let balancer = balancer.within(Within::Near);
+    let balancer = balancer.with_zone_preference(ZonePreference::Near);
     nodes[2].deregister("web", "1").await.unwrap();
-    nodes[1].register("web", "1", &Registration::new(80).weighing(2)).await.unwrap();
+    nodes[1].register("web", "1", &Registration::new(80).with_weight(2)).await.unwrap();
     let _more = [
         Node::builder("dan").network(&network).seeds(["ann"]).zone("a").start().await.unwrap(),
         Node::builder("eve").network(&network).seeds(["ann"]).zone("a").start().await.unwrap(),
@@ -47,7 +48,7 @@ async fn requests_stay_in_the_zone_of_their_node_unless_it_has_no_room() {
     ];
     let is_known = |all: &[tidings::Instance]| all.len() == 2 && all[1].weight == 2;
     nodes[0].live_service("web").await.unwrap().wait_for(is_known).await.unwrap();
-    nodes[0].live().await.unwrap().wait_for(|nodes| nodes.len() == 6).await.unwrap();
+    nodes[0].live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 6).await.unwrap();
     let counts = spread(&balancer, 1_000).await;
     assert!((450..550).contains(&counts["ann"]), "{counts:?}");
 }
@@ -60,7 +61,7 @@ async fn the_requests_of_all_callers_count() {
     let ann = ann.start().await.unwrap();
     let bob = bob.start().await.unwrap();
     ann.live_service("web").await.unwrap().wait_for(|all| all.len() == 2).await.unwrap();
-    let balancer = ann.balancer("web", By::LeastLoad).await.unwrap();
+    let balancer = ann.balancer("web", BalancingStrategy::LeastLoad).await.unwrap();
     for (busy, idle, name) in [(&ann, &bob, "bob"), (&bob, &ann, "ann")] {
         busy.report_load("web", "1", 40).await.unwrap();
         idle.report_load("web", "1", 4).await.unwrap();
@@ -70,7 +71,7 @@ async fn the_requests_of_all_callers_count() {
             nodes.get(name.name().as_str()).and_then(load).is_some_and(|load| load == text)
         };
         let are_told = |nodes: &LiveNodes| is_told(nodes, busy, "40") && is_told(nodes, idle, "4");
-        ann.live().await.unwrap().wait_for(are_told).await.unwrap();
+        ann.live_nodes().await.unwrap().wait_for(are_told).await.unwrap();
         assert_eq!(spread(&balancer, 9).await.into_keys().collect::<Vec<_>>(), [name]);
     }
 }
@@ -79,22 +80,22 @@ async fn the_requests_of_all_callers_count() {
 async fn the_last_instance_is_there_until_it_is_known_to_be_gone() {
     let network = Network::new();
     let ann = Node::builder("ann").network(&network).start().await.unwrap();
-    let balancer = ann.balancer("web", By::default()).await.unwrap();
-    assert!(matches!(balancer.choose().await, Err(Error::NoInstance(Unnamed::NoSuchService))));
+    let balancer = ann.balancer("web", BalancingStrategy::default()).await.unwrap();
+    assert!(matches!(balancer.choose().await, Err(Error::NoInstance(LookupError::NoSuchService))));
     let bob = web(&network, "bob").start().await.unwrap();
     let mut live = ann.live_service("web").await.unwrap();
     live.wait_for(|all| all.len() == 1).await.unwrap();
 
     bob.stop().await;
     let lost = live.wait_for(|all| all.iter().all(|one| one.is_doubtful)).await.unwrap();
-    assert_eq!((lost.len(), lost[0].is_live, live.known().is_ok()), (1, false, true));
+    assert_eq!((lost.len(), lost[0].is_live, live.try_instances().is_ok()), (1, false, true));
     assert!(balancer.choose().await.unwrap().is_doubtful);
 
     let bob = web(&network, "bob").start().await.unwrap();
     live.wait_for(|all| all[0].is_live).await.unwrap();
     bob.leave().await.unwrap();
     live.wait_for(<[_]>::is_empty).await.unwrap();
-    assert_eq!(live.known().err(), Some(Unnamed::NoneLive));
+    assert_eq!(live.try_instances().err(), Some(LookupError::NoneLive));
     assert!(balancer.pick().await.unwrap().is_none());
 }
 
@@ -102,10 +103,10 @@ async fn the_last_instance_is_there_until_it_is_known_to_be_gone() {
 async fn a_node_that_has_not_joined_says_that_it_does_not_know() {
     let network = Network::new();
     let lost = Node::builder("bob").network(&network).seeds(["ann"]).start().await.unwrap();
-    let balancer = lost.balancer("web", By::default()).await.unwrap();
+    let balancer = lost.balancer("web", BalancingStrategy::default()).await.unwrap();
     let live = lost.live_service("web").await.unwrap();
-    assert!(matches!(balancer.choose().await, Err(Error::NoInstance(Unnamed::Unknown))));
-    assert!(live.known().err() == Some(Unnamed::Unknown) && live.instances().is_empty());
+    assert!(matches!(balancer.choose().await, Err(Error::NoInstance(LookupError::Unknown))));
+    assert!(live.try_instances().err() == Some(LookupError::Unknown) && live.instances().is_empty());
     let _ann = web(&network, "ann").start().await.unwrap();
     live.clone().wait_for(|all| all.len() == 1).await.unwrap();
     assert!(balancer.choose().await.is_ok());

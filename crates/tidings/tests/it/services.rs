@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use tidings::{Builder, By, Error, Instance, Lifetime, Network, Node, Registration};
+use tidings::{BalancingStrategy, Builder, Error, Instance, Lifetime, Network, Node, Registration};
 
 fn web(network: &Network, name: &str) -> Builder {
     Node::builder(name).network(network).seeds(["ann"]).register("web", "1", Registration::new(80))
@@ -26,7 +26,7 @@ async fn the_live_instances_of_a_service_are_at_hand() {
     // Neither another service nor one that fails is news.
     bob.register("db", "1", &Registration::new(81)).await.unwrap();
     bob.register("web", "2", &Registration::new(82).failing("no database")).await.unwrap();
-    bob.register("web", "1", &Registration::new(83).at([10, 0, 0, 7])).await.unwrap();
+    bob.register("web", "1", &Registration::new(83).with_address([10, 0, 0, 7])).await.unwrap();
     let changed = live.changed().await.unwrap();
     assert_eq!(
         (nodes(&changed), changed[1].address.to_string()),
@@ -59,7 +59,7 @@ async fn a_reader_of_all_services_begins_with_what_there_is() {
 async fn only_readers_that_are_not_detached_keep_a_node_running() {
     let network = Network::new();
     let node = web(&network, "ann").start().await.unwrap();
-    let held = node.balancer("web", By::default()).await.unwrap();
+    let held = node.balancer("web", BalancingStrategy::default()).await.unwrap();
     let loose = held.clone().detached();
     let mut services = node.services().await.unwrap().detached();
     let ended = node.ended();
@@ -82,6 +82,7 @@ async fn a_node_that_cannot_begin_with_something_says_so_at_the_start() {
     assert!(matches!(wrong(begin().set("", "green")).await, Error::Write(_)));
     let first = begin().set("", "green").register("a b", "1", Registration::new(1));
     assert!(matches!(wrong(first).await, Error::Write(_)), "the first thing that is wrong");
-    let node = begin().set("a", "1").set_for([("b", "2")], Lifetime::ephemeral()).start().await.unwrap();
-    assert_eq!(node.live().await.unwrap().nodes().get("ann").unwrap().under("b").count(), 1);
+    let node =
+        begin().set("a", "1").set_with_lifetime([("b", "2")], Lifetime::ephemeral()).start().await.unwrap();
+    assert_eq!(node.live_nodes().await.unwrap().nodes().get("ann").unwrap().keys_with_prefix("b").count(), 1);
 }

@@ -16,7 +16,7 @@ async fn pair(network: &Network) -> [Node; 2] {
     let builder = |name| Node::builder(name).network(network).interval(INTERVAL).patience(100);
     let ann = builder("ann").start().await.unwrap();
     let bob = builder("bob").seeds(["ann"]).start().await.unwrap();
-    ann.live().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
+    ann.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
     [ann, bob]
 }
 

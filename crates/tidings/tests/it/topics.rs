@@ -37,7 +37,7 @@ async fn messages_come_in_order_and_a_reader_goes_on_at_another_node() {
     for count in 0..200 {
         assert_eq!(next(&mut news).await, format!("ann {count}"));
     }
-    let mut rest = ann.resume("news", news.position()).await.unwrap();
+    let mut rest = ann.resume_subscription("news", news.position()).await.unwrap();
     for count in 200..300 {
         assert_eq!(next(&mut rest).await, format!("ann {count}"));
     }
@@ -63,7 +63,7 @@ async fn what_is_too_much_is_refused_and_nothing_young_is_lost() {
     let refused = ann.publish("news", &long).await.unwrap_err();
     assert!(matches!(refused, Error::Publish(PublishError::TooLong { len: 70_000, .. })), "{refused}");
     assert!(matches!(ann.publish("", "x").await, Err(Error::Topic(_))));
-    assert!(matches!(ann.resume("news", b"?").await, Err(Error::Position)));
+    assert!(matches!(ann.resume_subscription("news", b"?").await, Err(Error::Position)));
 }
 
 #[tokio::test]

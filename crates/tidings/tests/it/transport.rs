@@ -105,13 +105,13 @@ async fn share_and_crash(has_streams: bool) -> (Vec<Node>, Arc<Mutex<Hub>>) {
     let large = vec![7; 64 << 10];
     nodes[0].set("large", &large).await.unwrap();
     for node in &nodes {
-        let mut live = node.live().await.unwrap();
+        let mut live = node.live_nodes().await.unwrap();
         let all = live.wait_for(|live| live.len() == 3 && live.get("ann").unwrap().get("large").is_some());
         assert_eq!(all.await.unwrap().get("ann").unwrap().get("large").unwrap().as_bytes(), large);
     }
     nodes.remove(2).stop().await;
     for node in &nodes {
-        node.live().await.unwrap().wait_for(|live| live.len() == 2).await.unwrap();
+        node.live_nodes().await.unwrap().wait_for(|live| live.len() == 2).await.unwrap();
     }
     (nodes, hub)
 }
@@ -224,7 +224,7 @@ async fn what_cannot_work_is_refused_with_its_fix() {
     let _ann = builder.clone().start().await.unwrap();
     let error = builder.clone().start().await.unwrap_err();
     assert!(error.to_string().contains("was given to another node"), "{error}");
-    assert_eq!(error.fix().unwrap(), "make another transport for each start");
+    assert_eq!(error.suggested_fix().unwrap(), "make another transport for each start");
     let error = builder.diagnose().await.expect_err("there is no UDP");
     assert!(matches!(error, Error::Bind { .. }) && error.to_string().contains("only UDP and TCP"), "{error}");
     let nowhere = Place { address: ([10, 0, 0, 1], 0).into(), ..Place::new(&hub, 1, false) };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings::{Error, MemberState, Node, Trouble};
+use tidings::{Error, MemberState, NetworkFaults, Node};
 
 async fn start(name: &str, seed: Option<&Node>) -> Node {
     Node::builder(name)
@@ -33,13 +33,13 @@ async fn what_is_cut_off_is_unreachable_until_the_cut_ends() {
     let bob = start("bob", Some(&ann)).await;
     sees(&ann, "bob", MemberState::Live).await;
     for (node, other) in [(&ann, &bob), (&bob, &ann)] {
-        node.trouble(&Trouble::default().cut(BTreeSet::from([other.address()]))).await.unwrap();
+        node.inject_faults(&NetworkFaults::default().cut(BTreeSet::from([other.address()]))).await.unwrap();
     }
     sees(&ann, "bob", MemberState::Unreachable).await;
     sees(&bob, "ann", MemberState::Unreachable).await;
     assert!(ann.status().await.unwrap().dropped["lost"] > 0);
     for node in [&ann, &bob] {
-        node.trouble(&Trouble::default()).await.unwrap();
+        node.inject_faults(&NetworkFaults::default()).await.unwrap();
     }
     sees(&ann, "bob", MemberState::Live).await;
     sees(&bob, "ann", MemberState::Live).await;
@@ -68,15 +68,17 @@ async fn late_datagrams_arrive() {
     let bob = start("bob", Some(&ann)).await;
     sees(&ann, "bob", MemberState::Live).await;
     let delay = Duration::from_millis(300);
-    bob.trouble(&Trouble::default().delay(delay)).await.unwrap();
+    bob.inject_faults(&NetworkFaults::default().delay(delay)).await.unwrap();
     let begun = std::time::Instant::now();
     bob.set("late", "1").await.unwrap();
     while ann.get("bob", "late").await.unwrap().is_none() {
         tokio::task::yield_now().await;
     }
     assert!(begun.elapsed() >= delay, "{:?}", begun.elapsed());
-    for trouble in [Trouble::default().loss(0.91), Trouble::default().delay(Duration::from_secs(11))] {
-        assert!(matches!(bob.trouble(&trouble).await, Err(Error::Config(_))), "{trouble:?}");
+    for trouble in
+        [NetworkFaults::default().loss(0.91), NetworkFaults::default().delay(Duration::from_secs(11))]
+    {
+        assert!(matches!(bob.inject_faults(&trouble).await, Err(Error::Config(_))), "{trouble:?}");
     }
 }
 

@@ -110,7 +110,7 @@ async fn a_reader_at_the_position_of_the_node_has_got_all_changes() {
     let mut watch = ann.watch("").await.unwrap();
     watch.take_state();
     ann.set_many([("a", "1"), ("b", "2")]).await.unwrap();
-    let position = ann.position().await.unwrap();
+    let position = ann.event_position().await.unwrap();
     assert_eq!(position, watch.position() + 2);
     assert_eq!(several(&mut watch, 2).await, ["ann a=1", "ann b=2"]);
     assert_eq!(watch.position(), position);

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_core::{Outcome, Unanswered};
+use tidings_core::{RequestOutcome, UnansweredReason};
 use tidings_sim::scenario::{CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread};
 
 use super::summary::message_counts;
 
-pub(super) fn measurements(measured: &Measurements) -> Value {
+pub(super) fn measurements_json(measured: &Measurements) -> Value {
     let convergence = measured.convergence.map(
-        |convergence| json!({ "after": disturbance(convergence.after), "took_ms": millis(convergence.took) }),
+        |convergence| json!({ "after": disturbance_name(convergence.after), "took_ms": to_millis(convergence.took) }),
     );
     let islands: Vec<Vec<_>> =
         measured.islands.iter().map(|island| island.iter().map(|place| place.0).collect()).collect();
@@ -18,20 +18,20 @@ pub(super) fn measurements(measured: &Measurements) -> Value {
         "convergence": convergence,
         "islands": islands,
         "running": measured.running,
-        "writes": measured.writes.iter().map(write).collect::<Vec<_>>(),
-        "requests": measured.requests.iter().map(request).collect::<Vec<_>>(),
-        "crashes": measured.crashes.iter().map(crash).collect::<Vec<_>>(),
+        "writes": measured.writes.iter().map(write_spread_json).collect::<Vec<_>>(),
+        "requests": measured.requests.iter().map(request_result_json).collect::<Vec<_>>(),
+        "crashes": measured.crashes.iter().map(crash_detection_json).collect::<Vec<_>>(),
         "marked_while_running": measured.marked_while_running,
-        "traffic": traffic(&measured.traffic),
-        "at_rest": measured.at_rest.as_ref().map(traffic),
+        "traffic": traffic_json(&measured.traffic),
+        "at_rest": measured.at_rest.as_ref().map(traffic_json),
     })
 }
 
-fn millis(time: Duration) -> u64 {
+fn to_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn disturbance(disturbance: Disturbance) -> &'static str {
+fn disturbance_name(disturbance: Disturbance) -> &'static str {
     match disturbance {
         Disturbance::Start => "start",
         Disturbance::Crash => "crash",
@@ -43,43 +43,43 @@ fn disturbance(disturbance: Disturbance) -> &'static str {
     }
 }
 
-fn write(write: &WriteSpread) -> Value {
+fn write_spread_json(write: &WriteSpread) -> Value {
     json!({
         "node": write.owner.0,
         "key": write.key,
-        "at_ms": millis(write.at),
-        "took_ms": write.took.map(millis),
+        "at_ms": to_millis(write.at),
+        "took_ms": write.took.map(to_millis),
         "by_rumor": write.by_rumor,
         "by_anti_entropy": write.by_anti_entropy,
         "missing": write.missing,
-        "traffic": write.traffic.as_ref().map(traffic),
+        "traffic": write.traffic.as_ref().map(traffic_json),
     })
 }
 
-fn request(request: &RequestResult) -> Value {
+fn request_result_json(request: &RequestResult) -> Value {
     let result = request.answer.as_ref().map(|answer| match answer {
-        Ok(Outcome::Applied(_)) => "granted",
-        Ok(Outcome::Conflict(_)) => "conflict",
-        Ok(Outcome::NotAllowed) => "not_allowed",
-        Ok(Outcome::Absent) => "absent",
-        Ok(Outcome::Refused(_)) => "refused",
-        Err(Unanswered::Late) => "timed_out",
-        Err(Unanswered::Left) => "withdrawn",
-        Err(Unanswered::Unsaved) => "unsaved",
+        Ok(RequestOutcome::Applied(_)) => "granted",
+        Ok(RequestOutcome::Conflict(_)) => "conflict",
+        Ok(RequestOutcome::NotAllowed) => "not_allowed",
+        Ok(RequestOutcome::Absent) => "absent",
+        Ok(RequestOutcome::Refused(_)) => "refused",
+        Err(UnansweredReason::Late) => "timed_out",
+        Err(UnansweredReason::Left) => "withdrawn",
+        Err(UnansweredReason::Unsaved) => "unsaved",
     });
     json!({ "node": request.requester.0, "owner": request.owner.0, "key": request.key, "result": result })
 }
 
-fn crash(crash: &CrashDetection) -> Value {
+fn crash_detection_json(crash: &CrashDetection) -> Value {
     json!({
         "node": crash.node.0,
-        "at_ms": millis(crash.at),
+        "at_ms": to_millis(crash.at),
         "detected_by": crash.detected_by,
-        "took_ms": crash.took.map(millis),
+        "took_ms": crash.took.map(to_millis),
     })
 }
 
-fn traffic(traffic: &Traffic) -> Value {
+fn traffic_json(traffic: &Traffic) -> Value {
     let messages = message_counts(traffic).map(|(kind, count)| (kind.to_lowercase(), Value::from(count)));
     let targets = traffic.targets;
     json!({

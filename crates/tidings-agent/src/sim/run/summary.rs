@@ -3,30 +3,34 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_api::text::{count, visible};
-use tidings_core::{Outcome as Answer, Unanswered};
-use tidings_sim::Place;
+use tidings_api::text::{escape_for_terminal, format_count};
+use tidings_core::{RequestOutcome as Answer, UnansweredReason};
+use tidings_sim::NodeIndex;
 use tidings_sim::checker::Promise;
 use tidings_sim::scenario::{
     CrashDetection, Disturbance, Measurements, Outcome, RequestResult, Scenario, Traffic, WriteSpread,
 };
 
-use crate::sim::list;
+use crate::sim::join_with_and;
 
 /// Up to this many writes, requests, crashes or islands are described one by one. More are summarised.
-const MAX_LISTED: usize = 3;
+const MAX_ITEMS_LISTED: usize = 3;
 
 /// The first paragraph of the report: what happened to the cluster.
-pub(super) fn result(scenario: &Scenario, outcome: &Outcome, measured: &Measurements) -> Vec<String> {
-    let mut lines = vec![convergence(outcome, measured)];
-    lines.extend(islands(&measured.islands));
-    lines.extend(writes(&measured.writes, scenario.interval));
+pub(super) fn summarise_outcome(
+    scenario: &Scenario,
+    outcome: &Outcome,
+    measured: &Measurements,
+) -> Vec<String> {
+    let mut lines = vec![describe_convergence(outcome, measured)];
+    lines.extend(describe_islands(&measured.islands));
+    lines.extend(describe_writes(&measured.writes, scenario.interval));
     // The traffic during a write only shows its cost if little else is going on.
     if let ([write], [], []) = (&measured.writes[..], &measured.requests[..], &measured.crashes[..]) {
-        lines.extend(write.traffic.as_ref().map(traffic_during_write));
+        lines.extend(write.traffic.as_ref().map(describe_traffic_during_write));
     }
-    lines.extend(requests(&measured.requests));
-    lines.extend(crashes(&measured.crashes));
+    lines.extend(describe_requests(&measured.requests));
+    lines.extend(describe_crashes(&measured.crashes));
     match measured.marked_while_running {
         0 if measured.crashes.is_empty() => {}
         0 => lines.push("No running node was marked as unreachable.".to_owned()),
@@ -37,7 +41,7 @@ pub(super) fn result(scenario: &Scenario, outcome: &Outcome, measured: &Measurem
 }
 
 /// The second paragraph of the report: what the nodes sent.
-pub(super) fn traffic(measured: &Measurements) -> Vec<String> {
+pub(super) fn summarise_traffic(measured: &Measurements) -> Vec<String> {
     let total = &measured.traffic;
     let targets = total.targets;
     let mut lines = vec![
@@ -45,26 +49,32 @@ pub(super) fn traffic(measured: &Measurements) -> Vec<String> {
             "Targets: Of {} rounds, {} contacted a live node, {} an unreachable node and {} a seed.",
             targets.rounds, targets.live, targets.unreachable, targets.seed
         ),
-        format!("Messages: The nodes sent {}.", messages(total)),
+        format!("Messages: The nodes sent {}.", format_message_counts(total)),
     ];
-    lines.extend(rates(total).map(|rates| format!("Cost: Over the whole run, each node sent {rates}.")));
-    let at_rest = measured.at_rest.as_ref().and_then(rates);
+    lines.extend(
+        format_rates(total).map(|rates| format!("Cost: Over the whole run, each node sent {rates}.")),
+    );
+    let at_rest = measured.at_rest.as_ref().and_then(format_rates);
     lines.extend(
         at_rest.map(|rates| format!("At rest: Once nothing changed any more, each node sent {rates}.")),
     );
     lines
 }
 
-fn convergence(outcome: &Outcome, measured: &Measurements) -> String {
+fn describe_convergence(outcome: &Outcome, measured: &Measurements) -> String {
     if let Some(broken) = &outcome.broken {
-        let stop = format!("stopped after {} because promise {} was broken", time(broken.at), broken.promise);
+        let stop = format!(
+            "stopped after {} because promise {} was broken",
+            format_duration(broken.at),
+            broken.promise
+        );
         return if matches!(broken.promise, Promise::L1 | Promise::L2 | Promise::L3) {
             format!("The cluster did not converge. The run {stop}.")
         } else {
             format!("The run {stop}.")
         };
     }
-    let cluster = format!("The cluster of {}", count(measured.running, "node"));
+    let cluster = format!("The cluster of {}", format_count(measured.running, "node"));
     let Some(convergence) = measured.convergence else {
         return match measured.running {
             0 => "No node was running at the end.".to_owned(),
@@ -83,21 +93,22 @@ fn convergence(outcome: &Outcome, measured: &Measurements) -> String {
     if convergence.took.is_zero() {
         format!("{cluster} was already in agreement right after {event}.")
     } else {
-        format!("{cluster} converged {} after {event}.", time(convergence.took))
+        format!("{cluster} converged {} after {event}.", format_duration(convergence.took))
     }
 }
 
-fn islands(islands: &[Vec<Place>]) -> Option<String> {
-    let members = |island: &Vec<Place>| {
-        let mut names: Vec<_> = island.iter().take(MAX_LISTED).map(|place| place.0.to_string()).collect();
-        if island.len() > MAX_LISTED {
-            names.push(format!("{} more", island.len() - MAX_LISTED));
+fn describe_islands(islands: &[Vec<NodeIndex>]) -> Option<String> {
+    let members = |island: &Vec<NodeIndex>| {
+        let mut names: Vec<_> =
+            island.iter().take(MAX_ITEMS_LISTED).map(|place| place.0.to_string()).collect();
+        if island.len() > MAX_ITEMS_LISTED {
+            names.push(format!("{} more", island.len() - MAX_ITEMS_LISTED));
         }
-        format!("{} {}", if island.len() == 1 { "node" } else { "nodes" }, list(&names))
+        format!("{} {}", if island.len() == 1 { "node" } else { "nodes" }, join_with_and(&names))
     };
-    let mut listed: Vec<_> = islands.iter().take(MAX_LISTED).map(members).collect();
-    if islands.len() > MAX_LISTED {
-        listed.push(format!("{} more", islands.len() - MAX_LISTED));
+    let mut listed: Vec<_> = islands.iter().take(MAX_ITEMS_LISTED).map(members).collect();
+    if islands.len() > MAX_ITEMS_LISTED {
+        listed.push(format!("{} more", islands.len() - MAX_ITEMS_LISTED));
     }
     (!islands.is_empty()).then(|| {
         format!(
@@ -108,15 +119,17 @@ fn islands(islands: &[Vec<Place>]) -> Option<String> {
     })
 }
 
-fn writes(writes: &[WriteSpread], interval: Duration) -> Vec<String> {
+fn describe_writes(writes: &[WriteSpread], interval: Duration) -> Vec<String> {
     let mut lines = Vec::new();
-    if writes.len() <= MAX_LISTED {
+    if writes.len() <= MAX_ITEMS_LISTED {
         lines.extend(writes.iter().map(|write| describe_write(write, interval)));
     } else {
         let times: Vec<_> = writes.iter().filter_map(|write| write.took).collect();
         let share = format!("Of {} writes, {} reached all other running nodes", writes.len(), times.len());
         lines.push(match times.iter().max() {
-            Some(&slowest) => format!("{share}. The slowest took {}.", time_and_intervals(slowest, interval)),
+            Some(&slowest) => {
+                format!("{share}. The slowest took {}.", format_duration_with_intervals(slowest, interval))
+            }
             None => format!("{share}."),
         });
     }
@@ -134,41 +147,48 @@ fn writes(writes: &[WriteSpread], interval: Duration) -> Vec<String> {
     lines
 }
 
-fn traffic_during_write(traffic: &Traffic) -> String {
-    let rounds = count(usize::try_from(traffic.targets.rounds).unwrap_or(usize::MAX), "round");
-    format!("Meanwhile, the nodes ran {rounds} and sent {}.", messages(traffic))
+fn describe_traffic_during_write(traffic: &Traffic) -> String {
+    let rounds = format_count(usize::try_from(traffic.targets.rounds).unwrap_or(usize::MAX), "round");
+    format!("Meanwhile, the nodes ran {rounds} and sent {}.", format_message_counts(traffic))
 }
 
 fn describe_write(write: &WriteSpread, interval: Duration) -> String {
-    let subject = format!("Node {}'s write of \"{}\"", write.owner.0, visible(&write.key));
+    let subject = format!("Node {}'s write of \"{}\"", write.owner.0, escape_for_terminal(&write.key));
     let reached = write.by_rumor + write.by_anti_entropy;
     match write.took {
         Some(took) => {
-            format!("{subject} reached {} in {}.", all_others(reached), time_and_intervals(took, interval))
+            format!(
+                "{subject} reached {} in {}.",
+                format_all_others(reached),
+                format_duration_with_intervals(took, interval)
+            )
         }
         None if write.missing == 0 => format!("{subject} had no other running node to reach."),
         None => {
-            format!("{subject} reached only {reached} of {}.", count(reached + write.missing, "other node"))
+            format!(
+                "{subject} reached only {reached} of {}.",
+                format_count(reached + write.missing, "other node")
+            )
         }
     }
 }
 
-fn requests(requests: &[RequestResult]) -> Vec<String> {
-    if requests.len() <= MAX_LISTED {
+fn describe_requests(requests: &[RequestResult]) -> Vec<String> {
+    if requests.len() <= MAX_ITEMS_LISTED {
         let describe = |request: &RequestResult| {
             let requester = request.requester.0;
             let owner = request.owner.0;
-            let key = visible(&request.key);
+            let key = escape_for_terminal(&request.key);
             format!(
                 "Node {requester}'s request to change \"{key}\" on node {owner} {}.",
-                request_result(request)
+                describe_request_result(request)
             )
         };
         return requests.iter().map(describe).collect();
     }
     let mut tally = BTreeMap::<_, usize>::new();
     for request in requests {
-        *tally.entry(request_result(request)).or_default() += 1;
+        *tally.entry(describe_request_result(request)).or_default() += 1;
     }
     let describe = |(result, number): (&str, usize)| {
         let result = if number == 1 { result.to_owned() } else { result.replacen("was ", "were ", 1) };
@@ -177,22 +197,22 @@ fn requests(requests: &[RequestResult]) -> Vec<String> {
     tally.into_iter().map(describe).collect()
 }
 
-fn request_result(request: &RequestResult) -> &'static str {
+fn describe_request_result(request: &RequestResult) -> &'static str {
     match &request.answer {
         Some(Ok(Answer::Applied(_))) => "was granted",
         Some(Ok(Answer::Conflict(_))) => "was refused for being based on a stale version",
         Some(Ok(Answer::NotAllowed)) => "was refused because the owner allows no requests for the key",
         Some(Ok(Answer::Absent)) => "was refused because the key did not exist",
         Some(Ok(Answer::Refused(_))) => "was refused by the owner",
-        Some(Err(Unanswered::Late)) => "timed out",
-        Some(Err(Unanswered::Left)) => "was withdrawn because the requester left",
-        Some(Err(Unanswered::Unsaved)) => "could not be saved by the requester",
+        Some(Err(UnansweredReason::Late)) => "timed out",
+        Some(Err(UnansweredReason::Left)) => "was withdrawn because the requester left",
+        Some(Err(UnansweredReason::Unsaved)) => "could not be saved by the requester",
         None => "got no answer before the requester or the run stopped",
     }
 }
 
-fn crashes(crashes: &[CrashDetection]) -> Vec<String> {
-    if crashes.len() <= MAX_LISTED {
+fn describe_crashes(crashes: &[CrashDetection]) -> Vec<String> {
+    if crashes.len() <= MAX_ITEMS_LISTED {
         return crashes.iter().map(describe_crash).collect();
     }
     let times: Vec<_> = crashes.iter().filter_map(|crash| crash.took).collect();
@@ -202,7 +222,7 @@ fn crashes(crashes: &[CrashDetection]) -> Vec<String> {
         times.len()
     );
     vec![match times.iter().max() {
-        Some(&slowest) => format!("{share}. The slowest took {}.", time(slowest)),
+        Some(&slowest) => format!("{share}. The slowest took {}.", format_duration(slowest)),
         None => format!("{share}."),
     }]
 }
@@ -211,16 +231,23 @@ fn describe_crash(crash: &CrashDetection) -> String {
     let subject = format!("Node {} crashed, and", crash.node.0);
     match (crash.took, crash.detected_by) {
         (Some(took), nodes) => {
-            format!("{subject} {} marked it as unreachable within {}.", all_others(nodes), time(took))
+            format!(
+                "{subject} {} marked it as unreachable within {}.",
+                format_all_others(nodes),
+                format_duration(took)
+            )
         }
         (None, 0) => format!("{subject} no node marked it as unreachable while it was down."),
         (None, nodes) => {
-            format!("{subject} only {} marked it as unreachable while it was down.", count(nodes, "node"))
+            format!(
+                "{subject} only {} marked it as unreachable while it was down.",
+                format_count(nodes, "node")
+            )
         }
     }
 }
 
-fn all_others(nodes: usize) -> String {
+fn format_all_others(nodes: usize) -> String {
     match nodes {
         1 => "the other node".to_owned(),
         2 => "both other nodes".to_owned(),
@@ -244,23 +271,23 @@ pub(super) fn message_counts(traffic: &Traffic) -> [(&'static str, u64); 8] {
     ]
 }
 
-fn messages(traffic: &Traffic) -> String {
+fn format_message_counts(traffic: &Traffic) -> String {
     let sent = message_counts(traffic).into_iter().filter(|(_, count)| *count > 0);
     let kinds: Vec<_> = sent.map(|(kind, count)| format!("{count} {kind}")).collect();
     match traffic.counts.messages() {
         0 => "no messages".to_owned(),
-        1 => format!("{} message", list(&kinds)),
-        _ => format!("{} messages", list(&kinds)),
+        1 => format!("{} message", join_with_and(&kinds)),
+        _ => format!("{} messages", join_with_and(&kinds)),
     }
 }
 
-fn rates(traffic: &Traffic) -> Option<String> {
+fn format_rates(traffic: &Traffic) -> Option<String> {
     let messages = traffic.messages_per_node_second()?;
     let bytes = traffic.bytes_per_node_second()?;
     Some(format!("{messages:.1} messages and {bytes:.0} bytes per second"))
 }
 
-fn time(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     match time.as_millis() {
         0 => "less than 1 ms".to_owned(),
         millis @ 1..1_000 => format!("{millis} ms"),
@@ -268,8 +295,8 @@ fn time(time: Duration) -> String {
     }
 }
 
-fn time_and_intervals(took: Duration, interval: Duration) -> String {
+fn format_duration_with_intervals(took: Duration, interval: Duration) -> String {
     let intervals = took.div_duration_f64(interval);
     let decimals = if intervals < 1.0 { 2 } else { 1 };
-    format!("{} ({intervals:.decimals$} gossip intervals)", time(took))
+    format!("{} ({intervals:.decimals$} gossip intervals)", format_duration(took))
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
-use tidings::{Balancer, By, Node};
+use tidings::{Balancer, BalancingStrategy, Node};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -219,7 +219,7 @@ fn restarts_fail_no_request_of_those_who_drain() {
         let ways = [
             Way::HaProxy(proxy),
             Way::Pick(agents.iter().map(|agent| agent.api).collect()),
-            Way::Balancer(node.balancer("web", By::default()).await.expect("it runs")),
+            Way::Balancer(node.balancer("web", BalancingStrategy::default()).await.expect("it runs")),
         ];
         while !ways[0].serves(0).await {}
         for wait in waits {

@@ -8,12 +8,12 @@ use crate::types::entry::Value;
 use crate::types::name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
 use crate::types::summary::Summary;
-use crate::wire::{Reader, WireError, Writer, read_lines, size, write_lines};
+use crate::wire::{Reader, WireError, Writer, read_digest_entries, size, write_digest_entries};
 
 /// How a node sees the others, beside what the asker knew when it asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct View {
+pub struct NodeView {
     /// The node.
     pub node: NodeName,
     /// Whether it lacks nothing that the asker knew, as far as that was compared.
@@ -26,93 +26,97 @@ pub struct View {
 
 /// What the asker knew when it asked: all digest entries, or the youngest ones if there are many.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Baseline {
-    pub lines: Vec<DigestEntry>,
+pub(crate) struct ViewBaseline {
+    pub digest_entries: Vec<DigestEntry>,
 }
 
 /// How many bytes of digest entries a question has at most, so that it fits a datagram.
-const MOST: usize = 600;
+const MAX_BASELINE_BYTES: usize = 600;
 /// How many nodes that are not live an answer names, so that it is no longer than a value.
-const MOST_GONE: usize = (Value::MAX_LEN - 4 * MOST) / 9;
+const MAX_NON_LIVE_NODES: usize = (Value::MAX_LEN - 4 * MAX_BASELINE_BYTES) / 9;
 
-impl Baseline {
+impl ViewBaseline {
     /// What `cluster` has.
-    pub(crate) fn of(cluster: &Cluster) -> Self {
-        let recent: Vec<_> = cluster.recent().newest_first().map(|item| item.id).collect();
+    pub(crate) fn from_cluster(cluster: &Cluster) -> Self {
+        let recent: Vec<_> = cluster.recent_changes().newest_first().map(|item| item.id).collect();
         let others = cluster.endpoints().ids().iter().copied().filter(|id| !recent.contains(id));
-        let mut room = MOST;
+        let mut room = MAX_BASELINE_BYTES;
         let fits = |line: &DigestEntry| {
-            let left = room.checked_sub(size::line(line));
+            let left = room.checked_sub(size::digest_entry_len(line));
             left.inspect(|left| room = *left).is_some()
         };
-        let lines = recent.iter().copied().chain(others).map(|id| cluster.line(id));
-        Self { lines: lines.filter(|line| line.known().is_some()).take_while(fits).collect() }
+        let lines = recent.iter().copied().chain(others).map(|id| cluster.digest_entry(id));
+        Self {
+            digest_entries: lines.filter(|line| line.known_revision().is_some()).take_while(fits).collect(),
+        }
     }
 }
 
 /// The answer of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Opinion {
+pub(crate) struct ViewReply {
     summary: Summary,
     /// Its digest entries of the owners of which it lacks something.
-    lacks: Vec<DigestEntry>,
-    not_live: Vec<(NodeId, MemberState)>,
+    lagging_entries: Vec<DigestEntry>,
+    non_live_nodes: Vec<(NodeId, MemberState)>,
 }
 
-const UNREACHABLE: u8 = 1;
-const DEPARTED: u8 = 2;
+const TAG_UNREACHABLE: u8 = 1;
+const TAG_DEPARTED: u8 = 2;
 
-impl Opinion {
+impl ViewReply {
     /// What `cluster` answers to a node that knows `known`.
-    pub(crate) fn of(cluster: &Cluster, known: &Baseline) -> Self {
-        let is_behind = |line: &&DigestEntry| cluster.compare(line).is_lt();
-        let lacks = known.lines.iter().filter(is_behind).map(|line| cluster.line(line.id)).collect();
+    pub(crate) fn from_cluster(cluster: &Cluster, known: &ViewBaseline) -> Self {
+        let is_behind = |line: &&DigestEntry| cluster.compare_digest_entry(line).is_lt();
+        let lacks =
+            known.digest_entries.iter().filter(is_behind).map(|line| cluster.digest_entry(line.id)).collect();
         let gone = [MemberState::Unreachable, MemberState::Departed];
         let not_live =
-            gone.into_iter().flat_map(|state| cluster.roll(state).iter().map(move |&id| (id, state)));
-        Self { summary: cluster.summary(), lacks, not_live: not_live.collect() }
+            gone.into_iter().flat_map(|state| cluster.members_in(state).iter().map(move |&id| (id, state)));
+        Self { summary: cluster.summary(), lagging_entries: lacks, non_live_nodes: not_live.collect() }
     }
 
     pub(crate) fn encode(&self) -> Value {
         let mut out = Writer::default();
-        out.word(self.summary.0);
-        write_lines(&mut out, &self.lacks);
-        for (id, state) in self.not_live.iter().take(MOST_GONE) {
-            out.byte(if *state == MemberState::Departed { DEPARTED } else { UNREACHABLE });
-            out.word(id.0);
+        out.write_u64(self.summary.0);
+        write_digest_entries(&mut out, &self.lagging_entries);
+        for (id, state) in self.non_live_nodes.iter().take(MAX_NON_LIVE_NODES) {
+            out.write_u8(if *state == MemberState::Departed { TAG_DEPARTED } else { TAG_UNREACHABLE });
+            out.write_u64(id.0);
         }
         Value::from(out.into_bytes())
     }
 
     fn decode(value: &Value) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(value.as_bytes());
-        let summary = Summary(bytes.word()?);
-        let lacks = read_lines(bytes)?;
+        let summary = Summary(bytes.read_u64()?);
+        let lacks = read_digest_entries(bytes)?;
         let mut not_live = Vec::new();
         while !bytes.is_empty() {
-            let state = match bytes.byte()? {
-                UNREACHABLE => MemberState::Unreachable,
-                DEPARTED => MemberState::Departed,
+            let state = match bytes.read_u8()? {
+                TAG_UNREACHABLE => MemberState::Unreachable,
+                TAG_DEPARTED => MemberState::Departed,
                 _ => return Err(WireError::Malformed("an unknown state")),
             };
-            not_live.push((NodeId(bytes.word()?), state));
+            not_live.push((NodeId(bytes.read_u64()?), state));
         }
-        Ok(Self { summary, lacks, not_live })
+        Ok(Self { summary, lagging_entries: lacks, non_live_nodes: not_live })
     }
 }
 
-impl View {
+impl NodeView {
     /// The view of `node`, from its answer to a node that knew `known` and has `cluster` now.
-    pub(crate) fn read(
+    pub(crate) fn from_reply(
         node: NodeName,
         value: &Value,
-        known: &Baseline,
+        known: &ViewBaseline,
         cluster: &Cluster,
     ) -> Result<Self, WireError> {
-        let Opinion { summary, lacks, not_live } = Opinion::decode(value)?;
+        let ViewReply { summary, lagging_entries: lacks, non_live_nodes: not_live } =
+            ViewReply::decode(value)?;
         let name = |id| cluster.endpoint(id).map(|endpoint| endpoint.name().clone());
         let behind = |theirs: &DigestEntry| {
-            let line = known.lines.iter().find(|line| line.id == theirs.id)?;
+            let line = known.digest_entries.iter().find(|line| line.id == theirs.id)?;
             let has = if line.generation == theirs.generation { theirs.max.0 } else { 0 };
             Some((name(line.id)?, line.max.0.saturating_sub(has).max(1)))
         };

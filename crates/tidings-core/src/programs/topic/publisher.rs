@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{Lives, Numbers, PublicationEntry, PublishError, Topic};
-use crate::state::owner::{Saved, Write};
+use super::{CleanShutdowns, PublicationEntry, PublishError, SequenceRange, Topic};
+use crate::state::owner::{SavedState, WriteBatch};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::entry::{Entry, Key, Lifetime, Value};
-use crate::types::limits::{Limits, weight};
+use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
 
@@ -18,146 +18,157 @@ use crate::types::version::{Generation, Version};
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     /// What is kept, the oldest first.
-    kept: VecDeque<Slot>,
-    free: BTreeSet<u32>,
-    slots: u32,
+    occupied_slots: VecDeque<PublicationSlot>,
+    free_slots: BTreeSet<u32>,
+    slot_count: u32,
     /// The topics of this node, and when each last had a publication.
-    topics: BTreeMap<Topic, Last>,
+    topics: BTreeMap<Topic, TopicActivity>,
     /// Keys to delete with the next publication, to make room, and how many bytes they take.
-    dropped: Vec<(Key, usize)>,
+    pending_deletes: Vec<(Key, usize)>,
     /// The highest number that was given on any topic, or one below this life's generation.
-    highest: u64,
+    highest_seq: u64,
     /// A row of numbers that begins below this one has ended.
-    floor: u64,
+    min_open_range_start: u64,
     /// The length of all keys and values of topics, in bytes.
-    bytes: usize,
+    total_bytes: usize,
     /// The same of the entry that names lives which ended well.
-    of_lives: usize,
+    clean_shutdowns_bytes: usize,
 }
 
 /// When a topic last had a publication, and how many bytes its numbers take with their key.
 #[derive(Debug, Clone, Copy)]
-struct Last {
-    at: Moment,
-    bytes: usize,
+struct TopicActivity {
+    last_published_at: Moment,
+    entry_bytes: usize,
 }
 
 /// A slot with a publication.
 #[derive(Debug, Clone, Copy)]
-struct Slot {
-    number: u32,
-    at: Moment,
-    bytes: usize,
+struct PublicationSlot {
+    index: u32,
+    published_at: Moment,
+    entry_bytes: usize,
 }
 
 /// How far above its generation a life may have begun its rows, that this node does not know. They are that far above
 /// after as many publications since a clock went back.
-const AHEAD: u64 = 1 << 20;
+const UNKNOWN_INCARNATION_SEQ_MARGIN: u64 = 1 << 20;
 
 impl Publisher {
     /// What is known of the publications in `entries`, which an earlier life of this node saved, and the entries with which
     /// the life of `generation` begins. If the earlier life ended in a crash, it may have given more numbers than were
     /// saved. Then no topic goes on.
-    pub(crate) fn restored(
-        saved: &Saved,
+    pub(crate) fn from_saved(
+        saved: &SavedState,
         mut entries: Vec<(Key, Entry)>,
         generation: Generation,
     ) -> (Self, Vec<(Key, Entry)>) {
         let mut publisher = Self::default();
         // Earlier releases said in the entry of all lives that the last one ended well, too.
-        let of_lives = |(key, _): &&(Key, Entry)| [Key::TOPIC, Key::ENDED].contains(&key.as_str());
+        let of_lives =
+            |(key, _): &&(Key, Entry)| [Key::TOPIC_PREFIX, Key::TOPICS_ENDED_KEY].contains(&key.as_str());
         let mut lives = entries.iter().filter(of_lives).filter_map(|(_, entry)| entry.value.clone());
-        let is_of_last = |lives: Lives| lives.0.first() == Some(&saved.generation);
-        let ended = lives.rfind(|value| Lives::decode(value).is_ok_and(is_of_last));
-        entries.retain(|(key, _)| key.as_str() != Key::ENDED);
+        let is_of_last = |lives: CleanShutdowns| lives.0.first() == Some(&saved.generation);
+        let ended = lives.rfind(|value| CleanShutdowns::decode(value).is_ok_and(is_of_last));
+        entries.retain(|(key, _)| key.as_str() != Key::TOPICS_ENDED_KEY);
         for (key, entry) in &entries {
-            publisher.restore(key, entry);
+            publisher.restore_entry(key, entry);
         }
-        publisher.begin_life(generation);
+        publisher.begin_incarnation(generation);
         if let Some(lives) = ended {
-            publisher.floor = 0;
+            publisher.min_open_range_start = 0;
             // Others learn of a state by its versions. So they know from the start that the numbers go on.
-            entries.retain(|(key, _)| key.as_str() != Key::TOPIC);
-            publisher.of_lives = weight(&Lives::key(), Some(&lives));
-            let at = entries.partition_point(|(key, _)| key.as_str() < Key::TOPIC);
-            entries.insert(at, (Lives::key(), Entry::new(Some(lives), Version(1))));
+            entries.retain(|(key, _)| key.as_str() != Key::TOPIC_PREFIX);
+            publisher.clean_shutdowns_bytes = key_value_bytes(&CleanShutdowns::key(), Some(&lives));
+            let at = entries.partition_point(|(key, _)| key.as_str() < Key::TOPIC_PREFIX);
+            entries.insert(at, (CleanShutdowns::key(), Entry::new(Some(lives), Version(1))));
         } else {
-            entries.retain(|(key, _)| !key.as_str().starts_with(Key::TOPIC));
-            publisher.bytes -= publisher.topics.values().map(|last| last.bytes).sum::<usize>();
+            entries.retain(|(key, _)| !key.as_str().starts_with(Key::TOPIC_PREFIX));
+            publisher.total_bytes -= publisher.topics.values().map(|last| last.entry_bytes).sum::<usize>();
             publisher.topics.clear();
         }
-        publisher.kept.make_contiguous().sort_unstable_by_key(|slot| slot.at);
-        let used: BTreeSet<_> = publisher.kept.iter().map(|slot| slot.number).collect();
-        publisher.slots = used.last().map_or(0, |last| last + 1);
-        publisher.free = (0..publisher.slots).filter(|slot| !used.contains(slot)).collect();
+        publisher.occupied_slots.make_contiguous().sort_unstable_by_key(|slot| slot.published_at);
+        let used: BTreeSet<_> = publisher.occupied_slots.iter().map(|slot| slot.index).collect();
+        publisher.slot_count = used.last().map_or(0, |last| last + 1);
+        publisher.free_slots = (0..publisher.slot_count).filter(|slot| !used.contains(slot)).collect();
         (publisher, entries)
     }
 
-    fn restore(&mut self, key: &Key, entry: &Entry) {
-        let bytes = weight(key, entry.value.as_ref());
-        let number = key.as_str().strip_prefix(Key::MESSAGE).and_then(|number| number.parse().ok());
-        if let (Some(number), Some((post, at))) = (number, PublicationEntry::of(entry)) {
-            self.kept.push_back(Slot { number, at, bytes });
-            self.highest = self.highest.max(post.seq);
-            self.bytes += bytes;
-        } else if let (Some(topic), Some(numbers)) = (Topic::of_key(key), Numbers::of(entry)) {
-            self.topics.insert(topic, Last { at: Moment::default(), bytes });
-            self.highest = self.highest.max(numbers.last);
-            self.bytes += bytes;
+    fn restore_entry(&mut self, key: &Key, entry: &Entry) {
+        let bytes = key_value_bytes(key, entry.value.as_ref());
+        let number =
+            key.as_str().strip_prefix(Key::PUBLICATION_PREFIX).and_then(|number| number.parse().ok());
+        if let (Some(number), Some((post, at))) = (number, PublicationEntry::from_entry(entry)) {
+            self.occupied_slots.push_back(PublicationSlot {
+                index: number,
+                published_at: at,
+                entry_bytes: bytes,
+            });
+            self.highest_seq = self.highest_seq.max(post.seq);
+            self.total_bytes += bytes;
+        } else if let (Some(topic), Some(numbers)) = (Topic::from_key(key), SequenceRange::from_entry(entry))
+        {
+            self.topics
+                .insert(topic, TopicActivity { last_published_at: Moment::default(), entry_bytes: bytes });
+            self.highest_seq = self.highest_seq.max(numbers.last);
+            self.total_bytes += bytes;
         }
     }
 
     /// How many keys and bytes of this node's state topics take at `now`. `ttl` is how long a publication is kept.
-    pub(crate) fn size(&self, ttl: Duration, now: Moment) -> Limits {
-        let expired = self.kept.partition_point(|slot| now.since(slot.at) >= ttl);
-        let keys = self.kept.len() - expired + self.topics.len() + self.dropped.len();
-        let dropped: usize = self.dropped.iter().map(|(_, bytes)| bytes).sum();
-        Limits { keys: keys + usize::from(self.of_lives > 0), bytes: self.bytes + dropped + self.of_lives }
+    pub(crate) fn state_usage(&self, ttl: Duration, now: Moment) -> StateSize {
+        let expired = self.occupied_slots.partition_point(|slot| now.since(slot.published_at) >= ttl);
+        let keys = self.occupied_slots.len() - expired + self.topics.len() + self.pending_deletes.len();
+        let dropped: usize = self.pending_deletes.iter().map(|(_, bytes)| bytes).sum();
+        StateSize {
+            keys: keys + usize::from(self.clean_shutdowns_bytes > 0),
+            bytes: self.total_bytes + dropped + self.clean_shutdowns_bytes,
+        }
     }
 
     /// The life of `generation` begins, and nobody knows which numbers earlier ones gave. So each topic begins a new row.
-    pub(crate) fn begin_life(&mut self, generation: Generation) {
-        self.highest = self.highest.max(generation.0.saturating_sub(1));
-        if flaw!(NumbersReused) {
-            self.highest = 0;
+    pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
+        self.highest_seq = self.highest_seq.max(generation.0.saturating_sub(1));
+        if planted!(ReusesSequenceNumbers) {
+            self.highest_seq = 0;
         }
-        self.floor = self.highest + 1;
+        self.min_open_range_start = self.highest_seq + 1;
     }
 
     /// The life of `generation` begins, because other nodes know of one that this node does not know. That one may have
     /// begun its rows above its generation.
-    pub(crate) fn begin_after_unknown(&mut self, generation: Generation) {
-        self.begin_life(Generation(generation.0.saturating_add(AHEAD)));
+    pub(crate) fn begin_after_unknown_incarnation(&mut self, generation: Generation) {
+        self.begin_incarnation(Generation(generation.0.saturating_add(UNKNOWN_INCARNATION_SEQ_MARGIN)));
     }
 
     /// Makes room for a publication of `len` bytes on `topic`.
     ///
     /// # Errors
     /// All that is in its way is younger than the retention.
-    pub(crate) fn make_room(
+    pub(crate) fn ensure_capacity(
         &mut self,
         config: &Config,
         topic: &Topic,
         len: usize,
         now: Moment,
     ) -> Result<(), PublishError> {
-        let most = config.most_of_topics();
-        let len = len + PublicationEntry::MORE + 2 * Key::MAX_LEN;
+        let most = config.topic_limits();
+        let len = len + PublicationEntry::MAX_OVERHEAD_BYTES + 2 * Key::MAX_LEN;
         let is_new = !self.topics.contains_key(topic);
         loop {
-            let keys = self.kept.len() + self.topics.len() + 1 + usize::from(is_new);
-            let is_full = keys > most.keys || self.bytes + len > most.bytes;
-            let oldest = self.kept.front().map(|slot| (slot.at, slot.number));
+            let keys = self.occupied_slots.len() + self.topics.len() + 1 + usize::from(is_new);
+            let is_full = keys > most.keys || self.total_bytes + len > most.bytes;
+            let oldest = self.occupied_slots.front().map(|slot| (slot.published_at, slot.index));
             match oldest {
-                Some((at, number)) if now.since(at) >= config.keeps_for() => {
-                    self.release(number);
+                Some((at, number)) if now.since(at) >= config.retention_with_margin() => {
+                    self.release_oldest_slot(number);
                 }
                 Some((at, number)) if is_full && now.since(at) >= config.retention => {
-                    let bytes = self.release(number);
-                    self.dropped.push((PublicationEntry::key(number), bytes));
+                    let bytes = self.release_oldest_slot(number);
+                    self.pending_deletes.push((PublicationEntry::slot_key(number), bytes));
                 }
-                Some((_, number)) if flaw!(SlotReused) && self.kept.len() > 2 => {
-                    self.release(number);
+                Some((_, number)) if planted!(ReusesTopicSlotEarly) && self.occupied_slots.len() > 2 => {
+                    self.release_oldest_slot(number);
                 }
                 _ if !is_full => return Ok(()),
                 _ if self.drop_idle_topic(topic, config.retention, now) => {}
@@ -172,23 +183,27 @@ impl Publisher {
     }
 
     /// Frees the slot of the oldest publication. Returns how many bytes it takes.
-    fn release(&mut self, number: u32) -> usize {
-        let bytes = self.kept.pop_front().map_or(0, |slot| slot.bytes);
-        self.bytes -= bytes;
-        self.free.insert(number);
+    fn release_oldest_slot(&mut self, number: u32) -> usize {
+        let bytes = self.occupied_slots.pop_front().map_or(0, |slot| slot.entry_bytes);
+        self.total_bytes -= bytes;
+        self.free_slots.insert(number);
         bytes
     }
 
     /// Drops the numbers of the topic that had no publication for the longest time, if that is longer than `retention`.
     fn drop_idle_topic(&mut self, but: &Topic, retention: Duration, now: Moment) -> bool {
-        let idle = |(topic, last): &(&Topic, &Last)| *topic != but && now.since(last.at) >= retention;
-        let idle = self.topics.iter().filter(idle).min_by_key(|(_, last)| last.at);
-        let Some((idle, Last { bytes, .. })) = idle.map(|(topic, last)| (topic.clone(), *last)) else {
+        let idle = |(topic, last): &(&Topic, &TopicActivity)| {
+            *topic != but && now.since(last.last_published_at) >= retention
+        };
+        let idle = self.topics.iter().filter(idle).min_by_key(|(_, last)| last.last_published_at);
+        let Some((idle, TopicActivity { entry_bytes: bytes, .. })) =
+            idle.map(|(topic, last)| (topic.clone(), *last))
+        else {
             return false;
         };
         self.topics.remove(&idle);
-        self.bytes -= bytes;
-        self.dropped.push((idle.key().clone(), bytes));
+        self.total_bytes -= bytes;
+        self.pending_deletes.push((idle.sequence_key().clone(), bytes));
         true
     }
 
@@ -200,51 +215,73 @@ impl Publisher {
         value: Value,
         ttl: Duration,
         now: Time,
-    ) -> (Write, u64) {
-        let known = own.entry(topic.key().as_str()).and_then(Numbers::of);
-        let numbers = self.next(known);
-        let Numbers { first, last: seq } = numbers;
-        let number = self.free.pop_first().unwrap_or_else(|| {
-            self.slots += 1;
-            self.slots - 1
+    ) -> (WriteBatch, u64) {
+        let known = own.entry(topic.sequence_key().as_str()).and_then(SequenceRange::from_entry);
+        let numbers = self.allocate_sequence_number(known);
+        let SequenceRange { first, last: seq } = numbers;
+        let number = self.free_slots.pop_first().unwrap_or_else(|| {
+            self.slot_count += 1;
+            self.slot_count - 1
         });
-        let kept = PublicationEntry { topic: topic.clone(), first, seq, ttl, at: now.wall, value };
-        let key = PublicationEntry::key(number);
+        let kept = PublicationEntry {
+            topic: topic.clone(),
+            first_seq: first,
+            seq,
+            ttl,
+            published_at: now.wall,
+            value,
+        };
+        let key = PublicationEntry::slot_key(number);
         let value = kept.encode();
-        let bytes = weight(&key, Some(&value));
-        self.kept.push_back(Slot { number, at: now.moment, bytes });
+        let bytes = key_value_bytes(&key, Some(&value));
+        self.occupied_slots.push_back(PublicationSlot {
+            index: number,
+            published_at: now.moment,
+            entry_bytes: bytes,
+        });
         let numbers = numbers.encode();
-        let last = Last { at: now.moment, bytes: weight(topic.key(), Some(&numbers)) };
-        let was = self.topics.insert(topic.clone(), last).map_or(0, |last| last.bytes);
-        self.bytes = self.bytes + bytes + last.bytes - was;
-        let dropped = std::mem::take(&mut self.dropped).into_iter();
-        let dropped = dropped.filter(|(old, _)| *old != key && old != topic.key() && own.shows(old));
-        let mut write: Write = dropped.map(|(old, _)| (old, Entry::delete())).collect();
-        write.push((key, Entry::write(Some(value), Lifetime::ttl(ttl), now.moment)));
-        write.push((topic.key().clone(), Entry::write(Some(numbers), Lifetime::default(), now.moment)));
+        let last = TopicActivity {
+            last_published_at: now.moment,
+            entry_bytes: key_value_bytes(topic.sequence_key(), Some(&numbers)),
+        };
+        let was = self.topics.insert(topic.clone(), last).map_or(0, |last| last.entry_bytes);
+        self.total_bytes = self.total_bytes + bytes + last.entry_bytes - was;
+        let dropped = std::mem::take(&mut self.pending_deletes).into_iter();
+        let dropped =
+            dropped.filter(|(old, _)| *old != key && old != topic.sequence_key() && own.has_value(old));
+        let mut write: WriteBatch = dropped.map(|(old, _)| (old, Entry::new_tombstone())).collect();
+        write.push((key, Entry::new_unversioned(Some(value), Lifetime::ttl(ttl), now.moment)));
+        write.push((
+            topic.sequence_key().clone(),
+            Entry::new_unversioned(Some(numbers), Lifetime::default(), now.moment),
+        ));
         (write, seq)
     }
 
     /// The numbers of a topic with the next one. `known` are those that this node's state has.
-    fn next(&mut self, known: Option<Numbers>) -> Numbers {
-        let next = self.highest + 1;
-        let goes_on = known.filter(|known| known.first >= self.floor);
-        let numbers = goes_on.map_or(Numbers { first: next, last: next }, |Numbers { first, last }| {
-            Numbers { first, last: last + 1 }
-        });
-        self.highest = self.highest.max(numbers.last);
+    fn allocate_sequence_number(&mut self, known: Option<SequenceRange>) -> SequenceRange {
+        let next = self.highest_seq + 1;
+        let goes_on = known.filter(|known| known.first >= self.min_open_range_start);
+        let numbers = goes_on
+            .map_or(SequenceRange { first: next, last: next }, |SequenceRange { first, last }| {
+                SequenceRange { first, last: last + 1 }
+            });
+        self.highest_seq = self.highest_seq.max(numbers.last);
         numbers
     }
 
     /// The entry that says that this life ended well.
-    pub(crate) fn end(&self, own: &Replica, now: Moment) -> Write {
+    pub(crate) fn clean_shutdown_write(&self, own: &Replica, now: Moment) -> WriteBatch {
         if self.topics.is_empty() {
             return Vec::new();
         }
-        let mut lives = Lives::of(own);
+        let mut lives = CleanShutdowns::from_replica(own);
         lives.0.insert(0, own.generation());
-        lives.0.truncate(Lives::MOST);
-        vec![(Key::of_protocol(Key::ENDED), Entry::write(Some(lives.encode()), Lifetime::default(), now))]
+        lives.0.truncate(CleanShutdowns::MAX_GENERATIONS);
+        vec![(
+            Key::new_reserved(Key::TOPICS_ENDED_KEY),
+            Entry::new_unversioned(Some(lives.encode()), Lifetime::default(), now),
+        )]
     }
 }
 
@@ -256,18 +293,21 @@ mod tests {
     #[test]
     fn numbers_go_on_after_a_life_that_ended_well_whichever_key_says_so() {
         let topic = Topic::new("news").unwrap();
-        let numbers = Numbers { first: 5, last: 7 }.encode();
+        let numbers = SequenceRange { first: 5, last: 7 }.encode();
         let entry = |value| Entry::new(Some(value), Version(9));
-        for (key, goes_on) in [(Some(Key::TOPIC), true), (Some(Key::ENDED), true), (None, false)] {
-            let saved = Saved { generation: Generation(4), ..Saved::default() };
-            let lives = key.map(|key| (Key::of_protocol(key), entry(Lives(vec![Generation(4)]).encode())));
+        for (key, goes_on) in
+            [(Some(Key::TOPIC_PREFIX), true), (Some(Key::TOPICS_ENDED_KEY), true), (None, false)]
+        {
+            let saved = SavedState { generation: Generation(4), ..SavedState::default() };
+            let lives =
+                key.map(|key| (Key::new_reserved(key), entry(CleanShutdowns(vec![Generation(4)]).encode())));
             let mut entries: Vec<_> = lives.into_iter().collect();
-            entries.push((topic.key().clone(), entry(numbers.clone())));
-            let (mut publisher, entries) = Publisher::restored(&saved, entries, Generation(6));
-            let named = entries.iter().find(|(key, _)| key.as_str() == Key::TOPIC);
+            entries.push((topic.sequence_key().clone(), entry(numbers.clone())));
+            let (mut publisher, entries) = Publisher::from_saved(&saved, entries, Generation(6));
+            let named = entries.iter().find(|(key, _)| key.as_str() == Key::TOPIC_PREFIX);
             assert_eq!(named.map(|(_, entry)| entry.version), goes_on.then_some(Version(1)), "{key:?}");
-            assert!(entries.iter().all(|(key, _)| key.as_str() != Key::ENDED));
-            let next = publisher.next(Some(Numbers { first: 5, last: 7 }));
+            assert!(entries.iter().all(|(key, _)| key.as_str() != Key::TOPICS_ENDED_KEY));
+            let next = publisher.allocate_sequence_number(Some(SequenceRange { first: 5, last: 7 }));
             assert_eq!((next.first, next.last), if goes_on { (5, 8) } else { (8, 8) }, "{key:?}");
         }
     }

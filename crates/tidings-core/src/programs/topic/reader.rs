@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::place::{Mark, Place};
-use super::{Lives, Numbers, Publication, PublicationEntry, Topic};
+use super::cursor::{DeliveryCursor, TopicCursor};
+use super::{CleanShutdowns, Publication, PublicationEntry, SequenceRange, Topic};
 use crate::state::replica::Replica;
 use crate::types::entry::Entry;
 use crate::types::name::{NodeId, NodeName};
-use crate::types::time::{Moment, Time, WallClock, millis};
+use crate::types::time::{Moment, Time, WallClock, saturating_millis};
 use crate::types::version::{Generation, Version};
 use crate::wire::{Reader, WireError, Writer};
 
@@ -32,7 +32,7 @@ pub struct Gap {
     pub node: NodeName,
     /// How many there are. `None` if nobody knows that, which includes that there may be none.
     pub missed: Option<u64>,
-    pub(crate) mark: Mark,
+    pub(crate) cursor: DeliveryCursor,
 }
 
 /// How far one reader has read a topic.
@@ -40,34 +40,34 @@ pub struct Gap {
 pub struct TopicReader {
     topic: Topic,
     /// When this reader began. What was published before `from` is not read, of nodes that it has not read yet.
-    began: Time,
-    from: Moment,
+    started_at: Time,
+    replay_from: Moment,
     /// How long this node keeps what is published.
     retention: Duration,
-    places: BTreeMap<NodeId, Reached>,
+    publishers: BTreeMap<NodeId, PublisherProgress>,
     /// The nodes that were known when this reader began, and had not published on the topic, in rising order.
-    silent: Arc<Vec<NodeId>>,
+    initial_non_publishers: Arc<Vec<NodeId>>,
 }
 
 /// How far a reader has read one publisher at its present node.
 #[derive(Debug, Clone, Copy, Default)]
-struct Reached {
-    place: Place,
+struct PublisherProgress {
+    cursor: TopicCursor,
     /// Up to where the publisher's state was looked through, in the life of `place`.
-    seen: Version,
+    scanned_through: Version,
     /// Whether nothing was read yet. Then what was published before `from` is passed over.
-    is_new: bool,
+    is_unread: bool,
 }
 
 /// How many places a position names at most. As text, they make up a header that every web server takes.
-const NAMED: usize = 280;
+const MAX_CURSORS_PER_POSITION: usize = 280;
 /// By how much of its age a message may seem too old, since clocks differ.
-const DRIFT: u32 = 50;
+const CLOCK_DRIFT_DIVISOR: u32 = 50;
 
 /// How long it is from `then` to `now`, as far as clocks say. If they went back, nobody knows. Then it counts as longer
 /// than messages are kept, so that a reader is told of a gap where there may be one.
-fn time_since(then: WallClock, now: WallClock, retention: Duration) -> Duration {
-    let went_back = then.since(now) > retention / DRIFT;
+fn elapsed_wall_time(then: WallClock, now: WallClock, retention: Duration) -> Duration {
+    let went_back = then.since(now) > retention / CLOCK_DRIFT_DIVISOR;
     if went_back { retention * 2 } else { now.since(then) }
 }
 
@@ -76,7 +76,14 @@ impl TopicReader {
     pub(crate) fn new(topic: Topic, since: Duration, retention: Duration, now: Time) -> Self {
         let places = BTreeMap::new();
         let silent = Arc::default();
-        Self { topic, began: now, from: now.moment - since, retention, places, silent }
+        Self {
+            topic,
+            started_at: now,
+            replay_from: now.moment - since,
+            retention,
+            publishers: places,
+            initial_non_publishers: silent,
+        }
     }
 
     /// The topic that is read.
@@ -86,40 +93,46 @@ impl TopicReader {
     }
 
     /// How far this reader has read at `wall`, as bytes with which
-    /// [`resumed_reader`](crate::Gossiper::resumed_reader) goes on at any node.
+    /// [`resume_topic_reader`](crate::Gossiper::resume_topic_reader) goes on at any node.
     #[must_use]
     pub fn position(&self, wall: WallClock) -> Vec<u8> {
-        let mut places: Vec<_> = self.places.iter().map(|(id, reached)| (reached.place, *id)).collect();
+        let mut places: Vec<_> = self.publishers.iter().map(|(id, reached)| (reached.cursor, *id)).collect();
         // Those that were read last are the ones that matter.
-        places.sort_by_key(|(place, id)| (std::cmp::Reverse(place.read_at), *id));
-        let left_out = places.get(NAMED).map_or(WallClock(0), |(place, _)| place.read_at);
-        places.truncate(NAMED);
-        let lowest = places.iter().map(|(place, _)| place.last).min().unwrap_or(0);
-        let age = time_since(self.began.wall, wall, self.retention);
-        let wanted = age + self.began.moment.since(self.from);
+        places.sort_by_key(|(place, id)| (std::cmp::Reverse(place.last_read_at), *id));
+        let left_out =
+            places.get(MAX_CURSORS_PER_POSITION).map_or(WallClock(0), |(place, _)| place.last_read_at);
+        places.truncate(MAX_CURSORS_PER_POSITION);
+        let lowest = places.iter().map(|(place, _)| place.last_read_seq).min().unwrap_or(0);
+        let age = elapsed_wall_time(self.started_at.wall, wall, self.retention);
+        let wanted = age + self.started_at.moment.since(self.replay_from);
         let mut out = Writer::default();
-        out.varint(wall.0);
-        out.varint(millis(age));
+        out.write_varint(wall.0);
+        out.write_varint(saturating_millis(age));
         // What was read of the publishers that are left out must not come again. Otherwise something older does no harm, and
         // the clocks of two nodes may differ.
         let is_whole = left_out == WallClock(0);
-        out.varint(millis(if is_whole { wanted + self.retention } else { wall.since(left_out) }));
-        out.varint(places.len() as u64);
-        out.varint(lowest);
+        out.write_varint(saturating_millis(if is_whole {
+            wanted + self.retention
+        } else {
+            wall.since(left_out)
+        }));
+        out.write_varint(places.len() as u64);
+        out.write_varint(lowest);
         for (place, id) in places {
-            out.word(id.0);
+            out.write_u64(id.0);
             place.encode(lowest, &mut out);
         }
         out.into_bytes()
     }
 
     /// Goes on behind `delivery`, which another reader of the topic read.
-    pub fn pass(&mut self, delivery: &Delivery) {
+    pub fn advance_past(&mut self, delivery: &Delivery) {
         let (node, place) = match delivery {
-            Delivery::Message(message) => (&message.node, message.mark.0),
-            Delivery::Gap(gap) => (&gap.node, gap.mark.0),
+            Delivery::Message(message) => (&message.node, message.cursor.0),
+            Delivery::Gap(gap) => (&gap.node, gap.cursor.0),
         };
-        self.places.insert(node.id(), Reached { place, ..Reached::default() });
+        self.publishers
+            .insert(node.id(), PublisherProgress { cursor: place, ..PublisherProgress::default() });
     }
 
     /// A reader that goes on at a [`position`](Self::position).
@@ -130,39 +143,51 @@ impl TopicReader {
         now: Time,
     ) -> Result<Self, WireError> {
         let bytes = &mut Reader::new(position);
-        let then = WallClock(bytes.varint()?);
-        let age = bytes.varint()?;
-        let wanted = Duration::from_millis(bytes.varint()?);
-        let count = bytes.count(size_of::<u64>() + Place::LEAST)?;
-        let lowest = bytes.varint()?;
+        let then = WallClock(bytes.read_varint()?);
+        let age = bytes.read_varint()?;
+        let wanted = Duration::from_millis(bytes.read_varint()?);
+        let count = bytes.read_item_count(size_of::<u64>() + TopicCursor::MIN_ENCODED_BYTES)?;
+        let lowest = bytes.read_varint()?;
         let mut places = BTreeMap::new();
         for _ in 0..count {
-            let id = NodeId(bytes.word()?);
-            let place = Place::decode(lowest, bytes)?;
-            places.insert(id, Reached { place, ..Reached::default() });
+            let id = NodeId(bytes.read_u64()?);
+            let place = TopicCursor::decode(lowest, bytes)?;
+            places.insert(id, PublisherProgress { cursor: place, ..PublisherProgress::default() });
         }
         if !bytes.is_empty() {
             return Err(WireError::Malformed("a position with a rest"));
         }
         let age = Duration::from_millis(age);
-        let away = time_since(then, now.wall, retention);
+        let away = elapsed_wall_time(then, now.wall, retention);
         let then = now.moment - away;
-        let wall = WallClock(now.wall.0.saturating_sub(millis(away + age)));
+        let wall = WallClock(now.wall.0.saturating_sub(saturating_millis(away + age)));
         let began = Time { moment: then - age, wall };
-        Ok(Self { topic, began, from: then - wanted, retention, places, silent: Arc::default() })
+        Ok(Self {
+            topic,
+            started_at: began,
+            replay_from: then - wanted,
+            retention,
+            publishers: places,
+            initial_non_publishers: Arc::default(),
+        })
     }
 
     /// Begins with a node that is known when the reader begins. These come in rising order.
-    pub(crate) fn begin(&mut self, id: NodeId, replica: &Replica) {
-        let Some(Numbers { first, last }) = self.numbers(replica) else {
-            return Arc::make_mut(&mut self.silent).push(id);
+    pub(crate) fn add_initial_publisher(&mut self, id: NodeId, replica: &Replica) {
+        let Some(SequenceRange { first, last }) = self.sequence_range(replica) else {
+            return Arc::make_mut(&mut self.initial_non_publishers).push(id);
         };
-        let posts = self.posts(replica, Version(0));
-        let wanted = posts.iter().find(|(_, at)| *at >= self.from);
-        let (first, last) = wanted.map_or((first, last), |(post, _)| (post.first, post.seq - 1));
-        let mut place = Place { first, last, read_at: self.began.wall, ..Place::default() };
-        place.begin(&Lives::of(replica), replica.generation());
-        self.places.insert(id, Reached { place, ..Reached::default() });
+        let posts = self.publications_after(replica, Version(0));
+        let wanted = posts.iter().find(|(_, at)| *at >= self.replay_from);
+        let (first, last) = wanted.map_or((first, last), |(post, _)| (post.first_seq, post.seq - 1));
+        let mut place = TopicCursor {
+            range_start: first,
+            last_read_seq: last,
+            last_read_at: self.started_at.wall,
+            ..TopicCursor::default()
+        };
+        place.init_generation(&CleanShutdowns::from_replica(replica), replica.generation());
+        self.publishers.insert(id, PublisherProgress { cursor: place, ..PublisherProgress::default() });
     }
 
     /// Reads on in the state of `name`, which `is_own` if it is of this reader's node.
@@ -175,194 +200,217 @@ impl TopicReader {
     ) -> Vec<Delivery> {
         let id = name.id();
         let life = replica.generation();
-        let known = self.places.get(&id).copied();
-        let numbers = self.numbers(replica);
+        let known = self.publishers.get(&id).copied();
+        let numbers = self.sequence_range(replica);
         // This node may know less than the one where the reader was before. Numbers only rise, also if the publisher took
         // back a life that others did not believe.
-        let has_read_on = |place: &Place| {
-            life < place.life && !is_own && numbers.is_none_or(|given| given.last <= place.last)
+        let has_read_on = |place: &TopicCursor| {
+            life < place.generation
+                && !is_own
+                && numbers.is_none_or(|given| given.last <= place.last_read_seq)
         };
-        if known.is_some_and(|known| has_read_on(&known.place)) {
+        if known.is_some_and(|known| has_read_on(&known.cursor)) {
             return Vec::new();
         }
-        let seen = known.filter(|known| known.place.life == life).map_or(Version(0), |known| known.seen);
-        let posts = self.posts(replica, seen);
+        let seen = known
+            .filter(|known| known.cursor.generation == life)
+            .map_or(Version(0), |known| known.scanned_through);
+        let posts = self.publications_after(replica, seen);
         if known.is_none() && numbers.is_none() && posts.is_empty() {
             return Vec::new();
         }
         let new = || {
             // All that a node publishes is news, if it had not published when the reader began.
-            let is_new = self.silent.binary_search(&id).is_err();
-            Reached { place: Place { life, ..Place::default() }, is_new, ..Reached::default() }
+            let is_new = self.initial_non_publishers.binary_search(&id).is_err();
+            PublisherProgress {
+                cursor: TopicCursor { generation: life, ..TopicCursor::default() },
+                is_unread: is_new,
+                ..PublisherProgress::default()
+            }
         };
-        let Reached { place, is_new, .. } = known.unwrap_or_else(new);
-        let mut reading = Reading { name, place, is_new, lives: Lives::of(replica), now, all: Vec::new() };
+        let PublisherProgress { cursor: place, is_unread: is_new, .. } = known.unwrap_or_else(new);
+        let mut reading = DeliveryCollector {
+            publisher: name,
+            cursor: place,
+            is_unread: is_new,
+            clean_shutdowns: CleanShutdowns::from_replica(replica),
+            now,
+            deliveries: Vec::new(),
+        };
         // After a crash, each topic begins another row. So where the row goes on, the life before ended well, even if the
         // entry that says so is still on its way.
-        let goes_on = numbers.is_some_and(|numbers| numbers.first == place.first);
-        if goes_on || reading.lives.0.contains(&place.life) {
-            reading.place.life = life;
+        let goes_on = numbers.is_some_and(|numbers| numbers.first == place.range_start);
+        if goes_on || reading.clean_shutdowns.0.contains(&place.generation) {
+            reading.cursor.generation = life;
         }
-        if let Some(given) = numbers.filter(|given| is_own && given.last < reading.place.last) {
+        if let Some(given) = numbers.filter(|given| is_own && given.last < reading.cursor.last_read_seq) {
             // This node lost its memory, and its clock went back. So it gives lower numbers than those that were read.
-            reading.begin_life(life);
+            reading.advance_generation(life);
             let before = given.first - 1;
-            reading.place.first = before;
-            reading.place.last = before;
+            reading.cursor.range_start = before;
+            reading.cursor.last_read_seq = before;
         }
-        let may_be_gone = now.moment.since(self.began.moment) > self.retention;
+        let may_be_gone = now.moment.since(self.started_at.moment) > self.retention;
         for (post, at) in posts {
             // What is left of the row that was read comes first.
-            if post.first > reading.place.first {
-                reading.begin_life(life);
+            if post.first_seq > reading.cursor.range_start {
+                reading.advance_generation(life);
             }
-            let is_wanted = at + now.moment.since(at) / DRIFT >= self.from;
-            reading.pass(post, is_wanted, may_be_gone);
+            let is_wanted = at + now.moment.since(at) / CLOCK_DRIFT_DIVISOR >= self.replay_from;
+            reading.deliver_publication(post, is_wanted, may_be_gone);
         }
-        reading.begin_life(life);
+        reading.advance_generation(life);
         match numbers {
-            Some(numbers) => reading.count(numbers, may_be_gone),
+            Some(numbers) => reading.report_trailing_gap(numbers, may_be_gone),
             // The publisher had no room for the topic. A life that began a moment ago may just not be known so far.
-            None if replica.entry(self.topic.key().as_str()).is_some() => reading.end(),
+            None if replica.entry(self.topic.sequence_key().as_str()).is_some() => reading.close_range(),
             None => {}
         }
-        let Reading { place, is_new, all, .. } = reading;
-        self.places.insert(id, Reached { place, seen: replica.max_version(), is_new });
+        let DeliveryCollector { cursor: place, is_unread: is_new, deliveries: all, .. } = reading;
+        self.publishers.insert(
+            id,
+            PublisherProgress { cursor: place, scanned_through: replica.max_version(), is_unread: is_new },
+        );
         all
     }
 
     /// The node `name` was forgotten, and had not left. So nobody knows whether it published more.
-    pub(crate) fn lose(&mut self, name: &NodeName) -> Option<Delivery> {
-        let reached = self.places.get_mut(&name.id()).filter(|reached| !reached.place.is_told)?;
-        reached.place.is_told = true;
-        Some(Delivery::Gap(Gap { node: name.clone(), missed: None, mark: Mark(reached.place) }))
+    pub(crate) fn on_publisher_forgotten(&mut self, name: &NodeName) -> Option<Delivery> {
+        let reached =
+            self.publishers.get_mut(&name.id()).filter(|reached| !reached.cursor.is_gap_reported)?;
+        reached.cursor.is_gap_reported = true;
+        Some(Delivery::Gap(Gap { node: name.clone(), missed: None, cursor: DeliveryCursor(reached.cursor) }))
     }
 
-    fn numbers(&self, replica: &Replica) -> Option<Numbers> {
-        Numbers::of(replica.entry(self.topic.key().as_str())?)
+    fn sequence_range(&self, replica: &Replica) -> Option<SequenceRange> {
+        SequenceRange::from_entry(replica.entry(self.topic.sequence_key().as_str())?)
     }
 
     /// What is kept of the topic above version `after`, by number. Also when each was published.
-    fn posts(&self, replica: &Replica, after: Version) -> Vec<(PublicationEntry, Moment)> {
+    fn publications_after(&self, replica: &Replica, after: Version) -> Vec<(PublicationEntry, Moment)> {
         let of_topic =
-            |entry: &Entry| PublicationEntry::of(entry).filter(|(post, _)| post.topic == self.topic);
-        let messages = replica.entries_after(after).filter(|(key, _)| key.is_message());
+            |entry: &Entry| PublicationEntry::from_entry(entry).filter(|(post, _)| post.topic == self.topic);
+        let messages = replica.entries_after(after).filter(|(key, _)| key.is_publication());
         let mut posts: Vec<_> = messages.filter_map(|(_, entry)| of_topic(entry)).collect();
-        posts.sort_unstable_by_key(|(post, _)| (post.first, post.seq));
+        posts.sort_unstable_by_key(|(post, _)| (post.first_seq, post.seq));
         posts
     }
 }
 
 /// What one call of [`TopicReader::read`] finds.
-struct Reading<'a> {
-    name: &'a NodeName,
-    place: Place,
-    is_new: bool,
+struct DeliveryCollector<'a> {
+    publisher: &'a NodeName,
+    cursor: TopicCursor,
+    is_unread: bool,
     /// The lives of the publisher before this one that ended well.
-    lives: Lives,
+    clean_shutdowns: CleanShutdowns,
     now: Time,
-    all: Vec<Delivery>,
+    deliveries: Vec<Delivery>,
 }
 
-impl Reading<'_> {
+impl DeliveryCollector<'_> {
     /// Goes on to another life of the publisher, after one that did not end well. So messages may be lost.
-    fn begin_life(&mut self, life: Generation) {
-        if self.place.life != life {
-            self.place.life = life;
-            self.lose();
+    fn advance_generation(&mut self, life: Generation) {
+        if self.cursor.generation != life {
+            self.cursor.generation = life;
+            self.report_unknown_gap();
         }
     }
 
     /// Reads a message that is kept, unless it was read.
-    fn pass(&mut self, post: PublicationEntry, is_wanted: bool, may_be_gone: bool) {
-        if (post.first, post.seq) <= (self.place.first, self.place.last) {
+    fn deliver_publication(&mut self, post: PublicationEntry, is_wanted: bool, may_be_gone: bool) {
+        if (post.first_seq, post.seq) <= (self.cursor.range_start, self.cursor.last_read_seq) {
             return;
         }
-        if self.is_new && !is_wanted {
-            self.place.first = post.first;
-            self.place.last = post.seq;
+        if self.is_unread && !is_wanted {
+            self.cursor.range_start = post.first_seq;
+            self.cursor.last_read_seq = post.seq;
             return;
         }
-        if self.is_new {
-            self.meet(post.first, post.seq - 1, may_be_gone);
+        if self.is_unread {
+            self.init_cursor(post.first_seq, post.seq - 1, may_be_gone);
         }
-        self.enter(post.first);
-        self.miss(post.seq - self.place.last - 1);
-        self.place.last = post.seq;
-        self.place.is_told = false;
-        self.place.read_at = self.now.wall;
-        let PublicationEntry { seq, at, value, .. } = post;
-        let node = self.name.clone();
-        let mark = Mark(self.place);
-        self.all.push(Delivery::Message(Publication { node, seq, at, value, mark }));
+        self.advance_to_range(post.first_seq);
+        self.skip_missed_publications(post.seq - self.cursor.last_read_seq - 1);
+        self.cursor.last_read_seq = post.seq;
+        self.cursor.is_gap_reported = false;
+        self.cursor.last_read_at = self.now.wall;
+        let PublicationEntry { seq, published_at: at, value, .. } = post;
+        let node = self.publisher.clone();
+        let mark = DeliveryCursor(self.cursor);
+        self.deliveries.push(Delivery::Message(Publication { node, seq, at, value, cursor: mark }));
     }
 
     /// The publisher gave these numbers. Those of messages that are not kept are missing.
-    fn count(&mut self, Numbers { first, last }: Numbers, may_be_gone: bool) {
-        if self.is_new {
-            self.meet(first, last, may_be_gone);
+    fn report_trailing_gap(&mut self, SequenceRange { first, last }: SequenceRange, may_be_gone: bool) {
+        if self.is_unread {
+            self.init_cursor(first, last, may_be_gone);
         }
-        if first >= self.place.first {
-            self.enter(first);
-            self.miss(last.saturating_sub(self.place.last));
+        if first >= self.cursor.range_start {
+            self.advance_to_range(first);
+            self.skip_missed_publications(last.saturating_sub(self.cursor.last_read_seq));
         }
     }
 
     /// Begins to read behind the number `last`. If nothing older is kept, there may have been more since this reader
     /// began.
-    fn meet(&mut self, first: u64, last: u64, may_be_gone: bool) {
-        if self.place.last == 0 && last >= first && may_be_gone {
-            self.lose();
+    fn init_cursor(&mut self, first: u64, last: u64, may_be_gone: bool) {
+        if self.cursor.last_read_seq == 0 && last >= first && may_be_gone {
+            self.report_unknown_gap();
         }
-        self.place.first = first;
-        self.place.last = last;
-        self.is_new = false;
-        self.place.begin(&self.lives, self.place.life);
+        self.cursor.range_start = first;
+        self.cursor.last_read_seq = last;
+        self.is_unread = false;
+        self.cursor.init_generation(&self.clean_shutdowns, self.cursor.generation);
     }
 
     /// Goes on to the row of numbers that begins with `first`, if it is later than that of the place.
     ///
     /// A row ends with a crash, or because there was no room for the topic. Either way its last messages may be lost, so
     /// the reader gets a gap here unless it has had one since the last message.
-    fn enter(&mut self, first: u64) {
-        if first <= self.place.first {
+    fn advance_to_range(&mut self, first: u64) {
+        if first <= self.cursor.range_start {
             return;
         }
-        let has_begun = self.place.first > 0;
+        let has_begun = self.cursor.range_start > 0;
         if has_begun {
-            self.end();
+            self.close_range();
         }
-        self.place.first = first;
-        self.place.last = first - 1;
-        self.place.is_told = false;
+        self.cursor.range_start = first;
+        self.cursor.last_read_seq = first - 1;
+        self.cursor.is_gap_reported = false;
         if !has_begun {
-            self.place.begin(&self.lives, self.place.life);
+            self.cursor.init_generation(&self.clean_shutdowns, self.cursor.generation);
         }
     }
 
     /// The publisher no longer has the numbers of the topic.
-    fn end(&mut self) {
-        if !self.place.is_told && !self.is_new {
-            self.lose();
+    fn close_range(&mut self) {
+        if !self.cursor.is_gap_reported && !self.is_unread {
+            self.report_unknown_gap();
         }
     }
 
-    fn lose(&mut self) {
-        self.place.is_told = true;
-        self.tell(None);
+    fn report_unknown_gap(&mut self) {
+        self.cursor.is_gap_reported = true;
+        self.push_gap(None);
     }
 
-    fn miss(&mut self, missed: u64) {
+    fn skip_missed_publications(&mut self, missed: u64) {
         if missed > 0 {
-            self.place.last += missed;
-            self.place.is_told = false;
-            self.tell(Some(missed));
+            self.cursor.last_read_seq += missed;
+            self.cursor.is_gap_reported = false;
+            self.push_gap(Some(missed));
         }
     }
 
-    fn tell(&mut self, missed: Option<u64>) {
-        if !flaw!(GapUntold) {
-            self.all.push(Delivery::Gap(Gap { node: self.name.clone(), missed, mark: Mark(self.place) }));
+    fn push_gap(&mut self, missed: Option<u64>) {
+        if !planted!(OmitsTopicGap) {
+            self.deliveries.push(Delivery::Gap(Gap {
+                node: self.publisher.clone(),
+                missed,
+                cursor: DeliveryCursor(self.cursor),
+            }));
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::types::name::NodeId;
 /// The nodes that stand 1, 4, 16, ... places after and before `id` on the ring. `ids` are in rising order. Where a node
 /// does not `serve`, the next one that does takes its place. The nearest nodes come first, no node comes twice, and
 /// `id` does not come at all.
-pub(crate) fn around(ids: &[NodeId], id: NodeId, serve: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+pub(crate) fn linked_nodes(ids: &[NodeId], id: NodeId, serve: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
     let place = ids.partition_point(|other| *other < id);
     let count = ids.len();
     let after = |step: usize| ids[(place + step) % count];
@@ -31,14 +31,14 @@ pub(crate) fn around(ids: &[NodeId], id: NodeId, serve: impl Fn(NodeId) -> bool)
     found
 }
 
-/// The nodes [`around`] `id`, but at most `most`. If there are fewer, the nearest others that serve are added.
-pub(crate) fn some_around(
+/// The nodes [`linked_nodes`] `id`, but at most `most`. If there are fewer, the nearest others that serve are added.
+pub(crate) fn select_linked_nodes(
     ids: &[NodeId],
     id: NodeId,
     serve: impl Fn(NodeId) -> bool,
     most: usize,
 ) -> Vec<NodeId> {
-    let mut found = around(ids, id, &serve);
+    let mut found = linked_nodes(ids, id, &serve);
     let place = ids.partition_point(|other| *other < id);
     let count = ids.len();
     for next in (1..count).map(|step| ids[(place + step) % count]) {
@@ -67,23 +67,26 @@ mod tests {
     #[test]
     fn distances_grow_fourfold_both_ways() {
         let all = |_| true;
-        assert_eq!(around(&ids(40), NodeId(7), all), [8, 6, 11, 3, 23, 31].map(NodeId));
-        assert_eq!(around(&ids(2), NodeId(1), all), [NodeId(0)]);
-        assert_eq!(around(&ids(1), NodeId(0), all), []);
+        assert_eq!(linked_nodes(&ids(40), NodeId(7), all), [8, 6, 11, 3, 23, 31].map(NodeId));
+        assert_eq!(linked_nodes(&ids(2), NodeId(1), all), [NodeId(0)]);
+        assert_eq!(linked_nodes(&ids(1), NodeId(0), all), []);
     }
 
     #[test]
     fn whoever_does_not_serve_is_passed_over() {
         let odd = |id: NodeId| id.0 % 2 == 1;
-        assert_eq!(around(&ids(8), NodeId(0), odd), [1, 7, 5, 3].map(NodeId));
-        assert_eq!(around(&ids(8), NodeId(0), |_| false), []);
+        assert_eq!(linked_nodes(&ids(8), NodeId(0), odd), [1, 7, 5, 3].map(NodeId));
+        assert_eq!(linked_nodes(&ids(8), NodeId(0), |_| false), []);
     }
 
     #[test]
     fn where_few_stand_around_the_nearest_make_up_the_number() {
-        assert_eq!(some_around(&ids(12), NodeId(0), |_| true, 8), [1, 11, 4, 8, 2, 3, 5, 6].map(NodeId));
-        assert_eq!(some_around(&ids(4), NodeId(0), |_| true, 8), [1, 3, 2].map(NodeId));
-        assert_eq!(some_around(&ids(200), NodeId(0), |id| id.0 < 3, 8), [1, 2].map(NodeId));
+        assert_eq!(
+            select_linked_nodes(&ids(12), NodeId(0), |_| true, 8),
+            [1, 11, 4, 8, 2, 3, 5, 6].map(NodeId)
+        );
+        assert_eq!(select_linked_nodes(&ids(4), NodeId(0), |_| true, 8), [1, 3, 2].map(NodeId));
+        assert_eq!(select_linked_nodes(&ids(200), NodeId(0), |id| id.0 < 3, 8), [1, 2].map(NodeId));
     }
 
     /// The search looks at about as many nodes as it finds, however many stand on the ring.
@@ -95,7 +98,7 @@ mod tests {
                 looked_at.set(looked_at.get() + 1);
                 id.0.is_multiple_of(gap)
             };
-            let found = around(&ids(count), NodeId(7), serve);
+            let found = linked_nodes(&ids(count), NodeId(7), serve);
             assert!(looked_at.get() <= most, "{} are looked at for {}", looked_at.get(), found.len());
         }
     }
@@ -110,7 +113,7 @@ mod tests {
             let mut reached = BTreeSet::from([NodeId(0)]);
             let mut steps = 0;
             while reached != serving {
-                let next: Vec<_> = reached.iter().flat_map(|&id| around(&ring, id, serve)).collect();
+                let next: Vec<_> = reached.iter().flat_map(|&id| linked_nodes(&ring, id, serve)).collect();
                 reached.extend(next);
                 steps += 1;
                 assert!(steps <= 8, "{count} nodes, every {gap}th away");

@@ -21,34 +21,44 @@ use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 #[derive(Debug, Clone)]
 pub(crate) struct EndpointState {
     /// What all nodes that know it hold alike.
-    pub record: Arc<Record>,
+    pub record: Arc<NodeRecord>,
     /// The newest known heartbeat, in the life that the record is of.
     pub heartbeat: Heartbeat,
     /// When that heartbeat was authored. That is earlier than it arrived, by the age it came with.
-    pub authored: Moment,
+    pub heartbeat_authored_at: Moment,
     /// How its heartbeats have been coming in.
-    pub pulse: HeartbeatHistory,
+    pub heartbeat_history: HeartbeatHistory,
     /// What is believed of it.
-    pub seat: Seat,
+    pub list_position: ListPosition,
 }
 
 impl EndpointState {
     /// A node with this record, whose heartbeat was authored at `authored`.
     pub(crate) fn new(
-        record: Record,
+        record: NodeRecord,
         heartbeat: Heartbeat,
         authored: Moment,
         pulse: HeartbeatHistory,
     ) -> Self {
         let record = Arc::new(record);
-        let seat = Seat::default();
-        Self { record, heartbeat, authored, pulse, seat }
+        let seat = ListPosition::default();
+        Self {
+            record,
+            heartbeat,
+            heartbeat_authored_at: authored,
+            heartbeat_history: pulse,
+            list_position: seat,
+        }
     }
 
     /// Its newest heartbeat, for a death certificate. For a departed node, it is one beyond all of that life.
-    pub(crate) fn end(&self) -> HeartbeatState {
-        let head = self.head();
-        if self.has_departed() { HeartbeatState { heartbeat: DigestEntry::HIGHEST, ..head } } else { head }
+    pub(crate) fn certificate_heartbeat(&self) -> HeartbeatState {
+        let head = self.heartbeat_state();
+        if self.has_departed() {
+            HeartbeatState { heartbeat: DigestEntry::DEPARTED_HEARTBEAT, ..head }
+        } else {
+            head
+        }
     }
 
     /// Its name.
@@ -77,24 +87,24 @@ impl EndpointState {
     }
 
     /// Its life and its newest heartbeat.
-    pub(crate) fn head(&self) -> HeartbeatState {
+    pub(crate) fn heartbeat_state(&self) -> HeartbeatState {
         HeartbeatState { generation: self.generation(), heartbeat: self.heartbeat }
     }
 
     /// Its digest entry.
-    pub(crate) fn line(&self, id: NodeId) -> DigestEntry {
+    pub(crate) fn digest_entry(&self, id: NodeId) -> DigestEntry {
         DigestEntry { id, generation: self.generation(), max: self.max_version() }
     }
 
     /// Its newest heartbeat, as this node relays it at `now`.
-    pub(crate) fn head_line(&self, id: NodeId, now: Moment) -> HeartbeatEntry {
-        let HeartbeatState { generation, heartbeat } = self.head();
-        HeartbeatEntry { id, generation, heartbeat, age: now.since(self.authored) }
+    pub(crate) fn heartbeat_entry(&self, id: NodeId, now: Moment) -> HeartbeatEntry {
+        let HeartbeatState { generation, heartbeat } = self.heartbeat_state();
+        HeartbeatEntry { id, generation, heartbeat, age: now.since(self.heartbeat_authored_at) }
     }
 
     /// Its part of the summary.
-    pub(crate) fn summand(&self, id: NodeId) -> Summary {
-        Summary::of(id, self.generation(), self.max_version())
+    pub(crate) fn summary_term(&self, id: NodeId) -> Summary {
+        Summary::for_owner(id, self.generation(), self.max_version())
     }
 
     /// Its introduction, for a node that does not know it.
@@ -102,34 +112,36 @@ impl EndpointState {
         let name = self.name().clone();
         let address = self.address();
         let heartbeat = self.heartbeat;
-        let is_unreachable = match self.seat.standing() {
+        let is_unreachable = match self.list_position.member_state() {
             Some(MemberState::Unreachable) => true,
             // The verdict can be pending for a minute (D7), and the receiver has none of the evidence.
-            Some(MemberState::Live) => {
-                self.pulse.suspicion.as_ref().is_some_and(|known| known.is_enough || known.is_persistent)
-            }
+            Some(MemberState::Live) => self
+                .heartbeat_history
+                .suspicion
+                .as_ref()
+                .is_some_and(|known| known.is_verdict_deferred || known.is_persistent),
             Some(MemberState::Departed) | None => false,
         };
-        Introduction { name, address, heartbeat, age: now.since(self.authored), is_unreachable }
+        Introduction { name, address, heartbeat, age: now.since(self.heartbeat_authored_at), is_unreachable }
     }
 
     /// Whether it announced its departure in this life.
     pub(crate) fn has_departed(&self) -> bool {
-        self.replica().entry(Key::DEPARTED).is_some_and(|entry| entry.value.is_some())
+        self.replica().entry(Key::DEPARTED_KEY).is_some_and(|entry| entry.value.is_some())
     }
 }
 
 /// Where a node is entered: on which list, if any, and at which place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Seat {
-    pub(crate) roll: Option<MemberState>,
-    pub(crate) place: u32,
+pub(crate) struct ListPosition {
+    pub(crate) member_state: Option<MemberState>,
+    pub(crate) index: u32,
 }
 
-impl Seat {
+impl ListPosition {
     /// What is believed of the node; `None` if nothing was ever entered.
-    pub(crate) fn standing(self) -> Option<MemberState> {
-        self.roll
+    pub(crate) fn member_state(self) -> Option<MemberState> {
+        self.member_state
     }
 }
 
@@ -139,7 +151,7 @@ impl Seat {
 /// [`Arc`](std::sync::Arc), and is copied when it changes. Many cores in one process can have one record in common: see
 /// [`Interner`](crate::Interner).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct NodeRecord {
     /// Its state. It is the first field, so that a comparison tells records of different versions apart at once.
     pub replica: Replica,
     /// Where it gossips in this life.

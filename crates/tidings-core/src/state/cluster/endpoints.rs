@@ -16,16 +16,21 @@ use crate::types::name::NodeId;
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     ids: Vec<NodeId>,
-    slots: Vec<u32>,
+    state_indices: Vec<u32>,
     states: Vec<EndpointState>,
     /// The place that was found last. One message leads to many look-ups of the same node.
-    last: AtomicUsize,
+    last_found_index: AtomicUsize,
 }
 
 impl Endpoints {
     /// This node alone.
     pub(crate) fn new(me: NodeId, own: EndpointState) -> Self {
-        Self { ids: vec![me], slots: vec![0], states: vec![own], last: AtomicUsize::new(0) }
+        Self {
+            ids: vec![me],
+            state_indices: vec![0],
+            states: vec![own],
+            last_found_index: AtomicUsize::new(0),
+        }
     }
 
     /// Adds a node that is not known yet.
@@ -33,23 +38,23 @@ impl Endpoints {
     /// # Panics
     /// If the node is known.
     pub(crate) fn insert(&mut self, id: NodeId, state: EndpointState) {
-        let place = self.place(id).expect_err("a node is met once");
+        let place = self.find_index(id).expect_err("a node is met once");
         self.ids.insert(place, id);
-        self.slots.insert(place, slot(self.states.len()));
+        self.state_indices.insert(place, to_state_index(self.states.len()));
         self.states.push(state);
     }
 
     /// Removes a node, if it is known. This node itself always is, and cannot be removed.
     pub(crate) fn remove(&mut self, id: NodeId) {
-        let Ok(place) = self.place(id) else { return };
-        let slot = self.slots[place];
+        let Ok(place) = self.find_index(id) else { return };
+        let slot = self.state_indices[place];
         assert!(slot > 0, "a node does not forget itself");
         self.ids.remove(place);
-        self.slots.remove(place);
+        self.state_indices.remove(place);
         self.states.swap_remove(slot as usize);
         // The last state stands in its place now.
-        let last = crate::state::cluster::endpoints::slot(self.states.len());
-        if let Some(moved) = self.slots.iter_mut().find(|moved| **moved == last) {
+        let last = to_state_index(self.states.len());
+        if let Some(moved) = self.state_indices.iter_mut().find(|moved| **moved == last) {
             *moved = slot;
         }
     }
@@ -64,11 +69,11 @@ impl Endpoints {
             self.ids.push(id);
             self.states.push(state);
         }
-        let new = (known..self.states.len()).map(slot);
-        let slots = self.slots.drain(..).chain(new);
+        let new = (known..self.states.len()).map(to_state_index);
+        let slots = self.state_indices.drain(..).chain(new);
         let mut index: Vec<_> = self.ids.drain(..).zip(slots).collect();
         index.sort_unstable();
-        (self.ids, self.slots) = index.into_iter().unzip();
+        (self.ids, self.state_indices) = index.into_iter().unzip();
     }
 
     /// How many known nodes there are.
@@ -88,21 +93,21 @@ impl Endpoints {
 
     /// Whether `id` is known.
     pub(crate) fn contains(&self, id: NodeId) -> bool {
-        self.place(id).is_ok()
+        self.find_index(id).is_ok()
     }
 
     /// What is known of `id`.
     pub(crate) fn get(&self, id: NodeId) -> Option<&EndpointState> {
         #[cfg(test)]
         tests::touch();
-        let place = self.place(id).ok()?;
-        Some(&self.states[self.slots[place] as usize])
+        let place = self.find_index(id).ok()?;
+        Some(&self.states[self.state_indices[place] as usize])
     }
 
     /// What is known of `id`, to be changed.
     pub(crate) fn get_mut(&mut self, id: NodeId) -> Option<&mut EndpointState> {
-        let place = self.place(id).ok()?;
-        Some(&mut self.states[self.slots[place] as usize])
+        let place = self.find_index(id).ok()?;
+        Some(&mut self.states[self.state_indices[place] as usize])
     }
 
     /// All ids, in rising order.
@@ -111,53 +116,53 @@ impl Endpoints {
     }
 
     /// The ids between two, both included.
-    pub(crate) fn between(&self, bounds: RangeInclusive<NodeId>) -> &[NodeId] {
+    pub(crate) fn ids_in_range(&self, bounds: RangeInclusive<NodeId>) -> &[NodeId] {
         let first = self.ids.partition_point(|id| id < bounds.start());
         let rest = &self.ids[first..];
         &rest[..rest.partition_point(|id| id <= bounds.end())]
     }
 
     /// All nodes from `first` on, by id.
-    pub(crate) fn since(&self, first: NodeId) -> impl Iterator<Item = (NodeId, &EndpointState)> {
-        self.after(self.ids.partition_point(|id| *id < first))
+    pub(crate) fn iter_from_id(&self, first: NodeId) -> impl Iterator<Item = (NodeId, &EndpointState)> {
+        self.iter_from_index(self.ids.partition_point(|id| *id < first))
     }
 
     /// All nodes after the first `place` of them, by id.
-    pub(crate) fn after(&self, place: usize) -> impl Iterator<Item = (NodeId, &EndpointState)> {
+    pub(crate) fn iter_from_index(&self, place: usize) -> impl Iterator<Item = (NodeId, &EndpointState)> {
         let place = place.min(self.ids.len());
         let state = |&slot: &u32| {
             #[cfg(test)]
             tests::touch();
             &self.states[slot as usize]
         };
-        let slots = self.slots[place..].iter().map(state);
+        let slots = self.state_indices[place..].iter().map(state);
         self.ids[place..].iter().copied().zip(slots)
     }
 
     /// The place of `id` among all ids, or the place that it would have.
     #[inline]
-    fn place(&self, id: NodeId) -> Result<usize, usize> {
-        let last = self.last.load(Ordering::Relaxed);
+    fn find_index(&self, id: NodeId) -> Result<usize, usize> {
+        let last = self.last_found_index.load(Ordering::Relaxed);
         if self.ids.get(last) == Some(&id) {
             return Ok(last);
         }
-        let place = self.search(id);
+        let place = self.interpolation_search(id);
         if let Ok(found) = place {
-            self.last.store(found, Ordering::Relaxed);
+            self.last_found_index.store(found, Ordering::Relaxed);
         }
         place
     }
 
-    fn search(&self, id: NodeId) -> Result<usize, usize> {
+    fn interpolation_search(&self, id: NodeId) -> Result<usize, usize> {
         /// The place is hardly ever farther from the guess, unless somebody chose names for their ids.
-        const FAR: usize = 32;
-        let guess = self.guess(id);
+        const MAX_LINEAR_SCAN: usize = 32;
+        let guess = self.estimate_index(id);
         let (before, after) = self.ids.split_at(guess);
         let place = if after[0] < id {
-            let near = &after[..after.len().min(FAR)];
+            let near = &after[..after.len().min(MAX_LINEAR_SCAN)];
             near.iter().position(|other| *other >= id).map(|steps| guess + steps)
         } else {
-            let near = &before[before.len().saturating_sub(FAR)..];
+            let near = &before[before.len().saturating_sub(MAX_LINEAR_SCAN)..];
             near.iter().rev().position(|other| *other < id).map(|steps| guess - steps)
         };
         match place {
@@ -168,25 +173,25 @@ impl Endpoints {
     }
 
     /// A guess at the place of `id`: where it would be if ids lay evenly, corrected by the id that is there.
-    fn guess(&self, id: NodeId) -> usize {
+    fn estimate_index(&self, id: NodeId) -> usize {
         let most = self.ids.len() - 1;
-        let place = self.share(id.0).min(most);
+        let place = self.expected_ids_in_range(id.0).min(most);
         let there = self.ids[place];
         if there < id {
-            (place + self.share(id.0 - there.0)).min(most)
+            (place + self.expected_ids_in_range(id.0 - there.0)).min(most)
         } else {
-            place.saturating_sub(self.share(there.0 - id.0))
+            place.saturating_sub(self.expected_ids_in_range(there.0 - id.0))
         }
     }
 
     /// How many ids lie in a part of this size of their range, on the mean.
     #[allow(clippy::cast_possible_truncation)] // No more than there are.
-    fn share(&self, part: u64) -> usize {
+    fn expected_ids_in_range(&self, part: u64) -> usize {
         ((u128::from(part) * self.ids.len() as u128) >> u64::BITS) as usize
     }
 }
 
-fn slot(count: usize) -> u32 {
+fn to_state_index(count: usize) -> u32 {
     u32::try_from(count).expect("the configuration allows fewer nodes")
 }
 
@@ -196,7 +201,7 @@ pub(crate) mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::state::cluster::endpoint::Record;
+    use crate::state::cluster::endpoint::NodeRecord;
     use crate::state::phi::HeartbeatHistory;
     use crate::state::replica::Replica;
     use crate::types::name::NodeName;
@@ -221,7 +226,7 @@ pub(crate) mod tests {
     fn state(number: u64) -> EndpointState {
         let name = NodeName::new("ann").unwrap();
         let address = ([10, 0, 0, 1], 1).into();
-        let record = Record { replica: Replica::new(Generation(1)), address, name };
+        let record = NodeRecord { replica: Replica::new(Generation(1)), address, name };
         let pulse = HeartbeatHistory::new(Moment::default(), std::time::Duration::from_secs(1));
         EndpointState::new(record, Heartbeat(number), Moment::default(), pulse)
     }
@@ -240,7 +245,7 @@ pub(crate) mod tests {
         ];
         for spread in spreads {
             for count in [1, 2, 9, 100, 3_000] {
-                let ids: Vec<_> = (0..count).map(|_| NodeId(spread(rng.word()))).collect();
+                let ids: Vec<_> = (0..count).map(|_| NodeId(spread(rng.next_u64()))).collect();
                 let mut tree = BTreeMap::from([(ids[0], 0)]);
                 let mut all = Endpoints::new(ids[0], state(0));
                 for (number, &id) in (0_u64..).zip(&ids) {
@@ -251,12 +256,12 @@ pub(crate) mod tests {
                 }
                 assert!(all.ids().iter().eq(tree.keys()));
                 assert!(tree.iter().all(|(&id, &n)| all.get(id).unwrap().heartbeat == Heartbeat(n)));
-                let stranger = NodeId(spread(rng.word()));
+                let stranger = NodeId(spread(rng.next_u64()));
                 assert_eq!(all.contains(stranger), tree.contains_key(&stranger));
                 let first = stranger.min(ids[0]);
                 let last = stranger.max(ids[0]);
-                assert!(all.between(first..=last).iter().eq(tree.range(first..=last).map(|(id, _)| id)));
-                assert!(all.since(first).map(|(id, _)| id).eq(tree.range(first..).map(|(&id, _)| id)));
+                assert!(all.ids_in_range(first..=last).iter().eq(tree.range(first..=last).map(|(id, _)| id)));
+                assert!(all.iter_from_id(first).map(|(id, _)| id).eq(tree.range(first..).map(|(&id, _)| id)));
             }
         }
     }
@@ -267,7 +272,7 @@ pub(crate) mod tests {
         all.extend([90, 10, 60, 70].map(|id| (NodeId(id), state(id))).into_iter());
         [60, 70, 61].into_iter().for_each(|id| all.remove(NodeId(id)));
         assert_eq!(all.ids(), [10, 50, 90].map(NodeId));
-        assert!(all.since(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
+        assert!(all.iter_from_id(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
         all.insert(NodeId(60), state(60));
         assert_eq!(all.get(NodeId(60)).unwrap().heartbeat, Heartbeat(60));
     }
@@ -278,7 +283,7 @@ pub(crate) mod tests {
         all.insert(NodeId(70), state(70));
         all.extend([90, 10, 60].map(|id| (NodeId(id), state(id))).into_iter());
         assert_eq!(all.ids(), [10, 50, 60, 70, 90].map(NodeId));
-        assert!(all.since(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
+        assert!(all.iter_from_id(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
         assert_eq!(all.own().heartbeat, Heartbeat(50));
     }
 }

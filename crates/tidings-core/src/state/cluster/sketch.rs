@@ -10,68 +10,68 @@
 //! stranger who makes up entries that clash makes a sketch useless, and windows take its place. What comes out of a
 //! sketch is a hint, as any digest entry is.
 
-use crate::types::digest_entry::{Cell, DigestEntry};
+use crate::types::digest_entry::{DigestEntry, SketchCell};
 use crate::types::name::NodeId;
 use crate::types::summary::Summary;
 use crate::types::version::{Generation, Version};
 
 /// The first sums over all digest entries of a node.
 #[derive(Debug)]
-pub(crate) struct Sketch(Vec<Cell>);
+pub(crate) struct Sketch(Vec<SketchCell>);
 
 /// The digest entries in which two nodes differ, as far as their sketches tell.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Difference {
+pub(crate) struct SketchDifference {
     /// Entries that the other node has, and this one does not.
-    pub theirs: Vec<DigestEntry>,
+    pub only_theirs: Vec<DigestEntry>,
     /// Entries that this node has, and the other one does not.
-    pub ours: Vec<DigestEntry>,
+    pub only_ours: Vec<DigestEntry>,
     /// Whether these are all.
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 impl Sketch {
     /// Most cells that are worth while. A larger difference is better settled by a stream.
-    pub(crate) const MOST: usize = 512;
+    pub(crate) const MAX_CELLS: usize = 512;
 
     /// A sketch of this many cells, over no entries.
     pub(crate) fn new(cells: usize) -> Self {
-        Self(vec![Cell::default(); cells.min(Self::MOST)])
+        Self(vec![SketchCell::default(); cells.min(Self::MAX_CELLS)])
     }
 
     /// The cells, the densest first.
-    pub(crate) fn cells(&self) -> &[Cell] {
+    pub(crate) fn cells(&self) -> &[SketchCell] {
         &self.0
     }
 
     /// Adds a digest entry, which is held from now on.
     pub(crate) fn add(&mut self, line: &DigestEntry, summand: Summary) {
-        for place in Places::of(summand, self.0.len()) {
+        for place in CellIndices::new(summand, self.0.len()) {
             self.0[place].add(line, summand);
         }
     }
 
     /// Takes off a digest entry, which is no longer held.
     pub(crate) fn remove(&mut self, line: &DigestEntry, summand: Summary) {
-        for place in Places::of(summand, self.0.len()) {
+        for place in CellIndices::new(summand, self.0.len()) {
             self.0[place].remove(line, summand);
         }
     }
 
     /// The entries in which `theirs` differs from this sketch, as far as both go. The number of cells limits the work,
     /// whatever is in them.
-    pub(crate) fn difference(&self, theirs: &[Cell]) -> Difference {
+    pub(crate) fn difference(&self, theirs: &[SketchCell]) -> SketchDifference {
         let pairs = theirs.iter().zip(&self.0);
-        let mut cells: Vec<Cell> = pairs.map(|(theirs, ours)| theirs.minus(ours)).collect();
-        let mut difference = Difference::default();
+        let mut cells: Vec<SketchCell> = pairs.map(|(theirs, ours)| theirs.minus(ours)).collect();
+        let mut difference = SketchDifference::default();
         let mut places: Vec<usize> = (0..cells.len()).rev().collect();
         // Cells can tell of no more entries than there are cells. Beyond that, they were made up.
         let mut left = cells.len();
         while let Some(place) = places.pop() {
-            let Some((line, summand, is_theirs)) = cells[place].only() else { continue };
+            let Some((line, summand, is_theirs)) = cells[place].decode_single_entry() else { continue };
             let Some(one_less) = left.checked_sub(1) else { break };
             left = one_less;
-            for place in Places::of(summand, cells.len()) {
+            for place in CellIndices::new(summand, cells.len()) {
                 if is_theirs {
                     cells[place].remove(&line, summand);
                 } else {
@@ -79,25 +79,25 @@ impl Sketch {
                 }
                 places.push(place);
             }
-            if is_theirs { &mut difference.theirs } else { &mut difference.ours }.push(line);
+            if is_theirs { &mut difference.only_theirs } else { &mut difference.only_ours }.push(line);
         }
-        difference.is_whole = !cells.is_empty() && cells.iter().all(|cell| *cell == Cell::default());
+        difference.is_complete = !cells.is_empty() && cells.iter().all(|cell| *cell == SketchCell::default());
         difference
     }
 }
 
-impl Cell {
+impl SketchCell {
     fn add(&mut self, line: &DigestEntry, summand: Summary) {
-        self.mix(line);
-        self.check = self.check.wrapping_add(check(summand));
+        self.xor_entry(line);
+        self.check = self.check.wrapping_add(cell_checksum(summand));
     }
 
     fn remove(&mut self, line: &DigestEntry, summand: Summary) {
-        self.mix(line);
-        self.check = self.check.wrapping_sub(check(summand));
+        self.xor_entry(line);
+        self.check = self.check.wrapping_sub(cell_checksum(summand));
     }
 
-    fn mix(&mut self, line: &DigestEntry) {
+    fn xor_entry(&mut self, line: &DigestEntry) {
         self.id ^= line.id.0;
         self.generation ^= line.generation.0;
         self.max ^= line.max.0;
@@ -114,7 +114,7 @@ impl Cell {
 
     /// The digest entry in this cell, if there is just one; its summand; and whether it was added rather than taken
     /// off.
-    fn only(&self) -> Option<(DigestEntry, Summary, bool)> {
+    fn decode_single_entry(&self) -> Option<(DigestEntry, Summary, bool)> {
         if *self == Self::default() {
             return None;
         }
@@ -123,34 +123,34 @@ impl Cell {
             generation: Generation(self.generation),
             max: Version(self.max),
         };
-        let summand = Summary::of_line(&line)?;
-        let is_added = self.check == check(summand);
-        let is_taken_off = self.check == check(summand).wrapping_neg();
+        let summand = Summary::from_digest_entry(&line)?;
+        let is_added = self.check == cell_checksum(summand);
+        let is_taken_off = self.check == cell_checksum(summand).wrapping_neg();
         (is_added || is_taken_off).then_some((line, summand, is_added))
     }
 }
 
 /// Half of an entry's hash. That is enough to see that a cell has just one entry.
 #[allow(clippy::cast_possible_truncation)] // That is what is wanted.
-fn check(summand: Summary) -> u32 {
+fn cell_checksum(summand: Summary) -> u32 {
     summand.0 as u32
 }
 
 /// The cells that an entry is in: the first one, and then ever fewer. Square roots are exact by the floating-point
 /// standard, so that all machines find the same cells.
-struct Places {
-    random: u64,
-    next: usize,
-    end: usize,
+struct CellIndices {
+    rng_state: u64,
+    next_index: usize,
+    cell_count: usize,
 }
 
-impl Places {
-    fn of(summand: Summary, end: usize) -> Self {
-        Self { random: summand.0, next: 0, end }
+impl CellIndices {
+    fn new(summand: Summary, end: usize) -> Self {
+        Self { rng_state: summand.0, next_index: 0, cell_count: end }
     }
 }
 
-impl Iterator for Places {
+impl Iterator for CellIndices {
     type Item = usize;
 
     #[allow(clippy::cast_precision_loss, clippy::cast_sign_loss, clippy::cast_possible_truncation)]
@@ -158,10 +158,10 @@ impl Iterator for Places {
     fn next(&mut self) -> Option<usize> {
         const MULTIPLIER: u64 = 0xda94_2042_e4dd_58b5;
         const SCALE: f64 = 4_294_967_296.0;
-        let place = (self.next < self.end).then_some(self.next)?;
-        self.random = self.random.wrapping_mul(MULTIPLIER);
-        let step = (place as f64 + 1.5) * (SCALE / (self.random as f64 + 1.0).sqrt() - 1.0);
-        self.next = place.saturating_add((step.ceil() as usize).max(1));
+        let place = (self.next_index < self.cell_count).then_some(self.next_index)?;
+        self.rng_state = self.rng_state.wrapping_mul(MULTIPLIER);
+        let step = (place as f64 + 1.5) * (SCALE / (self.rng_state as f64 + 1.0).sqrt() - 1.0);
+        self.next_index = place.saturating_add((step.ceil() as usize).max(1));
         Some(place)
     }
 }
@@ -176,17 +176,17 @@ mod tests {
 
     fn line(rng: &mut Rng) -> DigestEntry {
         DigestEntry {
-            id: NodeId(rng.word()),
+            id: NodeId(rng.next_u64()),
             generation: Generation(LIFE),
-            max: Version(1 + rng.word() % 1_000),
+            max: Version(1 + rng.next_u64() % 1_000),
         }
     }
 
     fn summand(line: &DigestEntry) -> Summary {
-        Summary::of_line(line).unwrap()
+        Summary::from_digest_entry(line).unwrap()
     }
 
-    fn of(cells: usize, lines: &[DigestEntry]) -> Sketch {
+    fn new(cells: usize, lines: &[DigestEntry]) -> Sketch {
         let mut sketch = Sketch::new(cells);
         lines.iter().for_each(|line| sketch.add(line, summand(line)));
         sketch
@@ -196,25 +196,26 @@ mod tests {
     fn cells_for(lines: usize, rng: &mut Rng) -> usize {
         let lines: Vec<DigestEntry> = (0..lines).map(|_| line(rng)).collect();
         let (ours, theirs) = lines.split_at(lines.len() / 2);
-        let ours = of(Sketch::MOST, ours);
-        let theirs = of(Sketch::MOST, theirs);
-        let tells = |cells: &usize| ours.difference(&theirs.cells()[..*cells]).is_whole;
-        (1..=Sketch::MOST).find(tells).expect("so many tell of any such difference")
+        let ours = new(Sketch::MAX_CELLS, ours);
+        let theirs = new(Sketch::MAX_CELLS, theirs);
+        let tells = |cells: &usize| ours.difference(&theirs.cells()[..*cells]).is_complete;
+        (1..=Sketch::MAX_CELLS).find(tells).expect("so many tell of any such difference")
     }
 
     #[test]
     fn what_two_nodes_have_in_common_costs_nothing() {
         let mut rng = Rng::new(1);
         let mut lines: Vec<DigestEntry> = (0..3_000).map(|_| line(&mut rng)).collect();
-        let ours = of(64, &lines);
-        assert!(ours.difference(ours.cells()).is_whole);
+        let ours = new(64, &lines);
+        assert!(ours.difference(ours.cells()).is_complete);
         let old = lines.split_off(2_990);
-        let new = old.iter().map(|line| DigestEntry { max: Version(line.max.0 + 1), ..*line });
-        lines.extend(new.clone());
-        let Difference { mut theirs, ours, is_whole } = ours.difference(of(64, &lines).cells());
+        let updated = old.iter().map(|line| DigestEntry { max: Version(line.max.0 + 1), ..*line });
+        lines.extend(updated.clone());
+        let SketchDifference { only_theirs: mut theirs, only_ours: ours, is_complete: is_whole } =
+            ours.difference(new(64, &lines).cells());
         assert!(is_whole);
         theirs.sort_by_key(|line| line.id);
-        let mut expected: Vec<DigestEntry> = new.collect();
+        let mut expected: Vec<DigestEntry> = updated.collect();
         expected.sort_by_key(|line| line.id);
         assert_eq!((theirs, ours.len()), (expected, 10));
     }
@@ -236,9 +237,9 @@ mod tests {
     #[test]
     fn d5_a_hundred_changed_owners_among_a_million_take_fifteen_kilobytes() {
         let mut rng = Rng::new(5);
-        let mut ours = Sketch::new(Sketch::MOST);
+        let mut ours = Sketch::new(Sketch::MAX_CELLS);
         // Entries that both nodes have cancel out, whatever their hashes are.
-        (0..1_000_000).for_each(|_| ours.add(&line(&mut rng), Summary(rng.word())));
+        (0..1_000_000).for_each(|_| ours.add(&line(&mut rng), Summary(rng.next_u64())));
         let mut theirs = Sketch(ours.0.clone());
         for _ in 0..100 {
             let old = line(&mut rng);
@@ -246,11 +247,11 @@ mod tests {
             ours.add(&old, summand(&old));
             theirs.add(&new, summand(&new));
         }
-        let tells = |cells: &usize| ours.difference(&theirs.cells()[..*cells]).is_whole;
-        let cells = (200..=Sketch::MOST).find(tells).expect("so many tell");
-        let of_sketch: usize = theirs.cells()[..cells].iter().map(size::cell).sum();
-        let of_lines = 100 * 2 * size::LONGEST_LINE;
-        let bytes = of_sketch + of_lines + 3 * size::GREETING;
+        let tells = |cells: &usize| ours.difference(&theirs.cells()[..*cells]).is_complete;
+        let cells = (200..=Sketch::MAX_CELLS).find(tells).expect("so many tell");
+        let of_sketch: usize = theirs.cells()[..cells].iter().map(size::sketch_cell_len).sum();
+        let of_lines = 100 * 2 * size::MAX_DIGEST_ENTRY_LEN;
+        let bytes = of_sketch + of_lines + 3 * size::MESSAGE_OVERHEAD;
         assert!(bytes <= 15_000, "{bytes}: {cells} cells of {of_sketch} bytes");
     }
 
@@ -258,24 +259,24 @@ mod tests {
     fn what_is_taken_off_leaves_no_trace() {
         let mut rng = Rng::new(2);
         let lines: Vec<DigestEntry> = (0..50).map(|_| line(&mut rng)).collect();
-        let mut sketch = of(64, &lines);
+        let mut sketch = new(64, &lines);
         lines.iter().rev().for_each(|line| sketch.remove(line, summand(line)));
-        assert!(sketch.cells().iter().all(|cell| *cell == Cell::default()));
+        assert!(sketch.cells().iter().all(|cell| *cell == SketchCell::default()));
     }
 
     /// Cells that cannot come from digest entries end the search. They tell of no more entries than there are cells.
     #[test]
     fn made_up_cells_tell_little_and_end() {
         let mut rng = Rng::new(3);
-        let ours = of(64, &[line(&mut rng)]);
+        let ours = new(64, &[line(&mut rng)]);
         for _ in 0..200 {
             // Each cell has an entry of its own, as if that were in no other cell. Each is told, and none ever cancels
             // out.
-            let cell = |rng: &mut Rng| of(1, &[line(rng)]).cells()[0];
-            let cells: Vec<Cell> = (0..64).map(|_| cell(&mut rng)).collect();
+            let cell = |rng: &mut Rng| new(1, &[line(rng)]).cells()[0];
+            let cells: Vec<SketchCell> = (0..64).map(|_| cell(&mut rng)).collect();
             let difference = ours.difference(&cells);
-            assert!(difference.theirs.len() + difference.ours.len() <= 64);
-            assert!(!difference.is_whole);
+            assert!(difference.only_theirs.len() + difference.only_ours.len() <= 64);
+            assert!(!difference.is_complete);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{PersistMark, Saved};
+use super::{PersistMark, SavedState};
 use crate::types::entry::{Entry, Key};
 use crate::types::version::Version;
 use crate::wire::size;
@@ -10,18 +10,18 @@ use crate::wire::size;
 /// Something to save on disk, for a disk that can add changes to a state that it has. What depends on it can happen only
 /// afterwards.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Save {
+pub struct SaveRequest {
     /// The mark to report once it is saved.
     pub mark: PersistMark,
     /// What to save.
-    pub what: SaveWhat,
+    pub what: SavePayload,
 }
 
 /// A whole state, or what changed of the last one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SaveWhat {
+pub enum SavePayload {
     /// A state that takes the place of all that was saved before.
-    Whole(Saved),
+    Whole(SavedState),
     /// What changed of the state that was saved last.
     Changes(SavedChanges),
 }
@@ -30,15 +30,15 @@ pub enum SaveWhat {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedChanges {
     /// The new state, with only those entries that are not as they were.
-    pub state: Saved,
+    pub state: SavedState,
     /// The keys that are not saved any more.
     pub dropped: Vec<Key>,
 }
 
-impl Saved {
+impl SavedState {
     /// This state after all of `changes`, in their order.
     #[must_use]
-    pub fn after(self, changes: impl IntoIterator<Item = SavedChanges>) -> Self {
+    pub fn with_changes(self, changes: impl IntoIterator<Item = SavedChanges>) -> Self {
         let mut now = Self { entries: Vec::new(), ..self };
         let mut held: BTreeMap<_, _> =
             self.entries.into_iter().map(|(key, entry)| (key, (self.wall, entry))).collect();
@@ -48,7 +48,9 @@ impl Saved {
             held.extend(news);
             now = Self { entries: Vec::new(), ..state };
         }
-        let entries = held.into_iter().map(|(key, (saved, entry))| (key, entry.aged(now.wall.since(saved))));
+        let entries = held
+            .into_iter()
+            .map(|(key, (saved, entry))| (key, entry.with_ttl_reduced_by(now.wall.since(saved))));
         now.entries = entries.filter(|(_, entry)| entry.value.is_some() || entry.version > now.gc).collect();
         now
     }
@@ -56,16 +58,16 @@ impl Saved {
 
 impl SavedChanges {
     /// What they take on disk, and a little more.
-    pub(super) fn len(&self) -> usize {
-        const NUMBERS: usize = 7 * size::VARINT;
-        let entries = self.state.entries.iter().map(|(key, entry)| size::entry(Version(0), key, entry));
+    pub(super) fn max_encoded_len(&self) -> usize {
+        const MAX_HEADER_LEN: usize = 7 * size::MAX_VARINT_LEN;
+        let entries = self.state.entries.iter().map(|(key, entry)| size::entry_len(Version(0), key, entry));
         let dropped = self.dropped.iter().map(|key| 1 + key.as_str().len());
-        NUMBERS + entries.chain(dropped).sum::<usize>()
+        MAX_HEADER_LEN + entries.chain(dropped).sum::<usize>()
     }
 }
 
 /// Whether an entry is there for the next life of its owner.
-pub(super) fn lasts(key: &Key, entry: &Entry) -> bool {
+pub(super) fn should_persist(key: &Key, entry: &Entry) -> bool {
     // The next life does not begin as departed.
-    key.as_str() != Key::DEPARTED && (!entry.is_ephemeral || flaw!(EphemeralSaved))
+    key.as_str() != Key::DEPARTED_KEY && (!entry.is_ephemeral || planted!(PersistsEphemeralKeys))
 }

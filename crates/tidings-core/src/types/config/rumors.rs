@@ -24,13 +24,13 @@ pub enum RumorSpread {
         /// update already. False (blind): all.
         feedback: bool,
         /// When the node stops.
-        stop: Stop,
+        stop: RumorStopRule,
     },
 }
 
 /// When a node stops sending a rumor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stop {
+pub enum RumorStopRule {
     /// After this many sends that count.
     Counter(u32),
     /// After each send that counts, with a chance of one in this number.
@@ -43,9 +43,9 @@ impl Default for RumorSpread {
     }
 }
 
-/// Most partners, most nodes that get updates without a request, and the largest number in a [`Stop`] rule.
-pub(crate) const MOST_PARTNERS: usize = 32;
-pub(crate) const LARGEST_STOP: u32 = 100;
+/// Most partners, most nodes that get updates without a request, and the largest number in a [`RumorStopRule`] rule.
+pub(crate) const MAX_RUMOR_PARTNERS: usize = 32;
+pub(crate) const MAX_STOP_PARAMETER: u32 = 100;
 
 impl fmt::Display for RumorSpread {
     /// In the form that is parsed: `off`, `ring`, `ring+2`, `feedback-counter-3`, `blind-coin-2x4`.
@@ -57,8 +57,8 @@ impl fmt::Display for RumorSpread {
             Self::Random { partners, feedback, stop } => {
                 let counts = if feedback { "feedback" } else { "blind" };
                 let (rule, k) = match stop {
-                    Stop::Counter(k) => ("counter", k),
-                    Stop::Coin(k) => ("coin", k),
+                    RumorStopRule::Counter(k) => ("counter", k),
+                    RumorStopRule::Coin(k) => ("coin", k),
                 };
                 let times = if partners == 1 { String::new() } else { format!("x{partners}") };
                 format!("{counts}-{rule}-{k}{times}")
@@ -80,13 +80,13 @@ impl FromStr for RumorSpread {
     type Err = RumorSpreadError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        read(text)
-            .filter(|mongering| mongering.is_possible())
+        parse_rumor_spread(text)
+            .filter(|mongering| mongering.is_valid())
             .ok_or_else(|| RumorSpreadError(text.to_owned()))
     }
 }
 
-fn read(text: &str) -> Option<RumorSpread> {
+fn parse_rumor_spread(text: &str) -> Option<RumorSpread> {
     match text {
         "off" => return Some(RumorSpread::Off),
         "ring" => return Some(RumorSpread::Ring { eager: 0 }),
@@ -108,22 +108,22 @@ fn read(text: &str) -> Option<RumorSpread> {
     let k = k.parse().ok()?;
     let partners = partners.parse().ok()?;
     let stop = match rule {
-        "counter" => Stop::Counter(k),
-        "coin" => Stop::Coin(k),
+        "counter" => RumorStopRule::Counter(k),
+        "coin" => RumorStopRule::Coin(k),
         _ => return None,
     };
     parts.next().is_none().then_some(RumorSpread::Random { partners, feedback, stop })
 }
 
 impl RumorSpread {
-    /// Whether the numbers are within their bounds: 32 partners, 32 nodes that get news unasked, and 100 in a [`Stop`]
+    /// Whether the numbers are within their bounds: 32 partners, 32 nodes that get news unasked, and 100 in a [`RumorStopRule`]
     /// rule.
-    pub(crate) fn is_possible(self) -> bool {
+    pub(crate) fn is_valid(self) -> bool {
         match self {
             Self::Off => true,
-            Self::Ring { eager } => eager <= MOST_PARTNERS,
-            Self::Random { partners, stop: Stop::Counter(k) | Stop::Coin(k), .. } => {
-                (1..=MOST_PARTNERS).contains(&partners) && (1..=LARGEST_STOP).contains(&k)
+            Self::Ring { eager } => eager <= MAX_RUMOR_PARTNERS,
+            Self::Random { partners, stop: RumorStopRule::Counter(k) | RumorStopRule::Coin(k), .. } => {
+                (1..=MAX_RUMOR_PARTNERS).contains(&partners) && (1..=MAX_STOP_PARAMETER).contains(&k)
             }
         }
     }

@@ -5,31 +5,33 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::future::join_all;
-use tidings_api::address::with_brackets;
-use tidings_api::input::clean_text;
+use tidings_api::address::add_missing_ipv6_brackets;
+use tidings_api::input::trim_and_unquote;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::config::cassandra::{PORT, address};
+use crate::config::cassandra::{DEFAULT_INTERNODE_PORT, parse_ip_address};
 
 /// How long one name lookup may take. It leaves the system's resolver time to fall back to a second server.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node of the cluster to contact first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Seed {
+pub(crate) struct CassandraSeed {
     host: String,
     port: u16,
 }
 
-impl Seed {
-    /// Reads `HOST`, `HOST:PORT` and IP addresses.
-    pub(crate) fn read(text: &str) -> Result<Self, String> {
-        let text = clean_text(text);
-        if let Some(address) = address(text, PORT).filter(|address| address.port() != 0) {
+impl CassandraSeed {
+    /// Reads `HOST_LOOKUP_INTERVAL`, `HOST:PORT` and IP addresses.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let text = trim_and_unquote(text);
+        if let Some(address) =
+            parse_ip_address(text, DEFAULT_INTERNODE_PORT).filter(|address| address.port() != 0)
+        {
             return Ok(Self { host: address.ip().to_string(), port: address.port() });
         }
-        if let Some(address) = with_brackets(text) {
+        if let Some(address) = add_missing_ipv6_brackets(text) {
             return Err(format!("an IPv6 address needs brackets before its port: {address}"));
         }
         let (host, port) = text.rsplit_once(':').unwrap_or((text, "7000"));
@@ -47,7 +49,7 @@ impl Seed {
     }
 }
 
-impl fmt::Display for Seed {
+impl fmt::Display for CassandraSeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host.parse::<IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, self.port).fmt(f),
@@ -66,8 +68,8 @@ pub(crate) struct ResolvedSeeds {
 }
 
 /// Resolves all seeds concurrently. A seed that does not resolve does not affect the others.
-pub(crate) async fn resolve(seeds: &[Seed]) -> ResolvedSeeds {
-    let results = join_all(seeds.iter().map(Seed::resolve)).await;
+pub(crate) async fn resolve_all(seeds: &[CassandraSeed]) -> ResolvedSeeds {
+    let results = join_all(seeds.iter().map(CassandraSeed::resolve)).await;
     let mut resolved = ResolvedSeeds::default();
     for (seed, result) in seeds.iter().zip(results) {
         match result {
@@ -86,10 +88,10 @@ pub(crate) async fn resolve(seeds: &[Seed]) -> ResolvedSeeds {
 }
 
 #[cfg(test)]
-impl Seed {
+impl CassandraSeed {
     /// A seed whose lookup fails without contacting a DNS server.
     pub(crate) fn unresolvable() -> Self {
-        Self { host: "db\0".to_owned(), port: PORT }
+        Self { host: "db\0".to_owned(), port: DEFAULT_INTERNODE_PORT }
     }
 }
 
@@ -107,7 +109,7 @@ mod tests {
             ("db-1.example", "db-1.example:7000"),
             ("db-1.example:7001", "db-1.example:7001"),
         ] {
-            assert_eq!(Seed::read(text).map(|seed| seed.to_string()).as_deref(), Ok(shown));
+            assert_eq!(CassandraSeed::parse(text).map(|seed| seed.to_string()).as_deref(), Ok(shown));
         }
         for (wrong, why) in [
             ("", "give a host"),
@@ -117,7 +119,7 @@ mod tests {
             ("http://db-1:7000", "give a host"),
             ("fd00::7:17000", "brackets before its port: [fd00::7]:17000"),
         ] {
-            assert!(Seed::read(wrong).is_err_and(|error| error.contains(why)), "{wrong:?}");
+            assert!(CassandraSeed::parse(wrong).is_err_and(|error| error.contains(why)), "{wrong:?}");
         }
     }
 }

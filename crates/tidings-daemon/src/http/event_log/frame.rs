@@ -12,9 +12,9 @@ use serde::Serialize;
 ///
 /// Firefox, Safari and others keep an id only if data comes with it. So no frame has an id without data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Frame(Bytes);
+pub(crate) struct SseFrame(Bytes);
 
-impl Frame {
+impl SseFrame {
     /// An event. A client that connects again with `id` gets what came after it.
     pub(crate) fn event(id: &str, body: &impl Serialize) -> Self {
         let json = serde_json::to_string(body).expect("text and numbers are JSON");
@@ -26,12 +26,12 @@ impl Frame {
     ///
     /// The event has a name, so the `onmessage` of a browser does not get it. Its data is empty, and programs that
     /// look for `data: ` at the beginning of a line pass over it.
-    pub(crate) fn here(id: &str) -> Self {
+    pub(crate) fn position_marker(id: &str) -> Self {
         Self(format!("event: here\nid: {id}\ndata:\n\n").into())
     }
 
     /// A comment. It shows that the connection works.
-    pub(crate) fn comment() -> Self {
+    pub(crate) fn keep_alive_comment() -> Self {
         Self(Bytes::from_static(b": here\n\n"))
     }
 
@@ -41,19 +41,19 @@ impl Frame {
 }
 
 /// What a stream consists of.
-pub(crate) trait Source: Send + 'static {
-    /// The next frame: at least one every [`KEEP_ALIVE`](tidings_api::timing::KEEP_ALIVE). `None` if the node has stopped.
-    fn next(&mut self) -> impl Future<Output = Option<Frame>> + Send;
+pub(crate) trait FrameSource: Send + 'static {
+    /// The next frame: at least one every [`KEEP_ALIVE_INTERVAL`](tidings_api::timeouts::KEEP_ALIVE_INTERVAL). `None` if the node has stopped.
+    fn next_frame(&mut self) -> impl Future<Output = Option<SseFrame>> + Send;
 }
 
 /// An answer with all frames of `source`.
-pub(crate) fn answer(source: impl Source) -> Response {
+pub(crate) fn sse_response(source: impl FrameSource) -> Response {
     let frames = stream::unfold(source, |mut source| async {
-        let Frame(bytes) = source.next().await?;
+        let SseFrame(bytes) = source.next_frame().await?;
         Some((Ok::<_, Infallible>(bytes), source))
     });
     let head = [
-        (header::CONTENT_TYPE, EVENTS),
+        (header::CONTENT_TYPE, EVENT_STREAM_MEDIA_TYPE),
         // Otherwise a proxy would keep small events back.
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ];
@@ -61,4 +61,4 @@ pub(crate) fn answer(source: impl Source) -> Response {
 }
 
 /// The type of a stream of events. The schema is that of one event.
-pub(crate) const EVENTS: &str = "text/event-stream";
+pub(crate) const EVENT_STREAM_MEDIA_TYPE: &str = "text/event-stream";

@@ -25,18 +25,18 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use url::{Position, Url};
 
-use super::{Deadline, Fault, tcp, tls};
+use super::{CheckDeadline, CheckError, tcp, tls};
 
 /// How many bytes of a response body are read.
-const MAX_BODY: usize = 4 << 10;
+const MAX_BODY_BYTES: usize = 4 << 10;
 /// How long to wait for the body. The status alone decides the check, so a body that stays open must not delay the result.
-const BODY_WAIT: Duration = Duration::from_millis(500);
+const BODY_READ_TIMEOUT: Duration = Duration::from_millis(500);
 /// The only headers that follow a redirect to another origin.
-const PUBLIC_HEADERS: [HeaderName; 2] = [header::ACCEPT, header::USER_AGENT];
+const CROSS_ORIGIN_SAFE_HEADERS: [HeaderName; 2] = [header::ACCEPT, header::USER_AGENT];
 
 /// The request of a check.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct CheckRequest {
     pub(crate) method: Method,
     /// An absolute URI without user info.
     uri: Uri,
@@ -49,33 +49,37 @@ pub(crate) struct Request {
 
 /// The final response to a check.
 #[derive(Debug)]
-pub(crate) struct Response {
+pub(crate) struct CheckResponse {
     pub(crate) status: StatusCode,
     /// The start of the body.
     pub(crate) body: Vec<u8>,
 }
 
 /// Sends `request`, and returns the response if its status arrives within `limit`. The caller decides what the status means.
-pub(crate) async fn check(request: Request, limit: Duration) -> Result<Response, Fault> {
-    let deadline = Deadline::after(limit);
+pub(crate) async fn check(request: CheckRequest, limit: Duration) -> Result<CheckResponse, CheckError> {
+    let deadline = CheckDeadline::after(limit);
     let tasks = ConnectionTasks::default();
     let response = deadline.run(follow_redirects(request, &tasks)).await?;
     let status = response.status();
     let mut body = Vec::new();
     // Whatever has arrived by then is the output.
-    let _ = timeout(deadline.remaining().min(BODY_WAIT), read_start(response.into_body(), &mut body)).await;
-    Ok(Response { status, body })
+    let _ = timeout(
+        deadline.remaining().min(BODY_READ_TIMEOUT),
+        read_body_prefix(response.into_body(), &mut body),
+    )
+    .await;
+    Ok(CheckResponse { status, body })
 }
 
 /// The fault of a check whose definition does not make a valid request.
-pub(crate) fn invalid_request(error: impl fmt::Display) -> Fault {
-    Fault::new("its check is not a valid HTTP request", error)
+pub(crate) fn invalid_request_error(error: impl fmt::Display) -> CheckError {
+    CheckError::new("its check is not a valid HTTP request", error)
 }
 
 async fn follow_redirects(
-    mut request: Request,
+    mut request: CheckRequest,
     tasks: &ConnectionTasks,
-) -> Result<hyper::Response<Incoming>, Fault> {
+) -> Result<hyper::Response<Incoming>, CheckError> {
     for _ in 0..=request.max_redirects {
         let response = request.send(tasks).await?;
         let is_followed = request.max_redirects > 0 && response.status().is_redirection();
@@ -83,21 +87,21 @@ async fn follow_redirects(
             return Ok(response);
         };
         request
-            .redirect(response.status(), &String::from_utf8_lossy(location.as_bytes()))
-            .map_err(|error| Fault::new("it redirects to an invalid URL", error))?;
+            .apply_redirect(response.status(), &String::from_utf8_lossy(location.as_bytes()))
+            .map_err(|error| CheckError::new("it redirects to an invalid URL", error))?;
     }
-    Err(Fault::new(format!("it redirects more than {} times", request.max_redirects), ""))
+    Err(CheckError::new(format!("it redirects more than {} times", request.max_redirects), ""))
 }
 
-async fn read_start(mut body: Incoming, start: &mut Vec<u8>) {
-    while start.len() < MAX_BODY {
+async fn read_body_prefix(mut body: Incoming, start: &mut Vec<u8>) {
+    while start.len() < MAX_BODY_BYTES {
         let Some(Ok(frame)) = body.frame().await else { return };
-        let room = MAX_BODY - start.len();
+        let room = MAX_BODY_BYTES - start.len();
         start.extend(frame.data_ref().into_iter().flatten().take(room));
     }
 }
 
-impl Request {
+impl CheckRequest {
     /// A `GET` that follows no redirects.
     pub(super) fn get(uri: Uri) -> Self {
         Self {
@@ -126,7 +130,7 @@ impl Request {
     }
 
     /// Turns this into the request that follows a redirect to `location`.
-    fn redirect(&mut self, status: StatusCode, location: &str) -> Result<(), Box<dyn Error>> {
+    fn apply_redirect(&mut self, status: StatusCode, location: &str) -> Result<(), Box<dyn Error>> {
         let from = Url::parse(&self.uri.to_string())?;
         let to = from.join(location)?;
         let target = Self::from_url(&to)?;
@@ -138,7 +142,7 @@ impl Request {
         }
         if !may_share_credentials(&from, &to) {
             // Any other header may be a credential, as may the body, and a `Host` override was meant for the first host.
-            let public = self.headers.iter().filter(|(name, _)| PUBLIC_HEADERS.contains(name));
+            let public = self.headers.iter().filter(|(name, _)| CROSS_ORIGIN_SAFE_HEADERS.contains(name));
             self.headers = public.map(|(name, value)| (name.clone(), value.clone())).collect();
             self.remove_body();
         }
@@ -154,7 +158,7 @@ impl Request {
         }
     }
 
-    async fn send(&self, tasks: &ConnectionTasks) -> Result<hyper::Response<Incoming>, Fault> {
+    async fn send(&self, tasks: &ConnectionTasks) -> Result<hyper::Response<Incoming>, CheckError> {
         let mut request = hyper::Request::new(Full::new(self.body.clone()));
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = self.uri.clone();
@@ -173,17 +177,17 @@ impl Request {
         } else {
             client.build(connector).request(request)
         };
-        response.await.map_err(|error| self.fault(&error))
+        response.await.map_err(|error| self.to_check_error(&error))
     }
 
-    fn fault(&self, error: &legacy::Error) -> Fault {
+    fn to_check_error(&self, error: &legacy::Error) -> CheckError {
         let causes = || successors(error.source(), |cause| (*cause).source());
-        if let Some(fault) = causes().find_map(|cause| cause.downcast_ref::<Fault>()) {
+        if let Some(fault) = causes().find_map(|cause| cause.downcast_ref::<CheckError>()) {
             return fault.clone();
         }
         let reason = if error.is_connect() { "its TLS handshake fails" } else { "its answer is not HTTP" };
         let cause = causes().last().unwrap_or(error);
-        Fault::new(reason, format_args!("{}: {cause}", host_and_port(&self.uri)))
+        CheckError::new(reason, format_args!("{}: {cause}", host_and_port(&self.uri)))
     }
 }
 
@@ -220,8 +224,8 @@ mod tests {
 
     use super::*;
 
-    fn request_for(url: &str) -> Request {
-        Request::from_url(&url.parse().expect("a URL")).expect("an HTTP URL")
+    fn request_for(url: &str) -> CheckRequest {
+        CheckRequest::from_url(&url.parse().expect("a URL")).expect("an HTTP URL")
     }
 
     #[test]
@@ -239,7 +243,7 @@ mod tests {
         ] {
             let mut request = request_for(from);
             let credentials = request.headers[header::AUTHORIZATION].clone();
-            request.redirect(StatusCode::FOUND, location).expect("a valid location");
+            request.apply_redirect(StatusCode::FOUND, location).expect("a valid location");
             let sent = request.headers.get(header::AUTHORIZATION);
             assert_eq!(sent == Some(&credentials), is_kept, "{from} to {location}");
         }
@@ -247,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_redirect_to_another_scheme_is_refused() {
-        let error = request_for("http://a/").redirect(StatusCode::FOUND, "ftp://a/").expect_err("not HTTP");
+        let error =
+            request_for("http://a/").apply_redirect(StatusCode::FOUND, "ftp://a/").expect_err("not HTTP");
         assert_eq!(error.to_string(), "the scheme ftp is not supported");
     }
 
@@ -263,7 +268,7 @@ mod tests {
             stream.read_to_end(&mut Vec::new())
         });
         let fault = check(request, Duration::from_secs(1)).await.expect_err("the status never ends");
-        assert!(fault.is_of_agent || fault.reason == "no result within 1s", "{fault}");
+        assert!(fault.is_agent_failure || fault.reason == "no result within 1s", "{fault}");
         server.await.expect("no panic").expect("the client closes the connection");
     }
 }

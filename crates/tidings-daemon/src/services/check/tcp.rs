@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use tokio::net::{TcpStream, lookup_host};
 
-use super::{Deadline, Fault, is_of_agent};
+use super::{CheckDeadline, CheckError, is_local_resource_error};
 
 /// Passes if `place`, a `HOST:PORT`, accepts a connection within `limit`.
-pub(crate) async fn check(place: &str, limit: Duration) -> Result<(), Fault> {
-    Deadline::after(limit).run(connect(place)).await.map(drop)
+pub(crate) async fn check(place: &str, limit: Duration) -> Result<(), CheckError> {
+    CheckDeadline::after(limit).run(connect(place)).await.map(drop)
 }
 
 /// Resolves `place` and connects to the first of its addresses that accepts.
-pub(super) async fn connect(place: &str) -> Result<TcpStream, Fault> {
-    let fault = |reason, error| Fault::of_io(reason, format_args!("{place}: "), &error);
+pub(super) async fn connect(place: &str) -> Result<TcpStream, CheckError> {
+    let fault = |reason, error| CheckError::from_io_error(reason, format_args!("{place}: "), &error);
     let addresses = lookup_host(place).await.map_err(|error| {
         // Without a free file descriptor, the system's resolver may claim that the name does not exist.
-        let shortage = UnixDatagram::unbound().err().filter(is_of_agent);
+        let shortage = UnixDatagram::unbound().err().filter(is_local_resource_error);
         fault("the host of its check is not found", shortage.unwrap_or(error))
     })?;
     connect_to_any(addresses, TcpStream::connect)
@@ -37,7 +37,7 @@ async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
     for address in addresses {
         match connect(address).await {
             Ok(stream) => return Ok(stream),
-            Err(error) if failure.as_ref().is_none_or(is_of_agent) => failure = Some(error),
+            Err(error) if failure.as_ref().is_none_or(is_local_resource_error) => failure = Some(error),
             Err(_) => {}
         }
     }

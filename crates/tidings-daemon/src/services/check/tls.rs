@@ -9,17 +9,19 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tidings_api::certificates::{OF_SYSTEMS, provider};
+use tidings_api::certificates::{SYSTEM_CA_BUNDLE_PATHS, crypto_provider};
 
-use super::Fault;
+use super::CheckError;
 
 /// The settings for one connection. With `skip_verify`, any certificate is accepted.
-pub(super) fn client_config(skip_verify: bool) -> Result<ClientConfig, Fault> {
-    let builder = ClientConfig::builder_with_provider(provider())
+pub(super) fn client_config(skip_verify: bool) -> Result<ClientConfig, CheckError> {
+    let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has the usual versions");
     let builder = if skip_verify {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider())))
+        builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(crypto_provider())))
     } else {
         builder.with_root_certificates(system_roots()?)
     };
@@ -31,25 +33,34 @@ pub(super) fn client_config(skip_verify: bool) -> Result<ClientConfig, Fault> {
 
 /// The certificate authorities that this system trusts. They are cached after the first successful read; a failure is not,
 /// because it may be a passing lack of file descriptors.
-fn system_roots() -> Result<Arc<RootCertStore>, Fault> {
-    const UNVERIFIABLE: &str = "its certificate can't be verified";
-    static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
-    if let Some(roots) = ROOTS.get() {
+fn system_roots() -> Result<Arc<RootCertStore>, CheckError> {
+    const UNVERIFIABLE_CERTIFICATE_REASON: &str = "its certificate can't be verified";
+    static CACHED_ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
+    if let Some(roots) = CACHED_ROOTS.get() {
         return Ok(Arc::clone(roots));
     }
-    for path in OF_SYSTEMS {
+    for path in SYSTEM_CA_BUNDLE_PATHS {
         let pem = match fs::read(path) {
             Ok(pem) => pem,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(Fault::of_io(UNVERIFIABLE, format_args!("{path}: "), &error)),
+            Err(error) => {
+                return Err(CheckError::from_io_error(
+                    UNVERIFIABLE_CERTIFICATE_REASON,
+                    format_args!("{path}: "),
+                    &error,
+                ));
+            }
         };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
         if !roots.is_empty() {
-            return Ok(Arc::clone(ROOTS.get_or_init(|| Arc::new(roots))));
+            return Ok(Arc::clone(CACHED_ROOTS.get_or_init(|| Arc::new(roots))));
         }
     }
-    Err(Fault::new(UNVERIFIABLE, "this system has no trusted certificate authorities"))
+    Err(CheckError::new(
+        UNVERIFIABLE_CERTIFICATE_REASON,
+        "this system has no trusted certificate authorities",
+    ))
 }
 
 /// Accepts any certificate, as long as the server has its key.

@@ -5,82 +5,102 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidings::{DiskHealth, Error, Health, Lifetime, Node, Registration};
-use tidings_api::text::some;
-use tidings_api::time::wall;
+use tidings_api::text::format_truncated_list;
+use tidings_api::time::unix_time_ms;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::{Entries, Names, Registry};
-use crate::services::checks::answer;
+use super::{InstanceKey, RegistryEntries, ServiceRegistry};
+use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::detached::DetachedTasks;
-use crate::services::saver::Saver;
-use crate::services::startup::AtStart;
-use crate::services::wanted::{Own, Source};
+use crate::services::remote_checks::serve_check_queries;
+use crate::services::saver::BackgroundSaver;
+use crate::services::startup::StartupInstances;
 
 /// How often to look whether the key of an instance that lost its check still exists.
-const LOST_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const LOST_CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Registry {
+impl ServiceRegistry {
     /// Starts to check the instances that `node` has, and deregisters those that are gone from the agent's file.
-    pub async fn start(node: Node, at_start: AtStart) -> Result<Arc<Self>, Error> {
-        let AtStart { saved, mut all, gone, disk, damage, is_deferred } = at_start;
+    pub async fn start(node: Node, at_start: StartupInstances) -> Result<Arc<Self>, Error> {
+        let StartupInstances {
+            files: saved,
+            instances: mut all,
+            removed_from_config: gone,
+            disk_health: disk,
+            damage_reports: damage,
+            is_publishing_deferred: is_deferred,
+        } = at_start;
         report_damage(&node, disk, &damage).await?;
         // If the node lost keys too, they say nothing about the saved instances.
         if disk != DiskHealth::Well && node.status().await?.disk == DiskHealth::Well {
-            all = reconcile(&node, all).await?;
+            all = reconcile_with_published_keys(&node, all).await?;
         }
         for own in gone {
             node.deregister(own.service.as_str(), own.id.as_str()).await?;
         }
         let registry = Arc::new(Self {
-            saver: saved.map(|saved| Saver::begin(saved, disk == DiskHealth::Damaged, node.clone())),
+            saver: saved
+                .map(|saved| BackgroundSaver::spawn(saved, disk == DiskHealth::Damaged, node.clone())),
             node,
-            disk,
+            disk_health_at_start: disk,
             entries: Mutex::default(),
             lost_checks: Mutex::default(),
-            changes: DetachedTasks::default(),
-            has_retired: false.into(),
+            detached_tasks: DetachedTasks::default(),
+            is_leaving: false.into(),
         });
         let mut entries = registry.entries.lock().await;
         for own in all {
-            registry.restore(&mut entries, own, is_deferred).await;
+            registry.restore_instance(&mut entries, own, is_deferred).await;
         }
         registry.find_lost_checks(&entries).await?;
-        let all = entries.iter().map(|(names, entry)| (names.clone(), Some(entry.own.clone()))).collect();
-        let saved = registry.save_all(all);
-        registry.report(&entries).await;
+        let all =
+            entries.iter().map(|(names, entry)| (names.clone(), Some(entry.instance.clone()))).collect();
+        let saved = registry.save_changes(all);
+        registry.update_warnings(&entries).await;
         drop(entries);
         saved.await;
-        tokio::spawn(answer(registry.node.clone(), Arc::downgrade(&registry)));
+        tokio::spawn(serve_check_queries(registry.node.clone(), Arc::downgrade(&registry)));
         Ok(registry)
     }
 
     /// The condition of the whole data directory, given that of the node's own files.
     pub(crate) fn disk_health(&self, of_node: DiskHealth) -> DiskHealth {
         let worst_first = [DiskHealth::Failing, DiskHealth::Damaged, DiskHealth::Recovered];
-        worst_first.into_iter().find(|health| [of_node, self.disk].contains(health)).unwrap_or(of_node)
+        worst_first
+            .into_iter()
+            .find(|health| [of_node, self.disk_health_at_start].contains(health))
+            .unwrap_or(of_node)
     }
 
-    async fn restore(self: &Arc<Self>, entries: &mut Entries, own: Own, needs_publishing: bool) {
-        let results = own.restored_results();
+    async fn restore_instance(
+        self: &Arc<Self>,
+        entries: &mut RegistryEntries,
+        own: LocalInstance,
+        needs_publishing: bool,
+    ) {
+        let results = own.restored_health_state();
         let mut untold = None;
         if needs_publishing {
-            untold = self.tell(&own.service, &own.id, &own.told(&results)).await.err();
+            untold =
+                self.publish_registration(&own.service, &own.id, &own.to_registration(&results)).await.err();
         }
         let delay = match own.ttl().zip(own.heartbeat.filter(|heartbeat| !heartbeat.is_missed())) {
-            Some((ttl, heartbeat)) => heartbeat.remaining(ttl, wall()),
-            None => own.delay_after(&results),
+            Some((ttl, heartbeat)) => heartbeat.remaining_ttl(ttl, unix_time_ms()),
+            None => own.next_check_delay(&results),
         };
-        self.install(entries, own, results, Some(delay)).untold = untold.map(|error| error.to_string());
+        self.install_entry(entries, own, results, Some(delay)).publish_error =
+            untold.map(|error| error.to_string());
     }
 
     /// Notes the keys that claim a check although there is no such instance. The node marked them as failing when it started.
-    async fn find_lost_checks(self: &Arc<Self>, entries: &Entries) -> Result<(), Error> {
-        let state = self.node.state_under(self.node.name().as_str(), Registration::PREFIX).await?;
+    async fn find_lost_checks(self: &Arc<Self>, entries: &RegistryEntries) -> Result<(), Error> {
+        let state = self.node.state_with_prefix(self.node.name().as_str(), Registration::PREFIX).await?;
         let mut lost = BTreeSet::new();
         for (key, shown) in state.into_iter().flat_map(|state| state.entries) {
-            let Some(names) = Registration::labels(key.as_str()) else { continue };
-            let claims_check = Registration::read(&shown.value).is_some_and(|key| key.checked == Some(true));
+            let Some(names) = Registration::parse_key(key.as_str()) else { continue };
+            let claims_check =
+                Registration::from_value(&shown.value).is_some_and(|key| key.checked == Some(true));
             if claims_check && shown.lifetime == Lifetime::default() && !entries.contains_key(&names) {
                 let service = names.0.as_str();
                 let id = names.1.as_str();
@@ -94,7 +114,7 @@ impl Registry {
         }
         if !lost.is_empty() {
             *self.lost_checks.lock().await = lost;
-            tokio::spawn(follow_lost_checks(Arc::downgrade(self)));
+            tokio::spawn(poll_lost_checks(Arc::downgrade(self)));
         }
         Ok(())
     }
@@ -112,20 +132,23 @@ async fn report_damage(node: &Node, disk: DiskHealth, damage: &[String]) -> Resu
     let warning = format!(
         "the saved services are damaged ({}), and the files are set aside as `services*.damaged-*`: check the disk, and \
          repeat the registrations that are missing",
-        some(damage, 3)
+        format_truncated_list(damage, 3)
     );
     tracing::error!("{warning}");
-    node.warn("damaged services", vec![warning]).await
+    node.set_warnings("damaged services", vec![warning]).await
 }
 
 /// Corrects the saved instances by their keys, which reflect the changes that were lost from the journal.
-async fn reconcile(node: &Node, saved: Vec<Own>) -> Result<Vec<Own>, Error> {
+async fn reconcile_with_published_keys(
+    node: &Node,
+    saved: Vec<LocalInstance>,
+) -> Result<Vec<LocalInstance>, Error> {
     let mut current = Vec::new();
     for mut own in saved {
-        if own.source == Source::Api {
+        if own.source == RegistrationSource::Api {
             // Without a key, it was deregistered.
-            let Some(key) = published(node, &own.names()).await? else { continue };
-            let told = own.first_told();
+            let Some(key) = published_registration(node, &own.key()).await? else { continue };
+            let told = own.initial_registration();
             let has_same_check = key.checked.is_none() || key.checked == told.checked;
             if !has_same_check || (key.address, key.port) != (told.address, told.port) {
                 // It was replaced, and only the key of the replacement is left.
@@ -139,25 +162,28 @@ async fn reconcile(node: &Node, saved: Vec<Own>) -> Result<Vec<Own>, Error> {
 }
 
 /// The registration in the node's key for an instance.
-pub(super) async fn published(node: &Node, (service, id): &Names) -> Result<Option<Registration>, Error> {
+pub(super) async fn published_registration(
+    node: &Node,
+    (service, id): &InstanceKey,
+) -> Result<Option<Registration>, Error> {
     let found = node.get(node.name().as_str(), Registration::key(service, id).as_str()).await?;
-    Ok(found.and_then(|found| Registration::read(&found.value)))
+    Ok(found.and_then(|found| Registration::from_value(&found.value)))
 }
 
 /// Withdraws the warning about a lost check if the key is deleted or overwritten without the registry, as by `tidings delete`.
-async fn follow_lost_checks(registry: Weak<Registry>) -> Result<(), Error> {
+async fn poll_lost_checks(registry: Weak<ServiceRegistry>) -> Result<(), Error> {
     loop {
-        sleep(LOST_POLL_INTERVAL).await;
+        sleep(LOST_CHECK_POLL_INTERVAL).await;
         let Some(registry) = registry.upgrade() else { return Ok(()) };
         let lost = registry.lost_checks.lock().await.clone();
         if lost.is_empty() {
             return Ok(());
         }
         for names in lost {
-            let key = published(&registry.node, &names).await?;
+            let key = published_registration(&registry.node, &names).await?;
             if key.is_none_or(|key| key.checked != Some(true) || key.health == Health::Passing) {
                 registry.lost_checks.lock().await.remove(&names);
-                registry.report(&*registry.entries.lock().await).await;
+                registry.update_warnings(&*registry.entries.lock().await).await;
             }
         }
     }

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use tidings_core::{Config, Mode};
-use tidings_sim::{Arrivals, Place, Simulation, StreamFault};
+use tidings_sim::{NodeIndex, PausedDelivery, Simulation, StreamFault};
 
 use crate::{MINUTE, SECOND, cluster, config, text};
 
-fn have_joined(sim: &Simulation, nodes: &[Place]) -> bool {
+fn have_joined(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
     nodes.iter().all(|&node| sim.core(node).has_joined())
 }
 
 /// Runs until all `newcomers` have joined, and asserts that none does so without the key `db` of `owner`.
-fn join_informed(sim: &mut Simulation, newcomers: &[Place], owner: Place, limit: Duration) {
-    let took = sim.until(limit, |sim| {
+fn join_informed(sim: &mut Simulation, newcomers: &[NodeIndex], owner: NodeIndex, limit: Duration) {
+    let took = sim.run_until(limit, |sim| {
         for &node in newcomers.iter().filter(|&&node| sim.core(node).has_joined()) {
             assert!(text(sim, node, owner, "db").is_some(), "{node:?} is not informed at {:?}", sim.now());
         }
@@ -30,7 +30,7 @@ fn newcomers_that_are_each_others_seeds_join_through_an_informed_node() {
         let old = cluster(&mut sim, 3, &config);
         sim.set(old[0], "db", "5432");
         sim.run(20 * SECOND);
-        let seeds: Vec<_> = (0..43).map(Place).collect();
+        let seeds: Vec<_> = (0..43).map(NodeIndex).collect();
         let new: Vec<_> = (0..40).map(|n| sim.start(&format!("new-{n}"), config.clone(), &seeds)).collect();
         join_informed(&mut sim, &new, old[0], 20 * SECOND);
     }
@@ -46,7 +46,7 @@ fn a_newcomer_waits_for_a_seed_that_is_still_fetching() {
     let first = sim.start("first", config(), &[old]);
     let second = sim.start("second", config(), &[first]);
     let third = sim.start("third", config(), &[second]);
-    sim.network.part(&[old], &[second, third]);
+    sim.network.partition(&[old], &[second, third]);
     join_informed(&mut sim, &[first, second, third], old, 3 * MINUTE);
 }
 
@@ -56,8 +56,8 @@ fn newcomers_wait_for_an_informed_seed_that_pauses() {
     let old = sim.start("old", config(), &[]);
     sim.set(old, "db", "5432");
     sim.run(3 * SECOND);
-    sim.pause(old, Arrivals::AreLost);
-    let seeds = [old, Place(1), Place(2)];
+    sim.pause(old, PausedDelivery::AreLost);
+    let seeds = [old, NodeIndex(1), NodeIndex(2)];
     let new = ["ann", "bob"].map(|name| sim.start(name, config(), &seeds));
     sim.run(3 * SECOND);
     sim.resume(old);
@@ -69,10 +69,11 @@ fn a_cold_start_with_one_seed_down_ends_with_all_nodes_joined() {
     for seed in 0..9 {
         let config = Config { mode: [Mode::PushPull, Mode::Push, Mode::Pull][seed % 3], ..config() };
         let mut sim = Simulation::new(seed as u64);
-        let seeds = [Place(0), Place(1), Place(2)];
+        let seeds = [NodeIndex(0), NodeIndex(1), NodeIndex(2)];
         let nodes: Vec<_> = (0..8).map(|n| sim.start(&format!("node-{n}"), config.clone(), &seeds)).collect();
         sim.crash(nodes[0]);
-        sim.until(15 * SECOND, |sim| have_joined(sim, &nodes[1..])).expect("the others found the cluster");
+        sim.run_until(15 * SECOND, |sim| have_joined(sim, &nodes[1..]))
+            .expect("the others found the cluster");
     }
 }
 
@@ -83,11 +84,11 @@ fn newcomers_found_a_cluster_a_minute_after_the_last_informed_node_was_heard() {
     let old = sim.start("old", config(), &[]);
     sim.set(old, "db", &"x".repeat(60_000));
     sim.network.streams = StreamFault::Stalled;
-    let nodes = ["ann", "bob"].map(|name| sim.start(name, config(), &[old, Place(1), Place(2)]));
+    let nodes = ["ann", "bob"].map(|name| sim.start(name, config(), &[old, NodeIndex(1), NodeIndex(2)]));
     sim.run(8 * SECOND);
     assert!(nodes.iter().any(|&node| sim.core(node).is_joining()));
     sim.crash(old);
-    let took = sim.until(2 * MINUTE, |sim| have_joined(sim, &nodes)).expect("they join");
+    let took = sim.run_until(2 * MINUTE, |sim| have_joined(sim, &nodes)).expect("they join");
     assert!(took > 50 * SECOND, "{took:?}");
 }
 
@@ -119,8 +120,9 @@ fn constant_writes_do_not_keep_a_newcomer_from_joining() {
 fn five_hundred_nodes_that_start_together_join_within_seconds() {
     let mut sim = Simulation::new(4);
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
-    let nodes: Vec<_> = (0..500).map(|n| sim.start(&format!("node-{n}"), config(), &[Place(0)])).collect();
-    let times = sim.until_each(&nodes, 20 * SECOND, tidings_core::Gossiper::has_joined);
+    let nodes: Vec<_> =
+        (0..500).map(|n| sim.start(&format!("node-{n}"), config(), &[NodeIndex(0)])).collect();
+    let times = sim.run_until_each(&nodes, 20 * SECOND, tidings_core::Gossiper::has_joined);
     println!("half after {:?}, all after {:?}", times.get(250), times.last());
     assert_eq!(times.len(), nodes.len());
 }

@@ -1,7 +1,7 @@
 //! Owners whose state exceeds the limits of other nodes.
 
 use tidings_core::{Config, Mode, RejectionCause};
-use tidings_sim::{Place, Simulation, StreamFault};
+use tidings_sim::{NodeIndex, Simulation, StreamFault};
 
 use crate::{MINUTE, SECOND, cluster, config, text};
 
@@ -10,12 +10,12 @@ fn small() -> Config {
 }
 
 /// Why `viewer` rejects the updates of `owner`, if it does.
-fn cause(sim: &Simulation, viewer: Place, owner: Place) -> Option<RejectionCause> {
+fn cause(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex) -> Option<RejectionCause> {
     let rejected = sim.core(viewer).rejected_owners();
     rejected.into_iter().find(|rejected| rejected.name == *sim.name(owner)).map(|rejected| rejected.cause)
 }
 
-fn fill(sim: &mut Simulation, owner: Place, keys: usize, bytes: usize) {
+fn fill(sim: &mut Simulation, owner: NodeIndex, keys: usize, bytes: usize) {
     for number in 0..keys {
         sim.set(owner, &format!("key-{number}"), &"x".repeat(bytes));
     }
@@ -26,21 +26,21 @@ fn fill(sim: &mut Simulation, owner: Place, keys: usize, bytes: usize) {
 fn a_rejection_is_reported_until_the_owner_has_shrunk() {
     for (keys, bytes) in [(6, 50_000), (380, 700)] {
         let mut sim = Simulation::new(1);
-        sim.check();
+        sim.enable_checker();
         let big = sim.start("big", config(), &[]);
         let peer = sim.start("peer", small(), &[big]);
         sim.run(5 * SECOND);
         fill(&mut sim, big, keys, bytes);
-        sim.until(10 * SECOND, |sim| cause(sim, peer, big) == Some(RejectionCause::Bytes))
+        sim.run_until(10 * SECOND, |sim| cause(sim, peer, big) == Some(RejectionCause::Bytes))
             .expect("it is noticed");
-        assert_eq!(sim.until(20 * MINUTE, |sim| cause(sim, peer, big).is_none()), None);
-        assert_eq!(sim.core(peer).silent(sim.moment()).rejected, [sim.name(big).clone()]);
+        assert_eq!(sim.run_until(20 * MINUTE, |sim| cause(sim, peer, big).is_none()), None);
+        assert_eq!(sim.core(peer).unresponsive_nodes(sim.moment()).rejected, [sim.name(big).clone()]);
         for number in 0..keys / 2 {
             sim.delete(big, &format!("key-{number}"));
         }
-        sim.until(35 * SECOND, |sim| cause(sim, peer, big).is_none()).expect("it is accepted again");
-        sim.until(5 * SECOND, Simulation::is_equal).expect("the peer has caught up");
-        assert_eq!(sim.broken(), None);
+        sim.run_until(35 * SECOND, |sim| cause(sim, peer, big).is_none()).expect("it is accepted again");
+        sim.run_until(5 * SECOND, Simulation::has_converged).expect("the peer has caught up");
+        assert_eq!(sim.first_violation(), None);
     }
 }
 
@@ -66,7 +66,7 @@ fn all_nodes_of_a_large_cluster_notice_a_rejection_soon() {
         let big = sim.start("big", Config { mode, ..config() }, &[nodes[0]]);
         sim.run(30 * SECOND);
         fill(&mut sim, big, 1, 20_000);
-        let noticed = sim.until_each(&nodes, 15 * SECOND, |core| !core.rejected_owners().is_empty());
+        let noticed = sim.run_until_each(&nodes, 15 * SECOND, |core| !core.rejected_owners().is_empty());
         assert_eq!(noticed.len(), nodes.len(), "{mode}");
     }
 }
@@ -76,12 +76,13 @@ fn a_node_behind_a_rejecting_neighbour_notices_too() {
     let mut sim = Simulation::new(4);
     let [big, middle, far] = [("big", config()), ("middle", small()), ("far", config())]
         .map(|(name, config)| sim.start(name, config, &[]));
-    sim.neighbours(big, &[middle]);
-    sim.neighbours(middle, &[big, far]);
-    sim.neighbours(far, &[middle]);
+    sim.set_neighbours(big, &[middle]);
+    sim.set_neighbours(middle, &[big, far]);
+    sim.set_neighbours(far, &[middle]);
     sim.run(20 * SECOND);
     fill(&mut sim, big, 5, 50_000);
-    sim.until(20 * SECOND, |sim| cause(sim, far, big) == Some(RejectionCause::Peers)).expect("it is told");
+    sim.run_until(20 * SECOND, |sim| cause(sim, far, big) == Some(RejectionCause::Peers))
+        .expect("it is told");
 }
 
 #[test]
@@ -93,7 +94,7 @@ fn nodes_that_accept_an_owner_do_not_doubt_it_because_another_node_rejects_it() 
     for turn in 0..60 {
         sim.set(nodes[1], "turn", &turn.to_string());
         let doubts = |sim: &Simulation| nodes.iter().any(|&node| cause(sim, node, nodes[1]).is_some());
-        assert_eq!(sim.until(SECOND, doubts), None);
+        assert_eq!(sim.run_until(SECOND, doubts), None);
     }
     assert!(cause(&sim, peer, nodes[1]).is_some());
 }
@@ -114,7 +115,7 @@ fn a_rejected_owner_does_not_keep_a_newcomer_from_joining() {
             sim.network.streams = fault;
             let new = sim.start("new", small(), &[nodes[0]]);
             let case = format!("{fault:?}, {keys} keys, collected: {has_collected}");
-            assert!(sim.until(20 * SECOND, |sim| sim.core(new).has_joined()).is_some(), "{case}");
+            assert!(sim.run_until(20 * SECOND, |sim| sim.core(new).has_joined()).is_some(), "{case}");
             assert!(text(&sim, new, nodes[2], "db").is_some(), "{case}");
             assert_eq!(cause(&sim, new, nodes[1]), Some(RejectionCause::Bytes), "{case}");
         }

@@ -37,10 +37,10 @@ async fn a_new_key_is_not_used_until_a_node_that_left_has_it() {
     cyd_leaves(&mut nodes).await;
     assert_locks_out_cyd(nodes[0].rotate_keys(OTHER, WAIT).await);
 
-    let cyd = builder("cyd", &[nodes[0].address()]).keys(dir.path().join("cyd"));
+    let cyd = builder("cyd", &[nodes[0].address()]).key_file(dir.path().join("cyd"));
     nodes.push(cyd.start().await.unwrap());
     until_status(&nodes[0], |status| status.live == 3).await;
-    while !nodes[0].about().await.unwrap().contains_key(nodes[2].name()) {
+    while !nodes[0].descriptions().await.unwrap().contains_key(nodes[2].name()) {
         super::look_again().await;
     }
     nodes[0].rotate_keys(OTHER, WAIT).await.unwrap();
@@ -51,15 +51,15 @@ async fn a_new_key_is_not_used_until_a_node_that_left_has_it() {
 async fn a_node_that_left_with_the_new_key_only_keeps_the_old_one_from_being_removed() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = three(dir.path(), in_memory()).await;
-    while nodes[0].about().await.unwrap().len() < 3 {
+    while nodes[0].descriptions().await.unwrap().len() < 3 {
         super::look_again().await;
     }
     nodes[0].install_keys(OTHER).await.unwrap();
-    nodes[0].keys_settled(WAIT).await.unwrap();
+    nodes[0].wait_for_key_sync(WAIT).await.unwrap();
     cyd_leaves(&mut nodes).await;
 
     nodes[0].use_key(fingerprint(OTHER), false).await.unwrap();
-    nodes[0].keys_settled(WAIT).await.unwrap();
+    nodes[0].wait_for_key_sync(WAIT).await.unwrap();
     assert_locks_out_cyd(nodes[0].remove_key(fingerprint(ONE), false).await);
     nodes[0].remove("cyd").await.unwrap();
     nodes[0].remove_key(fingerprint(ONE), false).await.unwrap();
@@ -71,9 +71,9 @@ async fn a_node_that_never_saw_the_keys_of_one_that_left_does_not_assume_them() 
     let builder = in_memory();
     let mut nodes = three(dir.path(), &builder).await;
     cyd_leaves(&mut nodes).await;
-    let dan = builder("dan", &[nodes[0].address()]).keys(key_file(dir.path(), "dan", &[ONE]));
+    let dan = builder("dan", &[nodes[0].address()]).key_file(key_file(dir.path(), "dan", &[ONE]));
     let dan = dan.start().await.unwrap();
-    while dan.members().await.unwrap().len() < 4 || dan.about().await.unwrap().len() < 3 {
+    while dan.members().await.unwrap().len() < 4 || dan.descriptions().await.unwrap().len() < 3 {
         super::look_again().await;
     }
 

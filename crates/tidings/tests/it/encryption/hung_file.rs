@@ -25,7 +25,7 @@ async fn wait_for_reader(path: &Path) -> File {
 /// Starts a node with the key `ONE`, and a reload that hangs.
 async fn start_with_hung_reload(dir: &Path) -> (Node, JoinHandle<Result<bool, Error>>, File) {
     let path = key_file(dir, "ann", &[ONE]);
-    let node = builder("ann", &[]).keys(&path).start().await.unwrap();
+    let node = builder("ann", &[]).key_file(&path).start().await.unwrap();
     replace_with_fifo(&path);
     let reloading = node.clone();
     let reload = tokio::spawn(async move { reloading.reload_keys().await });
@@ -36,9 +36,9 @@ async fn start_with_hung_reload(dir: &Path) -> (Node, JoinHandle<Result<bool, Er
 async fn a_node_gossips_and_leaves_while_its_key_file_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let (ann, reload, _writer) = start_with_hung_reload(dir.path()).await;
-    let bob = builder("bob", &[ann.address()]).keys(key_file(dir.path(), "bob", &[ONE]));
+    let bob = builder("bob", &[ann.address()]).key_file(key_file(dir.path(), "bob", &[ONE]));
     let bob = bob.start().await.unwrap();
-    bob.live().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
+    bob.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
     ann.leave().await.unwrap();
     assert!(reload.await.unwrap().is_err());
 }
@@ -62,9 +62,9 @@ async fn a_slow_reload_does_not_undo_a_key_change_made_meanwhile() {
     writer.write_all(ONE.as_bytes()).unwrap();
     drop(writer);
     assert!(!reload.await.unwrap().unwrap());
-    ann.keys_settled(Duration::from_secs(60)).await.unwrap();
+    ann.wait_for_key_sync(Duration::from_secs(60)).await.unwrap();
     assert_eq!(
-        ann.about().await.unwrap()[ann.name()].keys,
+        ann.descriptions().await.unwrap()[ann.name()].keys,
         fingerprints(&format!("{ONE}\n{OTHER}")).unwrap()
     );
 }
@@ -75,7 +75,7 @@ fn a_start_that_hangs_on_the_key_file_can_be_cancelled_and_lets_the_runtime_end(
     let path = key_file(dir.path(), "ann", &[ONE]);
     replace_with_fifo(&path);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let start = runtime.spawn(builder("ann", &[]).keys(&path).start());
+    let start = runtime.spawn(builder("ann", &[]).key_file(&path).start());
     let _writer = runtime.block_on(wait_for_reader(&path));
     start.abort();
     assert!(runtime.block_on(start).unwrap_err().is_cancelled());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings::{Limit, Network, Node, Trouble};
+use tidings::{Network, NetworkFaults, Node, RateLimit};
 use tokio::time::sleep;
 
 const LIMIT: u32 = 500;
@@ -16,8 +16,8 @@ async fn cluster(size: usize, delay: Duration) -> Vec<Node> {
         nodes.push(builder.start().await.unwrap());
     }
     for node in &nodes {
-        node.live().await.unwrap().wait_for(|live| live.len() == size).await.unwrap();
-        node.trouble(&Trouble::default().delay(delay)).await.unwrap();
+        node.live_nodes().await.unwrap().wait_for(|live| live.len() == size).await.unwrap();
+        node.inject_faults(&NetworkFaults::default().delay(delay)).await.unwrap();
     }
     // The clock is virtual. This lets the rumors about the joins die down.
     sleep(Duration::from_secs(10)).await;
@@ -34,16 +34,16 @@ struct User {
 /// Runs for three seconds. Returns how many requests all nodes admitted in the first second, after checking the bound for
 /// every second.
 async fn first_second(nodes: &[Node], name: &str, rate: u32, users: &[User]) -> usize {
-    let mut limits: Vec<Option<Limit>> = vec![None; users.len()];
+    let mut limits: Vec<Option<RateLimit>> = vec![None; users.len()];
     let mut admitted = vec![0; 3_000];
     for (step, admitted) in (0..).zip(&mut admitted) {
         for ((node, user), limit) in nodes.iter().zip(users).zip(&mut limits) {
             if step == user.from {
-                *limit = Some(node.limit(name, rate.into()).await.unwrap());
+                *limit = Some(node.rate_limit(name, rate.into()).await.unwrap());
             }
             let Some(limit) = limit else { continue };
             let requests = (step + 1) * user.demand / 1_000 - step * user.demand / 1_000;
-            *admitted += (0..requests).filter(|_| limit.take(1).is_ok()).count();
+            *admitted += (0..requests).filter(|_| limit.try_acquire(1).is_ok()).count();
         }
         sleep(Duration::from_millis(1)).await;
     }

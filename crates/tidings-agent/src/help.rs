@@ -1,0 +1,222 @@
+//! How the command line explains itself: help in groups, examples, completions for shells, and manual pages.
+
+use std::fmt::Write as _;
+
+use clap::{Command, CommandFactory as _};
+use clap_complete::Shell;
+use clap_mangen::Man;
+use tidings_api::error::{CliError, ExitKind};
+use tidings_cli::output;
+
+use crate::cli::Cli;
+use crate::completion;
+
+/// The commands as `tidings --help` lists them.
+const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
+    ("Cluster", &["agent", "members", "status", "wait", "leave", "remove", "keyring", "config"]),
+    ("Keys", &["get", "set", "delete", "state", "watch"]),
+    ("Services", &["service", "services", "pick", "route"]),
+    ("Messages", &["topics", "publish", "subscribe", "query"]),
+    ("Diagnosis", &["doctor", "why", "timeline", "views", "trace", "cassandra"]),
+    ("Simulator", &["demo", "sim"]),
+    ("Shell", &["completions", "man"]),
+];
+
+/// Two examples for each command.
+const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
+    (
+        "agent",
+        ["tidings agent --seed 10.0.0.7 --data-dir /var/lib/tidings", "tidings agent --config tidings.toml"],
+    ),
+    ("members", ["tidings members", "tidings members --all -o wide"]),
+    ("status", ["tidings status", "tidings status --check --api 10.0.0.7"]),
+    (
+        "wait",
+        ["tidings wait --at-least 3 --timeout 10s", "tidings wait --service web --key api-1/color=green"],
+    ),
+    ("leave", ["tidings leave", "tidings leave --api 127.0.0.1:8445"]),
+    ("remove", ["tidings remove api-3", "tidings remove api-3.eu.example.org -o json"]),
+    ("keyring generate", ["tidings keyring generate > keys", "tidings keyring generate >> keys"]),
+    ("keyring list", ["tidings keyring list", "tidings keyring list -o json"]),
+    (
+        "keyring install",
+        ["tidings keyring install keys", "tidings keyring install keys --api unix:/run/tidings.sock"],
+    ),
+    ("keyring use", ["tidings keyring use 1f007390", "tidings keyring use new-key"]),
+    ("keyring remove", ["tidings keyring remove 1f007390", "tidings keyring remove old-key"]),
+    ("config show", ["tidings config show", "tidings config show --config tidings.toml -o json"]),
+    ("get", ["tidings get color", "tidings get api-2 color"]),
+    ("set", ["tidings set color green", "tidings set lease/job api-1 --if-absent --ttl 30s"]),
+    ("delete", ["tidings delete color", "tidings delete color --owner api-2"]),
+    ("state", ["tidings state", "tidings state api-2"]),
+    ("watch", ["tidings watch", "tidings watch config/ --changes -o jsonl"]),
+    ("service list", ["tidings service list", "tidings service list web --live"]),
+    (
+        "service register",
+        [
+            "tidings service register web --address :8080 --check http://:8080/health",
+            "tidings service register db --address 10.0.0.7:5432 --tag role=primary",
+        ],
+    ),
+    ("service renew", ["tidings service renew web", "tidings service renew web --id 8080"]),
+    ("service deregister", ["tidings service deregister web", "tidings service deregister web --id 8080"]),
+    ("service drain", ["tidings service drain web", "tidings service drain web --id 8080 --linger 5s"]),
+    ("service maintenance", ["tidings service maintenance web on", "tidings service maintenance web off"]),
+    ("service load", ["tidings service load web 12", "tidings service load web 12 --id 8080"]),
+    ("services", ["tidings services", "tidings services web --live --watch"]),
+    ("pick", ["tidings pick web", "tidings pick web --by round-robin --tag version=2"]),
+    ("route", ["tidings route alice", "tidings route alice -n 1 --service web"]),
+    ("topics", ["tidings topics", "tidings topics -o json"]),
+    ("publish", ["tidings publish deploy 'version 7'", "tail -f app.log | tidings publish log --lines"]),
+    ("subscribe", ["tidings subscribe deploy", "tidings subscribe load --answer uptime"]),
+    ("query", ["tidings query load", "tidings query load --wait 10s -o json"]),
+    ("doctor", ["tidings doctor --seed 10.0.0.7", "tidings doctor --config tidings.toml"]),
+    ("why", ["tidings why api-3", "tidings why api-3 -o wide"]),
+    ("timeline", ["tidings timeline", "tidings timeline --since 10m"]),
+    ("views", ["tidings views", "tidings views api-2"]),
+    ("trace", ["tidings trace probe", "tidings trace color green"]),
+    (
+        "cassandra status",
+        [
+            "tidings cassandra status --seed db-1",
+            "tidings cassandra status --seed db-1 --cluster prod -o json",
+        ],
+    ),
+    (
+        "cassandra watch",
+        ["tidings cassandra watch --seed db-1", "tidings cassandra watch --seed db-1 -o jsonl"],
+    ),
+    ("demo", ["tidings demo", "tidings demo --nodes 50 --loss 25%"]),
+    ("sim run", ["tidings sim run scenario.toml", "tidings sim run scenario.toml --seed 7"]),
+    ("sim replay", ["tidings sim replay 4711", "tidings sim replay scenario.toml --from 2s --node 3"]),
+    ("sim fuzz", ["tidings sim fuzz --seeds 0..1000", "tidings sim fuzz --seeds 0..1000 --shard 1/4"]),
+    ("sim compare", ["tidings sim compare", "tidings sim compare scenarios --tolerance 10"]),
+    ("sim lab", ["tidings sim lab spread --nodes 100,1000", "tidings sim lab all --no-report"]),
+    ("completions", ["source <(tidings completions bash)", "tidings completions fish | source"]),
+    ("man", ["tidings man | man -l -", "tidings man config show | man -l -"]),
+];
+
+/// The command line, with its groups and examples.
+pub(crate) fn build_command() -> Command {
+    let mut all = Cli::command();
+    for (path, examples) in COMMAND_EXAMPLES {
+        let path: Vec<_> = path.split(' ').collect();
+        all = with_examples(all, &path, &format!("Examples:\n  {}\n  {}", examples[0], examples[1]));
+    }
+    let groups = format_command_groups(&all);
+    all.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
+    ))
+}
+
+/// `command`, where its subcommand at `path` shows `examples`.
+fn with_examples(command: Command, path: &[&str], examples: &str) -> Command {
+    match path {
+        [] => command.after_help(examples.to_owned()),
+        // A build may lack the simulator.
+        [name, ..] if command.find_subcommand(name).is_none() => command,
+        [name, rest @ ..] => command.mut_subcommand(name, |one| with_examples(one, rest, examples)),
+    }
+}
+
+/// The commands with what each does, group by group.
+fn format_command_groups(all: &Command) -> String {
+    let mut text = String::new();
+    for (title, names) in COMMAND_GROUPS {
+        let _ = writeln!(text, "{title}:");
+        for command in names.iter().filter_map(|name| all.find_subcommand(name)) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let _ = writeln!(text, "  {:<11}  {about}", command.get_name());
+        }
+        text.push('\n');
+    }
+    text
+}
+
+/// `tidings completions`: the script for `shell`, or what that asks for when it completes `words`.
+pub(crate) fn print_completions(shell: Shell, words: &[String]) -> Result<(), CliError> {
+    if !words.is_empty() {
+        let names = completion::completion_candidates(shell, words);
+        return output::print_bytes(
+            names.iter().flat_map(|name| [name.as_str(), "\n"]).collect::<String>().as_bytes(),
+        );
+    }
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut build_command(), "tidings", &mut script);
+    output::print_bytes(
+        completion::add_dynamic_completion(shell, &String::from_utf8_lossy(&script)).as_bytes(),
+    )
+}
+
+/// `tidings man`: the page of `tidings`, or of the command that `path` leads to.
+pub(crate) fn print_man_page(path: &[String]) -> Result<(), CliError> {
+    let mut command = build_command();
+    command.build();
+    let mut page = &command;
+    for name in path {
+        page = page.find_subcommand(name).ok_or_else(|| {
+            CliError::new(
+                ExitKind::Usage,
+                format!("there is no command `tidings {}`", path.join(" ")),
+                "see which there are with `tidings --help`",
+            )
+        })?;
+    }
+    let mut roff = Vec::new();
+    Man::new(page.clone()).source(concat!("tidings ", env!("CARGO_PKG_VERSION"))).render(&mut roff)?;
+    // The library does not know that examples are such.
+    let roff = String::from_utf8_lossy(&roff).replace(".SH EXTRA\nExamples:\n", ".SH EXAMPLES\n");
+    output::print_bytes(roff.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The commands that do something, by their paths.
+    fn leaves(command: &Command, path: &str) -> Vec<String> {
+        let own = command.get_subcommands().filter(|one| one.get_name() != "help");
+        let own: Vec<_> = own.flat_map(|one| leaves(one, &format!("{path} {}", one.get_name()))).collect();
+        if own.is_empty() { vec![path.trim().to_owned()] } else { own }
+    }
+
+    #[test]
+    fn each_command_has_a_group_and_examples() {
+        let all = build_command();
+        let mut grouped: Vec<_> =
+            COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut names: Vec<_> = all.get_subcommands().map(Command::get_name).collect();
+        grouped.sort_unstable();
+        names.sort_unstable();
+        assert_eq!(grouped, names);
+        for path in leaves(&all, "") {
+            assert!(COMMAND_EXAMPLES.iter().any(|(of, _)| *of == path) || !cfg!(feature = "sim"), "{path}");
+        }
+    }
+
+    #[test]
+    fn each_example_can_be_typed() {
+        for (path, examples) in
+            COMMAND_EXAMPLES.iter().filter(|(path, _)| cfg!(feature = "sim") || !path.starts_with("sim"))
+        {
+            for example in examples {
+                let typed = example.split_once("tidings ").expect("it is a command").1;
+                let typed =
+                    typed.split(['|', '>', ')']).next().unwrap_or_default().replace("'version 7'", "7");
+                assert!(typed.starts_with(path), "{example}");
+                let words = std::iter::once("tidings").chain(typed.split_whitespace());
+                if let Err(error) = build_command().try_get_matches_from(words) {
+                    panic!("{example}: {error}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_list_of_commands_fits_a_terminal() {
+        let text = format_command_groups(&build_command());
+        for line in text.lines() {
+            assert!(line.chars().count() <= 92, "{line}");
+        }
+    }
+}

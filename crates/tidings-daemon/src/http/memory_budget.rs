@@ -1,0 +1,154 @@
+//! The memory budget for data that the agent holds on behalf of HTTP clients: unsent responses, state snapshots of
+//! event streams, and partly received request bodies.
+//!
+//! While the budget is exceeded, large responses wait (see `admission`), and connections whose clients have stalled are
+//! closed (see `deadline`), which frees their share.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::http::problem::{Problem, ProblemKind};
+
+/// How long a request waits for memory before it is refused.
+pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Counts the bytes held for all clients.
+///
+/// The limit is a fixed base plus the size of the largest response so far. A single client that slowly downloads a
+/// large state therefore never blocks the others.
+#[derive(Debug)]
+pub(crate) struct MemoryBudget {
+    base_limit_bytes: usize,
+    largest_response_bytes: AtomicUsize,
+    used_bytes: AtomicUsize,
+    memory_released: Notify,
+}
+
+/// Bytes that count against a [`MemoryBudget`] until this is dropped.
+#[derive(Debug)]
+pub(super) struct MemoryCharge {
+    budget: Arc<MemoryBudget>,
+    bytes: usize,
+}
+
+impl MemoryBudget {
+    pub(super) fn new(base: usize) -> Arc<Self> {
+        Arc::new(Self {
+            base_limit_bytes: base,
+            largest_response_bytes: AtomicUsize::new(0),
+            used_bytes: AtomicUsize::new(0),
+            memory_released: Notify::new(),
+        })
+    }
+
+    pub(super) fn used_bytes(&self) -> usize {
+        self.used_bytes.load(SeqCst)
+    }
+
+    fn limit_bytes(&self) -> usize {
+        self.base_limit_bytes + self.largest_response_bytes.load(SeqCst)
+    }
+
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.used_bytes() > self.limit_bytes()
+    }
+
+    /// Raises the limit if `bytes` is the largest response so far.
+    pub(super) fn record_response_size(&self, bytes: usize) {
+        self.largest_response_bytes.fetch_max(bytes, SeqCst);
+    }
+
+    /// Counts memory that is already allocated, even if that exceeds the budget.
+    pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> MemoryCharge {
+        self.used_bytes.fetch_add(bytes, SeqCst);
+        MemoryCharge { budget: Arc::clone(self), bytes }
+    }
+
+    /// Reserves memory for one response, unless the budget is already exceeded.
+    pub(super) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<MemoryCharge> {
+        self.record_response_size(bytes);
+        let add = |used| (used <= self.limit_bytes()).then_some(used + bytes);
+        self.used_bytes.fetch_update(SeqCst, SeqCst, add).ok()?;
+        Some(MemoryCharge { budget: Arc::clone(self), bytes })
+    }
+
+    /// Waits until the budget is no longer exceeded, and reserves memory for one response.
+    ///
+    /// # Errors
+    /// No memory became free within [`RESERVE_TIMEOUT`].
+    pub(super) async fn reserve(self: &Arc<Self>, bytes: usize) -> Result<MemoryCharge, Problem> {
+        let reserved = async {
+            loop {
+                let mut released = pin!(self.memory_released.notified());
+                released.as_mut().enable();
+                if let Some(charge) = self.try_reserve(bytes) {
+                    self.wake_waiter();
+                    return charge;
+                }
+                released.await;
+            }
+        };
+        timeout(RESERVE_TIMEOUT, reserved).await.map_err(|_| {
+            let detail = "the memory for large responses is in use by clients that read slowly";
+            Problem::new(ProblemKind::Crowded, detail, "try again, request less data, or ask another agent")
+        })
+    }
+
+    /// Wakes the newest waiter, so that a working client does not queue behind a backlog of stalled ones.
+    fn wake_waiter(&self) {
+        if !self.is_exceeded() {
+            self.memory_released.notify_last();
+        }
+    }
+}
+
+impl MemoryCharge {
+    pub(super) fn grow(&mut self, bytes: usize) {
+        self.budget.used_bytes.fetch_add(bytes, SeqCst);
+        self.bytes += bytes;
+    }
+}
+
+impl Drop for MemoryCharge {
+    fn drop(&mut self) {
+        self.budget.used_bytes.fetch_sub(self.bytes, SeqCst);
+        self.budget.wake_waiter();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn one_response_larger_than_the_budget_does_not_block_others() {
+        let budget = MemoryBudget::new(100);
+        let huge = budget.try_reserve(1_000).expect("nothing is in use");
+        let _small = budget.try_reserve(101).expect("the largest response does not count");
+        assert!(budget.try_reserve(1).is_none());
+        drop(huge);
+        assert_eq!(budget.used_bytes(), 101);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_newest_waiter_is_served_first_and_the_others_time_out() {
+        let budget = MemoryBudget::new(0);
+        let _slow = budget.try_reserve(10);
+        let stalled = budget.try_reserve(10);
+        let mut older = pin!(budget.reserve(10));
+        let mut newer = pin!(budget.reserve(10));
+        assert!(older.as_mut().now_or_never().is_none() && newer.as_mut().now_or_never().is_none());
+        drop(stalled);
+        let (older, newer) = tokio::join!(older, newer);
+        assert_eq!(older.expect_err("the newer one has the memory").kind(), ProblemKind::Crowded);
+        assert!(newer.is_ok());
+    }
+}

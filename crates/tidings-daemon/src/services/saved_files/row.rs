@@ -1,0 +1,104 @@
+//! An instance as it is saved. Earlier releases read these fields too, so they may only be added to.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tidings::{Label, Registration};
+use tidings_api::time::saturating_millis;
+
+use crate::services::check::{CheckSchedule, HealthCheck};
+use crate::services::definition::{LocalInstance, RegistrationSource};
+use crate::services::heartbeat::TtlHeartbeat;
+use crate::services::restart_detection::DrainState;
+
+/// A line of the journal.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum JournalRecord {
+    Registered(Box<InstanceRow>),
+    Deregistered { service: String, id: String },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct InstanceRow {
+    pub(super) service: String,
+    pub(super) id: String,
+    #[serde(flatten)]
+    registration: Registration,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    check: Option<String>,
+    #[serde(default)]
+    every_ms: u64,
+    #[serde(default)]
+    timeout_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    remove_after_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    heartbeat: Option<TtlHeartbeat>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    drained: Option<DrainState>,
+    from: RegistrationSource,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    consul: Option<serde_json::Value>,
+}
+
+impl InstanceRow {
+    pub(super) fn new(own: &LocalInstance) -> Self {
+        let LocalInstance {
+            service,
+            id,
+            registration,
+            check_schedule: checked,
+            heartbeat,
+            drain_state: drained,
+            source,
+            consul_instance: consul,
+        } = own;
+        let (every, limit) =
+            checked.as_ref().map_or_else(Default::default, |one| (one.interval, one.timeout));
+        let remove_after = checked.as_ref().and_then(|checked| checked.remove_after);
+        Self {
+            service: service.to_string(),
+            id: id.to_string(),
+            registration: registration.clone(),
+            check: checked.as_ref().map(|checked| checked.check.to_string()),
+            every_ms: saturating_millis(every),
+            timeout_ms: saturating_millis(limit),
+            remove_after_ms: remove_after.map(saturating_millis),
+            heartbeat: *heartbeat,
+            drained: drained.clone(),
+            from: *source,
+            consul: consul.as_ref().and_then(|consul| serde_json::to_value(consul).ok()),
+        }
+    }
+
+    /// The instance, or `None` if any part of it is unusable. An instance is never restored without its check.
+    pub(super) fn into_instance(self) -> Option<LocalInstance> {
+        let check = match self.check.as_deref().map(HealthCheck::parse).transpose().ok()? {
+            Some(check) if check.is_allowed_via_api() => Some(check),
+            // Commands are taken only from the configuration file, which replaces or removes this instance at each start.
+            Some(_) if self.from != RegistrationSource::File => return None,
+            Some(_) | None => None,
+        };
+        self.registration.check().ok()?;
+        let span = |ms: u64| Duration::from_millis(ms.max(100));
+        let checked = check.map(|check| CheckSchedule {
+            check,
+            interval: span(self.every_ms),
+            timeout: span(self.timeout_ms),
+            remove_after: self.remove_after_ms.map(span),
+        });
+        Some(LocalInstance {
+            service: Label::new(&self.service).ok()?,
+            id: Label::new(&self.id).ok()?,
+            registration: self.registration,
+            check_schedule: checked,
+            heartbeat: self.heartbeat,
+            // A reboot has restarted every instance on the machine.
+            drain_state: self.drained.filter(|drained| !drained.is_from_earlier_boot()),
+            source: self.from,
+            // This fails in a build without Consul's API, which could not run the checks.
+            consul_instance: self.consul.map(serde_json::from_value).transpose().ok()?,
+        })
+    }
+}

@@ -1,0 +1,259 @@
+//! Refuses scenarios with values that are not allowed.
+
+use std::fmt;
+use std::time::Duration;
+
+use tidings_core::{Key, Topic};
+
+use super::{Action, Scenario, ScenarioError, Step, Topology};
+
+/// The longest time that a scenario may give.
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3_600);
+/// The most bytes that a step writes under a key.
+const MAX_VALUE_BYTES: usize = 8 << 20;
+/// The most seconds by which a clock jumps: a hundred years.
+const MAX_CLOCK_JUMP_SECS: u64 = 100 * 365 * 24 * 3_600;
+
+/// What is wrong with a step: which value, what was given, and what is allowed.
+type InvalidValue = (&'static str, String, String);
+
+fn invalid_value<T>(
+    what: &'static str,
+    given: &dyn fmt::Display,
+    bound: impl Into<String>,
+) -> Result<T, InvalidValue> {
+    Err((what, given.to_string(), bound.into()))
+}
+
+impl Scenario {
+    pub(super) fn validate(&self) -> Result<(), ScenarioError> {
+        let range = |(what, given, bound): InvalidValue| ScenarioError::Range { what, given, bound };
+        self.validate_settings().map_err(range)?;
+        for (number, step) in (1..).zip(&self.steps) {
+            self.validate_step(step).map_err(|(what, given, bound)| {
+                let name = step.action.name();
+                let at = humantime::format_duration(step.at).to_string();
+                ScenarioError::Step { number, name, at, what, given, bound }
+            })?;
+        }
+        self.node_config().check().map_err(|error| ScenarioError::Syntax(error.to_string()))
+    }
+
+    /// Drops the steps that are not allowed.
+    pub fn drop_invalid_steps(&mut self) {
+        let mut steps = std::mem::take(&mut self.steps);
+        let places =
+            steps.iter().map(|step| step.action.added_nodes()).fold(self.nodes, usize::saturating_add);
+        steps.retain(|step| self.validate_step_for_node_count(step, places).is_ok());
+        self.steps = steps;
+    }
+
+    fn validate_settings(&self) -> Result<(), InvalidValue> {
+        if !(1..=10_000).contains(&self.nodes) {
+            return invalid_value("nodes", &self.nodes, "it must be from 1 to 10000");
+        }
+        if !(1..=self.nodes).contains(&self.seeds) {
+            return invalid_value("seeds", &self.seeds, "it must be from 1 to the number of nodes");
+        }
+        for (what, span) in [("chaos", self.chaos), ("load", self.load), ("tail", self.tail)] {
+            validate_duration(what, span)?;
+        }
+        if self.latency.0 > self.latency.1 || self.latency.1 > MAX_DURATION {
+            let given = humantime::format_duration(self.latency.1);
+            return invalid_value(
+                "latency",
+                &given,
+                "the second must not be less than the first, and a day at most",
+            );
+        }
+        if let Some(drift) = self.drift.iter().find(|drift| drift.unsigned_abs() > 100_000) {
+            return invalid_value("drift", drift, "it must be within 100000 millionths");
+        }
+        Ok(())
+    }
+
+    fn validate_step(&self, step: &Step) -> Result<(), InvalidValue> {
+        let added = self.steps.iter().map(|step| step.action.added_nodes());
+        self.validate_step_for_node_count(step, added.fold(self.nodes, usize::saturating_add))
+    }
+
+    /// Checks a step of a scenario that has `places` nodes, including the nodes that join later.
+    fn validate_step_for_node_count(&self, step: &Step, places: usize) -> Result<(), InvalidValue> {
+        let Step { at, lasts, every, action } = step;
+        let when = humantime::format_duration(*at);
+        if *at >= self.chaos && !action.is_write() {
+            return invalid_value(
+                "at",
+                &when,
+                "after the chaos nothing happens but writes: make the chaos longer",
+            );
+        }
+        if *at >= self.chaos + self.load {
+            return invalid_value(
+                "at",
+                &when,
+                "the chaos and the load are over by then: make one of them longer",
+            );
+        }
+        if let Some(lasts) = lasts {
+            validate_duration("for", *lasts)?;
+            if !action.can_have_duration() {
+                return invalid_value(
+                    "for",
+                    &humantime::format_duration(*lasts),
+                    "it happens at once: leave it out",
+                );
+            }
+        }
+        if let Some(every) = every {
+            validate_repeat_interval(*every, *lasts, action)?;
+        }
+        if self.shape != Topology::Full && action.may_disconnect_topology() {
+            let bound = "where nodes have neighbours, nobody joins, leaves, moves or stays down: others might lose their only way";
+            return invalid_value("shape", &"no full one", bound);
+        }
+        if let Some(node) = action.referenced_nodes().into_iter().find(|node| *node >= places) {
+            return invalid_value("node", &node, format!("there are {places}, numbered from 0"));
+        }
+        validate_wave(action)?;
+        validate_probabilities(action)?;
+        validate_action_durations(action)?;
+        validate_write(action)
+    }
+}
+
+fn validate_duration(what: &'static str, span: Duration) -> Result<(), InvalidValue> {
+    if span > MAX_DURATION {
+        return invalid_value(what, &humantime::format_duration(span), "it must be a day at most");
+    }
+    Ok(())
+}
+
+fn validate_repeat_interval(
+    every: Duration,
+    lasts: Option<Duration>,
+    action: &Action,
+) -> Result<(), InvalidValue> {
+    let given = humantime::format_duration(every);
+    validate_duration("every", every)?;
+    if every < Duration::from_millis(1) {
+        return invalid_value("every", &given, "it must be a millisecond at least");
+    }
+    match lasts {
+        None if action.can_have_duration() => {
+            invalid_value("every", &given, "say for how long it lasts each time, with `for`")
+        }
+        Some(lasts) if lasts > every => {
+            let lasts = humantime::format_duration(lasts);
+            invalid_value(
+                "every",
+                &given,
+                format!("it must be as long as it lasts at least, which is {lasts}"),
+            )
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn validate_wave(action: &Action) -> Result<(), InvalidValue> {
+    let Action::Wave { count, lifetime } = action else { return Ok(()) };
+    if !(1..=1_000).contains(count) {
+        return invalid_value("count", count, "it must be from 1 to 1000");
+    }
+    validate_duration("lifetime", *lifetime)
+}
+
+fn validate_probabilities(action: &Action) -> Result<(), InvalidValue> {
+    let shares = if let Action::Bursts { begins, ends, loss } = action {
+        vec![("begins", *begins), ("ends", *ends), ("loss", *loss)]
+    } else if let Action::Loss { share } | Action::LossAt { share, .. } | Action::Duplicates { share } =
+        action
+    {
+        vec![("share", *share)]
+    } else if let Action::Overload { left } = action {
+        vec![("left", *left)]
+    } else if let Action::Hold { share, .. } | Action::Damage { share } = action {
+        vec![("share", *share)]
+    } else {
+        Vec::new()
+    };
+    match shares.iter().find(|(_, share)| !(0.0..=1.0).contains(share)) {
+        Some((what, share)) => invalid_value(what, share, "a share must be from 0 to 1"),
+        None => Ok(()),
+    }
+}
+
+fn validate_action_durations(action: &Action) -> Result<(), InvalidValue> {
+    if let Action::Hold { most, .. } = action {
+        validate_duration("most", *most)?;
+    }
+    if let Action::SetFor { ttl: Some(ttl), .. } | Action::Request { ttl: Some(ttl), .. } = action {
+        if ttl.is_zero() {
+            return invalid_value("ttl", &"0s", "it must be a millisecond at least");
+        }
+        validate_duration("ttl", *ttl)?;
+    }
+    if let Action::Subscribe { since: Some(since), .. } = action {
+        validate_duration("since", *since)?;
+    }
+    if let Action::Request { wait, .. } = action {
+        validate_duration("wait", *wait)?;
+    }
+    if let Action::MassRestart { within, .. } = action {
+        validate_duration("within", *within)?;
+    }
+    if let Action::Slow { work, .. } = action {
+        validate_duration("work", *work)?;
+    }
+    if let Action::Clock { by, .. } = action
+        && by.unsigned_abs() > MAX_CLOCK_JUMP_SECS
+    {
+        return invalid_value("by", by, "a clock jumps by a hundred years at most, in seconds");
+    }
+    Ok(())
+}
+
+fn validate_write(action: &Action) -> Result<(), InvalidValue> {
+    if let Action::Publish { topic, .. } | Action::Subscribe { topic, .. } = action
+        && let Err(error) = Topic::new(topic)
+    {
+        return invalid_value("topic", &format_args!("{topic:?}"), error.to_string());
+    }
+    let (keys, value, bytes) = if let Action::Set { key, value, bytes, .. } = action {
+        (std::slice::from_ref(key), value.as_deref(), *bytes)
+    } else if let Action::SetMany { keys, bytes, .. } = action {
+        (keys.as_slice(), None, *bytes)
+    } else if let Action::Publish { bytes, .. } = action {
+        let most = bytes.filter(|bytes| *bytes > MAX_VALUE_BYTES);
+        return most.map_or(Ok(()), |most| {
+            invalid_value("bytes", &most, format!("it must be {MAX_VALUE_BYTES} at most"))
+        });
+    } else if let Action::Delete { key, .. } | Action::SetFor { key, .. } | Action::Request { key, .. } =
+        action
+    {
+        (std::slice::from_ref(key), None, None)
+    } else {
+        return Ok(());
+    };
+    if let (Some(value), Some(_)) = (value, bytes) {
+        return invalid_value("value", &format_args!("{value:?}"), "give it or bytes, not both");
+    }
+    let len = value.map(str::len).or(bytes).unwrap_or(0);
+    if len > MAX_VALUE_BYTES {
+        return invalid_value("bytes", &len, format!("it must be {MAX_VALUE_BYTES} at most"));
+    }
+    if keys.is_empty() {
+        return invalid_value("keys", &"empty", "name one at least");
+    }
+    for (place, text) in keys.iter().enumerate() {
+        let key = Key::new(text)
+            .or_else(|error| invalid_value("key", &format_args!("{text:?}"), error.to_string()))?;
+        if key.as_str().starts_with(Key::RESERVED_PREFIX) {
+            return invalid_value("key", &key, "it belongs to the protocol: take another one");
+        }
+        if keys[..place].contains(text) {
+            return invalid_value("key", &key, "it is there twice: name it once");
+        }
+    }
+    Ok(())
+}

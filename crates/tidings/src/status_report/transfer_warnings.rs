@@ -1,0 +1,123 @@
+//! What the status and the log say when the state of other nodes does not arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidings_core::{Config, Gossiper, NodeName, RejectionCause, StreamEnd};
+
+use super::{DriverView, MAX_LISTED_NAMES, format_others};
+use crate::status::BlockedStream;
+
+/// After how many rounds the status warns that the node has not joined. Most nodes join in their first.
+const JOIN_WARNING_ROUNDS: u64 = 3;
+
+/// Logs when this node begins to reject the updates of an owner, and when that ends.
+#[derive(Debug, Default)]
+pub(crate) struct RejectionLog(BTreeSet<NodeName>);
+
+impl RejectionLog {
+    pub(super) fn update(&mut self, core: &Gossiper) {
+        let mut before = std::mem::take(&mut self.0);
+        for owner in core.rejected_owners() {
+            if !before.remove(&owner.name) {
+                let warning = rejection_warning(owner.name.as_str(), owner.cause, core.config());
+                tracing::warn!(node = %owner.name, "{warning}");
+            }
+            self.0.insert(owner.name);
+        }
+        for name in before {
+            tracing::info!(node = %name, "updates of the node are no longer rejected");
+        }
+    }
+}
+
+/// One warning for each cause for which updates are rejected.
+pub(super) fn rejection_warnings(core: &Gossiper) -> Vec<String> {
+    let mut by_cause: BTreeMap<RejectionCause, Vec<String>> = BTreeMap::new();
+    for owner in core.rejected_owners() {
+        by_cause.entry(owner.cause).or_default().push(owner.name.to_string());
+    }
+    by_cause
+        .into_iter()
+        .map(|(cause, names)| rejection_warning(&format_name_list(&names), cause, core.config()))
+        .collect()
+}
+
+fn rejection_warning(names: &str, cause: RejectionCause, config: &Config) -> String {
+    let exceeded = |setting: &str, limit: usize| {
+        format!(
+            "updates from {names} are rejected, because the state exceeds twice this node's `{setting}` ({limit}), so its \
+             keys here are out of date and its instances doubtful: give all nodes the same `{setting}`, or delete keys there"
+        )
+    };
+    match cause {
+        RejectionCause::Bytes => exceeded("max_bytes", config.max_bytes),
+        RejectionCause::Keys => exceeded("max_keys", config.max_keys),
+        RejectionCause::Nodes => format!(
+            "updates from {names} are rejected, because this node already knows its maximum of {} nodes: remove nodes \
+             that are gone",
+            config.max_nodes
+        ),
+        RejectionCause::Peers | _ => format!(
+            "updates from {names} do not arrive, because other nodes reject them, so its keys here are out of date and \
+             its instances doubtful: give all nodes the same `max_bytes` and `max_keys`"
+        ),
+    }
+}
+
+/// The first few of `names`, and how many more there are.
+fn format_name_list(names: &[String]) -> String {
+    let (first, rest) = names.split_at(names.len().min(MAX_LISTED_NAMES));
+    if rest.is_empty() {
+        first.join(", ")
+    } else {
+        format!("{} and {}", first.join(", "), format_others(rest.len()))
+    }
+}
+
+impl DriverView<'_> {
+    /// A warning if other nodes answer, and this node still has not joined.
+    pub(super) fn join_warning(&self) -> Option<String> {
+        let [(_, live), ..] = self.core.member_counts();
+        if self.has_joined() || self.core.heartbeat().0 <= JOIN_WARNING_ROUNDS {
+            None
+        } else if self.core.is_joining() {
+            Some("this node is still fetching the state of its cluster: if this lasts, check the link to the seeds".into())
+        } else {
+            (live > 1).then(|| {
+                "only nodes that have not joined either answer: if this lasts, check the seeds".into()
+            })
+        }
+    }
+
+    /// A warning about the addresses to which no stream works.
+    pub(super) fn stream_warning(&self, blocked: &[BlockedStream]) -> Option<String> {
+        let [BlockedStream { address, end }, rest @ ..] = blocked else { return None };
+        let members = self.core.members(self.now.moment);
+        let member = members.iter().find(|member| member.address == *address);
+        let mut peers =
+            member.map_or_else(|| address.to_string(), |member| format!("{address} ({})", member.name));
+        if !rest.is_empty() {
+            peers = format!("{peers} and {}", format_others(rest.len()));
+        }
+        let (fault, fix) = match end {
+            StreamEnd::Refused => (
+                format!("no stream to {peers} could be opened ({end})"),
+                "if this stays, open the TCP port with the same number as the UDP port",
+            ),
+            StreamEnd::Stalled => (
+                format!("a stream to {peers} stalled"),
+                "if this stays, check that the path carries full-sized TCP packets (its MTU), and that no firewall drops them",
+            ),
+            StreamEnd::Broken => (
+                format!("streams to {peers} broke off"),
+                "if this stays, check whether that node is overloaded, and what closes TCP connections on the way",
+            ),
+        };
+        let fix = if self.stats.has_custom_transport {
+            "see whether the transport opens streams both ways"
+        } else {
+            fix
+        };
+        Some(format!("{fault}: {fix}"))
+    }
+}

@@ -1,7 +1,8 @@
-//! Faults that tests plant in the protocol. A checker that finds nothing says something only if it finds these.
+//! Deliberate protocol bugs for mutation testing of the simulator's invariant checker. A run without
+//! violations is only meaningful if the checker is known to catch these faults.
 //!
-//! The fault is chosen at run time, for one thread. Only builds with the feature `planted` contain any, and only this
-//! workspace's dev-dependencies enable that.
+//! A test selects one fault at run time, for the current thread. The faults are compiled in only with the
+//! feature `planted`, which only this workspace's dev-dependencies enable.
 
 #[cfg(feature = "planted")]
 macro_rules! planted {
@@ -30,155 +31,190 @@ mod enabled {
         static ACTIVE_FAULT: Cell<Option<PlantedFault>> = const { Cell::new(None) };
     }
 
-    /// A fault in the protocol, named by what it breaks.
+    /// A deliberate bug that a test can enable in the protocol. Each variant's comment names the promise in
+    /// PROTOCOL.md that the bug violates.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum PlantedFault {
-        /// S12: a slot is used again although its message is young.
+        /// Reuses a publication's slot before its retention has passed. Violates S12 (complete topics).
         ReusesTopicSlotEarly,
-        /// S12: a reader is told of no gap.
+        /// Does not report missed publications to a subscriber as a gap. Violates S12 (complete topics).
         OmitsTopicGap,
-        /// S12: the numbers of a new life begin at one.
+        /// Restarts the sequence numbers of publications at one in a new incarnation. Violates S12 (complete
+        /// topics).
         ReusesSequenceNumbers,
-        /// B3: publications take the budget of other news.
+        /// Charges publications to the rumor budget of other updates. Violates B3 (bounded send rate).
         TopicsShareRumorBudget,
-        /// S1: a relay marks all that it passes on with the version up to which it tells.
+        /// Relays every entry with the replica's highest version instead of the entry's own. Violates S1 (no
+        /// invented writes).
         RelayRewritesVersions,
-        /// S1: a node that holds a key which a reset lacks makes a tombstone of it.
+        /// Creates a tombstone for each local key that is missing from a reset delta. Violates S1 (no
+        /// invented writes).
         ResetForgesTombstones,
-        /// S2: a delta is taken also if it ends below what is known.
+        /// Applies a delta that ends below the replica's current version. Violates S2 (versions never
+        /// decrease).
         AppliesStaleDelta,
-        /// S2: a reset also replaces a replica that has come too far to need it.
+        /// Applies a reset delta to a replica that is already too recent to need one. Violates S2 (versions
+        /// never decrease).
         AppliesStaleReset,
-        /// S3: an owner gives two of its writes the same version.
+        /// Gives two writes of an owner the same version. Violates S3 (one write per version).
         ReusesVersion,
-        /// S4: a tombstone is not passed on.
+        /// Omits tombstones from deltas. Violates S4 (deleted keys never return).
         OmitsTombstones,
-        /// S4: a node below an owner's `gc_version` is told of the owner, and takes that, like any other node.
+        /// Sends and accepts an incremental delta instead of a reset for a replica below the owner's
+        /// `gc_version`. Violates S4 (deleted keys never return).
         SkipsResetBelowGcVersion,
-        /// S4: a delta does not say up to which version tombstones were dropped.
+        /// Omits from deltas the version up to which tombstones were collected. Violates S4 (deleted keys
+        /// never return).
         OmitsGcVersion,
-        /// S4: all tombstones are dropped once one may be.
+        /// Collects all tombstones as soon as one of them may be collected. Violates S4 (deleted keys never
+        /// return).
         CollectsTombstonesEarly,
-        /// S4: a value is told without its deadline.
+        /// Sends values without their TTL. Violates S4 (expired keys disappear).
         OmitsTtl,
-        /// S4: ephemeral values of a departed owner stay.
+        /// Keeps the ephemeral values of an owner that has left. Violates S4 (expired keys disappear).
         KeepsEphemeralKeysAfterLeave,
-        /// S5: a departed node is live again with any sign of life.
+        /// Marks a departed node as live on any contact. Violates S5 (removed nodes never return).
         RevivesDepartedNode,
-        /// S5: a forgotten node comes back with any introduction.
+        /// Adds a forgotten node again on any introduction, despite its death certificate. Violates S5
+        /// (removed nodes never return).
         RevivesForgottenNode,
-        /// S5: a node that slept for long brings back nodes that all others have forgotten.
+        /// Accepts introductions with very old heartbeats, so a long-paused node brings back forgotten nodes.
+        /// Violates S5 (removed nodes never return).
         AcceptsExpiredIntroduction,
-        /// S5: a death certificate does not cover what was known of its node.
+        /// Issues death certificates that do not cover the node's last known heartbeat. Violates S5 (removed
+        /// nodes never return).
         BackdatesDeathCertificate,
-        /// S6: an owner takes what others say of its own state.
+        /// Applies deltas from other nodes to this node's own state. Violates S6 (only the owner changes its
+        /// state).
         AppliesDeltaToOwnState,
-        /// S6: the heartbeat rises twice in a round.
+        /// Increments the heartbeat twice per round. Violates S6 (the heartbeat rises once per round).
         BumpsHeartbeatTwice,
-        /// S6: the heartbeat falls now and then.
+        /// Occasionally decreases the heartbeat. Violates S6 (the heartbeat rises once per round).
         DecreasesHeartbeat,
-        /// S6: a life begins for which there was no claim.
+        /// Starts a new incarnation although no peer reported a newer state of this node. Violates S6
+        /// (self-authority).
         BumpsGenerationWithoutClaim,
-        /// S6: an owner grants all that a node asks again whenever it looks at the node's requests.
+        /// Grants a node's write requests again each time the owner examines them. Violates S6 (a request is
+        /// granted at most once).
         IgnoresRequestWatermark,
-        /// S6: an owner writes in one version that it makes a change, and makes it in the next.
+        /// Publishes the outcome of a write request one version before the change itself. Violates S6
+        /// (self-authority).
         WritesOutcomeBeforeChange,
-        /// S7: a delta is taken even if it builds upon versions that are missing.
+        /// Applies a delta although the versions that it builds on are missing. Violates S7 (replicas are
+        /// complete up to their version).
         AppliesDeltaAcrossGap,
-        /// S7: a reset is cut like any delta.
+        /// Truncates a reset delta like an incremental one. Violates S7 (replicas are complete up to their
+        /// version).
         TruncatesReset,
-        /// S7: a delta is made for a version of another life, and taken.
+        /// Builds and applies a delta on top of a version from another incarnation. Violates S7 (replicas are
+        /// complete up to their version).
         MixesGenerations,
-        /// S7: a delta is cut inside a version.
+        /// Truncates a delta between two entries of the same version. Violates S7 (replicas are complete up
+        /// to their version).
         SplitsVersionAcrossDeltas,
-        /// S7: a node that hears of a value halves the time that the value has left to live.
+        /// Halves the remaining TTL of every received value. Violates S7 (values never disappear early).
         HalvesTtl,
-        /// S8: a message of another cluster is read like any.
+        /// Accepts messages from other clusters. Violates S8 (clusters are isolated).
         AcceptsForeignCluster,
-        /// S9: a generation is told before it is on disk, and is the saved one.
+        /// Reuses the saved generation after a restart, and sends a generation before it is on disk. Violates
+        /// S9 (generations are durable).
         ReusesGeneration,
-        /// S9: ephemeral values are saved like all others.
+        /// Saves ephemeral values to disk like ordinary ones. Violates S9 (correct durable state).
         PersistsEphemeralKeys,
-        /// S10: an answer to no exchange is fatal.
+        /// Panics on an ACK that matches no pending exchange. Violates S10 (no panics).
         PanicsOnUnsolicitedAck,
-        /// S11: users are not told of a change that a reset brings.
+        /// Emits no events for the changes that a reset delta causes. Violates S11 (events match the state).
         OmitsResetEvents,
-        /// S11: users are not told that a node was declared unreachable.
+        /// Emits no event when a node is marked as unreachable. Violates S11 (events match the state).
         OmitsUnreachableEvent,
-        /// S11: users are not told of another life of a node.
+        /// Emits no event when a node restarts in a new incarnation. Violates S11 (events match the state).
         OmitsRestartEvent,
-        /// S11: users are told all that a reset brings, even if it is shown already.
+        /// Emits an event for every key in a reset delta, even for unchanged keys. Violates S11 (events match
+        /// the state).
         DuplicatesResetEvents,
-        /// S11: the answer to a request names the version before that of the change.
+        /// Reports the version before the change as the outcome of a write request. Violates S11 (events
+        /// match the state).
         ReportsWrongOutcomeVersion,
-        /// S13: what a node says of its present waits for the disk, like all that has to last.
+        /// Delays announcements, such as service health, until they are saved to disk. Violates S13
+        /// (announcements are visible within 300 ms).
         AnnouncementWaitsForDisk,
-        /// S14: a process gives way to the one that it replaced, if that comes back soon.
+        /// Gives up the node name when the process that this one replaced comes back soon. Violates S14
+        /// (replacement processes keep the name).
         YieldsNameToReplacedProcess,
-        /// L1: one owner in four is never passed on by others.
+        /// Never relays the updates of one owner in four. Violates L1 (convergence).
         NeverRelaysSomeOwners,
-        /// L1: a sketch is not kept up to date, and no windows come after it.
+        /// Stops updating the sketch, and never falls back to digest windows. Violates L1 (convergence).
         ReliesOnStaleSketch,
-        /// L2: a node that knows another one never turns to a seed.
+        /// Never contacts a seed once any other node is known. Violates L2 (partitions merge).
         StopsContactingSeeds,
-        /// L3: a node that was declared unreachable stays so.
+        /// Never marks an unreachable node as live again. Violates L3 (running nodes become live).
         NeverRevivesUnreachableNode,
-        /// L4: an owner of which there is little to tell waits until no other one changes.
+        /// Delays small deltas until no other owner has updates. Violates L4 (no starvation).
         StarvesSmallDeltas,
-        /// L5: evidence against a node is kept after it answered.
+        /// Keeps the evidence against a node after the node has responded. Violates L5 (no leftover state).
         KeepsRefutedEvidence,
-        /// L6: a node whose peers answer late does as much besides its rounds as ever.
+        /// Does not reduce probes and rumors when the local node is overloaded. Violates L6 (overload ends).
         IgnoresLocalHealth,
-        /// F1: one node in three is never declared unreachable.
+        /// Never marks one node in three as unreachable. Violates F1 (every crash is detected).
         NeverConvictsSomeNodes,
-        /// F1: a verdict keeps waiting for reports from witnesses that have crashed.
+        /// Keeps waiting for reports from witnesses that have crashed. Violates F1 (every crash is detected).
         WaitsForCrashedWitnesses,
-        /// F5: a newcomer ignores the verdicts that come with introductions.
+        /// Treats a newly introduced node as live although the introduction marks it as unreachable. Violates
+        /// F5 (liveness needs evidence).
         IgnoresIntroducedVerdicts,
-        /// F2: one unanswered attempt is enough to declare a node unreachable.
+        /// Marks a node as unreachable after a single failed probe. Violates F2 (no false positives).
         ConvictsAfterOneFailedProbe,
-        /// F2: a live node is forgotten because others say so.
+        /// Forgets a live node on receiving a death certificate for it. Violates F2 (no false positives).
         ForgetsLiveNode,
-        /// F3: a node that slept does not notice.
+        /// Does not notice that the local process was paused. Violates F3 (no verdicts right after a local
+        /// pause).
         IgnoresLocalPause,
-        /// F2: accusers count that hear no other node themselves.
+        /// Counts the failed probes of nodes that have no contact with any other node. Violates F2 (no false
+        /// positives).
         TrustsIsolatedReporters,
-        /// F4: a node that just came back is declared unreachable as soon as any other.
+        /// Marks a node that just came back as unreachable without the usual delay. Violates F4 (no
+        /// flapping).
         SkipsFlapDamping,
-        /// F2: one accuser is enough, at once, even if others get an answer.
+        /// Marks a node as unreachable on the report of one node, even if others get responses. Violates F2
+        /// (no false positives).
         ConvictsOnSingleReport,
-        /// F5: a node that was declared unreachable is back with any newer heartbeat, however old.
+        /// Marks an unreachable node as live on any higher heartbeat, however old. Violates F5 (liveness
+        /// needs evidence).
         RevivesOnOldHeartbeat,
-        /// F5: a relayed heartbeat that is known already is a sign of life.
+        /// Counts an already known relayed heartbeat as new contact. Violates F5 (liveness needs evidence).
         CountsKnownHeartbeatAsContact,
-        /// F6: a departure counts as confirmed as soon as it was told.
+        /// Treats this node's departure as confirmed as soon as it is sent. Violates F6 (departures are
+        /// confirmed).
         SkipsLeaveConfirmation,
-        /// L5: an answer is awaited for half an interval, however far a node is.
+        /// Waits half an interval for every probe, regardless of the round-trip time. Violates L5 (no
+        /// leftover state).
         ProbeTimeoutIgnoresRtt,
-        /// B1: each change of an owner is listed anew.
+        /// Adds another entry to the list of recent changes for each change of an owner. Violates B1 (bounded
+        /// memory).
         DuplicatesRecentChanges,
-        /// B1: nothing limits the bytes of an owner.
+        /// Does not limit the size of an owner's state. Violates B1 (bounded memory).
         IgnoresByteLimit,
-        /// B1: nothing limits the number of known nodes.
+        /// Does not limit the number of known nodes. Violates B1 (bounded memory).
         IgnoresNodeLimit,
-        /// B2: datagrams are filled beyond their size.
+        /// Fills datagrams beyond the configured size. Violates B2 (bounded message size).
         OverfillsDatagrams,
-        /// B3: a suspected node is tried for ever, as often at last as at first.
+        /// Retries probes of a suspected node forever, without backoff. Violates B3 (bounded send rate).
         SkipsProbeBackoff,
-        /// B3: rumors are told without a budget.
+        /// Sends rumors regardless of their rate budget. Violates B3 (bounded send rate).
         IgnoresRumorBudget,
-        /// B5: exchanges are never forgotten.
+        /// Never removes pending exchanges. Violates B5 (bounded queues).
         LeaksExchanges,
     }
 
-    /// Plants `flaw` in all that this thread does from now on, in the place of an earlier one.
-    pub fn plant(flaw: Option<PlantedFault>) {
-        ACTIVE_FAULT.set(flaw);
+    /// Enables `fault` for the current thread, replacing any earlier fault. `None` restores correct
+    /// behaviour.
+    pub fn plant(fault: Option<PlantedFault>) {
+        ACTIVE_FAULT.set(fault);
     }
 
-    /// Whether `flaw` is planted.
+    /// Returns whether `fault` is enabled for the current thread.
     #[must_use]
-    pub(crate) fn is_planted(flaw: PlantedFault) -> bool {
-        ACTIVE_FAULT.get() == Some(flaw)
+    pub(crate) fn is_planted(fault: PlantedFault) -> bool {
+        ACTIVE_FAULT.get() == Some(fault)
     }
 }

@@ -1,5 +1,7 @@
-//! Names, keys, topics and values for serde: as text wherever they are text. And what nodes tell each other on request,
-//! under the names that it has over HTTP.
+//! The serde implementations for the core's public types, behind the feature `serde`.
+//!
+//! Names, keys and topics are serialised as strings, and so are UTF-8 values in human-readable formats.
+//! Publications and diagnostic results use the field names of the HTTP API.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,14 +20,14 @@ use crate::types::name::NodeName;
 macro_rules! impl_serde_as_str {
     ($($type:ident),*) => {$(
         impl Serialize for $type {
-            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                to.serialize_str(self.as_str())
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(self.as_str())
             }
         }
 
         impl<'de> Deserialize<'de> for $type {
-            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                Self::new(&String::deserialize(from)?).map_err(D::Error::custom)
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                Self::new(&String::deserialize(deserializer)?).map_err(D::Error::custom)
             }
         }
     )*};
@@ -33,40 +35,61 @@ macro_rules! impl_serde_as_str {
 impl_serde_as_str!(Key, NodeName, Topic);
 
 macro_rules! impl_serialize_fields {
-    ($($type:ident as $serde_name:literal: |$it:ident| { $($name:literal: $value:expr),+ })+) => {$(
+    ($($type:ident as $serde_name:literal: |$this:ident| { $($name:literal: $value:expr),+ })+) => {$(
         impl Serialize for $type {
-            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                let $it = self;
-                let mut all = to.serialize_struct($serde_name, [$($name),+].len())?;
-                $(all.serialize_field($name, &$value)?;)+
-                all.end()
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                let $this = self;
+                let mut fields = serializer.serialize_struct($serde_name, [$($name),+].len())?;
+                $(fields.serialize_field($name, &$value)?;)+
+                fields.end()
             }
         }
     )+};
 }
 impl_serialize_fields! {
-    Publication as "Publication": |it| { "node": it.node, "seq": it.seq, "at": it.at, "value": it.value }
-    Gap as "Gap": |it| { "node": it.node, "missed": it.missed }
-    NodeView as "View": |it| { "name": it.node, "agrees": it.agrees, "behind": it.behind, "not_live": it.not_live }
-    TraceArrival as "Arrival": |it| {
-        "name": it.node, "by": it.way, "after_ms": fractional_millis(it.after), "error_ms": fractional_millis(it.error),
-        "copies": it.copies, "bytes": it.bytes
+    Publication as "Publication": |publication| {
+        "node": publication.node,
+        "seq": publication.seq,
+        "at": publication.at,
+        "value": publication.value
     }
-    UnresponsiveNodes as "Silence": |it| { "nodes": it.nodes, "within_patience": it.within_patience, "one_way": it.one_way, "alone": it.is_alone }
-    RemovedNode as "Removed": |it| {
-        "was": it.was, "quiet_ms": crate::types::time::saturating_millis(it.quiet), "keys": it.keys,
-        "remembered_for_ms": crate::types::time::saturating_millis(it.remembered_for)
+    Gap as "Gap": |gap| { "node": gap.node, "missed": gap.missed }
+    NodeView as "View": |view| {
+        "name": view.node,
+        "agrees": view.agrees,
+        "behind": view.behind,
+        "not_live": view.not_live
+    }
+    TraceArrival as "Arrival": |arrival| {
+        "name": arrival.node,
+        "by": arrival.way,
+        "after_ms": fractional_millis(arrival.after),
+        "error_ms": fractional_millis(arrival.error),
+        "copies": arrival.copies,
+        "bytes": arrival.bytes
+    }
+    UnresponsiveNodes as "Silence": |unresponsive| {
+        "nodes": unresponsive.nodes,
+        "within_patience": unresponsive.within_patience,
+        "one_way": unresponsive.one_way,
+        "alone": unresponsive.is_alone
+    }
+    RemovedNode as "Removed": |removed| {
+        "was": removed.was,
+        "quiet_ms": crate::types::time::saturating_millis(removed.quiet),
+        "keys": removed.keys,
+        "remembered_for_ms": crate::types::time::saturating_millis(removed.remembered_for)
     }
 }
 
-/// A short time, as milliseconds.
-fn fractional_millis(time: Duration) -> f64 {
-    1e3 * time.as_secs_f64()
+/// Converts `duration` to milliseconds, keeping the fractional part.
+fn fractional_millis(duration: Duration) -> f64 {
+    1e3 * duration.as_secs_f64()
 }
 
 impl Serialize for ArrivalPath {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(match self {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(match self {
             Self::Own => "own",
             Self::Rumor => "rumor",
             Self::Round => "round",
@@ -75,22 +98,23 @@ impl Serialize for ArrivalPath {
     }
 }
 
-/// In formats for people, a value is text if it is UTF-8, and otherwise a list of numbers. In others, it is bytes.
+/// Serialises a UTF-8 value as a string in human-readable formats. Every other value is serialised as bytes,
+/// which JSON writes as an array of numbers.
 impl Serialize for Value {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        match self.as_str().filter(|_| to.is_human_readable()) {
-            Some(text) => to.serialize_str(text),
-            None => to.serialize_bytes(self.as_bytes()),
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.as_str().filter(|_| serializer.is_human_readable()) {
+            Some(text) => serializer.serialize_str(text),
+            None => serializer.serialize_bytes(self.as_bytes()),
         }
     }
 }
 
 impl<'de> Deserialize<'de> for Value {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        if from.is_human_readable() {
-            from.deserialize_any(ValueVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if deserializer.is_human_readable() {
+            deserializer.deserialize_any(ValueVisitor)
         } else {
-            from.deserialize_byte_buf(ValueVisitor)
+            deserializer.deserialize_byte_buf(ValueVisitor)
         }
     }
 }
@@ -112,9 +136,9 @@ impl<'de> Visitor<'de> for ValueVisitor {
         Ok(Value::from(bytes))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Value, A::Error> {
         let mut bytes = Vec::new();
-        while let Some(byte) = items.next_element::<u8>()? {
+        while let Some(byte) = sequence.next_element::<u8>()? {
             bytes.push(byte);
         }
         Ok(Value::from(bytes))

@@ -1,4 +1,9 @@
-//! The parts of messages as bytes. Reading is strict: bytes that no honest sender can have written are an error.
+//! Encoders and decoders for the contents of message sections, such as heartbeats, digest entries, evidence
+//! and deltas.
+//!
+//! Decoding is strict: bytes that a correct sender cannot have written are an error. The number passed to
+//! `read_item_count` is the minimum encoded size of one item, which bounds allocations by the size of the
+//! input.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -31,58 +36,68 @@ pub(super) fn write_sender(out: &mut Writer, sender: &Sender) {
     out.write_varint(sender.max.0);
 }
 
-pub(super) fn read_sender(bytes: &mut Reader<'_>) -> Result<Sender, WireError> {
-    let id = NodeId(bytes.read_u64()?);
-    let generation = nonzero_generation(bytes.read_varint()?)?;
-    let heartbeat = Heartbeat(bytes.read_varint()?);
-    Ok(Sender { id, head: HeartbeatState { generation, heartbeat }, max: Version(bytes.read_varint()?) })
+pub(super) fn read_sender(reader: &mut Reader<'_>) -> Result<Sender, WireError> {
+    let id = NodeId(reader.read_u64()?);
+    let generation = nonzero_generation(reader.read_varint()?)?;
+    let heartbeat = Heartbeat(reader.read_varint()?);
+    Ok(Sender { id, head: HeartbeatState { generation, heartbeat }, max: Version(reader.read_varint()?) })
 }
 
-/// In columns: ids, then generations above the lowest one, then heartbeats, then ages.
-pub(super) fn write_heartbeats(out: &mut Writer, heads: &[HeartbeatEntry]) {
-    let lowest = heads.iter().map(|head| head.generation.0).min().unwrap_or(0);
-    out.write_varint(heads.len() as u64);
-    out.write_varint(lowest);
-    heads.iter().for_each(|head| out.write_u64(head.id.0));
-    heads.iter().for_each(|head| out.write_varint(head.generation.0 - lowest));
-    heads.iter().for_each(|head| out.write_varint(head.heartbeat.0));
-    heads.iter().for_each(|head| out.write_varint(saturating_millis(head.age)));
+/// Writes heartbeats column by column: first all ids, then all generations as offsets from the lowest one,
+/// then all heartbeat counters, and then all ages.
+pub(super) fn write_heartbeats(out: &mut Writer, heartbeats: &[HeartbeatEntry]) {
+    let min_generation = heartbeats.iter().map(|entry| entry.generation.0).min().unwrap_or(0);
+    out.write_varint(heartbeats.len() as u64);
+    out.write_varint(min_generation);
+    for entry in heartbeats {
+        out.write_u64(entry.id.0);
+    }
+    for entry in heartbeats {
+        out.write_varint(entry.generation.0 - min_generation);
+    }
+    for entry in heartbeats {
+        out.write_varint(entry.heartbeat.0);
+    }
+    for entry in heartbeats {
+        out.write_varint(saturating_millis(entry.age));
+    }
 }
 
-pub(super) fn read_heartbeats(bytes: &mut Reader<'_>) -> Result<Vec<HeartbeatEntry>, WireError> {
-    let count = bytes.read_item_count(11)?;
-    let lowest = bytes.read_varint()?;
-    let blank = HeartbeatEntry {
+pub(super) fn read_heartbeats(reader: &mut Reader<'_>) -> Result<Vec<HeartbeatEntry>, WireError> {
+    let count = reader.read_item_count(11)?;
+    let min_generation = reader.read_varint()?;
+    let placeholder = HeartbeatEntry {
         id: NodeId(0),
         generation: Generation(0),
         heartbeat: Heartbeat(0),
         age: Duration::ZERO,
     };
-    let mut heads = vec![blank; count];
-    for head in &mut heads {
-        head.id = NodeId(bytes.read_u64()?);
+    let mut heartbeats = vec![placeholder; count];
+    for entry in &mut heartbeats {
+        entry.id = NodeId(reader.read_u64()?);
     }
-    for head in &mut heads {
-        head.generation = Generation(bytes.read_varint()?);
+    for entry in &mut heartbeats {
+        entry.generation = Generation(reader.read_varint()?);
     }
-    for head in &mut heads {
-        head.heartbeat = Heartbeat(bytes.read_varint()?);
+    for entry in &mut heartbeats {
+        entry.heartbeat = Heartbeat(reader.read_varint()?);
     }
-    for head in &mut heads {
-        head.age = Duration::from_millis(bytes.read_varint()?);
+    for entry in &mut heartbeats {
+        entry.age = Duration::from_millis(reader.read_varint()?);
     }
-    if heads.iter().all(|head| head.generation > Generation(0)) {
+    // The generations are still offsets from the lowest one, so at least one of them must be zero.
+    if heartbeats.iter().all(|entry| entry.generation > Generation(0)) {
         return Err(WireError::Malformed("a lowest generation that is none"));
     }
-    for head in &mut heads {
-        let generation = lowest.checked_add(head.generation.0);
-        head.generation =
+    for entry in &mut heartbeats {
+        let generation = min_generation.checked_add(entry.generation.0);
+        entry.generation =
             nonzero_generation(generation.ok_or(WireError::Malformed("a generation above 64 bits"))?)?;
     }
-    Ok(heads)
+    Ok(heartbeats)
 }
 
-/// At most one run of short heartbeats.
+/// Writes an optional run of short heartbeats, given as a slice of at most one item.
 pub(super) fn write_short_heartbeats(out: &mut Writer, runs: &[ShortHeartbeats]) {
     for ShortHeartbeats { first, beats } in runs {
         out.write_varint(u64::from(*first));
@@ -94,16 +109,16 @@ pub(super) fn write_short_heartbeats(out: &mut Writer, runs: &[ShortHeartbeats])
     }
 }
 
-pub(super) fn read_short_heartbeats(bytes: &mut Reader<'_>) -> Result<ShortHeartbeats, WireError> {
-    let first = read_varint_u32(bytes)?;
-    let count = bytes.read_item_count(3)?;
+pub(super) fn read_short_heartbeats(reader: &mut Reader<'_>) -> Result<ShortHeartbeats, WireError> {
+    let first_index = read_varint_u32(reader)?;
+    let count = reader.read_item_count(3)?;
     let beats = read_items(count, || {
-        Ok(ShortHeartbeat { round: bytes.read_u16()?, age: CompactDuration(bytes.read_u8()?) })
+        Ok(ShortHeartbeat { round: reader.read_u16()?, age: CompactDuration(reader.read_u8()?) })
     })?;
     if beats.is_empty() {
         Err(WireError::Malformed("a run of no beats"))
     } else {
-        Ok(ShortHeartbeats { first, beats })
+        Ok(ShortHeartbeats { first: first_index, beats })
     }
 }
 
@@ -122,50 +137,57 @@ pub(super) fn write_evidence(out: &mut Writer, evidence: &[Evidence]) {
             saturating_millis(*since),
             saturating_millis(*until),
         ];
-        numbers.into_iter().for_each(|number| out.write_varint(number));
+        for number in numbers {
+            out.write_varint(number);
+        }
         out.write_varint(accusers.len() as u64);
-        for (accuser, failed) in accusers {
-            out.write_u64(accuser.0);
-            out.write_varint(u64::from(*failed));
+        for (reporter_id, failed_probes) in accusers {
+            out.write_u64(reporter_id.0);
+            out.write_varint(u64::from(*failed_probes));
         }
     }
 }
 
-pub(super) fn read_evidence(bytes: &mut Reader<'_>) -> Result<Vec<Evidence>, WireError> {
-    let count = bytes.read_item_count(14)?;
-    let mut read = || {
-        let id = NodeId(bytes.read_u64()?);
-        let generation = nonzero_generation(bytes.read_varint()?)?;
-        let heartbeat = Heartbeat(bytes.read_varint()?);
-        let mut age = || bytes.read_varint().map(Duration::from_millis);
-        let (age, since, until) = (age()?, age()?, age()?);
-        let accusers = (0..bytes.read_item_count(9)?).map(|_| {
-            let accuser = NodeId(bytes.read_u64()?);
-            Ok((accuser, read_varint_u32(bytes)?))
-        });
-        let accusers = accusers.collect::<Result<_, _>>()?;
-        Ok(Evidence { head: HeartbeatEntry { id, generation, heartbeat, age }, since, until, accusers })
-    };
-    (0..count).map(|_| read()).collect()
+pub(super) fn read_evidence(reader: &mut Reader<'_>) -> Result<Vec<Evidence>, WireError> {
+    let count = reader.read_item_count(14)?;
+    (0..count).map(|_| read_evidence_item(reader)).collect()
 }
 
-pub(super) fn read_single_evidence(bytes: &mut Reader<'_>) -> Result<Evidence, WireError> {
-    let mut evidence = read_evidence(bytes)?;
-    let only = evidence.pop().filter(|_| evidence.is_empty());
-    only.ok_or(WireError::Malformed("evidence against none, or several"))
+fn read_evidence_item(reader: &mut Reader<'_>) -> Result<Evidence, WireError> {
+    let id = NodeId(reader.read_u64()?);
+    let generation = nonzero_generation(reader.read_varint()?)?;
+    let heartbeat = Heartbeat(reader.read_varint()?);
+    let age = Duration::from_millis(reader.read_varint()?);
+    let since = Duration::from_millis(reader.read_varint()?);
+    let until = Duration::from_millis(reader.read_varint()?);
+    let reporter_count = reader.read_item_count(9)?;
+    let accusers = read_items(reporter_count, || {
+        let reporter_id = NodeId(reader.read_u64()?);
+        Ok((reporter_id, read_varint_u32(reader)?))
+    })?;
+    Ok(Evidence { head: HeartbeatEntry { id, generation, heartbeat, age }, since, until, accusers })
 }
 
-pub(crate) fn write_digest_entries(out: &mut Writer, lines: &[DigestEntry]) {
-    out.write_varint(lines.len() as u64);
-    lines.iter().for_each(|line| write_digest_entry(out, line));
+pub(super) fn read_single_evidence(reader: &mut Reader<'_>) -> Result<Evidence, WireError> {
+    match <[Evidence; 1]>::try_from(read_evidence(reader)?) {
+        Ok([evidence]) => Ok(evidence),
+        Err(_) => Err(WireError::Malformed("evidence against none, or several")),
+    }
 }
 
-pub(crate) fn read_digest_entries(bytes: &mut Reader<'_>) -> Result<Vec<DigestEntry>, WireError> {
-    let count = bytes.read_item_count(10)?;
-    read_items(count, || read_digest_entry(bytes))
+pub(crate) fn write_digest_entries(out: &mut Writer, digest_entries: &[DigestEntry]) {
+    out.write_varint(digest_entries.len() as u64);
+    for digest_entry in digest_entries {
+        write_digest_entry(out, digest_entry);
+    }
 }
 
-/// At most one window.
+pub(crate) fn read_digest_entries(reader: &mut Reader<'_>) -> Result<Vec<DigestEntry>, WireError> {
+    let count = reader.read_item_count(10)?;
+    read_items(count, || read_digest_entry(reader))
+}
+
+/// Writes an optional digest window, given as a slice of at most one item.
 pub(super) fn write_windows(out: &mut Writer, windows: &[DigestWindow]) {
     for window in windows {
         out.write_u64(window.first.0);
@@ -174,37 +196,47 @@ pub(super) fn write_windows(out: &mut Writer, windows: &[DigestWindow]) {
     }
 }
 
-/// At most one cookie.
+/// Writes an optional address validation cookie, given as a slice of at most one item.
 pub(super) fn write_cookies(out: &mut Writer, cookies: &[Cookie]) {
-    cookies.iter().for_each(|cookie| out.write_u64(cookie.0));
-}
-
-/// At most one share.
-pub(super) fn write_quotas(out: &mut Writer, shares: &[WriteQuota]) {
-    for share in shares {
-        out.write_varint(share.limit.into());
-        out.write_varint(share.wants.into());
+    for cookie in cookies {
+        out.write_u64(cookie.0);
     }
 }
 
-pub(super) fn read_quota(bytes: &mut Reader<'_>) -> Result<WriteQuota, WireError> {
-    let share = WriteQuota { limit: read_varint_u32(bytes)?, wants: read_varint_u32(bytes)? };
-    let is_told = share.limit <= WriteQuota::MAX_RATE && share.wants <= WriteQuota::MAX_RATE;
-    if is_told { Ok(share) } else { Err(WireError::Malformed("a share above the most")) }
+/// Writes an optional write quota, given as a slice of at most one item.
+pub(super) fn write_quotas(out: &mut Writer, quotas: &[WriteQuota]) {
+    for quota in quotas {
+        out.write_varint(quota.limit.into());
+        out.write_varint(quota.wants.into());
+    }
 }
 
-fn write_digest_entry(out: &mut Writer, line: &DigestEntry) {
-    out.write_u64(line.id.0);
-    out.write_varint(line.generation.0);
-    out.write_varint(line.max.0);
+pub(super) fn read_quota(reader: &mut Reader<'_>) -> Result<WriteQuota, WireError> {
+    let quota = WriteQuota { limit: read_varint_u32(reader)?, wants: read_varint_u32(reader)? };
+    let is_in_range = quota.limit <= WriteQuota::MAX_RATE && quota.wants <= WriteQuota::MAX_RATE;
+    if is_in_range { Ok(quota) } else { Err(WireError::Malformed("a share above the most")) }
 }
 
-fn read_digest_entry(bytes: &mut Reader<'_>) -> Result<DigestEntry, WireError> {
-    let id = NodeId(bytes.read_u64()?);
-    let line =
-        DigestEntry { id, generation: Generation(bytes.read_varint()?), max: Version(bytes.read_varint()?) };
-    let unknown = line.known_revision().is_none() && line.max > Version(0);
-    if unknown { Err(WireError::Malformed("a version of an unknown owner")) } else { Ok(line) }
+fn write_digest_entry(out: &mut Writer, digest_entry: &DigestEntry) {
+    out.write_u64(digest_entry.id.0);
+    out.write_varint(digest_entry.generation.0);
+    out.write_varint(digest_entry.max.0);
+}
+
+fn read_digest_entry(reader: &mut Reader<'_>) -> Result<DigestEntry, WireError> {
+    let id = NodeId(reader.read_u64()?);
+    let digest_entry = DigestEntry {
+        id,
+        generation: Generation(reader.read_varint()?),
+        max: Version(reader.read_varint()?),
+    };
+    let has_version_without_generation =
+        digest_entry.known_revision().is_none() && digest_entry.max > Version(0);
+    if has_version_without_generation {
+        Err(WireError::Malformed("a version of an unknown owner"))
+    } else {
+        Ok(digest_entry)
+    }
 }
 
 pub(super) fn write_sketch_cells(out: &mut Writer, cells: &[SketchCell]) {
@@ -217,17 +249,17 @@ pub(super) fn write_sketch_cells(out: &mut Writer, cells: &[SketchCell]) {
     }
 }
 
-pub(super) fn read_sketch_cells(bytes: &mut Reader<'_>) -> Result<Vec<SketchCell>, WireError> {
-    let count = bytes.read_item_count(size::MIN_SKETCH_CELL_LEN)?;
+pub(super) fn read_sketch_cells(reader: &mut Reader<'_>) -> Result<Vec<SketchCell>, WireError> {
+    let count = reader.read_item_count(size::MIN_SKETCH_CELL_LEN)?;
     read_items(count, || {
-        let id = bytes.read_u64()?;
-        let generation = bytes.read_varint()?;
-        let max = bytes.read_varint()?;
-        Ok(SketchCell { id, generation, max, check: bytes.read_u32()? })
+        let id = reader.read_u64()?;
+        let generation = reader.read_varint()?;
+        let max = reader.read_varint()?;
+        Ok(SketchCell { id, generation, max, check: reader.read_u32()? })
     })
 }
 
-/// At most one list of marks.
+/// Writes an optional list of digest fingerprints, given as a slice of at most one list.
 pub(super) fn write_digest_fingerprints(out: &mut Writer, lists: &[DigestFingerprints]) {
     for DigestFingerprints { is_whole, marks } in lists {
         out.write_u8(u8::from(*is_whole));
@@ -235,64 +267,72 @@ pub(super) fn write_digest_fingerprints(out: &mut Writer, lists: &[DigestFingerp
     }
 }
 
-pub(super) fn read_digest_fingerprints(bytes: &mut Reader<'_>) -> Result<DigestFingerprints, WireError> {
-    let is_whole = match bytes.read_u8()? {
+pub(super) fn read_digest_fingerprints(reader: &mut Reader<'_>) -> Result<DigestFingerprints, WireError> {
+    let is_whole = match reader.read_u8()? {
         0 => false,
         1 => true,
         _ => return Err(WireError::Malformed("marks that are neither whole nor cut")),
     };
-    Ok(DigestFingerprints { is_whole, marks: read_fingerprint_list(bytes)? })
+    Ok(DigestFingerprints { is_whole, marks: read_fingerprint_list(reader)? })
 }
 
-pub(super) fn write_fingerprint_list(out: &mut Writer, marks: &[u16]) {
-    out.write_varint(marks.len() as u64);
-    marks.iter().for_each(|mark| out.write_bytes(&mark.to_be_bytes()));
+pub(super) fn write_fingerprint_list(out: &mut Writer, fingerprints: &[u16]) {
+    out.write_varint(fingerprints.len() as u64);
+    for fingerprint in fingerprints {
+        out.write_bytes(&fingerprint.to_be_bytes());
+    }
 }
 
-pub(super) fn read_fingerprint_list(bytes: &mut Reader<'_>) -> Result<Vec<u16>, WireError> {
-    let count = bytes.read_item_count(size::FINGERPRINT_LEN)?;
-    read_items(count, || bytes.read_u16())
+pub(super) fn read_fingerprint_list(reader: &mut Reader<'_>) -> Result<Vec<u16>, WireError> {
+    let count = reader.read_item_count(size::FINGERPRINT_LEN)?;
+    read_items(count, || reader.read_u16())
 }
 
-/// As many as there are bytes for.
+/// Writes the XOR sums of unreachable node ids. There is no count, because the section length implies it.
 pub(super) fn write_unreachable_sums(out: &mut Writer, sums: &[u32]) {
-    sums.iter().for_each(|sum| out.write_u32(*sum));
+    for sum in sums {
+        out.write_u32(*sum);
+    }
 }
 
-pub(super) fn read_unreachable_sums(bytes: &mut Reader<'_>) -> Result<Vec<u32>, WireError> {
-    let count = bytes.len().div_ceil(size::UNREACHABLE_SUM_LEN);
+pub(super) fn read_unreachable_sums(reader: &mut Reader<'_>) -> Result<Vec<u32>, WireError> {
+    let count = reader.len().div_ceil(size::UNREACHABLE_SUM_LEN);
     if count.is_power_of_two() && count <= MAX_UNREACHABLE_SUMS {
-        read_items(count, || bytes.read_u32())
+        read_items(count, || reader.read_u32())
     } else {
         Err(WireError::Malformed("sums in a wrong number"))
     }
 }
 
-/// Reads `count` items. The count was checked against the bytes at hand.
-fn read_items<T>(count: usize, mut read: impl FnMut() -> Result<T, WireError>) -> Result<Vec<T>, WireError> {
+/// Calls `read_item` `count` times and collects the results. The caller must have checked `count` against the
+/// remaining input, because this function allocates for that many items.
+fn read_items<T>(
+    count: usize,
+    mut read_item: impl FnMut() -> Result<T, WireError>,
+) -> Result<Vec<T>, WireError> {
     let mut items = Vec::with_capacity(count);
     for _ in 0..count {
-        items.push(read()?);
+        items.push(read_item()?);
     }
     Ok(items)
 }
 
-/// A number of at most 32 bits.
-fn read_varint_u32(bytes: &mut Reader<'_>) -> Result<u32, WireError> {
-    u32::try_from(bytes.read_varint()?).map_err(|_| WireError::Malformed("a number above 32 bits"))
+/// Reads a varint, and fails if the value does not fit in a `u32`.
+fn read_varint_u32(reader: &mut Reader<'_>) -> Result<u32, WireError> {
+    u32::try_from(reader.read_varint()?).map_err(|_| WireError::Malformed("a number above 32 bits"))
 }
 
-pub(super) fn write_fetch_pieces(out: &mut Writer, fetch: &FetchPieces) {
-    write_digest_entry(out, &fetch.line);
-    out.write_varint(fetch.offset.into());
-    out.write_varint(fetch.count.into());
+pub(super) fn write_fetch_pieces(out: &mut Writer, request: &FetchPieces) {
+    write_digest_entry(out, &request.line);
+    out.write_varint(request.offset.into());
+    out.write_varint(request.count.into());
 }
 
-pub(super) fn read_fetch_pieces(bytes: &mut Reader<'_>) -> Result<FetchPieces, WireError> {
+pub(super) fn read_fetch_pieces(reader: &mut Reader<'_>) -> Result<FetchPieces, WireError> {
     Ok(FetchPieces {
-        line: read_digest_entry(bytes)?,
-        offset: read_varint_u32(bytes)?,
-        count: read_varint_u32(bytes)?,
+        line: read_digest_entry(reader)?,
+        offset: read_varint_u32(reader)?,
+        count: read_varint_u32(reader)?,
     })
 }
 
@@ -305,18 +345,18 @@ pub(super) fn write_piece(out: &mut Writer, piece: &Piece) {
     out.write_length_prefixed(&piece.bytes);
 }
 
-pub(super) fn read_piece(bytes: &mut Reader<'_>) -> Result<Piece, WireError> {
-    let line = read_digest_entry(bytes)?;
-    let total = read_varint_u32(bytes)?;
-    let checksum = bytes.read_u32()?;
-    let age = Duration::from_millis(bytes.read_varint()?);
-    let offset = read_varint_u32(bytes)?;
-    let bytes = bytes.read_length_prefixed()?.to_vec();
-    let end = u64::from(offset) + bytes.len() as u64;
-    if bytes.is_empty() || end > total.into() {
+pub(super) fn read_piece(reader: &mut Reader<'_>) -> Result<Piece, WireError> {
+    let digest_entry = read_digest_entry(reader)?;
+    let total = read_varint_u32(reader)?;
+    let checksum = reader.read_u32()?;
+    let age = Duration::from_millis(reader.read_varint()?);
+    let offset = read_varint_u32(reader)?;
+    let content = reader.read_length_prefixed()?.to_vec();
+    let end_offset = u64::from(offset) + content.len() as u64;
+    if content.is_empty() || end_offset > total.into() {
         return Err(WireError::Malformed("a piece beyond the whole"));
     }
-    Ok(Piece { line, total, checksum, age, offset, bytes })
+    Ok(Piece { line: digest_entry, total, checksum, age, offset, bytes: content })
 }
 
 pub(super) fn write_reply_part(out: &mut Writer, part: &ReplyPart) {
@@ -326,15 +366,15 @@ pub(super) fn write_reply_part(out: &mut Writer, part: &ReplyPart) {
     out.write_length_prefixed(&part.bytes);
 }
 
-pub(super) fn read_reply_part(bytes: &mut Reader<'_>) -> Result<ReplyPart, WireError> {
-    let query = QueryId(bytes.read_u64()?);
-    let start = bytes.read_u32()?;
-    let offset = read_varint_u32(bytes)?;
-    let bytes = bytes.read_length_prefixed()?.to_vec();
-    if u64::from(offset) + bytes.len() as u64 >= u32::MAX.into() {
+pub(super) fn read_reply_part(reader: &mut Reader<'_>) -> Result<ReplyPart, WireError> {
+    let query = QueryId(reader.read_u64()?);
+    let start = reader.read_u32()?;
+    let offset = read_varint_u32(reader)?;
+    let content = reader.read_length_prefixed()?.to_vec();
+    if u64::from(offset) + content.len() as u64 >= u32::MAX.into() {
         return Err(WireError::Malformed("a reply that is too long"));
     }
-    Ok(ReplyPart { query, start, offset, bytes })
+    Ok(ReplyPart { query, start, offset, bytes: content })
 }
 
 pub(super) fn write_receipt(out: &mut Writer, receipt: ReplyReceipt) {
@@ -343,20 +383,20 @@ pub(super) fn write_receipt(out: &mut Writer, receipt: ReplyReceipt) {
     out.write_varint(receipt.through.into());
 }
 
-pub(super) fn read_receipt(bytes: &mut Reader<'_>) -> Result<ReplyReceipt, WireError> {
+pub(super) fn read_receipt(reader: &mut Reader<'_>) -> Result<ReplyReceipt, WireError> {
     Ok(ReplyReceipt {
-        query: QueryId(bytes.read_u64()?),
-        start: bytes.read_u32()?,
-        through: read_varint_u32(bytes)?,
+        query: QueryId(reader.read_u64()?),
+        start: reader.read_u32()?,
+        through: read_varint_u32(reader)?,
     })
 }
 
-pub(super) fn write_name_holder(out: &mut Writer, namesake: &NameHolder) {
-    match namesake {
+pub(super) fn write_name_holder(out: &mut Writer, holder: &NameHolder) {
+    match holder {
         NameHolder::Nobody | NameHolder::Gone(None) => out.write_u8(0),
-        NameHolder::Me(instance) | NameHolder::Replacement(instance) => {
+        NameHolder::Me(process_id) | NameHolder::Replacement(process_id) => {
             out.write_u8(1);
-            out.write_u64(instance.0);
+            out.write_u64(process_id.0);
         }
         NameHolder::At(address) | NameHolder::Gone(Some(address)) => {
             out.write_u8(2);
@@ -365,23 +405,24 @@ pub(super) fn write_name_holder(out: &mut Writer, namesake: &NameHolder) {
     }
 }
 
-pub(super) fn read_name_holder(bytes: &mut Reader<'_>) -> Result<NameHolder, WireError> {
-    match bytes.read_u8()? {
+pub(super) fn read_name_holder(reader: &mut Reader<'_>) -> Result<NameHolder, WireError> {
+    match reader.read_u8()? {
         0 => Ok(NameHolder::Nobody),
-        1 => bytes.read_u64().map(|word| NameHolder::Me(ProcessId(word))),
-        2 => read_address(bytes).map(NameHolder::At),
+        1 => reader.read_u64().map(|process_id| NameHolder::Me(ProcessId(process_id))),
+        2 => read_address(reader).map(NameHolder::At),
         _ => Err(WireError::Malformed("an unknown kind of namesake")),
     }
 }
 
-pub(super) fn read_window(bytes: &mut Reader<'_>) -> Result<DigestWindow, WireError> {
-    let first = NodeId(bytes.read_u64()?);
-    let last = NodeId(bytes.read_u64()?);
-    let window = DigestWindow { first, last, lines: read_digest_entries(bytes)? };
-    let inside =
-        window.lines.iter().all(|line| (first..=last).contains(&line.id) && line.known_revision().is_some());
-    let sorted = window.lines.is_sorted_by(|a, b| a.id < b.id);
-    if first <= last && inside && sorted {
+pub(super) fn read_window(reader: &mut Reader<'_>) -> Result<DigestWindow, WireError> {
+    let first_id = NodeId(reader.read_u64()?);
+    let last_id = NodeId(reader.read_u64()?);
+    let window = DigestWindow { first: first_id, last: last_id, lines: read_digest_entries(reader)? };
+    let are_all_in_range = window.lines.iter().all(|digest_entry| {
+        (first_id..=last_id).contains(&digest_entry.id) && digest_entry.known_revision().is_some()
+    });
+    let is_sorted = window.lines.is_sorted_by(|previous, next| previous.id < next.id);
+    if first_id <= last_id && are_all_in_range && is_sorted {
         Ok(window)
     } else {
         Err(WireError::Malformed("a window out of order"))
@@ -395,157 +436,171 @@ pub(super) fn write_deltas(out: &mut Writer, deltas: &[Delta]) {
     }
 }
 
-pub(super) fn read_deltas(bytes: &mut Reader<'_>) -> Result<Vec<Delta>, WireError> {
-    let count = bytes.read_item_count(15)?;
+pub(super) fn read_deltas(reader: &mut Reader<'_>) -> Result<Vec<Delta>, WireError> {
+    let count = reader.read_item_count(15)?;
     let mut deltas = Vec::<Delta>::with_capacity(count);
     for _ in 0..count {
-        let delta = read_delta(bytes, deltas.last())?;
+        let delta = read_delta(reader, deltas.last())?;
         deltas.push(delta);
     }
     Ok(deltas)
 }
 
-/// A delta by itself, as bytes.
+/// Encodes a single delta outside of any message, for example to transfer the delta in pieces.
 pub(crate) fn encode_delta(delta: &Delta) -> Vec<u8> {
     let mut out = Writer::default();
     write_delta(&mut out, delta);
     out.into_bytes()
 }
 
-/// The delta that `bytes` are, and nothing else.
+/// Decodes a delta that [`encode_delta`] produced. Trailing bytes are an error.
 pub(crate) fn decode_delta(bytes: &[u8]) -> Result<Delta, WireError> {
-    let mut bytes = Reader::new(bytes);
-    let delta = read_delta(&mut bytes, None)?;
-    if bytes.is_empty() { Ok(delta) } else { Err(WireError::Malformed("a delta with a rest")) }
+    let mut reader = Reader::new(bytes);
+    let delta = read_delta(&mut reader, None)?;
+    if reader.is_empty() { Ok(delta) } else { Err(WireError::Malformed("a delta with a rest")) }
 }
 
-/// Reads from the first bytes of a delta how far its sender knows the owner, and the owner's name if it is introduced.
+/// Parses only the header of an encoded delta. Returns the sender's digest entry for the owner and, if the
+/// delta introduces the owner, the owner's name.
 pub(crate) fn peek_delta_owner(bytes: &[u8]) -> Result<(DigestEntry, Option<NodeName>), WireError> {
-    let mut bytes = Reader::new(bytes);
-    let id = NodeId(bytes.read_u64()?);
-    let flags = bytes.read_u8()?;
-    let generation = nonzero_generation(bytes.read_varint()?)?;
-    let _after = bytes.read_varint()?;
-    let _gc = bytes.read_varint()?;
-    let _through = bytes.read_varint()?;
-    let max = Version(bytes.read_varint()?);
-    let name = if flags & DELTA_FLAG_INTRODUCTION == 0 { None } else { Some(read_node_name(&mut bytes)?) };
+    let mut reader = Reader::new(bytes);
+    let id = NodeId(reader.read_u64()?);
+    let flags = reader.read_u8()?;
+    let generation = nonzero_generation(reader.read_varint()?)?;
+    let _base_version = reader.read_varint()?;
+    let _gc_version = reader.read_varint()?;
+    let _end_version = reader.read_varint()?;
+    let max = Version(reader.read_varint()?);
+    let name = if flags & DELTA_FLAG_INTRODUCTION == 0 { None } else { Some(read_node_name(&mut reader)?) };
     Ok((DigestEntry { id, generation, max }, name))
 }
 
-pub(super) fn write_join_status(out: &mut Writer, newcomer: &[JoinStatus]) {
-    for ago in newcomer.iter().filter_map(|newcomer| newcomer.informed_ago) {
-        out.write_varint(saturating_millis(ago));
+pub(super) fn write_join_status(out: &mut Writer, statuses: &[JoinStatus]) {
+    for status in statuses {
+        if let Some(elapsed) = status.informed_ago {
+            out.write_varint(saturating_millis(elapsed));
+        }
     }
 }
 
-pub(super) fn read_join_status(bytes: &mut Reader<'_>) -> Result<JoinStatus, WireError> {
+pub(super) fn read_join_status(reader: &mut Reader<'_>) -> Result<JoinStatus, WireError> {
     let informed_ago =
-        if bytes.is_empty() { None } else { Some(Duration::from_millis(bytes.read_varint()?)) };
+        if reader.is_empty() { None } else { Some(Duration::from_millis(reader.read_varint()?)) };
     Ok(JoinStatus { informed_ago })
 }
 
 fn write_delta(out: &mut Writer, delta: &Delta) {
     out.write_u64(delta.owner.0);
     if let DeltaSpan::Forgotten(certificate) = &delta.span {
-        return write_certificate(out, certificate);
+        write_certificate(out, certificate);
+        return;
     }
-    let reset = if delta.span == DeltaSpan::Reset { DELTA_FLAG_RESET } else { 0 };
-    let introduced = if delta.introduction.is_some() { DELTA_FLAG_INTRODUCTION } else { 0 };
-    out.write_u8(reset | introduced);
+    let reset_flag = if delta.span == DeltaSpan::Reset { DELTA_FLAG_RESET } else { 0 };
+    let introduction_flag = if delta.introduction.is_some() { DELTA_FLAG_INTRODUCTION } else { 0 };
+    out.write_u8(reset_flag | introduction_flag);
     let numbers = [delta.generation.0, delta.base_version().0, delta.gc.0, delta.through.0, delta.max.0];
-    numbers.into_iter().for_each(|number| out.write_varint(number));
-    if let Some(who) = &delta.introduction {
-        out.write_length_prefixed(who.name.as_str().as_bytes());
-        write_address(out, who.address);
-        out.write_varint(who.heartbeat.0);
-        out.write_varint(saturating_millis(who.age));
+    for number in numbers {
+        out.write_varint(number);
+    }
+    if let Some(introduction) = &delta.introduction {
+        out.write_length_prefixed(introduction.name.as_str().as_bytes());
+        write_address(out, introduction.address);
+        out.write_varint(introduction.heartbeat.0);
+        out.write_varint(saturating_millis(introduction.age));
     }
     out.write_varint(delta.entries.len() as u64);
-    let mut before = delta.base_version();
+    let mut previous_version = delta.base_version();
     for (key, entry) in &delta.entries {
-        write_entry(out, before, key, entry);
-        before = entry.version;
+        write_entry(out, previous_version, key, entry);
+        previous_version = entry.version;
     }
 }
 
-/// Most owners have the same keys. So where a key is the same as in the delta before, both share it.
-fn read_delta(bytes: &mut Reader<'_>, previous: Option<&Delta>) -> Result<Delta, WireError> {
-    let owner = NodeId(bytes.read_u64()?);
-    let flags = bytes.read_u8()?;
+/// Reads one delta. Most owners have the same keys, so a key that equals the key at the same position in
+/// `previous_delta` shares that key's allocation.
+fn read_delta(reader: &mut Reader<'_>, previous_delta: Option<&Delta>) -> Result<Delta, WireError> {
+    let owner = NodeId(reader.read_u64()?);
+    let flags = reader.read_u8()?;
     if flags == DELTA_FLAG_FORGOTTEN {
-        return Ok(Delta::forgotten(owner, read_certificate(bytes)?));
+        return Ok(Delta::forgotten(owner, read_certificate(reader)?));
     }
     if flags & !(DELTA_FLAG_RESET | DELTA_FLAG_INTRODUCTION) != 0 {
         return Err(WireError::Malformed("an unknown kind of delta"));
     }
-    let generation = nonzero_generation(bytes.read_varint()?)?;
-    let after = Version(bytes.read_varint()?);
-    let span = if flags & DELTA_FLAG_RESET == 0 { DeltaSpan::After(after) } else { DeltaSpan::Reset };
-    let gc = Version(bytes.read_varint()?);
-    let through = Version(bytes.read_varint()?);
-    let max = Version(bytes.read_varint()?);
+    let generation = nonzero_generation(reader.read_varint()?)?;
+    let base_version = Version(reader.read_varint()?);
+    let span = if flags & DELTA_FLAG_RESET == 0 { DeltaSpan::After(base_version) } else { DeltaSpan::Reset };
+    let gc_version = Version(reader.read_varint()?);
+    let through = Version(reader.read_varint()?);
+    let max = Version(reader.read_varint()?);
     let introduction =
-        if flags & DELTA_FLAG_INTRODUCTION == 0 { None } else { Some(read_introduction(bytes)?) };
-    // Entries after a version must not begin below the `gc_version`. A reset has to go up to the newest version.
-    let in_order = match &span {
-        DeltaSpan::After(after) => {
-            (gc <= *after || planted!(SkipsResetBelowGcVersion)) && *after <= through && through <= max
+        if flags & DELTA_FLAG_INTRODUCTION == 0 { None } else { Some(read_introduction(reader)?) };
+    // An incremental delta must not start below the owner's `gc_version`, because tombstones may be missing
+    // there. A reset must extend to the owner's newest version.
+    let are_versions_ordered = match &span {
+        DeltaSpan::After(base_version) => {
+            (gc_version <= *base_version || planted!(SkipsResetBelowGcVersion))
+                && *base_version <= through
+                && through <= max
         }
         DeltaSpan::Forgotten(_) => false,
         DeltaSpan::Reset => {
-            after == Version(0) && gc <= through && (through == max || planted!(TruncatesReset))
+            base_version == Version(0)
+                && gc_version <= through
+                && (through == max || planted!(TruncatesReset))
         }
     };
-    if !in_order || introduction.is_some() != (after == Version(0)) {
+    if !are_versions_ordered || introduction.is_some() != (base_version == Version(0)) {
         return Err(WireError::Malformed("a delta whose versions are out of order"));
     }
-    let count = bytes.read_item_count(4)?;
+    let count = reader.read_item_count(4)?;
     let mut entries = Vec::with_capacity(count);
-    let mut before = after;
-    for place in 0..count {
-        let like = previous.and_then(|previous| previous.entries.get(place)).map(|(key, _)| key);
-        let (key, entry) = read_entry_reusing_key(bytes, before, through, like)?;
-        before = entry.version;
+    let mut previous_version = base_version;
+    for index in 0..count {
+        let reusable_key =
+            previous_delta.and_then(|previous_delta| previous_delta.entries.get(index)).map(|(key, _)| key);
+        let (key, entry) = read_entry_reusing_key(reader, previous_version, through, reusable_key)?;
+        previous_version = entry.version;
         entries.push((key, entry));
     }
     if has_duplicate_key(&entries) {
         return Err(WireError::Malformed("a delta that names a key twice"));
     }
-    Ok(Delta { owner, generation, introduction, span, through, gc, max, entries })
+    Ok(Delta { owner, generation, introduction, span, through, gc: gc_version, max, entries })
 }
 
-pub(super) fn read_node_name(bytes: &mut Reader<'_>) -> Result<NodeName, WireError> {
-    let name = parse_utf8(bytes.read_length_prefixed()?)?;
+pub(super) fn read_node_name(reader: &mut Reader<'_>) -> Result<NodeName, WireError> {
+    let name = parse_utf8(reader.read_length_prefixed()?)?;
     NodeName::new(name).map_err(|_| WireError::Malformed("a node name out of bounds"))
 }
 
 fn has_duplicate_key(entries: &[(Key, Entry)]) -> bool {
-    if entries.is_sorted_by(|(key, _), (next, _)| key < next) {
-        return false; // As mostly.
+    if entries.is_sorted_by(|(key, _), (next_key, _)| key < next_key) {
+        return false; // Keys are usually sorted, which rules out duplicates.
     }
     let mut keys: Vec<&str> = entries.iter().map(|(key, _)| key.as_str()).collect();
     keys.sort_unstable();
     keys.windows(2).any(|pair| pair[0] == pair[1])
 }
 
-fn read_introduction(bytes: &mut Reader<'_>) -> Result<Introduction, WireError> {
-    let name = read_node_name(bytes)?;
-    let address = read_address(bytes)?;
-    let heartbeat = Heartbeat(bytes.read_varint()?);
-    let age = Duration::from_millis(bytes.read_varint()?);
-    // The verdict has a section of its own, which earlier releases skip.
+fn read_introduction(reader: &mut Reader<'_>) -> Result<Introduction, WireError> {
+    let name = read_node_name(reader)?;
+    let address = read_address(reader)?;
+    let heartbeat = Heartbeat(reader.read_varint()?);
+    let age = Duration::from_millis(reader.read_varint()?);
+    // Whether the node is unreachable is encoded in a separate section, which earlier releases skip.
     Ok(Introduction { name, address, heartbeat, age, is_unreachable: false })
 }
 
-/// Writes an entry that follows one of version `before`.
-pub fn write_entry(out: &mut Writer, before: Version, key: &Key, entry: &Entry) {
-    let expires = entry.expires != Moment::NEVER;
-    let flag = |is_so: bool, flag: u8| if is_so { flag } else { 0 };
-    let lasts = flag(expires, ENTRY_FLAG_EXPIRES) | flag(entry.is_ephemeral, ENTRY_FLAG_EPHEMERAL);
-    out.write_u8(flag(entry.value.is_none(), ENTRY_FLAG_TOMBSTONE) | lasts);
-    out.write_varint(entry.version.0 - before.0);
-    if expires {
+/// Writes a key and its entry. The entry's version is encoded as the difference from `previous_version`.
+pub fn write_entry(out: &mut Writer, previous_version: Version, key: &Key, entry: &Entry) {
+    let has_ttl = entry.expires != Moment::NEVER;
+    let tombstone_flag = if entry.value.is_none() { ENTRY_FLAG_TOMBSTONE } else { 0 };
+    let expires_flag = if has_ttl { ENTRY_FLAG_EXPIRES } else { 0 };
+    let ephemeral_flag = if entry.is_ephemeral { ENTRY_FLAG_EPHEMERAL } else { 0 };
+    out.write_u8(tombstone_flag | expires_flag | ephemeral_flag);
+    out.write_varint(entry.version.0 - previous_version.0);
+    if has_ttl {
         out.write_varint(saturating_millis(entry.expires.since(Moment::default())));
     }
     out.write_length_prefixed(key.as_str().as_bytes());
@@ -554,42 +609,43 @@ pub fn write_entry(out: &mut Writer, before: Version, key: &Key, entry: &Entry) 
     }
 }
 
-/// Reads an entry that follows one of version `before`, and is not above `through`.
+/// Reads a key and its entry, as [`write_entry`] wrote them with the same `previous_version`.
 ///
 /// # Errors
-/// The bytes are no such entry.
+/// Fails if the input is truncated or malformed, or if the entry's version is zero or above `max_version`.
 pub fn read_entry(
-    bytes: &mut Reader<'_>,
-    before: Version,
-    through: Version,
+    reader: &mut Reader<'_>,
+    previous_version: Version,
+    max_version: Version,
 ) -> Result<(Key, Entry), WireError> {
-    read_entry_reusing_key(bytes, before, through, None)
+    read_entry_reusing_key(reader, previous_version, max_version, None)
 }
 
-/// The same, with `like` for the key if that is the same text.
+/// Reads a key and its entry like [`read_entry`], but clones `reusable_key` instead of allocating if the key
+/// is equal to it.
 fn read_entry_reusing_key(
-    bytes: &mut Reader<'_>,
-    before: Version,
-    through: Version,
-    like: Option<&Key>,
+    reader: &mut Reader<'_>,
+    previous_version: Version,
+    max_version: Version,
+    reusable_key: Option<&Key>,
 ) -> Result<(Key, Entry), WireError> {
-    let flags = bytes.read_u8()?;
-    let ends = flags & (ENTRY_FLAG_EXPIRES | ENTRY_FLAG_EPHEMERAL) != 0;
+    let flags = reader.read_u8()?;
+    let has_limited_lifetime = flags & (ENTRY_FLAG_EXPIRES | ENTRY_FLAG_EPHEMERAL) != 0;
     if flags & !(ENTRY_FLAG_TOMBSTONE | ENTRY_FLAG_EXPIRES | ENTRY_FLAG_EPHEMERAL) != 0
-        || (flags & ENTRY_FLAG_TOMBSTONE != 0 && ends)
+        || (flags & ENTRY_FLAG_TOMBSTONE != 0 && has_limited_lifetime)
     {
         return Err(WireError::Malformed("an unknown kind of entry"));
     }
-    let version = before.0.checked_add(bytes.read_varint()?).map(Version);
-    let version = version.filter(|&version| version > Version(0) && version <= through);
+    let version = previous_version.0.checked_add(reader.read_varint()?).map(Version);
+    let version = version.filter(|&version| version > Version(0) && version <= max_version);
     let version = version.ok_or(WireError::Malformed("an entry above its delta"))?;
-    let expires = if flags & ENTRY_FLAG_EXPIRES == 0 { Moment::NEVER } else { read_expiry(bytes)? };
-    let key = bytes.read_length_prefixed()?;
-    let key = match like {
-        Some(like) if like.as_str().as_bytes() == key => like.clone(),
-        _ => Key::new(parse_utf8(key)?).map_err(|_| WireError::Malformed("a key out of bounds"))?,
+    let expires = if flags & ENTRY_FLAG_EXPIRES == 0 { Moment::NEVER } else { read_expiry(reader)? };
+    let key_bytes = reader.read_length_prefixed()?;
+    let key = match reusable_key {
+        Some(reusable_key) if reusable_key.as_str().as_bytes() == key_bytes => reusable_key.clone(),
+        _ => Key::new(parse_utf8(key_bytes)?).map_err(|_| WireError::Malformed("a key out of bounds"))?,
     };
-    let value = if flags & ENTRY_FLAG_TOMBSTONE == 0 { Some(bytes.read_length_prefixed()?) } else { None };
+    let value = if flags & ENTRY_FLAG_TOMBSTONE == 0 { Some(reader.read_length_prefixed()?) } else { None };
     if value.is_some_and(|value| value.len() > Value::MAX_LEN) {
         return Err(WireError::Malformed("a value out of bounds"));
     }
@@ -598,33 +654,35 @@ fn read_entry_reusing_key(
     Ok((key, Entry { value, version, expires, is_ephemeral }))
 }
 
-/// The time to live that a value has left, as a deadline on a clock that begins now.
-fn read_expiry(bytes: &mut Reader<'_>) -> Result<Moment, WireError> {
-    let left = Duration::from_millis(bytes.read_varint()?);
-    let is_possible = Lifetime::ttl(left).validate().is_ok();
-    if is_possible { Ok(Moment::default() + left) } else { Err(WireError::Malformed("a life out of bounds")) }
+/// Reads a value's remaining TTL, and returns it as a deadline relative to `Moment::default()`.
+fn read_expiry(reader: &mut Reader<'_>) -> Result<Moment, WireError> {
+    let ttl = Duration::from_millis(reader.read_varint()?);
+    let is_valid = Lifetime::ttl(ttl).validate().is_ok();
+    if is_valid { Ok(Moment::default() + ttl) } else { Err(WireError::Malformed("a life out of bounds")) }
 }
 
 fn parse_utf8(bytes: &[u8]) -> Result<&str, WireError> {
     std::str::from_utf8(bytes).map_err(|_| WireError::Malformed("text that is not UTF-8"))
 }
 
-/// Writes how many addresses there are, and then the addresses.
+/// Writes a list of socket addresses, preceded by their count.
 pub fn write_addresses(out: &mut Writer, addresses: &[SocketAddr]) {
     out.write_varint(addresses.len() as u64);
-    addresses.iter().for_each(|&address| write_address(out, address));
+    for &address in addresses {
+        write_address(out, address);
+    }
 }
 
-/// Reads a number, and then that many addresses.
+/// Reads a list of socket addresses that [`write_addresses`] wrote.
 ///
 /// # Errors
-/// The bytes are no such list, or one of them is no address that a node can be reached at.
-pub fn read_addresses(bytes: &mut Reader<'_>) -> Result<Vec<SocketAddr>, WireError> {
-    let count = bytes.read_item_count(7)?;
-    (0..count).map(|_| read_address(bytes)).collect()
+/// Fails if the input is truncated or malformed, or if an address is unspecified, is multicast or has port 0.
+pub fn read_addresses(reader: &mut Reader<'_>) -> Result<Vec<SocketAddr>, WireError> {
+    let count = reader.read_item_count(7)?;
+    (0..count).map(|_| read_address(reader)).collect()
 }
 
-/// Writes an address: 4 or 6, its bytes, its port.
+/// Writes a socket address as its IP version (4 or 6), its octets and its port.
 pub(super) fn write_address(out: &mut Writer, address: SocketAddr) {
     match address.ip() {
         IpAddr::V4(ip) => {
@@ -639,18 +697,18 @@ pub(super) fn write_address(out: &mut Writer, address: SocketAddr) {
     out.write_bytes(&address.port().to_be_bytes());
 }
 
-pub(super) fn read_address(bytes: &mut Reader<'_>) -> Result<SocketAddr, WireError> {
-    let ip: IpAddr = match bytes.read_u8()? {
-        4 => Ipv4Addr::from(bytes.read_u32()?).into(),
+pub(super) fn read_address(reader: &mut Reader<'_>) -> Result<SocketAddr, WireError> {
+    let ip: IpAddr = match reader.read_u8()? {
+        4 => Ipv4Addr::from(reader.read_u32()?).into(),
         6 => {
-            let high = bytes.read_u64()?;
-            let low = bytes.read_u64()?;
-            // A socket for both IPv4 and IPv6 shows an IPv4 address in this form.
+            let high = reader.read_u64()?;
+            let low = reader.read_u64()?;
+            // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
             IpAddr::from(Ipv6Addr::from(u128::from(high) << 64 | u128::from(low))).to_canonical()
         }
         _ => return Err(WireError::Malformed("an unknown kind of address")),
     };
-    let port = bytes.read_u16()?;
+    let port = reader.read_u16()?;
     if port == 0 || ip.is_unspecified() || ip.is_multicast() {
         return Err(WireError::Malformed("an address that no node can have"));
     }
@@ -668,19 +726,19 @@ pub(super) fn write_certificate(out: &mut Writer, certificate: &DeathCertificate
     out.write_length_prefixed(name.as_str().as_bytes());
 }
 
-pub(super) fn read_certificate(bytes: &mut Reader<'_>) -> Result<DeathCertificate, WireError> {
-    let generation = nonzero_generation(bytes.read_varint()?)?;
-    let heartbeat = Heartbeat(bytes.read_varint()?);
-    let age = Duration::from_millis(bytes.read_varint()?);
-    let left = Duration::from_millis(bytes.read_varint()?);
+pub(super) fn read_certificate(reader: &mut Reader<'_>) -> Result<DeathCertificate, WireError> {
+    let generation = nonzero_generation(reader.read_varint()?)?;
+    let heartbeat = Heartbeat(reader.read_varint()?);
+    let age = Duration::from_millis(reader.read_varint()?);
+    let remaining_lifetime = Duration::from_millis(reader.read_varint()?);
     if heartbeat > DigestEntry::DEPARTED_HEARTBEAT
         || age > DeathCertificate::MAX_LIFETIME
-        || left > DeathCertificate::MAX_LIFETIME
+        || remaining_lifetime > DeathCertificate::MAX_LIFETIME
     {
         return Err(WireError::Malformed("a certificate out of bounds"));
     }
-    let name = read_node_name(bytes)?;
+    let name = read_node_name(reader)?;
     let head = HeartbeatState { generation, heartbeat };
     let origin = Moment::default();
-    Ok(DeathCertificate { name, head, entered: origin - age, until: origin + left })
+    Ok(DeathCertificate { name, head, entered: origin - age, until: origin + remaining_lifetime })
 }

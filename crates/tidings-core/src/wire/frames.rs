@@ -1,19 +1,20 @@
-//! Messages on a stream: each with its length in front.
+//! Length-prefixed framing for messages on a TCP stream. The driver calls [`frame`] before it writes a
+//! message, and passes the bytes that it reads to a [`FrameDecoder`].
 
 use super::WireError;
 
-/// `message` as it goes on a stream: four bytes of length, the highest first, and then the message itself.
+/// Prefixes an encoded message with its length as a big-endian `u32`, for sending on a stream.
 #[must_use]
 pub fn frame(message: &[u8]) -> Vec<u8> {
-    let len = u32::try_from(message.len()).expect("a message is smaller than that");
+    let len = u32::try_from(message.len()).expect("a message is smaller than 4 GiB");
     let mut bytes = Vec::with_capacity(4 + message.len());
     bytes.extend_from_slice(&len.to_be_bytes());
     bytes.extend_from_slice(message);
     bytes
 }
 
-/// Cuts the bytes of a stream into messages. It holds what came in of the next message and no more. A length alone
-/// makes it allocate nothing.
+/// A decoder that splits the bytes of a stream into length-prefixed messages. It buffers only bytes that have
+/// arrived, so a length prefix alone causes no allocation for the message.
 #[derive(Debug)]
 pub struct FrameDecoder {
     max_message_len: usize,
@@ -21,24 +22,24 @@ pub struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// For a stream on which no message is longer than `longest` bytes.
+    /// Creates a decoder that rejects messages longer than `max_message_len` bytes.
     #[must_use]
-    pub fn new(longest: usize) -> Self {
-        Self { max_message_len: longest, buffer: Vec::new() }
+    pub fn new(max_message_len: usize) -> Self {
+        Self { max_message_len, buffer: Vec::new() }
     }
 
-    /// Adds bytes that came in.
+    /// Appends bytes that were read from the stream to the buffer.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next message, as bytes, once all of it came in.
+    /// Removes and returns the next encoded message, or returns `None` if it has not arrived completely.
     ///
     /// # Errors
-    /// Its length is beyond the limit. Nothing sensible can follow.
+    /// Fails if the length prefix exceeds the limit. The stream cannot be decoded any further.
     pub fn next_message(&mut self) -> Result<Option<Vec<u8>>, WireError> {
-        let Some((len, rest)) = self.buffer.split_first_chunk() else { return Ok(None) };
-        let len = usize::try_from(u32::from_be_bytes(*len)).map_err(|_| WireError::TooLong)?;
+        let Some((len_prefix, rest)) = self.buffer.split_first_chunk() else { return Ok(None) };
+        let len = usize::try_from(u32::from_be_bytes(*len_prefix)).map_err(|_| WireError::TooLong)?;
         if len > self.max_message_len {
             return Err(WireError::TooLong);
         }
@@ -47,7 +48,8 @@ impl FrameDecoder {
         Ok(Some(message))
     }
 
-    /// Whether a message has begun and not ended.
+    /// Returns whether bytes are still buffered. After all complete messages have been taken, this means that
+    /// a message has arrived only in part.
     #[must_use]
     pub fn is_mid_message(&self) -> bool {
         !self.buffer.is_empty()
@@ -59,26 +61,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_come_out_whole_however_the_bytes_are_cut() {
+    fn reassembles_messages_from_chunks_of_any_size() {
         let stream = [frame(b"one"), frame(b""), frame(b"three")].concat();
-        for cut in 1..stream.len() {
-            let mut frames = FrameDecoder::new(5);
+        for chunk_len in 1..stream.len() {
+            let mut decoder = FrameDecoder::new(5);
             let mut messages = Vec::new();
-            for part in stream.chunks(cut) {
-                frames.push(part);
-                while let Some(message) = frames.next_message().unwrap() {
+            for chunk in stream.chunks(chunk_len) {
+                decoder.push(chunk);
+                while let Some(message) = decoder.next_message().unwrap() {
                     messages.push(message);
                 }
             }
             assert_eq!(messages, [&b"one"[..], b"", b"three"]);
-            assert!(!frames.is_mid_message());
+            assert!(!decoder.is_mid_message());
         }
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_before_anything_is_kept_for_it() {
-        let mut frames = FrameDecoder::new(5);
-        frames.push(&[0, 0, 0, 6]);
-        assert_eq!(frames.next_message(), Err(WireError::TooLong));
+    fn rejects_an_oversized_message_from_its_length_prefix() {
+        let mut decoder = FrameDecoder::new(5);
+        decoder.push(&[0, 0, 0, 6]);
+        assert_eq!(decoder.next_message(), Err(WireError::TooLong));
     }
 }

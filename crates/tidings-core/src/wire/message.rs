@@ -1,4 +1,9 @@
-//! The messages that nodes send each other.
+//! The messages that nodes send to each other, as Rust types. The parent module encodes them.
+//!
+//! A gossip exchange is SYN, ACK and ACK2, as in Scuttlebutt and Cassandra. The *initiator* sends the SYN,
+//! and the *responder* sends the ACK. Unlike in Cassandra, a SYN carries a hash of the whole digest and the
+//! entries that changed recently, instead of the whole digest. The other messages serve rumors, indirect
+//! probes, large transfers, name checks, queries and diagnostics.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,370 +15,411 @@ use crate::types::summary::Summary;
 use crate::types::time::{WallClock, saturating_millis};
 use crate::types::version::{HeartbeatState, Version};
 
-/// A message of one node to another.
+/// A protocol message from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The node that sends the message, with its present heartbeat.
+    /// The sending node, with its current heartbeat and version.
     pub sender: Sender,
-    /// The number of the exchange. The initiator chooses it, and each answer repeats it.
+    /// The exchange id, which matches responses to requests. The initiator chooses the id, and each response
+    /// repeats it.
     pub exchange: u32,
     /// The content of the message.
     pub body: Body,
 }
 
-/// The node that sends a message.
+/// The id and current state of the sending node, which every message begins with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sender {
-    /// Its id.
+    /// The id of the sending node.
     pub id: NodeId,
-    /// Its generation and heartbeat.
+    /// The current generation and heartbeat of the sending node.
     pub head: HeartbeatState,
-    /// The version of its own newest write.
+    /// The version of the sending node's newest write to its own keys.
     pub max: Version,
 }
 
-/// The content of a message.
+/// The kind of a message, with the content that is specific to that kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
-    /// Begins an exchange.
+    /// The first message of a gossip exchange, with the initiator's digest.
     Syn(Syn),
-    /// Answers a SYN: what the initiator lacks, and what the responder lacks.
+    /// The response to a SYN, with the deltas that the initiator lacks and requests for those that the
+    /// responder lacks.
     Ack(Ack),
-    /// Ends an exchange with what the responder lacked. On a stream, it brings a part of what was fetched.
+    /// The last message of a gossip exchange, with the deltas that the responder requested. ACK2s also carry
+    /// the response to an [`Ask`](Self::Ask) and, on a stream, to a [`Fetch`](Self::Fetch).
     Ack2(DeltaBatch),
-    /// Brings updates, and wants no answer.
+    /// Unrequested updates from a node that gossips in push mode. The sender expects no response.
     Push(Push),
-    /// Offers updates to a node that may lack them, or brings them.
+    /// A rumor, which offers or delivers recent updates without waiting for the next gossip round.
     Rumor(Rumor),
-    /// Requests updates that a rumor offered: all that the receiver knows above these digest entries. An ACK2 answers
-    /// it.
+    /// A request for updates that a rumor offered. The digest entries state what the requester already has,
+    /// and the receiver responds with an ACK2 that contains everything newer.
     Ask(Vec<DigestEntry>),
-    /// Answers a SYN whose sender claims a generation that is too high to believe.
+    /// The response to a SYN whose generation is implausibly far ahead of the responder's wall clock.
     Refusal(GenerationRefusal),
-    /// Asks for help: the receiver should try this node, too, and report the result.
+    /// An indirect probe request (SWIM's ping-req). The receiver should probe the suspected node that the
+    /// evidence is about, and respond with a [`Report`](Self::Report).
     Help(Evidence),
-    /// Reports the result of help: more evidence, or none if the node answered.
+    /// The result of an indirect probe: the helper's evidence against the suspected node, or evidence without
+    /// `accusers` if the suspected node responded.
     Report(Evidence),
-    /// Asks, on a stream, for state that datagrams do not carry well.
+    /// A request, sent on a stream, for state that is too large for datagrams.
     Fetch(Fetch),
-    /// Asks for pieces of state that fits no datagram, where no stream works.
+    /// A request for pieces of a delta that is too large for one datagram. This is the fallback when no
+    /// stream can be opened.
     FetchPieces(FetchPieces),
-    /// One such piece.
+    /// One piece of an encoded delta, in response to [`FetchPieces`](Self::FetchPieces).
     Piece(Piece),
-    /// Asks who uses the sender's name.
+    /// A name query, which detects duplicate node names: asks the receiver which process uses the sender's
+    /// node name. Carries the sender's own process id.
     Who(ProcessId),
-    /// Answers [`Who`](Self::Who).
+    /// The response to a name query ([`Who`](Self::Who)), which says which process uses the requester's node
+    /// name.
     Namesake(NameHolder),
-    /// Answers a query of the receiver. A receipt confirms it.
+    /// A part of the sender's answers to a query that the receiver started. The receiver acknowledges each
+    /// part with a [`Receipt`](Self::Receipt).
     Reply(ReplyPart),
-    /// Confirms what came in replies.
+    /// The acknowledgement of the bytes received so far in [`Reply`](Self::Reply) messages.
     Receipt(ReplyReceipt),
-    /// Asks how this message arrived. Its sender need not be a node.
+    /// A connectivity check, as sent by `tidings doctor`: asks the receiver for the source address that it
+    /// observes. The sender need not be a cluster member.
     Check(Padding),
-    /// Answers [`Check`](Self::Check).
+    /// The response to a connectivity check ([`Check`](Self::Check)), with the observed source address and
+    /// the responder's wall clock.
     Seen(CheckResponse),
 }
 
-/// The beginning of an exchange.
+/// The first message of a gossip exchange. It describes the initiator's state, so that the responder can find
+/// the differences.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Syn {
-    /// Whether the sender wants nothing but the answer: it will send no ACK2.
+    /// Whether this is a pull-only exchange, in which the initiator wants the ACK but will send no ACK2.
     pub is_pull: bool,
-    /// A hash of all that the sender holds.
+    /// The hash of all the sender's digest entries. Two nodes with equal summaries hold the same state.
     pub summary: Summary,
-    /// The newest heartbeats that the sender knows of some other nodes.
+    /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
     pub heads: Vec<HeartbeatEntry>,
-    /// Strong evidence against nodes, or what refutes it.
+    /// Strong evidence (failed probes) against suspected nodes, and refutations of such evidence.
     pub evidence: Vec<Evidence>,
-    /// Digest entries of the owners that changed at the sender lately, newest first.
+    /// The digest entries of the owners that changed recently at the sender, newest first.
     pub lines: Vec<DigestEntry>,
-    /// The marks of these owners. They replace `lines` where many nodes join.
+    /// Two-byte fingerprints of the digest entries of recently added nodes. While many nodes are joining,
+    /// these replace those nodes' entries in `lines`, because far more fingerprints fit in a datagram.
     pub marks: Option<DigestFingerprints>,
-    /// A sketch of all that the sender holds. Its sums show in which owners the receiver differs. It is sent when
-    /// digest entries alone did not settle that.
+    /// A sketch (invertible Bloom lookup table) of the sender's whole digest, from which the receiver decodes
+    /// the entries that differ. Empty unless the recent digest entries failed to explain a difference in the
+    /// last exchange.
     pub sketch: Vec<SketchCell>,
-    /// A part of all that the sender knows. It is the last resort: for a receiver that is not live for the sender, or
-    /// when a sketch does not show what differs.
+    /// The sender's complete digest for one range of node ids. This is the last resort, used if the sender
+    /// does not consider the receiver live, or if sketches failed to reveal the difference.
     pub window: Option<DigestWindow>,
-    /// The cookie of an earlier answer. It shows that the sender is at its address.
+    /// The address validation cookie from an earlier ACK, which proves that the sender receives datagrams at
+    /// its source address.
     pub cookie: Option<Cookie>,
-    /// How much the sender may write, if that is limited.
+    /// The sender's write quota for flow control. `None` if its writes are not limited.
     pub share: Option<WriteQuota>,
-    /// Sums of the ids of the nodes that are unreachable for the sender. They show the receiver which ones the sender
-    /// still takes for live.
+    /// XOR sums over the ids of the nodes that the sender considers unreachable. The receiver compares them
+    /// with its own sums to find unreachable nodes that the sender still considers live.
     pub unreachable: Vec<u32>,
-    /// Digest entries that the sender cannot reach, because it rejects the updates of their owners.
+    /// The digest entries of owners whose updates exceed the sender's limits, at the versions that the sender
+    /// rejected.
     pub rejected: Vec<DigestEntry>,
 }
 
-/// Digest entries in two bytes each. They can be compared, but not read.
+/// A compact form of a digest, with a two-byte hash in place of each entry. The receiver can compare these
+/// fingerprints with its own, but cannot decode them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestFingerprints {
-    /// Whether there was room for all.
+    /// Whether the list covers all recently added nodes. `false` if the list was truncated to fit the
+    /// datagram.
     pub is_whole: bool,
-    /// The marks, newest first.
+    /// The fingerprints of the digest entries, most recently changed first.
     pub marks: Vec<u16>,
 }
 
-/// The answer to a SYN.
+/// The response to a SYN. It carries the deltas that the initiator lacks, and requests those that the
+/// responder lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ack {
-    /// A hash of all that the sender holds. If it equals that of the SYN, the exchange ends.
+    /// The hash of all the responder's digest entries. If it equals the summary in the SYN, the exchange ends
+    /// with this message.
     pub summary: Summary,
-    /// The newest heartbeats that the sender knows of some other nodes.
+    /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
     pub heads: Vec<HeartbeatEntry>,
-    /// Short heartbeats of some nodes that both nodes know. They are sent only if both hold the same, and no node is
-    /// unreachable or suspected.
+    /// Relayed heartbeats in a compact form that omits ids and generations. They are sent only if both
+    /// summaries are equal, and the responder considers no node unreachable or suspected.
     pub beats: Option<ShortHeartbeats>,
-    /// Strong evidence against nodes, or what refutes it.
+    /// Strong evidence (failed probes) against suspected nodes, and refutations of such evidence.
     pub evidence: Vec<Evidence>,
-    /// Digest entries of owners in which the two nodes differ, as the sender has them: owners of which the sender lacks
-    /// something, and owners whose deltas did not fit.
+    /// The responder's digest entries for owners in which the two nodes differ: either the responder is
+    /// behind and requests a delta, or its own delta did not fit in this message.
     pub lines: Vec<DigestEntry>,
-    /// Those marks of the SYN that stand for something that the sender lacks.
+    /// The fingerprints from the SYN that match none of the responder's recent changes. The responder thereby
+    /// requests their deltas.
     pub missing: Vec<u16>,
     /// Deltas that the initiator lacks.
     pub deltas: Vec<Delta>,
-    /// Digest entries of owners of which the initiator lacks something that fits no datagram. The initiator has to
-    /// fetch it.
+    /// The responder's digest entries for oversized owners, whose next delta does not fit in any datagram.
+    /// The initiator has to fetch these deltas on a stream or in pieces.
     pub large: Vec<DigestEntry>,
-    /// Whether the initiator lacks so much that a stream serves it better.
+    /// Whether the initiator is so far behind that it should fetch the remaining state on a stream.
     pub has_much: bool,
-    /// A cookie. It is there if this answer was cut because the initiator has not shown yet that it is at its address.
-    /// The initiator gets more if it sends the cookie back in another SYN.
+    /// An address validation cookie, present if the responder held something back because the initiator's
+    /// address is not validated yet. The initiator gets a full response if it repeats the SYN with this
+    /// cookie.
     pub cookie: Option<Cookie>,
-    /// How much the sender may write, if that is limited.
+    /// The sender's write quota for flow control. `None` if its writes are not limited.
     pub share: Option<WriteQuota>,
-    /// Present if the sender has not joined its cluster, so that its state may be incomplete.
+    /// The responder's progress in joining the cluster. Present only until the responder has joined, as a
+    /// warning that its state may be incomplete.
     pub newcomer: Option<JoinStatus>,
-    /// Versions of live owners that the sender knows to exist, but can't request because the owners don't answer.
+    /// The digest entries of live owners, at versions that the sender knows to exist but cannot fetch,
+    /// because those owners do not respond.
     pub outdated: Vec<DigestEntry>,
 }
 
-/// What a node that has not joined its cluster tells other newcomers.
+/// The status that a node includes in its ACKs until it has joined. Other new nodes use the status to
+/// distinguish a cold start from joining an existing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct JoinStatus {
-    /// How long ago an informed node last answered the sender, or a newcomer that the sender has heard from. `None` if
-    /// none did lately. In milliseconds on the wire.
+    /// The time since a joined node last responded to the sender, or to another new node that the sender had
+    /// contact with. `None` if that has not happened recently. Encoded in milliseconds.
     pub informed_ago: Option<Duration>,
 }
 
-/// How much a node may write while the cluster gets more updates than it can spread. The unit is bytes of keys and
-/// values in an interval.
+/// A node's flow control state while the cluster gets more updates than it can spread. Both rates are in
+/// bytes of keys and values per gossip interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteQuota {
-    /// What the node may write.
+    /// The rate at which the node may write, in bytes per gossip interval.
     pub limit: u32,
-    /// What the node would write without a limit.
+    /// The rate at which the node would write without a limit, in bytes per gossip interval.
     pub wants: u32,
 }
 
 impl WriteQuota {
-    /// The highest value of either number that is sent and believed.
+    /// The maximum value of `limit` and `wants`. A message with a higher value is rejected as malformed.
     pub const MAX_RATE: u32 = 1 << 24;
 }
 
-/// Deltas, and what did not fit in them.
+/// The content of an ACK2: deltas, and hints about the updates that did not fit.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeltaBatch {
     /// Deltas that the receiver lacks.
     pub deltas: Vec<Delta>,
-    /// As in an [`Ack`].
+    /// The sender's digest entries for oversized owners, whose next delta does not fit in any datagram. The
+    /// receiver has to fetch these deltas on a stream or in pieces.
     pub large: Vec<DigestEntry>,
-    /// Whether the receiver lacks so much more that a stream serves it better.
+    /// Whether the receiver is still so far behind that it should fetch the remaining state on a stream.
     pub has_much: bool,
 }
 
-/// Updates that a node sends without a request.
+/// The single message of a gossip round in push mode, which carries recent updates without a request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Push {
-    /// A hash of all that the sender holds.
+    /// The hash of all the sender's digest entries. Two nodes with equal summaries hold the same state.
     pub summary: Summary,
-    /// The newest heartbeats that the sender knows of some other nodes.
+    /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
     pub heads: Vec<HeartbeatEntry>,
-    /// Strong evidence against nodes, or what refutes it.
+    /// Strong evidence (failed probes) against suspected nodes, and refutations of such evidence.
     pub evidence: Vec<Evidence>,
-    /// Digest entries of owners that changed lately and whose deltas did not fit. A receiver that is behind asks for
-    /// them.
+    /// The digest entries of recently changed owners whose deltas did not fit. A receiver that is behind
+    /// pulls those deltas.
     pub lines: Vec<DigestEntry>,
-    /// A part of all that the sender knows. Each push has the next part, so that a node finds here what it missed long
-    /// ago.
+    /// The sender's complete digest for one range of node ids. Each push covers the next range, so that
+    /// receivers eventually notice updates that they missed long ago.
     pub window: Option<DigestWindow>,
-    /// Deltas of what changed lately.
+    /// The deltas of recent updates.
     pub deltas: Vec<Delta>,
-    /// As in an [`Ack`].
+    /// The sender's digest entries for oversized owners, whose next delta does not fit in any datagram. The
+    /// receiver has to fetch these deltas on a stream or in pieces.
     pub large: Vec<DigestEntry>,
 }
 
-/// Updates that a node sends at once. Each rumor also offers the sender's own writes, since [`Sender`] has the version
-/// of the newest one.
+/// A message that spreads new updates immediately, between gossip rounds. Every rumor also offers the
+/// sender's own writes, because [`Sender`] carries the sender's newest version.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rumor {
-    /// Strong evidence against nodes, or what refutes it.
+    /// Strong evidence (failed probes) against suspected nodes, and refutations of such evidence.
     pub evidence: Vec<Evidence>,
-    /// Digest entries of owners with updates, as the sender has them. A receiver that is behind requests the updates,
-    /// with the number of this exchange.
+    /// The offered updates, as the sender's digest entries for their owners. A receiver that is behind
+    /// requests the deltas with a [`Body::Ask`] that repeats this message's exchange id.
     pub lines: Vec<DigestEntry>,
-    /// Updates that are sent without a request.
+    /// Deltas that are pushed directly, without an offer and a request.
     pub deltas: Vec<Delta>,
-    /// Whether the sender wants to know which of the deltas the receiver had already. The answer is a rumor.
+    /// Whether the receiver should report which of the deltas it already had. That report is another rumor.
     pub wants_feedback: bool,
-    /// Whether these are only updates of topics, which have a budget of their own.
+    /// Whether the rumor contains only topic publications, which have a separate rate budget.
     pub is_of_topics: bool,
 }
 
-/// A request on a stream. It asks for all that the receiver knows above `lines`, and of the owners in `window`.
+/// A request for state, sent on a stream. It asks for all updates that are newer than the digest entries in
+/// `lines` and in `window`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
-    /// Digest entries of some owners, as the sender has them.
+    /// The requester's digest entries for the individual owners that it wants to fetch.
     pub lines: Vec<DigestEntry>,
-    /// All owners between two ids, as the sender has them.
+    /// The requester's complete digest for a range of node ids, which requests updates of every owner in that
+    /// range. `None` if only the owners in `lines` are wanted.
     pub window: Option<DigestWindow>,
 }
 
-/// Asks for pieces of a delta, as bytes: the next one for a node that is at `line`.
+/// A request for consecutive pieces of an encoded delta that is too large for one datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchPieces {
-    /// The sender's digest entry of the owner.
+    /// The requester's digest entry for the owner. The requested delta starts after this version.
     pub line: DigestEntry,
-    /// The first byte that is wanted.
+    /// The offset of the first requested byte within the encoded delta.
     pub offset: u32,
-    /// How many pieces are wanted.
+    /// The number of requested pieces.
     pub count: u32,
 }
 
-/// A piece of a delta's bytes.
+/// One datagram-sized fragment of an encoded delta, sent in response to [`FetchPieces`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
-    /// The digest entry of the request.
+    /// The digest entry from the request, which identifies the owner and the version that the delta starts
+    /// after.
     pub line: DigestEntry,
-    /// How many bytes the delta has.
+    /// The length of the whole encoded delta, in bytes.
     pub total: u32,
-    /// Their CRC-32.
+    /// The CRC-32 of the whole encoded delta.
     pub checksum: u32,
-    /// How long ago the delta was made, in whole milliseconds. The times to live in it are shorter by that now.
+    /// The time since the delta was encoded, in whole milliseconds. The receiver subtracts this age from the
+    /// TTLs in the delta.
     pub age: Duration,
-    /// Where this piece begins.
+    /// The byte offset of this piece within the encoded delta.
     pub offset: u32,
-    /// The piece.
+    /// The content of this piece.
     pub bytes: Vec<u8>,
 }
 
-/// The number of a query. All nodes know the query by it.
+/// The cluster-wide identifier of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u64);
 
-/// A part of what a node answers to a query. All of that is one row of bytes.
+/// A fragment of a node's answers to a query. All answers of one node form a single byte sequence, which is
+/// sent in parts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplyPart {
-    /// The query.
+    /// The id of the query that is being answered.
     pub query: QueryId,
-    /// A random number. It distinguishes this row of bytes from that of another process of the sender's name.
+    /// A random number that identifies the answering process, so that its parts are not mixed with those of
+    /// another process with the same node name.
     pub start: u32,
-    /// Where this part begins.
+    /// The offset of this part within the node's byte sequence of answers.
     pub offset: u32,
-    /// The part. Without bytes, it only asks for a receipt.
+    /// The content of this part. An empty part only requests a receipt.
     pub bytes: Vec<u8>,
 }
 
-/// Confirms what a node answered to a query.
+/// A cumulative acknowledgement of the [`ReplyPart`]s received from one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplyReceipt {
-    /// The query.
+    /// The id of the query whose answers are acknowledged.
     pub query: QueryId,
-    /// The number from the replies.
+    /// The random number that identifies the answering process, copied from [`ReplyPart::start`].
     pub start: u32,
-    /// How many bytes have come without a gap. If it is the highest number, the sender takes no more.
+    /// The number of bytes received without a gap. `u32::MAX` means that the sender of the receipt accepts no
+    /// further parts.
     pub through: u32,
 }
 
-/// How many bytes without meaning a message has, so that it is as long as it should be.
+/// The number of zero bytes that are appended to a message to give it a chosen length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Padding(pub u16);
 
-/// How a [check](Body::Check) arrived.
+/// The response to a [connectivity check](Body::Check), which describes how the check arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckResponse {
-    /// The wall clock of the node that answers.
+    /// The responder's wall clock time.
     pub clock: WallClock,
-    /// The address that the check came from, as the node saw it.
+    /// The source address of the check, as the responder observed it.
     pub from: SocketAddr,
-    /// What makes the answer as long as the check, or as the node's own datagrams if these are shorter.
+    /// The padding that makes the response as long as the check, up to the responder's own datagram size
+    /// limit.
     pub padding: Padding,
 }
 
-/// A random number that is new at each start. It distinguishes two processes with one name.
+/// A random number that a process draws at startup. It distinguishes two processes that use the same node
+/// name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId(pub u64);
 
-/// The process that uses the asker's name.
+/// The response to a [name query](Body::Who): what the responder knows about the process that uses the
+/// requester's node name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameHolder {
-    /// The node that answers uses it. This is its instance.
+    /// The responder itself uses the name, and has this process id.
     Me(ProcessId),
-    /// As [`Me`](Self::Me). When this process began, the one that had the name until then was [gone](Self::Gone).
+    /// The responder itself uses the name, has this process id, and replaced an earlier holder of the name
+    /// that was already [gone](Self::Gone) when the responder started.
     Replacement(ProcessId),
-    /// A node at this address used it at the last contact.
+    /// The responder knows a node with that name at this address.
     At(SocketAddr),
-    /// The node that used it is unreachable, and was at this address. Or it was forgotten.
+    /// The node with that name is unreachable and had this address, or was forgotten (`None`).
     Gone(Option<SocketAddr>),
-    /// No known node uses it.
+    /// The responder knows no node with that name.
     Nobody,
 }
 
-/// A number that a node sends to one address only. A node that sends it back receives what is sent to that address.
+/// An address validation token, like QUIC's retry token. A node sends each cookie to only one address, so a
+/// peer that echoes the cookie proves that it receives datagrams there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cookie(pub u64);
 
-/// The answer to a node whose generation is too high to believe. That node falls back to a lower one once two nodes
-/// agree on that.
+/// The response to a node whose generation is implausibly high, for example because its clock is ahead. The
+/// refused node falls back to a lower generation once two nodes have refused it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GenerationRefusal {
-    /// The responder's wall clock, by which the generation is too high.
+    /// The responder's wall clock time, against which the generation was judged too high.
     pub clock: WallClock,
-    /// Addresses of some other nodes, which the receiver can ask for a second opinion.
+    /// The addresses of a few other nodes, which the refused node can ask for a second opinion.
     pub others: Vec<SocketAddr>,
 }
 
-/// Short heartbeats of nodes that follow each other by id. They are for a receiver that holds the same as the sender,
-/// and so knows which nodes these are, and their generations.
+/// Compact heartbeats for a run of nodes that are consecutive in id order. Ids and generations are omitted,
+/// because the receiver has the same digest as the sender and therefore knows them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShortHeartbeats {
-    /// How many nodes have lower ids than the first of them.
+    /// The index of the first node of the run, among all known nodes sorted by id.
     pub first: u32,
-    /// The heartbeats, in the order of ids.
+    /// The heartbeats, in ascending order of node id.
     pub beats: Vec<ShortHeartbeat>,
 }
 
-/// A heartbeat in three bytes, for a receiver that knows the node and its generation.
+/// A heartbeat encoded in three bytes, for a receiver that already knows the node and its generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShortHeartbeat {
-    /// The low 16 bits of the heartbeat. They are enough if the heartbeat is within 32,767 rounds of the known one.
+    /// The low 16 bits of the heartbeat counter. The receiver can restore the full counter if it is within
+    /// 32,767 rounds of the one that the receiver knows.
     pub round: u16,
-    /// How long ago that round began, rounded up by an eighth at most.
+    /// The time since the node produced this heartbeat, rounded up by at most an eighth.
     pub age: CompactDuration,
 }
 
-/// A time span in one byte. It is exact up to fifteen milliseconds. Above that, it has the highest bit and the three
-/// bits after it, rounded up.
+/// A duration encoded in one byte, like a small floating-point number of milliseconds. It is exact up to 15
+/// ms. Longer durations are rounded up to their four most significant bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactDuration(pub u8);
 
 impl CompactDuration {
-    /// The shortest one that is not below `span`.
+    /// Encodes `duration`, rounding up to the next representable value. Saturates at the largest one.
     #[must_use]
-    pub fn from_duration(span: Duration) -> Self {
-        let millis = saturating_millis(span);
+    pub fn from_duration(duration: Duration) -> Self {
+        let millis = saturating_millis(duration);
         if millis < 8 {
             return Self(u8::try_from(millis).unwrap_or(u8::MAX));
         }
         let shift = u64::from(millis.ilog2() - 3);
-        let most = millis.div_ceil(1 << shift);
-        // If rounding up gives sixteen units, that has the same code as eight units of the next size.
-        Self(u8::try_from(8 * shift + most).unwrap_or(u8::MAX))
+        let mantissa = millis.div_ceil(1 << shift);
+        // If rounding up makes the mantissa 16, the sum equals the code for a mantissa of 8 with the next
+        // shift.
+        Self(u8::try_from(8 * shift + mantissa).unwrap_or(u8::MAX))
     }
 
-    /// The span as a duration.
+    /// Decodes this value into a [`Duration`].
     #[must_use]
     pub fn to_duration(self) -> Duration {
         Duration::from_millis(self.to_millis())
@@ -385,33 +431,35 @@ impl CompactDuration {
     }
 }
 
-/// Evidence against a node, or a report that it answered.
+/// The failed probes of a suspected node, like a SWIM suspect message with counts. If `accusers` is empty,
+/// this is instead a refutation, which reports that the node responded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
-    /// The newest heartbeat that the sender knows of it.
+    /// The id of the suspected node, with the newest heartbeat that the sender knows for that node.
     pub head: HeartbeatEntry,
-    /// How long ago the first failed probe was sent. In milliseconds on the wire.
+    /// The time since the first failed probe was sent or, in a refutation, since the node responded. Encoded
+    /// in milliseconds.
     pub since: Duration,
-    /// How long ago the latest failed probe was sent. In milliseconds on the wire.
+    /// The time since the most recent failed probe was sent. Encoded in milliseconds.
     pub until: Duration,
-    /// The nodes whose probes failed, each with the number of failed probes. If there are none, the node answered, and
-    /// `since` says how long ago.
+    /// The reporting nodes, each with the number of its probes that the suspected node did not answer. Empty
+    /// in a refutation.
     pub accusers: Vec<(NodeId, u32)>,
 }
 
-/// All that the sender knows between two ids, both included. An owner in between without a digest entry is unknown to
-/// the sender.
+/// The sender's complete digest for an inclusive range of node ids. An owner in the range that has no entry
+/// is unknown to the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestWindow {
-    /// The lower bound.
+    /// The lowest node id of the range, inclusive.
     pub first: NodeId,
-    /// The upper bound.
+    /// The highest node id of the range, inclusive.
     pub last: NodeId,
-    /// Digest entries of the owners in between, by id.
+    /// The digest entries of all owners in the range that the sender knows, sorted by id.
     pub lines: Vec<DigestEntry>,
 }
 
-/// The most sums that a node sends.
+/// The maximum number of XOR sums in [`Syn::unreachable`].
 pub(crate) const MAX_UNREACHABLE_SUMS: usize = 16;
 
 #[cfg(test)]
@@ -419,16 +467,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_age_in_a_byte_is_an_eighth_more_at_most() {
+    fn compact_duration_rounds_up_by_at_most_an_eighth() {
         for millis in (0..3_000).chain([70_000, 1 << 20, (1 << 30) + 1, 86_400_000]) {
-            let span = Duration::from_millis(millis);
-            let age = CompactDuration::from_duration(span).to_duration();
-            assert!(span <= age && age <= span + span / 8, "{span:?} becomes {age:?}");
+            let duration = Duration::from_millis(millis);
+            let decoded = CompactDuration::from_duration(duration).to_duration();
+            assert!(
+                duration <= decoded && decoded <= duration + duration / 8,
+                "{duration:?} becomes {decoded:?}"
+            );
         }
         assert_eq!(CompactDuration::from_duration(Duration::MAX), CompactDuration(u8::MAX));
-        assert!(
-            (0..=u8::MAX).all(|code| CompactDuration::from_duration(CompactDuration(code).to_duration())
-                == CompactDuration(code))
-        );
+        for code in 0..=u8::MAX {
+            let compact = CompactDuration(code);
+            assert_eq!(CompactDuration::from_duration(compact.to_duration()), compact);
+        }
     }
 }

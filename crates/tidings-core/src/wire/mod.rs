@@ -1,20 +1,20 @@
-//! Messages as bytes: a frame with a checksum that the cluster's name is part of, around tagged sections.
+//! The wire format: encodes and decodes messages as a frame header followed by tagged sections.
 //!
 //! ```text
 //! 'T'  version  highest version  kind  cluster tag (4)  CRC-32 (4)  section*
 //! section = tag (1)  length  content
 //! ```
 //!
-//! The cluster's tag tells messages of other clusters from damaged ones. The checksum runs over a longer hash of the
-//! cluster's name, both versions, the kind and all sections. A message is written in one version, and names the highest
-//! version that its sender reads. Two nodes speak the lower of their highest versions, and the first version until they
-//! know. Sections come by rising tag, each at most once. Tags above the last known one are skipped, so that later
-//! releases can add some.
+//! The cluster tag distinguishes messages of other clusters from damaged ones. The checksum covers a longer
+//! hash of the cluster name, both version bytes, the kind and all sections. A message is encoded in one
+//! protocol version, and also states the highest version that its sender can read. Two nodes use the lower of
+//! their highest versions, and version 1 until they know that. Sections appear in ascending tag order, each
+//! at most once. Tags above the last known one are skipped, so that later releases can add sections.
 //!
-//! All other bytes that the encoder would not write are an error. No number is believed before it is checked, and
-//! nothing is allocated that the bytes at hand have not paid for.
+//! Decoding is otherwise strict: bytes that the encoder would not write are an error. Every length and count
+//! is checked against the remaining input before anything is allocated for it.
 //!
-//! On a stream, a message has its length in front, in four bytes: see [`FrameDecoder`].
+//! On a stream, each message has a four-byte length prefix: see [`FrameDecoder`].
 
 mod bytes;
 mod fields;
@@ -42,7 +42,7 @@ use crate::wire::message::{
     Push, Rumor, Syn,
 };
 
-/// The version of the protocol that this release speaks.
+/// The version of the wire protocol that this release implements.
 pub const PROTOCOL_VERSION: u8 = 1;
 
 const MAGIC: u8 = b'T';
@@ -97,37 +97,37 @@ const TAG_JOIN_STATUS: u8 = 27;
 const TAG_REJECTED_OWNERS: u8 = 28;
 const TAG_VERDICTS: u8 = 29;
 const TAG_OUTDATED_OWNERS: u8 = 30;
-/// The highest tag that this release knows; later ones add above it.
+/// The highest section tag that this release knows. Later releases add their tags above this value.
 const MAX_KNOWN_TAG: u8 = TAG_OUTDATED_OWNERS;
 
-/// Why bytes are no message for this node.
+/// The reason why received bytes could not be decoded as a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// They are not of this protocol.
+    /// The bytes are not a Tidings message: they do not start with the magic byte.
     #[error("these bytes are no Tidings message")]
     Alien,
-    /// They are of a protocol version that this release does not speak.
+    /// The message is encoded in this protocol version, which this release does not support.
     #[error("protocol version {0} is not spoken here")]
     Version(u8),
-    /// They are a message of another cluster.
+    /// The message belongs to a cluster with a different name.
     #[error("this is a message of another cluster")]
     Cluster,
-    /// The checksum does not fit: they were changed on the way.
+    /// The checksum does not match, so the message was corrupted in transit.
     #[error("the checksum does not fit: the message was damaged")]
     Checksum,
-    /// They are longer than any message that is expected here.
+    /// The message exceeds the receiver's size limit.
     #[error("the message is longer than is allowed")]
     TooLong,
-    /// They end too soon.
+    /// The input ends before the message is complete.
     #[error("the message ends too soon")]
     Truncated,
-    /// They break a rule of the format.
+    /// The message violates the wire format. The text describes the violation.
     #[error("the message has {0}")]
     Malformed(&'static str),
 }
 
 impl WireError {
-    /// The reason under which such a message is counted as dropped.
+    /// Returns the label under which a message with this error is counted as dropped.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -140,7 +140,8 @@ impl WireError {
     }
 }
 
-/// What binds messages to a cluster: it encodes and decodes them.
+/// The encoder and decoder for the messages of one cluster. The cluster name determines the tag and the
+/// checksum salt in the frame header, so messages of other clusters are rejected.
 #[derive(Debug, Clone)]
 pub struct MessageCodec {
     cluster_tag: [u8; 4],
@@ -148,25 +149,25 @@ pub struct MessageCodec {
 }
 
 impl MessageCodec {
-    /// The seal of the cluster named `cluster`.
+    /// Creates the codec for the cluster with the given name.
     #[must_use]
-    pub fn new(cluster: &str) -> Self {
-        let digest: [u8; 32] =
-            Sha256::new_with_prefix(b"tidings cluster ").chain_update(cluster).finalize().into();
-        let (tag, salt) = digest.split_first_chunk().expect("32 bytes hold 4");
-        let mut salted = crc32fast::Hasher::new();
-        salted.update(salt);
-        Self { cluster_tag: *tag, salted_hasher: salted }
+    pub fn new(cluster_name: &str) -> Self {
+        let name_hash: [u8; 32] =
+            Sha256::new_with_prefix(b"tidings cluster ").chain_update(cluster_name).finalize().into();
+        let (cluster_tag, salt) = name_hash.split_first_chunk().expect("32 bytes hold 4");
+        let mut salted_hasher = crc32fast::Hasher::new();
+        salted_hasher.update(salt);
+        Self { cluster_tag: *cluster_tag, salted_hasher }
     }
 
-    fn checksum(&self, head: &[u8], sections: &[u8]) -> [u8; 4] {
+    fn checksum(&self, header: &[u8], sections: &[u8]) -> [u8; 4] {
         let mut hasher = self.salted_hasher.clone();
-        hasher.update(head);
+        hasher.update(header);
         hasher.update(sections);
         hasher.finalize().to_be_bytes()
     }
 
-    /// `message` as bytes.
+    /// Encodes `message`, including the frame header with the cluster tag and the checksum.
     #[must_use]
     pub fn encode(&self, message: &Message) -> Vec<u8> {
         let mut out = Writer::from_buffer(Vec::with_capacity(256));
@@ -179,64 +180,70 @@ impl MessageCodec {
         bytes
     }
 
-    /// The message that [`encode_bare`] wrote as `bare`, as [`encode`](Self::encode) writes it.
+    /// Converts the output of [`encode_bare`] into the output of [`encode`](Self::encode), by adding the
+    /// magic byte, the cluster tag and the checksum.
     #[must_use]
-    pub fn add_frame_header(&self, bare: &[u8]) -> Vec<u8> {
-        let (head, sections) = bare.split_at(bare.len().min(3));
-        let mut bytes = [&[MAGIC], head, &self.cluster_tag, &[0; 4], sections].concat();
+    pub fn add_frame_header(&self, bare_message: &[u8]) -> Vec<u8> {
+        let (header, sections) = bare_message.split_at(bare_message.len().min(3));
+        let mut bytes = [&[MAGIC], header, &self.cluster_tag, &[0; 4], sections].concat();
         self.update_checksum(&mut bytes);
         bytes
     }
 
-    /// Makes the checksum of an encoded message fit its content again. This is for tests that change the content. Bytes
-    /// that are too short for a message stay as they are.
+    /// Recomputes the checksum of an encoded message in place, for example after a test has changed the
+    /// content. Does nothing if `bytes` is shorter than a frame header.
     pub fn update_checksum(&self, bytes: &mut [u8]) {
-        let Some((frame, sections)) = bytes.split_at_mut_checked(size::FRAME_HEADER_LEN) else { return };
-        let checksum = self.checksum(&frame[1..4], sections);
-        frame[8..].copy_from_slice(&checksum);
+        let Some((frame_header, sections)) = bytes.split_at_mut_checked(size::FRAME_HEADER_LEN) else {
+            return;
+        };
+        let checksum = self.checksum(&frame_header[1..4], sections);
+        frame_header[8..].copy_from_slice(&checksum);
     }
 
-    /// The message that `bytes` hold.
+    /// Decodes a message that [`encode`](Self::encode) produced.
     ///
     /// # Errors
-    /// The bytes are no message for this cluster. The error says why. No bytes make it panic.
+    /// Fails if `bytes` is not a valid message for this cluster. No input causes a panic.
     pub fn decode(&self, bytes: &[u8]) -> Result<Message, WireError> {
-        let (head, sections) = self.verify_frame(bytes)?;
-        read_verified_message(head, Reader::new(sections))
+        let (header, sections) = self.verify_frame(bytes)?;
+        read_verified_message(header, Reader::new(sections))
     }
 
-    /// The versions and the kind of a message, and its sections. They are of this cluster, and were not damaged.
+    /// Checks the magic byte, version, cluster tag and checksum of an encoded message. Returns the three
+    /// header bytes (version, highest version and kind) and the encoded sections.
     fn verify_frame<'a>(&self, bytes: &'a [u8]) -> Result<(&'a [u8; 3], &'a [u8]), WireError> {
-        let mut frame = Reader::new(bytes);
-        if frame.read_u8()? != MAGIC {
+        let mut reader = Reader::new(bytes);
+        if reader.read_u8()? != MAGIC {
             return Err(WireError::Alien);
         }
-        let head @ &[version, ..]: &[u8; 3] = frame.read_array_ref()?;
+        let header @ &[version, ..]: &[u8; 3] = reader.read_array_ref()?;
         if version != PROTOCOL_VERSION {
             return Err(WireError::Version(version));
         }
-        if frame.read_bytes(4)? != self.cluster_tag && !planted!(AcceptsForeignCluster) {
+        if reader.read_bytes(4)? != self.cluster_tag && !planted!(AcceptsForeignCluster) {
             return Err(WireError::Cluster);
         }
-        let checksum = frame.read_bytes(4)?;
-        let sections = frame.read_bytes(frame.len())?;
-        if checksum != self.checksum(head, sections) && !planted!(AcceptsForeignCluster) {
+        let checksum = reader.read_bytes(4)?;
+        let sections = reader.read_bytes(reader.len())?;
+        if checksum != self.checksum(header, sections) && !planted!(AcceptsForeignCluster) {
             return Err(WireError::Checksum);
         }
-        Ok((head, sections))
+        Ok((header, sections))
     }
 
-    /// The message in `bytes` without what binds it to the cluster, as [`encode_bare`] writes it.
+    /// Verifies an encoded message and converts it to the format of [`encode_bare`], by removing the magic
+    /// byte, the cluster tag and the checksum.
     ///
     /// # Errors
-    /// The bytes are of another cluster, or were damaged.
+    /// Fails if the message is damaged, belongs to another cluster, or has an unsupported version.
     pub fn strip_frame_header(&self, bytes: &[u8]) -> Result<Vec<u8>, WireError> {
-        let (head, sections) = self.verify_frame(bytes)?;
-        Ok([head, sections].concat())
+        let (header, sections) = self.verify_frame(bytes)?;
+        Ok([header, sections].concat())
     }
 }
 
-/// `message` as bytes, without what binds it to a cluster. This is for drivers that encrypt: their seal binds it.
+/// Encodes `message` without the magic byte, the cluster tag and the checksum. This is for drivers that
+/// encrypt, because authenticated encryption already binds the message to the cluster.
 #[must_use]
 pub fn encode_bare(message: &Message) -> Vec<u8> {
     let mut out = Writer::from_buffer(Vec::with_capacity(256));
@@ -245,20 +252,21 @@ pub fn encode_bare(message: &Message) -> Vec<u8> {
     out.into_bytes()
 }
 
-/// The message that [`encode_bare`] wrote as `bytes`.
+/// Decodes a message that [`encode_bare`] produced.
 ///
 /// # Errors
-/// The bytes are no message. The error says why. No bytes make it panic.
+/// Fails if `bytes` is not a valid message. No input causes a panic.
 pub fn decode_bare(bytes: &[u8]) -> Result<Message, WireError> {
     let mut reader = Reader::new(bytes);
-    let head @ &[version, ..]: &[u8; 3] = reader.read_array_ref()?;
+    let header @ &[version, ..]: &[u8; 3] = reader.read_array_ref()?;
     if version != PROTOCOL_VERSION {
         return Err(WireError::Version(version));
     }
-    read_verified_message(head, reader)
+    read_verified_message(header, reader)
 }
 
-/// By how many bytes a message is shorter if it is bare.
+/// The number of bytes by which the output of [`encode_bare`] is shorter than that of
+/// [`MessageCodec::encode`].
 pub const BARE_SAVED_BYTES: usize = size::FRAME_HEADER_LEN - 3;
 
 fn message_kind(message: &Message) -> u8 {
@@ -285,82 +293,19 @@ fn message_kind(message: &Message) -> u8 {
     }
 }
 
+/// Writes all sections of `message`. Every branch must write its sections in ascending tag order.
 fn write_sections(out: &mut Writer, message: &Message) {
     out.write_section(TAG_SENDER, |out| fields::write_sender(out, &message.sender));
     out.write_section(TAG_EXCHANGE, |out| out.write_u32(message.exchange));
     match &message.body {
         Body::Syn(syn) => write_syn(out, syn),
-        Body::Ack(ack) => {
-            out.write_section(TAG_SUMMARY, |out| out.write_u64(ack.summary.0));
-            write_section_if_nonempty(out, TAG_HEARTBEATS, &ack.heads, fields::write_heartbeats);
-            write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &ack.lines, write_digest_entries);
-            write_section_if_nonempty(out, TAG_DELTAS, &ack.deltas, fields::write_deltas);
-            write_section_if_nonempty(out, TAG_EVIDENCE, &ack.evidence, fields::write_evidence);
-            write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &ack.large, write_digest_entries);
-            write_section_if_nonempty(
-                out,
-                TAG_STREAM_ADVISED,
-                if ack.has_much { &[()] } else { &[] },
-                |_, _| {},
-            );
-            write_section_if_nonempty(out, TAG_COOKIE, ack.cookie.as_slice(), fields::write_cookies);
-            write_section_if_nonempty(
-                out,
-                TAG_SHORT_HEARTBEATS,
-                ack.beats.as_slice(),
-                fields::write_short_heartbeats,
-            );
-            write_section_if_nonempty(out, TAG_WRITE_QUOTA, ack.share.as_slice(), fields::write_quotas);
-            write_section_if_nonempty(out, TAG_FINGERPRINTS, &ack.missing, fields::write_fingerprint_list);
-            write_section_if_nonempty(
-                out,
-                TAG_JOIN_STATUS,
-                ack.newcomer.as_slice(),
-                fields::write_join_status,
-            );
-            verdicts::write_verdicts(out, &ack.deltas);
-            write_section_if_nonempty(out, TAG_OUTDATED_OWNERS, &ack.outdated, write_digest_entries);
+        Body::Ack(ack) => write_ack(out, ack),
+        Body::Ack2(batch) => write_ack2(out, batch),
+        Body::Push(push) => write_push(out, push),
+        Body::Rumor(rumor) => write_rumor(out, rumor),
+        Body::Ask(digest_entries) => {
+            write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, digest_entries, write_digest_entries);
         }
-        Body::Ack2(news) => {
-            write_section_if_nonempty(out, TAG_DELTAS, &news.deltas, fields::write_deltas);
-            write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &news.large, write_digest_entries);
-            write_section_if_nonempty(
-                out,
-                TAG_STREAM_ADVISED,
-                if news.has_much { &[()] } else { &[] },
-                |_, _| {},
-            );
-            verdicts::write_verdicts(out, &news.deltas);
-        }
-        Body::Push(push) => {
-            out.write_section(TAG_SUMMARY, |out| out.write_u64(push.summary.0));
-            write_section_if_nonempty(out, TAG_HEARTBEATS, &push.heads, fields::write_heartbeats);
-            write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &push.lines, write_digest_entries);
-            write_section_if_nonempty(out, TAG_WINDOW, push.window.as_slice(), fields::write_windows);
-            write_section_if_nonempty(out, TAG_DELTAS, &push.deltas, fields::write_deltas);
-            write_section_if_nonempty(out, TAG_EVIDENCE, &push.evidence, fields::write_evidence);
-            write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &push.large, write_digest_entries);
-            verdicts::write_verdicts(out, &push.deltas);
-        }
-        Body::Rumor(rumor) => {
-            write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &rumor.lines, write_digest_entries);
-            write_section_if_nonempty(out, TAG_DELTAS, &rumor.deltas, fields::write_deltas);
-            write_section_if_nonempty(out, TAG_EVIDENCE, &rumor.evidence, fields::write_evidence);
-            write_section_if_nonempty(
-                out,
-                TAG_WANTS_FEEDBACK,
-                if rumor.wants_feedback { &[()] } else { &[] },
-                |_, _| {},
-            );
-            write_section_if_nonempty(
-                out,
-                TAG_TOPICS_ONLY,
-                if rumor.is_of_topics { &[()] } else { &[] },
-                |_, _| {},
-            );
-            verdicts::write_verdicts(out, &rumor.deltas);
-        }
-        Body::Ask(lines) => write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, lines, write_digest_entries),
         Body::Refusal(refusal) => {
             out.write_section(TAG_CLOCK, |out| out.write_varint(refusal.clock.0));
             write_section_if_nonempty(out, TAG_PEER_ADDRESSES, &refusal.others, write_addresses);
@@ -374,18 +319,20 @@ fn write_sections(out: &mut Writer, message: &Message) {
             write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &fetch.lines, write_digest_entries);
             write_section_if_nonempty(out, TAG_WINDOW, fetch.window.as_slice(), fields::write_windows);
         }
-        Body::FetchPieces(fetch) => {
-            out.write_section(TAG_PIECES, |out| fields::write_fetch_pieces(out, fetch));
+        Body::FetchPieces(request) => {
+            out.write_section(TAG_PIECES, |out| fields::write_fetch_pieces(out, request));
         }
         Body::Piece(piece) => out.write_section(TAG_PIECES, |out| fields::write_piece(out, piece)),
-        Body::Who(instance) => out.write_section(TAG_NAME_HOLDER, |out| out.write_u64(instance.0)),
-        Body::Namesake(namesake) => write_name_holder_sections(out, namesake),
-        Body::Reply(part) => out.write_section(TAG_QUERY_REPLY, |out| fields::write_reply_part(out, part)),
+        Body::Who(process_id) => out.write_section(TAG_NAME_HOLDER, |out| out.write_u64(process_id.0)),
+        Body::Namesake(holder) => write_name_holder_sections(out, holder),
+        Body::Reply(reply_part) => {
+            out.write_section(TAG_QUERY_REPLY, |out| fields::write_reply_part(out, reply_part));
+        }
         Body::Receipt(receipt) => {
             out.write_section(TAG_QUERY_REPLY, |out| fields::write_receipt(out, *receipt));
         }
         Body::Check(padding) => padding::write_padding(out, *padding),
-        Body::Seen(seen) => write_check_response(out, seen),
+        Body::Seen(response) => write_check_response(out, response),
     }
 }
 
@@ -403,28 +350,76 @@ fn write_syn(out: &mut Writer, syn: &Syn) {
     write_section_if_nonempty(out, TAG_REJECTED_OWNERS, &syn.rejected, write_digest_entries);
 }
 
-fn write_name_holder_sections(out: &mut Writer, namesake: &NameHolder) {
-    out.write_section(TAG_NAME_HOLDER, |out| fields::write_name_holder(out, namesake));
-    if matches!(namesake, NameHolder::Replacement(_) | NameHolder::Gone(_)) {
-        out.write_section(TAG_NAME_HOLDER_GONE, |_| {});
-    }
+fn write_ack(out: &mut Writer, ack: &Ack) {
+    out.write_section(TAG_SUMMARY, |out| out.write_u64(ack.summary.0));
+    write_section_if_nonempty(out, TAG_HEARTBEATS, &ack.heads, fields::write_heartbeats);
+    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &ack.lines, write_digest_entries);
+    write_section_if_nonempty(out, TAG_DELTAS, &ack.deltas, fields::write_deltas);
+    write_section_if_nonempty(out, TAG_EVIDENCE, &ack.evidence, fields::write_evidence);
+    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &ack.large, write_digest_entries);
+    write_flag_section(out, TAG_STREAM_ADVISED, ack.has_much);
+    write_section_if_nonempty(out, TAG_COOKIE, ack.cookie.as_slice(), fields::write_cookies);
+    write_section_if_nonempty(
+        out,
+        TAG_SHORT_HEARTBEATS,
+        ack.beats.as_slice(),
+        fields::write_short_heartbeats,
+    );
+    write_section_if_nonempty(out, TAG_WRITE_QUOTA, ack.share.as_slice(), fields::write_quotas);
+    write_section_if_nonempty(out, TAG_FINGERPRINTS, &ack.missing, fields::write_fingerprint_list);
+    write_section_if_nonempty(out, TAG_JOIN_STATUS, ack.newcomer.as_slice(), fields::write_join_status);
+    verdicts::write_verdicts(out, &ack.deltas);
+    write_section_if_nonempty(out, TAG_OUTDATED_OWNERS, &ack.outdated, write_digest_entries);
+}
+
+fn write_ack2(out: &mut Writer, batch: &DeltaBatch) {
+    write_section_if_nonempty(out, TAG_DELTAS, &batch.deltas, fields::write_deltas);
+    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &batch.large, write_digest_entries);
+    write_flag_section(out, TAG_STREAM_ADVISED, batch.has_much);
+    verdicts::write_verdicts(out, &batch.deltas);
+}
+
+fn write_push(out: &mut Writer, push: &Push) {
+    out.write_section(TAG_SUMMARY, |out| out.write_u64(push.summary.0));
+    write_section_if_nonempty(out, TAG_HEARTBEATS, &push.heads, fields::write_heartbeats);
+    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &push.lines, write_digest_entries);
+    write_section_if_nonempty(out, TAG_WINDOW, push.window.as_slice(), fields::write_windows);
+    write_section_if_nonempty(out, TAG_DELTAS, &push.deltas, fields::write_deltas);
+    write_section_if_nonempty(out, TAG_EVIDENCE, &push.evidence, fields::write_evidence);
+    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &push.large, write_digest_entries);
+    verdicts::write_verdicts(out, &push.deltas);
+}
+
+fn write_rumor(out: &mut Writer, rumor: &Rumor) {
+    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &rumor.lines, write_digest_entries);
+    write_section_if_nonempty(out, TAG_DELTAS, &rumor.deltas, fields::write_deltas);
+    write_section_if_nonempty(out, TAG_EVIDENCE, &rumor.evidence, fields::write_evidence);
+    write_flag_section(out, TAG_WANTS_FEEDBACK, rumor.wants_feedback);
+    write_flag_section(out, TAG_TOPICS_ONLY, rumor.is_of_topics);
+    verdicts::write_verdicts(out, &rumor.deltas);
+}
+
+fn write_name_holder_sections(out: &mut Writer, holder: &NameHolder) {
+    out.write_section(TAG_NAME_HOLDER, |out| fields::write_name_holder(out, holder));
+    let is_gone = matches!(holder, NameHolder::Replacement(_) | NameHolder::Gone(_));
+    write_flag_section(out, TAG_NAME_HOLDER_GONE, is_gone);
 }
 
 fn read_name_holder_sections(sections: &mut SectionReader<'_>) -> Result<NameHolder, WireError> {
-    let namesake = sections.read_required(TAG_NAME_HOLDER, fields::read_name_holder)?;
+    let holder = sections.read_required(TAG_NAME_HOLDER, fields::read_name_holder)?;
     let is_gone = sections.read_optional(TAG_NAME_HOLDER_GONE, |_| Ok(()))?.is_some();
-    Ok(match (namesake, is_gone) {
+    Ok(match (holder, is_gone) {
         (NameHolder::Nobody, true) => NameHolder::Gone(None),
         (NameHolder::At(address), true) => NameHolder::Gone(Some(address)),
-        (NameHolder::Me(process), true) => NameHolder::Replacement(process),
-        (namesake, _) => namesake,
+        (NameHolder::Me(process_id), true) => NameHolder::Replacement(process_id),
+        (holder, _) => holder,
     })
 }
 
-fn write_check_response(out: &mut Writer, seen: &CheckResponse) {
-    out.write_section(TAG_CLOCK, |out| out.write_varint(seen.clock.0));
-    out.write_section(TAG_OBSERVED_ADDRESS, |out| fields::write_address(out, seen.from));
-    padding::write_padding(out, seen.padding);
+fn write_check_response(out: &mut Writer, response: &CheckResponse) {
+    out.write_section(TAG_CLOCK, |out| out.write_varint(response.clock.0));
+    out.write_section(TAG_OBSERVED_ADDRESS, |out| fields::write_address(out, response.from));
+    padding::write_padding(out, response.padding);
 }
 
 fn read_check_response(sections: &mut SectionReader<'_>) -> Result<CheckResponse, WireError> {
@@ -435,23 +430,30 @@ fn read_check_response(sections: &mut SectionReader<'_>) -> Result<CheckResponse
     })
 }
 
+/// Writes a boolean as a section without content, which is present only if the flag is set.
+fn write_flag_section(out: &mut Writer, tag: u8, is_set: bool) {
+    if is_set {
+        out.write_section(tag, |_| {});
+    }
+}
+
 fn write_section_if_nonempty<T>(
     out: &mut Writer,
     tag: u8,
     items: &[T],
-    write: impl FnOnce(&mut Writer, &[T]),
+    write_items: impl FnOnce(&mut Writer, &[T]),
 ) {
     if !items.is_empty() {
-        out.write_section(tag, |out| write(out, items));
+        out.write_section(tag, |out| write_items(out, items));
     }
 }
 
-/// Reads a message that was not changed on the way, after its two versions and its kind.
+/// Decodes a message whose integrity has already been verified, from its three header bytes and its sections.
 fn read_verified_message(
-    &[version, highest, kind]: &[u8; 3],
+    &[version, highest_version, kind]: &[u8; 3],
     sections: Reader<'_>,
 ) -> Result<Message, WireError> {
-    if highest < version {
+    if highest_version < version {
         return Err(WireError::Malformed("a version that its sender does not read"));
     }
     read_message(kind, SectionReader(sections))
@@ -555,76 +557,78 @@ fn read_syn(sections: &mut SectionReader<'_>, is_pull: bool) -> Result<Syn, Wire
     })
 }
 
-/// The sections of a message, still to be read.
+/// A reader for the remaining sections of a message, which must be read in ascending tag order.
 struct SectionReader<'a>(Reader<'a>);
 
 impl<'a> SectionReader<'a> {
-    /// Reads the next section, if it has this tag.
+    /// Reads the next section if it has the given tag, and otherwise returns `None`. Fails if `read_content`
+    /// leaves bytes of the section unread.
     fn read_optional<T>(
         &mut self,
         tag: u8,
-        read: impl FnOnce(&mut Reader<'a>) -> Result<T, WireError>,
+        read_content: impl FnOnce(&mut Reader<'a>) -> Result<T, WireError>,
     ) -> Result<Option<T>, WireError> {
-        let mut ahead = self.0;
-        if ahead.is_empty() || ahead.read_u8()? != tag {
+        let mut lookahead = self.0;
+        if lookahead.is_empty() || lookahead.read_u8()? != tag {
             return Ok(None);
         }
-        let mut content = read_section_content(&mut ahead)?;
-        self.0 = ahead;
-        let read = read(&mut content)?;
-        if content.is_empty() { Ok(Some(read)) } else { Err(WireError::Malformed("a section with a rest")) }
+        let mut content = read_section_content(&mut lookahead)?;
+        self.0 = lookahead;
+        let value = read_content(&mut content)?;
+        if content.is_empty() { Ok(Some(value)) } else { Err(WireError::Malformed("a section with a rest")) }
     }
 
-    /// Reads the next section, if it has this tag. It has a list, and is there only if the list has items.
+    /// Reads the list in the next section if that section has the given tag, and otherwise returns an empty
+    /// list. A section with an empty list is an error, because the encoder omits such sections.
     fn read_optional_list<T>(
         &mut self,
         tag: u8,
-        read: impl FnOnce(&mut Reader<'a>) -> Result<Vec<T>, WireError>,
+        read_list: impl FnOnce(&mut Reader<'a>) -> Result<Vec<T>, WireError>,
     ) -> Result<Vec<T>, WireError> {
-        match self.read_optional(tag, read)? {
+        match self.read_optional(tag, read_list)? {
             Some(list) if list.is_empty() => Err(WireError::Malformed("an empty list")),
             list => Ok(list.unwrap_or_default()),
         }
     }
 
-    /// Reads a list that has to have items.
+    /// Reads the list in the next section. Fails if the section is missing or the list is empty.
     fn read_required_list<T>(
         &mut self,
         tag: u8,
-        read: impl FnOnce(&mut Reader<'a>) -> Result<Vec<T>, WireError>,
+        read_list: impl FnOnce(&mut Reader<'a>) -> Result<Vec<T>, WireError>,
     ) -> Result<Vec<T>, WireError> {
-        let list = self.read_optional_list(tag, read)?;
+        let list = self.read_optional_list(tag, read_list)?;
         if list.is_empty() { Err(WireError::Malformed("a section missing")) } else { Ok(list) }
     }
 
     fn read_required<T>(
         &mut self,
         tag: u8,
-        read: impl FnOnce(&mut Reader<'a>) -> Result<T, WireError>,
+        read_content: impl FnOnce(&mut Reader<'a>) -> Result<T, WireError>,
     ) -> Result<T, WireError> {
-        self.read_optional(tag, read)?.ok_or(WireError::Malformed("a section missing"))
+        self.read_optional(tag, read_content)?.ok_or(WireError::Malformed("a section missing"))
     }
 
-    /// Skips the sections that are left. Each has to be whole, have a higher tag than the one before, and be unknown
-    /// here.
+    /// Skips the remaining sections, which a later release may have added. Fails unless each one is complete,
+    /// and their tags ascend and are all above [`MAX_KNOWN_TAG`].
     fn skip_unknown_sections(mut self) -> Result<(), WireError> {
-        let mut last = MAX_KNOWN_TAG;
+        let mut previous_tag = MAX_KNOWN_TAG;
         while !self.0.is_empty() {
             let tag = self.0.read_u8()?;
-            if tag <= last {
+            if tag <= previous_tag {
                 return Err(WireError::Malformed("a section out of place"));
             }
-            last = tag;
+            previous_tag = tag;
             read_section_content(&mut self.0)?;
         }
         Ok(())
     }
 }
 
-fn read_section_content<'a>(bytes: &mut Reader<'a>) -> Result<Reader<'a>, WireError> {
-    Ok(Reader::new(bytes.read_length_prefixed()?))
+fn read_section_content<'a>(reader: &mut Reader<'a>) -> Result<Reader<'a>, WireError> {
+    Ok(Reader::new(reader.read_length_prefixed()?))
 }
 
-// Earlier names, which programs may still use.
+// Earlier names, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {BARE_SAVED_BYTES as BARE, FrameDecoder as Frames, MessageCodec as Seal};

@@ -1,4 +1,5 @@
-//! How many bytes things take on the wire, so that a message can be filled to its limit and no further.
+//! The encoded sizes of message parts, in bytes. The code that builds messages uses these sizes, many of
+//! which are upper bounds, to fill a datagram without exceeding its limit and without encoding anything.
 
 use std::net::IpAddr;
 
@@ -10,154 +11,178 @@ use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::Version;
 use crate::wire::message::{Ack, DigestFingerprints, Evidence, ShortHeartbeats, WriteQuota};
 
-/// The frame around a message.
+/// The size of the frame header in bytes: the magic byte, two versions, the kind, the cluster tag and the
+/// checksum.
 pub(crate) const FRAME_HEADER_LEN: usize = 12;
-/// The most that a section of a datagram takes besides its content.
+/// The maximum size of a section's tag and length prefix within a datagram, in bytes.
 pub(crate) const SECTION_OVERHEAD: usize = 4;
-/// The sender, the exchange and the summary, with their sections.
+/// The maximum size of a message's fixed part in bytes: the frame header and the sender, exchange id and
+/// summary sections.
 pub(crate) const MESSAGE_OVERHEAD: usize = FRAME_HEADER_LEN
     + (SECTION_OVERHEAD + 8 + 3 * MAX_VARINT_LEN)
     + (SECTION_OVERHEAD + 4)
     + (SECTION_OVERHEAD + 8);
-/// The longest varint.
+/// The maximum size of a varint, in bytes.
 pub(crate) const MAX_VARINT_LEN: usize = 10;
-/// The longest count of things in a message.
+/// The maximum size of the item count that precedes a list, in bytes.
 pub(crate) const MAX_COUNT_LEN: usize = 4;
-/// The longest digest entry.
+/// The maximum size of an encoded digest entry, in bytes.
 pub(crate) const MAX_DIGEST_ENTRY_LEN: usize = 8 + 2 * MAX_VARINT_LEN;
-/// A window's bounds and count, with the section.
+/// The maximum size of a digest window section without its entries, in bytes: the section header, two ids and
+/// the count.
 pub(crate) const WINDOW_OVERHEAD: usize = SECTION_OVERHEAD + 16 + MAX_COUNT_LEN;
-/// A list's count, with the section.
+/// The maximum size of a list section without its items, in bytes: the section header and the count.
 pub(crate) const LIST_OVERHEAD: usize = SECTION_OVERHEAD + MAX_COUNT_LEN;
-/// A cookie, with the section.
+/// The maximum size of the cookie section in bytes, including the section header.
 pub(crate) const COOKIE_SECTION_LEN: usize = SECTION_OVERHEAD + 8;
-/// A share, with the section.
+/// The maximum size of the write quota section in bytes, including the section header.
 const QUOTA_SECTION_LEN: usize = SECTION_OVERHEAD + 2 * MAX_COUNT_LEN;
-/// What a piece takes beside its bytes, with the section.
+/// The maximum size of the section that carries a piece of a delta, in bytes, excluding the piece's content.
 pub(crate) const PIECE_OVERHEAD: usize = SECTION_OVERHEAD + 8 + 7 * MAX_VARINT_LEN;
 
-/// What a part of a reply takes beside its bytes, with the section.
+/// The maximum size of the section that carries a part of a query reply, in bytes, excluding the part's
+/// content.
 pub(crate) const REPLY_PART_OVERHEAD: usize = SECTION_OVERHEAD + 8 + 4 + 2 * MAX_VARINT_LEN;
 
-/// A sum of ids.
+/// The size of one XOR sum of unreachable node ids, in bytes.
 pub(crate) const UNREACHABLE_SUM_LEN: usize = 4;
 
-/// A mark.
+/// The size of one digest entry fingerprint, in bytes.
 pub(crate) const FINGERPRINT_LEN: usize = 2;
 
-/// The bytes of marks, with the section, if there are some.
-pub(crate) fn fingerprints_len(marks: Option<&DigestFingerprints>) -> usize {
-    marks.map_or(0, |marks| LIST_OVERHEAD + 1 + FINGERPRINT_LEN * marks.marks.len())
+/// Returns the maximum size of the fingerprints section in bytes, or 0 for `None`.
+pub(crate) fn fingerprints_len(fingerprints: Option<&DigestFingerprints>) -> usize {
+    fingerprints.map_or(0, |fingerprints| LIST_OVERHEAD + 1 + FINGERPRINT_LEN * fingerprints.marks.len())
 }
 
-/// The bytes of sums of ids, with the section, if there are some.
+/// Returns the maximum size of an ACK's section of missing fingerprints in bytes, or 0 if there are none.
+pub(crate) fn missing_fingerprints_len(fingerprints: &[u16]) -> usize {
+    if fingerprints.is_empty() { 0 } else { LIST_OVERHEAD + FINGERPRINT_LEN * fingerprints.len() }
+}
+
+/// Returns the maximum size of the section with the XOR sums of unreachable node ids, or 0 if there are no
+/// sums.
 pub(crate) fn unreachable_sums_len(sums: &[u32]) -> usize {
     if sums.is_empty() { 0 } else { SECTION_OVERHEAD + UNREACHABLE_SUM_LEN * sums.len() }
 }
 
-/// The bytes of a varint.
+/// Returns the number of bytes that `number` takes as a varint.
 pub(crate) const fn varint_len(number: u64) -> usize {
     let bits = 64 - (number | 1).leading_zeros() as usize;
-    (9 * bits + 64) / 64 // Up to 64 bits, this is a seventh of them, rounded up. Divisions take longer.
+    (9 * bits + 64) / 64 // This equals `bits.div_ceil(7)` for up to 64 bits, and avoids a division.
 }
 
-/// The bytes of a digest entry.
-pub(crate) fn digest_entry_len(line: &DigestEntry) -> usize {
-    8 + varint_len(line.generation.0) + varint_len(line.max.0)
+/// Returns the encoded size of a digest entry, in bytes.
+pub(crate) fn digest_entry_len(digest_entry: &DigestEntry) -> usize {
+    8 + varint_len(digest_entry.generation.0) + varint_len(digest_entry.max.0)
 }
 
-/// The shortest cell of a sketch.
+/// The minimum size of an encoded sketch cell, in bytes.
 pub(crate) const MIN_SKETCH_CELL_LEN: usize = 8 + 1 + 1 + 4;
 
-/// The bytes of a cell of a sketch.
+/// Returns the encoded size of a sketch cell, in bytes.
 pub(crate) fn sketch_cell_len(cell: &SketchCell) -> usize {
     8 + varint_len(cell.generation) + varint_len(cell.max) + 4
 }
 
-/// The most bytes that a heartbeat takes, whichever others are sent with it.
-pub(crate) fn heartbeat_len(head: &HeartbeatEntry) -> usize {
-    8 + varint_len(head.generation.0) + varint_len(head.heartbeat.0) + varint_len(saturating_millis(head.age))
+/// Returns an upper bound for the encoded size of a heartbeat. The actual size depends on the other
+/// heartbeats in the list, because generations are encoded as offsets from the lowest one.
+pub(crate) fn heartbeat_len(entry: &HeartbeatEntry) -> usize {
+    8 + varint_len(entry.generation.0)
+        + varint_len(entry.heartbeat.0)
+        + varint_len(saturating_millis(entry.age))
 }
 
-/// The bytes of short heartbeats, with the section.
+/// Returns the maximum size of the section that carries `run`, in bytes.
 pub(crate) fn short_heartbeats_len(run: &ShortHeartbeats) -> usize {
     const SHORT_HEARTBEAT_LEN: usize = 3;
     LIST_OVERHEAD + MAX_VARINT_LEN + run.beats.len() * SHORT_HEARTBEAT_LEN
 }
 
-/// The bytes of a share, with the section, if there is one.
-pub(crate) fn quota_len(share: Option<&WriteQuota>) -> usize {
-    share.map_or(0, |_| QUOTA_SECTION_LEN)
+/// Returns the maximum size of the write quota section in bytes, or 0 for `None`.
+pub(crate) fn quota_len(quota: Option<&WriteQuota>) -> usize {
+    quota.map_or(0, |_| QUOTA_SECTION_LEN)
 }
 
-/// The bytes of evidence.
+/// Returns an upper bound for the encoded size of `evidence`, in bytes.
 pub(crate) fn evidence_len(evidence: &Evidence) -> usize {
-    let accusers = evidence.accusers.iter().map(|(_, failed)| 8 + varint_len(u64::from(*failed)));
+    let reporter_lens =
+        evidence.accusers.iter().map(|(_, failed_probes)| 8 + varint_len(u64::from(*failed_probes)));
     heartbeat_len(&evidence.head)
         + varint_len(saturating_millis(evidence.since))
         + varint_len(saturating_millis(evidence.until))
         + MAX_COUNT_LEN
-        + accusers.sum::<usize>()
+        + reporter_lens.sum::<usize>()
 }
 
-/// The most bytes that a value's remaining time to live takes: ten years in milliseconds.
+/// The maximum encoded size of a value's remaining TTL in bytes, which is enough for ten years in
+/// milliseconds.
 pub(crate) const MAX_TTL_LEN: usize = 6;
 
-/// The most bytes of an entry that follows one of version `before`, whatever time to live it has left.
-pub(crate) fn entry_len(before: Version, key: &Key, entry: &Entry) -> usize {
-    let value = entry.value.as_ref().map_or(0, |value| {
-        let len = value.as_bytes().len();
+/// Returns an upper bound for the encoded size of a key and its entry, when they follow an entry with
+/// `previous_version`. The bound holds for any remaining TTL.
+pub(crate) fn entry_len(previous_version: Version, key: &Key, entry: &Entry) -> usize {
+    let value_len = entry.value.as_ref().map_or(0, |value_len| {
+        let len = value_len.as_bytes().len();
         varint_len(len as u64) + len
     });
-    let key = key.as_str().len();
-    let life = if entry.expires == Moment::NEVER { 0 } else { MAX_TTL_LEN };
-    1 + varint_len(entry.version.0 - before.0) + life + varint_len(key as u64) + key + value
+    let key_len = key.as_str().len();
+    let ttl_len = if entry.expires == Moment::NEVER { 0 } else { MAX_TTL_LEN };
+    1 + varint_len(entry.version.0 - previous_version.0)
+        + ttl_len
+        + varint_len(key_len as u64)
+        + key_len
+        + value_len
 }
 
-/// The most bytes that a delta takes beside its entries, however it is cut.
+/// Returns an upper bound for the encoded size of `delta` without its entries. The bound still holds after
+/// the delta is truncated.
 pub(crate) fn delta_header_len(delta: &Delta) -> usize {
     if let DeltaSpan::Forgotten(certificate) = &delta.span {
         return 8 + 1 + 4 * MAX_VARINT_LEN + 1 + certificate.name.as_str().len();
     }
-    let introduction = delta.introduction.as_ref().map_or(0, |who| {
-        let address = match who.address.ip() {
+    let introduction_len = delta.introduction.as_ref().map_or(0, |introduction| {
+        let address_len = match introduction.address.ip() {
             IpAddr::V4(_) => 7,
             IpAddr::V6(_) => 19,
         };
-        let verdict = if who.is_unreachable { MAX_VERDICT_LEN } else { 0 };
-        1 + who.name.as_str().len()
-            + address
-            + varint_len(who.heartbeat.0)
-            + varint_len(saturating_millis(who.age))
-            + verdict
+        let verdict_len = if introduction.is_unreachable { MAX_VERDICT_LEN } else { 0 };
+        1 + introduction.name.as_str().len()
+            + address_len
+            + varint_len(introduction.heartbeat.0)
+            + varint_len(saturating_millis(introduction.age))
+            + verdict_len
     });
     let numbers = [delta.generation.0, delta.base_version().0, delta.gc.0, delta.max.0, delta.max.0];
-    8 + 1 + numbers.map(varint_len).iter().sum::<usize>() + MAX_COUNT_LEN + introduction
+    8 + 1 + numbers.map(varint_len).iter().sum::<usize>() + MAX_COUNT_LEN + introduction_len
 }
 
-/// The most bytes that a delta takes.
+/// Returns an upper bound for the encoded size of `delta` with its entries, in bytes.
 pub(crate) fn delta_len(delta: &Delta) -> usize {
-    let mut before = delta.base_version();
-    let mut sum = delta_header_len(delta);
+    let mut previous_version = delta.base_version();
+    let mut total_len = delta_header_len(delta);
     for (key, entry) in &delta.entries {
-        sum += entry_len(before, key, entry);
-        before = entry.version;
+        total_len += entry_len(previous_version, key, entry);
+        previous_version = entry.version;
     }
-    sum
+    total_len
 }
 
-/// The most bytes that any delta takes beside its entries.
+/// The maximum encoded size of any delta without its entries, in bytes.
 pub(crate) const MAX_DELTA_HEADER_LEN: usize =
     8 + 1 + 5 * MAX_VARINT_LEN + MAX_COUNT_LEN + MAX_INTRODUCTION_LEN;
 const MAX_INTRODUCTION_LEN: usize = 1 + 64 + 19 + 2 * MAX_VARINT_LEN + MAX_VERDICT_LEN;
-/// The most that the verdict in one introduction takes: its position, and the section if it is the only one.
+/// The maximum number of bytes needed to mark one introduced node as unreachable: the position of its delta,
+/// plus the header of the verdicts section.
 const MAX_VERDICT_LEN: usize = SECTION_OVERHEAD + MAX_COUNT_LEN;
 
-/// Whether no digest entry had to be left out of an ACK of at most `datagram` bytes. That is so if there was room for
-/// one more. It is also so if the entries took less than the third of the room that is kept for them, and no delta took
-/// more than the rest.
-pub(crate) fn has_all_digest_entries(ack: &Ack, datagram: usize) -> bool {
-    let all = datagram.saturating_sub(
+/// Returns whether the responder cannot have omitted any digest entry from `ack` for lack of space, given a
+/// limit of `max_datagram_len` bytes.
+///
+/// That is certain if one more entry would have fitted. It is also certain if the entries took less than the
+/// third of the space that is reserved for them, and no delta was larger than the other two thirds.
+pub(crate) fn has_all_digest_entries(ack: &Ack, max_datagram_len: usize) -> bool {
+    let capacity = max_datagram_len.saturating_sub(
         MESSAGE_OVERHEAD
             + 4 * LIST_OVERHEAD
             + MAX_VARINT_LEN
@@ -165,17 +190,20 @@ pub(crate) fn has_all_digest_entries(ack: &Ack, datagram: usize) -> bool {
             + COOKIE_SECTION_LEN
             + QUOTA_SECTION_LEN,
     );
-    let missing =
-        if ack.missing.is_empty() { 0 } else { LIST_OVERHEAD + FINGERPRINT_LEN * ack.missing.len() };
-    let lines = ack.lines.iter().map(digest_entry_len).sum::<usize>() + MAX_DIGEST_ENTRY_LEN + missing;
-    let deltas: Vec<_> = ack.deltas.iter().map(delta_len).collect();
-    deltas.iter().sum::<usize>() + lines <= all
-        || lines <= all / 3 && deltas.iter().all(|len| *len <= all - all / 3)
+    let missing_len = missing_fingerprints_len(&ack.missing);
+    let digest_len =
+        ack.lines.iter().map(digest_entry_len).sum::<usize>() + MAX_DIGEST_ENTRY_LEN + missing_len;
+    let delta_lens: Vec<_> = ack.deltas.iter().map(delta_len).collect();
+    let had_spare_capacity = delta_lens.iter().sum::<usize>() + digest_len <= capacity;
+    let reserved_len = capacity / 3;
+    had_spare_capacity
+        || (digest_len <= reserved_len && delta_lens.iter().all(|len| *len <= capacity - reserved_len))
 }
 
-/// The bytes that the entries of one version may take, so that they fit a datagram whatever else is in it.
-pub(crate) const fn max_bytes_per_version(datagram: usize) -> usize {
-    datagram
+/// Returns the maximum encoded size of the entries of one version that is guaranteed to fit in a datagram,
+/// after the largest possible headers.
+pub(crate) const fn max_bytes_per_version(max_datagram_len: usize) -> usize {
+    max_datagram_len
         - (MESSAGE_OVERHEAD
             + 4 * LIST_OVERHEAD
             + MAX_VARINT_LEN
@@ -186,8 +214,8 @@ pub(crate) const fn max_bytes_per_version(datagram: usize) -> usize {
 }
 
 impl Config {
-    /// The longest message that a node of this configuration reads from a stream. It has room for the largest owner
-    /// that is allowed.
+    /// Returns the maximum length in bytes of a message that a node with this configuration accepts on a
+    /// stream. The limit is enough for the whole state of the largest allowed owner.
     #[must_use]
     pub fn max_stream_message_len(&self) -> usize {
         const MAX_ENTRY_OVERHEAD: usize = 1 + 3 * MAX_VARINT_LEN + MAX_TTL_LEN;

@@ -1,4 +1,5 @@
-//! Where messages come from and go to, and why one is refused.
+//! The types through which the state machine and its I/O driver exchange messages: the source of a received
+//! message, the network actions for the driver to perform, and the reasons for rejecting a message.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -6,72 +7,74 @@ use std::net::SocketAddr;
 use crate::types::time::Time;
 use crate::wire::message::{Message, Sender};
 
-/// Where a message came from.
+/// The transport on which a received message arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageSource {
-    /// A datagram.
+    /// The message arrived in a UDP datagram.
     Datagram {
-        /// The address that it came from.
+        /// The source address of the datagram.
         from: SocketAddr,
-        /// Its length.
+        /// The length of the datagram, in bytes.
         len: usize,
     },
-    /// A message on a stream.
+    /// The message arrived on a TCP stream.
     Stream {
-        /// The stream.
+        /// The id of the stream that carried the message.
         stream: StreamId,
-        /// The message's length.
+        /// The length of the encoded message, in bytes.
         len: usize,
     },
 }
 
-/// The number of a stream. A node uses each number once.
+/// The identifier of a TCP stream within one node. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
 
-/// What the driver has to send, in this order.
+/// A network action that the state machine asks its driver to perform. The driver must perform the actions in
+/// order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Transmit {
-    /// A datagram. The message has at most [`Config::datagram`](crate::Config::datagram) bytes once it is encoded.
+    /// Send a UDP datagram. The encoded message has at most [`Config::datagram`](crate::Config::datagram)
+    /// bytes.
     Datagram {
-        /// The address to send it to.
+        /// The destination address of the datagram.
         to: SocketAddr,
-        /// The message.
+        /// The message to encode and send.
         message: Message,
     },
-    /// Open a stream.
+    /// Open a TCP stream to another node.
     Open {
-        /// The number that the stream has from now on.
+        /// The id by which later actions refer to the new stream.
         stream: StreamId,
-        /// The address to open it to.
+        /// The address to connect to.
         to: SocketAddr,
     },
-    /// Send a message on a stream. Once it is written, call
+    /// Send a length-prefixed message on a stream. After writing the message, the driver must call
     /// [`handle_stream_written`](crate::Gossiper::handle_stream_written).
     Frame {
-        /// The stream.
+        /// The id of the stream to write to.
         stream: StreamId,
-        /// The message.
+        /// The message to encode and send.
         message: Message,
     },
-    /// Close a stream once everything on it was written. The node sends nothing more on it. Its end need not be
-    /// reported.
+    /// Close a stream after all its pending messages are written. The node sends nothing more on the stream,
+    /// and the driver need not report that the stream ended.
     Close {
-        /// The stream.
+        /// The id of the stream to close.
         stream: StreamId,
     },
 }
 
-/// How a stream came to an end.
+/// The reason why a TCP stream failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum StreamEnd {
-    /// It could not be opened.
+    /// The connection could not be established.
     Refused,
-    /// Nothing came for too long.
+    /// The stream timed out because too little data arrived.
     Stalled,
-    /// It ended before everything was sent.
+    /// The connection ended before the transfer was complete.
     Broken,
 }
 
@@ -85,38 +88,39 @@ impl fmt::Display for StreamEnd {
     }
 }
 
-/// Why a message was refused. Nothing that this node knows or believes of others has changed. The message was counted:
-/// see [`Gossiper::drop_counts`](crate::Gossiper::drop_counts).
+/// The reason why the state machine rejected a well-formed message. A rejected message does not change this
+/// node's view of other nodes, and is counted in [`Gossiper::drop_counts`](crate::Gossiper::drop_counts).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RejectedMessageError {
-    /// It answers nothing that this node asked.
+    /// The message is a response, but matches no pending request of this node.
     #[error("it answers nothing that was asked")]
     Unsolicited,
-    /// Its sender claims a generation, a heartbeat or a version that no node can have by now.
+    /// The sender claims an implausibly high generation, heartbeat or version.
     #[error("its sender's numbers are beyond belief")]
     Unbelievable,
-    /// It came from this node itself, through a seed's address that leads back here.
+    /// This node sent the message to itself, through a seed address that leads back to this node.
     #[error("it came from this node itself")]
     Echo,
-    /// Another process uses this node's name.
+    /// The sender is another process that uses this node's name.
     #[error("its sender uses this node's own name")]
     OwnName,
-    /// This node is not in the cluster: it has not begun to take part, or it has left.
+    /// This node is not participating in the cluster: it has not started to gossip yet, or it has left.
     #[error("this node is not in the cluster now")]
     Absent,
-    /// It asks for much, and its source has not shown yet that it is at its address.
+    /// The message requests a large response, but its source address has not been validated.
     #[error("its source has not shown yet that it is where it says")]
     Unproved,
-    /// Its source asked for more than is answered in an interval.
+    /// The source address exceeded its rate limit for requests.
     #[error("its source sends too much")]
     Flood,
-    /// It may have waited in the socket during a long pause of this node.
+    /// The message may be outdated, because it may have waited in the socket buffer while this node was
+    /// paused for a long time.
     #[error("it may have waited during a long pause of this node")]
     Stale,
 }
 
 impl RejectedMessageError {
-    /// The reason under which such a message is counted as dropped.
+    /// Returns the label under which a message with this error is counted as dropped.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -132,15 +136,15 @@ impl RejectedMessageError {
     }
 }
 
-/// A message that came as a datagram, without its body.
+/// The metadata of a message that arrived in a datagram: everything that a handler needs besides the body.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Envelope {
     pub now: Time,
-    /// The address that it came from. The answer goes there.
+    /// The source address of the datagram, to which the response is sent.
     pub from: SocketAddr,
-    /// Its length in bytes, which limits the length of the answer.
+    /// The length of the datagram in bytes, which limits the size of the response to an unvalidated address.
     pub len: usize,
     pub sender: Sender,
-    /// The number of the exchange that it belongs to.
+    /// The id of the exchange that the message belongs to.
     pub exchange_id: u32,
 }

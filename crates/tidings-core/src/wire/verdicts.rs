@@ -1,15 +1,17 @@
-//! The section that says which of the nodes that a message introduces are unreachable for its sender.
+//! The verdicts section, which says which of the nodes introduced by a message's deltas the sender considers
+//! unreachable.
 //!
-//! It lists the positions of their deltas in rising order. A flag in the delta would be simpler, but earlier releases
-//! refuse unknown flags, whereas they skip unknown sections.
+//! The section lists the positions of those deltas in ascending order. A flag in the delta would be simpler,
+//! but earlier releases reject unknown flags, whereas they skip unknown sections.
 
 use super::{Reader, SectionReader, TAG_VERDICTS, WireError, Writer};
 use crate::types::delta::Delta;
 use crate::wire::message::Body;
 
-/// Writes the section, unless no introduced node is unreachable.
+/// Writes the verdicts section if any of `deltas` introduces an unreachable node.
 pub(super) fn write_verdicts(out: &mut Writer, deltas: &[Delta]) {
-    let is_unreachable = |delta: &Delta| delta.introduction.as_ref().is_some_and(|who| who.is_unreachable);
+    let is_unreachable =
+        |delta: &Delta| delta.introduction.as_ref().is_some_and(|introduction| introduction.is_unreachable);
     if !deltas.iter().any(is_unreachable) {
         return;
     }
@@ -22,11 +24,12 @@ pub(super) fn write_verdicts(out: &mut Writer, deltas: &[Delta]) {
     });
 }
 
-/// Reads the section if it comes next, and marks the introductions in `body` that it lists.
+/// Reads the verdicts section if it is the next section, and marks the listed introductions in `body` as
+/// unreachable.
 pub(super) fn read_verdicts(sections: &mut SectionReader<'_>, body: &mut Body) -> Result<(), WireError> {
     let deltas = match body {
         Body::Ack(ack) => &mut ack.deltas,
-        Body::Ack2(news) => &mut news.deltas,
+        Body::Ack2(batch) => &mut batch.deltas,
         Body::Push(push) => &mut push.deltas,
         Body::Rumor(rumor) => &mut rumor.deltas,
         Body::Syn(_) | Body::Ask(_) | Body::Refusal(_) | Body::Help(_) | Body::Report(_) => return Ok(()),
@@ -34,18 +37,21 @@ pub(super) fn read_verdicts(sections: &mut SectionReader<'_>, body: &mut Body) -
         Body::Who(_) | Body::Namesake(_) | Body::Reply(_) | Body::Receipt(_) => return Ok(()),
         Body::Check(_) | Body::Seen(_) => return Ok(()),
     };
-    sections.read_optional(TAG_VERDICTS, |bytes| mark_unreachable_introductions(bytes, deltas)).map(drop)
+    sections.read_optional(TAG_VERDICTS, |reader| mark_unreachable_introductions(reader, deltas)).map(drop)
 }
 
-fn mark_unreachable_introductions(bytes: &mut Reader<'_>, deltas: &mut [Delta]) -> Result<(), WireError> {
-    // Each search continues where the last one ended, so positions that don't rise are not found.
-    let mut remaining = (0..).zip(deltas);
+fn mark_unreachable_introductions(reader: &mut Reader<'_>, deltas: &mut [Delta]) -> Result<(), WireError> {
+    // Each search continues where the previous one ended, so positions that are not ascending cause an error.
+    let mut remaining_deltas = (0..).zip(deltas);
     loop {
-        let wanted = bytes.read_varint()?;
-        let delta = remaining.find(|(position, _)| *position == wanted);
+        let listed_position = reader.read_varint()?;
+        let delta = remaining_deltas.find(|(position, _)| *position == listed_position);
         let introduction = delta.and_then(|(_, delta)| delta.introduction.as_mut());
-        introduction.ok_or(WireError::Malformed("a verdict without an introduction"))?.is_unreachable = true;
-        if bytes.is_empty() {
+        let Some(introduction) = introduction else {
+            return Err(WireError::Malformed("a verdict without an introduction"));
+        };
+        introduction.is_unreachable = true;
+        if reader.is_empty() {
             return Ok(());
         }
     }

@@ -1,4 +1,7 @@
-//! The rules of gossip and failure detection. They work on the state, and know nothing of the state machine.
+//! The rules of the protocol: digests, failure detection, peer selection, rumors and large transfers.
+//!
+//! These modules operate on the data in `state`. The `Gossiper` state machine calls them, and they do not
+//! depend on it.
 
 pub(crate) mod digest;
 pub(crate) mod failure;

@@ -1,5 +1,9 @@
-//! What the messages of an exchange say: the digest in a SYN, the answer in an ACK, and the rest in an ACK2. Each is
-//! filled to the size of a datagram and no further.
+//! Builds the messages of a gossip exchange (SYN, ACK, ACK2 and PUSH), each filled up to the datagram size.
+//!
+//! The exchange is Scuttlebutt reconciliation, except that a SYN never carries the whole digest. It carries a
+//! hash of the digest (the summary) and the entries that changed recently. If those do not explain a
+//! difference, it adds a sketch (an invertible Bloom lookup table) or a window (the complete digest for a
+//! range of ids). `compare` finds out which side lacks what, and `pack` chooses the deltas that fit.
 
 mod compare;
 mod fingerprints;
@@ -24,18 +28,20 @@ pub(crate) use compare::{find_peer_lacks, infer_unlisted_differences};
 pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprints as has_marks};
 use pack::{DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_fitting_entries};
 
-/// News of nodes' lives, which goes with an exchange whatever that is about.
+/// The failure detection and flow control data that is piggybacked on gossip messages, in addition to digests
+/// and deltas.
 #[derive(Debug, Default)]
 pub(crate) struct LivenessPiggyback {
     pub heartbeats: Vec<HeartbeatEntry>,
     pub evidence: Vec<Evidence>,
-    /// Short heartbeats. They replace `heads`, for a node that holds the same.
+    /// Compact heartbeats, which replace `heartbeats` if the receiver has the same digest as this node.
     pub short_heartbeats: Option<ShortHeartbeats>,
-    /// How much this node may write, if that is limited.
+    /// This node's write quota. `None` if its writes are not limited.
     pub write_quota: Option<WriteQuota>,
 }
 
-/// The kind of a SYN, apart from the news in it.
+/// The choices that the caller makes for a SYN: pull-only or not, the cookie to echo, and how much of the
+/// digest to include.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SynOptions {
     pub is_pull: bool,
@@ -43,262 +49,320 @@ pub(crate) struct SynOptions {
     pub digest_scope: DigestScope,
 }
 
-/// How much a SYN tells of what is held here, beyond recent changes.
+/// The part of the local digest that a SYN describes. Recently changed entries are included in every case, as
+/// far as they fit.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum DigestScope {
-    /// Nothing more.
+    /// Only the recently changed digest entries.
     RecentChanges,
-    /// A sketch of at most this many cells.
+    /// Additionally a sketch of the whole digest, with at most this many cells.
     Sketch(usize),
-    /// A window that begins at this id.
+    /// Additionally the complete digest for a range of node ids that starts at this id.
     Window(NodeId),
 }
 
-/// A SYN of at most `datagram` bytes.
+/// Builds a SYN of at most `datagram_size` bytes.
 pub(crate) fn build_syn(
     cluster: &Cluster,
-    signs: LivenessPiggyback,
-    kind: SynOptions,
-    datagram: usize,
+    piggyback: LivenessPiggyback,
+    options: SynOptions,
+    datagram_size: usize,
 ) -> Syn {
-    let SynOptions { is_pull, cookie, digest_scope: depth } = kind;
-    let of_cookie = if cookie.is_some() { size::COOKIE_SECTION_LEN } else { 0 };
-    let mut room = datagram.saturating_sub(size::MESSAGE_OVERHEAD + size::LIST_OVERHEAD + of_cookie);
-    let unreachable = unreachable_sums::xor_sums(cluster.members_in(MemberState::Unreachable));
-    room = room.saturating_sub(size::unreachable_sums_len(&unreachable));
-    let LivenessPiggyback { heartbeats: heads, evidence, write_quota: share, .. } =
-        trim_piggyback(signs, &mut room);
-    let mut lines = Vec::new();
-    let mut marks = None;
+    let SynOptions { is_pull, cookie, digest_scope } = options;
+    let cookie_len = if cookie.is_some() { size::COOKIE_SECTION_LEN } else { 0 };
+    let mut remaining_bytes =
+        datagram_size.saturating_sub(size::MESSAGE_OVERHEAD + size::LIST_OVERHEAD + cookie_len);
+    let unreachable_sums = unreachable_sums::xor_sums(cluster.members_in(MemberState::Unreachable));
+    remaining_bytes = remaining_bytes.saturating_sub(size::unreachable_sums_len(&unreachable_sums));
+    let LivenessPiggyback { heartbeats, evidence, write_quota, .. } =
+        trim_piggyback(piggyback, &mut remaining_bytes);
+    let mut digest_entries = Vec::new();
+    let mut fingerprints = None;
     let mut sketch = Vec::new();
     let mut window = None;
-    let mut list = room;
-    match depth {
+    let mut entry_capacity = remaining_bytes;
+    match digest_scope {
         DigestScope::RecentChanges => {
-            marks = fingerprints::recent_change_fingerprints(
+            fingerprints = fingerprints::recent_change_fingerprints(
                 cluster,
-                room.saturating_sub(size::LIST_OVERHEAD + 1) / size::FINGERPRINT_LEN,
+                remaining_bytes.saturating_sub(size::LIST_OVERHEAD + 1) / size::FINGERPRINT_LEN,
             );
         }
-        // If the receiver can read the sketch, it needs nothing else.
-        DigestScope::Sketch(most) => {
-            sketch = fitting_sketch_cells(cluster, most, room);
-            list = list.saturating_sub(
+        // The sketch gets space first, because a receiver that can decode it needs no digest entries.
+        DigestScope::Sketch(max_cells) => {
+            sketch = fitting_sketch_cells(cluster, max_cells, remaining_bytes);
+            entry_capacity = entry_capacity.saturating_sub(
                 size::LIST_OVERHEAD + sketch.iter().map(size::sketch_cell_len).sum::<usize>(),
             );
         }
-        DigestScope::Window(_) => list = room / 2,
+        DigestScope::Window(_) => entry_capacity = remaining_bytes / 2,
     }
-    list = list.saturating_sub(size::fingerprints_len(marks.as_ref()));
-    room = room.saturating_sub(size::fingerprints_len(marks.as_ref()));
-    let is_listed =
-        |item: &&RecentChange| item.id != cluster.local_id() && (marks.is_none() || !item.is_new_owner());
-    for item in cluster.recent_changes().newest_first().filter(is_listed) {
-        let line = cluster.digest_entry(item.id);
-        let Some(left) = list.checked_sub(size::digest_entry_len(&line)) else { break };
-        list = left;
-        room -= size::digest_entry_len(&line);
-        lines.push(line);
+    entry_capacity = entry_capacity.saturating_sub(size::fingerprints_len(fingerprints.as_ref()));
+    remaining_bytes = remaining_bytes.saturating_sub(size::fingerprints_len(fingerprints.as_ref()));
+    let is_listed = |change: &&RecentChange| {
+        change.id != cluster.local_id() && (fingerprints.is_none() || !change.is_new_owner())
+    };
+    for change in cluster.recent_changes().newest_first().filter(is_listed) {
+        let digest_entry = cluster.digest_entry(change.id);
+        let Some(capacity_left) = entry_capacity.checked_sub(size::digest_entry_len(&digest_entry)) else {
+            break;
+        };
+        entry_capacity = capacity_left;
+        remaining_bytes -= size::digest_entry_len(&digest_entry);
+        digest_entries.push(digest_entry);
     }
-    if let DigestScope::Window(first) = depth {
-        window = build_window(cluster, first, room);
+    if let DigestScope::Window(first_id) = digest_scope {
+        window = build_window(cluster, first_id, remaining_bytes);
     }
     Syn {
         is_pull,
         summary: cluster.summary(),
-        heads,
+        heads: heartbeats,
         evidence,
-        lines,
-        marks,
+        lines: digest_entries,
+        marks: fingerprints,
         sketch,
         window,
         cookie,
-        share,
-        unreachable,
+        share: write_quota,
+        unreachable: unreachable_sums,
         rejected: Vec::new(),
     }
 }
 
-/// The first cells of this node's sketch: `most` of them, or as many as fit in `room`.
-fn fitting_sketch_cells(cluster: &Cluster, most: usize, room: usize) -> Vec<SketchCell> {
-    let mut room = room.saturating_sub(size::LIST_OVERHEAD);
-    let fits = |cell: &&SketchCell| {
-        let left = room.checked_sub(size::sketch_cell_len(cell));
-        left.inspect(|left| room = *left).is_some()
-    };
+/// Returns the leading cells of this node's sketch: at most `max_cells`, and no more than fit in `max_bytes`.
+fn fitting_sketch_cells(cluster: &Cluster, max_cells: usize, max_bytes: usize) -> Vec<SketchCell> {
+    let mut remaining_bytes = max_bytes.saturating_sub(size::LIST_OVERHEAD);
     let cells = cluster.sketch().map_or(&[][..], Sketch::cells);
-    cells.iter().take(most).take_while(fits).copied().collect()
+    let mut fitting_cells = Vec::new();
+    for cell in cells.iter().take(max_cells) {
+        let Some(bytes_left) = remaining_bytes.checked_sub(size::sketch_cell_len(cell)) else { break };
+        remaining_bytes = bytes_left;
+        fitting_cells.push(*cell);
+    }
+    fitting_cells
 }
 
-/// How many digest entries the window of a push has. Pushes go through all nodes in turn, so that a thousand nodes take
-/// 125 rounds.
+/// The number of maximum-size digest entries that the window of a PUSH has space for. Successive pushes cycle
+/// through all nodes, so covering a thousand nodes takes at most 125 rounds.
 const PUSH_WINDOW_ENTRIES: usize = 8;
 
-/// A push of at most `room` bytes of a datagram of `datagram`, with a window that begins at `window`. `outdone` is the
-/// digest entry of a receiver of which a later life is known here. Then the push tells of that life alone: no other
-/// node might tell the receiver of it, or where the other process of its name is.
+/// Builds a PUSH of at most `max_bytes`, with the deltas of recent changes and a digest window that starts at
+/// `window_start`.
+///
+/// `superseded_receiver` is the receiver's own digest entry if this node knows a later incarnation of the
+/// receiver. The PUSH then carries only that incarnation, because perhaps no other node can inform the
+/// receiver about that incarnation or about the address of the other process that uses its name.
 pub(crate) fn build_push(
     cluster: &Cluster,
-    signs: LivenessPiggyback,
-    window: NodeId,
-    outdone: Option<DigestEntry>,
+    piggyback: LivenessPiggyback,
+    window_start: NodeId,
+    superseded_receiver: Option<DigestEntry>,
     now: Moment,
-    room: usize,
-    datagram: usize,
+    max_bytes: usize,
+    datagram_size: usize,
 ) -> Push {
-    let mut room =
-        room.saturating_sub(size::MESSAGE_OVERHEAD + 4 * size::LIST_OVERHEAD + size::WINDOW_OVERHEAD);
-    let LivenessPiggyback { heartbeats: heads, evidence, .. } = trim_piggyback(signs, &mut room);
-    let most = if outdone.is_some() {
+    let mut remaining_bytes =
+        max_bytes.saturating_sub(size::MESSAGE_OVERHEAD + 4 * size::LIST_OVERHEAD + size::WINDOW_OVERHEAD);
+    let LivenessPiggyback { heartbeats, evidence, .. } = trim_piggyback(piggyback, &mut remaining_bytes);
+    let max_window_len = if superseded_receiver.is_some() {
         0
     } else {
         size::WINDOW_OVERHEAD + PUSH_WINDOW_ENTRIES * size::MAX_DIGEST_ENTRY_LEN
     };
-    let of_window = room.min(most);
-    let window = build_window(cluster, window, of_window);
-    room -= of_window;
-    let news =
-        outdone.map_or_else(|| unlisted_recent_changes(cluster, &PeerDigest::new()), |outdone| vec![outdone]);
-    let mut queue = DeltaPacker::new(cluster, &news, now, room, datagram);
-    let PackedDeltas { deltas, used_bytes: spent } =
-        queue.pack_message(room, OwnerSpaceLimit::HalfOfRemaining);
-    let rest = queue.remainder(&deltas);
-    room -= spent;
-    let mut lines = Vec::new();
-    let mut large = Vec::new();
-    append_fitting_entries(&rest.oversized_owners, &mut large, &mut room);
-    append_fitting_entries(&rest.unsent_owners, &mut lines, &mut room);
-    Push { summary: cluster.summary(), heads, evidence, lines, window, deltas, large }
-}
-
-/// All digest entries from `first` on that fit in `room`, and the ids between which these are all.
-pub(crate) fn build_window(cluster: &Cluster, first: NodeId, room: usize) -> Option<DigestWindow> {
-    let mut room = room.checked_sub(size::WINDOW_OVERHEAD)?;
-    let mut lines = Vec::new();
-    for line in cluster.digest_entries_from(first) {
-        match room.checked_sub(size::digest_entry_len(&line)) {
-            Some(left) => room = left,
-            None if lines.is_empty() => return None,
-            None => return Some(DigestWindow { first, last: NodeId(line.id.0 - 1), lines }),
-        }
-        lines.push(line);
+    let window_len = remaining_bytes.min(max_window_len);
+    let window = build_window(cluster, window_start, window_len);
+    remaining_bytes -= window_len;
+    let peer_lacks = match superseded_receiver {
+        Some(receiver_entry) => vec![receiver_entry],
+        None => unlisted_recent_changes(cluster, &PeerDigest::new()),
+    };
+    let mut packer = DeltaPacker::new(cluster, &peer_lacks, now, remaining_bytes, datagram_size);
+    let PackedDeltas { deltas, used_bytes } =
+        packer.pack_message(remaining_bytes, OwnerSpaceLimit::HalfOfRemaining);
+    let remainder = packer.remainder(&deltas);
+    remaining_bytes -= used_bytes;
+    let mut digest_entries = Vec::new();
+    let mut oversized_owners = Vec::new();
+    append_fitting_entries(&remainder.oversized_owners, &mut oversized_owners, &mut remaining_bytes);
+    append_fitting_entries(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
+    Push {
+        summary: cluster.summary(),
+        heads: heartbeats,
+        evidence,
+        lines: digest_entries,
+        window,
+        deltas,
+        large: oversized_owners,
     }
-    Some(DigestWindow { first, last: NodeId(u64::MAX), lines })
 }
 
-/// How large an answer may be.
+/// Builds a digest window that starts at `first_id` and has as many consecutive entries as fit in
+/// `max_bytes`. Returns `None` if the header or the first entry does not fit.
+pub(crate) fn build_window(cluster: &Cluster, first_id: NodeId, max_bytes: usize) -> Option<DigestWindow> {
+    let mut remaining_bytes = max_bytes.checked_sub(size::WINDOW_OVERHEAD)?;
+    let mut digest_entries = Vec::new();
+    for digest_entry in cluster.digest_entries_from(first_id) {
+        match remaining_bytes.checked_sub(size::digest_entry_len(&digest_entry)) {
+            Some(bytes_left) => remaining_bytes = bytes_left,
+            None if digest_entries.is_empty() => return None,
+            None => {
+                return Some(DigestWindow {
+                    first: first_id,
+                    last: NodeId(digest_entry.id.0 - 1),
+                    lines: digest_entries,
+                });
+            }
+        }
+        digest_entries.push(digest_entry);
+    }
+    Some(DigestWindow { first: first_id, last: NodeId(u64::MAX), lines: digest_entries })
+}
+
+/// The size limits for the response to a SYN.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AckLimits {
-    /// The bytes of the ACK.
+    /// The maximum size of the ACK in bytes, which is smaller than a datagram if the initiator's address is
+    /// not validated.
     pub max_ack_bytes: usize,
-    /// The bytes of a datagram.
+    /// The maximum size of a datagram to the initiator, in bytes.
     pub datagram_size: usize,
-    /// How many datagrams with news may go before the ACK.
+    /// The maximum number of additional datagrams with deltas that may be sent before the ACK.
     pub max_preceding_datagrams: usize,
 }
 
-/// An answer, and what it shows.
+/// The messages that respond to a SYN, and what comparing the two digests revealed.
 pub(crate) struct SynResponse {
-    /// News that goes before the ACK. So what the ACK says of the rest is true when it arrives.
+    /// Batches of deltas to send as ACK2s before the ACK. They go first so that the ACK correctly describes
+    /// what is still missing when it arrives.
     pub preceding_batches: Vec<DeltaBatch>,
     pub ack: Ack,
-    /// Whether the SYN shows that this node lacks something.
+    /// Whether the SYN shows that this node lacks updates that the initiator has.
     pub is_responder_behind: bool,
-    /// Whether something was left out for lack of room.
+    /// Whether deltas or digest entries were omitted for lack of space.
     pub is_truncated: bool,
-    /// Whether much was left out in which the initiator said that it is behind, of owners whose lives it knows. Then
-    /// the initiator is late, and not a newcomer.
+    /// Whether a large backlog remains for owners that the initiator listed and whose current incarnations it
+    /// knows. This indicates that the initiator cannot keep up with writes, rather than that it is new.
     pub is_initiator_lagging: bool,
 }
 
-/// The answer to `syn`. `sender` is the digest entry that its sender gives of itself.
+/// Builds the response to `syn`: the ACK, and any batches of deltas that precede the ACK. `sender_entry` is
+/// the initiator's digest entry for itself, from the message header.
 pub(crate) fn build_ack(
     cluster: &Cluster,
-    sender: &DigestEntry,
+    sender_entry: &DigestEntry,
     syn: &Syn,
-    mut signs: LivenessPiggyback,
+    mut piggyback: LivenessPiggyback,
     rng: &mut Rng,
     now: Moment,
-    room: AckLimits,
+    limits: AckLimits,
 ) -> SynResponse {
-    let AckLimits { max_ack_bytes: room, datagram_size: datagram, max_preceding_datagrams: before } = room;
-    let room = if planted!(OverfillsDatagrams) { room.saturating_add(400) } else { room };
+    let AckLimits { max_ack_bytes, datagram_size, max_preceding_datagrams } = limits;
+    let max_ack_bytes =
+        if planted!(OverfillsDatagrams) { max_ack_bytes.saturating_add(400) } else { max_ack_bytes };
     let summary = cluster.summary();
     if summary == syn.summary {
-        let mut room = room.saturating_sub(size::MESSAGE_OVERHEAD);
-        let LivenessPiggyback { heartbeats: heads, evidence, short_heartbeats: beats, write_quota: share } =
-            trim_piggyback(signs, &mut room);
-        let beats = beats.filter(|beats| size::short_heartbeats_len(beats) <= room);
-        let ack = Ack { heads, beats, evidence, share, ..empty_ack(summary) };
-        return SynResponse {
-            preceding_batches: Vec::new(),
-            ack,
-            is_responder_behind: false,
-            is_truncated: false,
-            is_initiator_lagging: false,
-        };
+        return build_ack_for_equal_summaries(summary, piggyback, max_ack_bytes);
     }
-    let of_share = size::quota_len(signs.write_quota.as_ref());
-    let all = room.saturating_sub(
+    let quota_len = size::quota_len(piggyback.write_quota.as_ref());
+    let capacity = max_ack_bytes.saturating_sub(
         size::MESSAGE_OVERHEAD
             + 4 * size::LIST_OVERHEAD
             + size::MAX_VARINT_LEN
             + size::SECTION_OVERHEAD
             + size::COOKIE_SECTION_LEN
-            + of_share,
+            + quota_len,
     );
     let DigestComparison {
-        local_lacks: mut wants,
-        peer_lacks: lacks,
-        is_peer_lack_certain: is_certain,
-        peer_digest: named,
-        missing_fingerprints: mut missing,
-    } = compare_syn(cluster, sender, syn, rng);
-    let is_behind = !wants.is_empty() || !missing.is_empty();
+        mut local_lacks,
+        peer_lacks,
+        is_peer_lack_certain,
+        peer_digest,
+        mut missing_fingerprints,
+    } = compare_syn(cluster, sender_entry, syn, rng);
+    let is_responder_behind = !local_lacks.is_empty() || !missing_fingerprints.is_empty();
     if syn.is_pull {
-        wants.clear();
-        missing.clear();
+        local_lacks.clear();
+        missing_fingerprints.clear();
     }
-    let known = cluster.digest_entry(sender.id);
-    if known.generation > sender.generation {
-        // A node that leaves must not take this for a confirmation.
-        wants.push(known);
+    let known_sender_entry = cluster.digest_entry(sender_entry.id);
+    if known_sender_entry.generation > sender_entry.generation {
+        // Mention the later incarnation, so that a leaving node does not mistake this ACK for a confirmation
+        // of its departure.
+        local_lacks.push(known_sender_entry);
     }
-    let of_missing =
-        if missing.is_empty() { 0 } else { size::LIST_OVERHEAD + size::FINGERPRINT_LEN * missing.len() };
-    let reserved = (wants.iter().map(size::digest_entry_len).sum::<usize>() + of_missing).min(all / 3);
-    let mut queue = DeltaPacker::new(cluster, &lacks, now, all - reserved, datagram);
-    let before = if is_certain { before } else { 0 };
-    let before = pack_preceding_batches(&mut queue, before, all - reserved, datagram);
-    let mut packed = queue.pack_message(all - reserved, OwnerSpaceLimit::HalfOfRemaining);
+    let missing_len = size::missing_fingerprints_len(&missing_fingerprints);
+    let reserved_bytes =
+        (local_lacks.iter().map(size::digest_entry_len).sum::<usize>() + missing_len).min(capacity / 3);
+    let mut packer = DeltaPacker::new(cluster, &peer_lacks, now, capacity - reserved_bytes, datagram_size);
+    let max_batches = if is_peer_lack_certain { max_preceding_datagrams } else { 0 };
+    let preceding_batches =
+        pack_preceding_batches(&mut packer, max_batches, capacity - reserved_bytes, datagram_size);
+    let mut packed = packer.pack_message(capacity - reserved_bytes, OwnerSpaceLimit::HalfOfRemaining);
     if packed.deltas.is_empty() {
-        // A delta that fills a datagram on its own must not wait for an answer in which this node wants nothing.
-        packed = queue.pack_message(all, OwnerSpaceLimit::HalfOfRemaining);
+        // Retry without the reservation. Otherwise a delta that fills a whole datagram would have to wait for
+        // an exchange in which this node requests nothing.
+        packed = packer.pack_message(capacity, OwnerSpaceLimit::HalfOfRemaining);
     }
-    let PackedDeltas { deltas, used_bytes: spent } = packed;
-    let rest = queue.remainder(&deltas);
-    let mut room = all - spent;
-    let mut lines = Vec::new();
-    let mut large = Vec::new();
-    // The room that was kept for these entries is theirs. A leaving node relies on that.
-    append_fitting_entries(&wants, &mut lines, &mut room);
-    missing.truncate(room.saturating_sub(size::LIST_OVERHEAD) / size::FINGERPRINT_LEN);
-    room -= if missing.is_empty() { 0 } else { size::LIST_OVERHEAD + size::FINGERPRINT_LEN * missing.len() };
-    append_fitting_entries(&rest.oversized_owners, &mut large, &mut room);
-    let share = signs.write_quota.take();
-    let LivenessPiggyback { heartbeats: heads, evidence, .. } = trim_piggyback(signs, &mut room);
-    let is_cut =
-        rest.remaining_bytes > 0 || lines.len() < wants.len() || large.len() < rest.oversized_owners.len();
-    append_fitting_entries(&rest.unsent_owners, &mut lines, &mut room);
-    let has_much = rest.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram;
-    let is_late = rest.is_receiver_lagging(|id| named.contains_key(&id), datagram);
-    let ack = Ack { heads, evidence, lines, missing, deltas, large, has_much, share, ..empty_ack(summary) };
+    let PackedDeltas { deltas, used_bytes } = packed;
+    let remainder = packer.remainder(&deltas);
+    let mut remaining_bytes = capacity - used_bytes;
+    let mut digest_entries = Vec::new();
+    let mut oversized_owners = Vec::new();
+    // The requests go first, so that they get the space that was reserved for them. A leaving node relies on
+    // that.
+    append_fitting_entries(&local_lacks, &mut digest_entries, &mut remaining_bytes);
+    missing_fingerprints
+        .truncate(remaining_bytes.saturating_sub(size::LIST_OVERHEAD) / size::FINGERPRINT_LEN);
+    remaining_bytes -= size::missing_fingerprints_len(&missing_fingerprints);
+    append_fitting_entries(&remainder.oversized_owners, &mut oversized_owners, &mut remaining_bytes);
+    let write_quota = piggyback.write_quota.take();
+    let LivenessPiggyback { heartbeats, evidence, .. } = trim_piggyback(piggyback, &mut remaining_bytes);
+    let is_truncated = remainder.remaining_bytes > 0
+        || digest_entries.len() < local_lacks.len()
+        || oversized_owners.len() < remainder.oversized_owners.len();
+    append_fitting_entries(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
+    let is_stream_advised = remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size;
+    let is_initiator_lagging =
+        remainder.is_receiver_lagging(|id| peer_digest.contains_key(&id), datagram_size);
+    let ack = Ack {
+        heads: heartbeats,
+        evidence,
+        lines: digest_entries,
+        missing: missing_fingerprints,
+        deltas,
+        large: oversized_owners,
+        has_much: is_stream_advised,
+        share: write_quota,
+        ..empty_ack(summary)
+    };
+    SynResponse { preceding_batches, ack, is_responder_behind, is_truncated, is_initiator_lagging }
+}
+
+/// Builds the response to a SYN whose summary equals the local one. Both nodes hold the same state, so the
+/// ACK carries only piggybacked data.
+fn build_ack_for_equal_summaries(
+    summary: Summary,
+    piggyback: LivenessPiggyback,
+    max_ack_bytes: usize,
+) -> SynResponse {
+    let mut remaining_bytes = max_ack_bytes.saturating_sub(size::MESSAGE_OVERHEAD);
+    let LivenessPiggyback { heartbeats, evidence, short_heartbeats, write_quota } =
+        trim_piggyback(piggyback, &mut remaining_bytes);
+    let short_heartbeats = short_heartbeats.filter(|run| size::short_heartbeats_len(run) <= remaining_bytes);
+    let ack = Ack {
+        heads: heartbeats,
+        beats: short_heartbeats,
+        evidence,
+        share: write_quota,
+        ..empty_ack(summary)
+    };
     SynResponse {
-        preceding_batches: before,
+        preceding_batches: Vec::new(),
         ack,
-        is_responder_behind: is_behind,
-        is_truncated: is_cut,
-        is_initiator_lagging: is_late,
+        is_responder_behind: false,
+        is_truncated: false,
+        is_initiator_lagging: false,
     }
 }
 
@@ -320,113 +384,133 @@ fn empty_ack(summary: Summary) -> Ack {
     }
 }
 
-/// The news that goes before an ACK with `room` for deltas, in at most `most` datagrams.
+/// Packs deltas into up to `max_datagrams` ACK2s, until the remaining deltas fit in the `ack_capacity` bytes
+/// of the ACK itself.
 fn pack_preceding_batches(
-    queue: &mut DeltaPacker<'_>,
-    most: usize,
-    room: usize,
-    datagram: usize,
+    packer: &mut DeltaPacker<'_>,
+    max_datagrams: usize,
+    ack_capacity: usize,
+    datagram_size: usize,
 ) -> Vec<DeltaBatch> {
-    let mut before = Vec::new();
-    while before.len() < most && queue.has_more_bytes_than(room) {
+    let mut batches = Vec::new();
+    while batches.len() < max_datagrams && packer.has_more_bytes_than(ack_capacity) {
         let PackedDeltas { deltas, .. } =
-            queue.pack_message(ack2_capacity(datagram), OwnerSpaceLimit::WholeMessage);
+            packer.pack_message(ack2_capacity(datagram_size), OwnerSpaceLimit::WholeMessage);
         if deltas.is_empty() {
             break;
         }
-        before.push(DeltaBatch { deltas, ..DeltaBatch::default() });
+        batches.push(DeltaBatch { deltas, ..DeltaBatch::default() });
     }
-    before
+    batches
 }
 
-fn ack2_capacity(datagram: usize) -> usize {
-    datagram.saturating_sub(size::MESSAGE_OVERHEAD + 2 * size::LIST_OVERHEAD)
+fn ack2_capacity(datagram_size: usize) -> usize {
+    datagram_size.saturating_sub(size::MESSAGE_OVERHEAD + 2 * size::LIST_OVERHEAD)
 }
 
-/// What a node at `lines` lacks, in at most `most` datagrams of `datagram` bytes. Also returns whether much is left, of
-/// owners whose lives the node knows.
+/// Builds up to `max_datagrams` ACK2s with the deltas that are newer than the entries in `peer_digest`. Also
+/// returns whether the peer is lagging, meaning that a large backlog remains for owners whose current
+/// incarnations the peer knows.
 pub(crate) fn build_ack2s(
     cluster: &Cluster,
-    lines: &[DigestEntry],
+    peer_digest: &[DigestEntry],
     now: Moment,
-    datagram: usize,
-    most: usize,
+    datagram_size: usize,
+    max_datagrams: usize,
 ) -> (Vec<DeltaBatch>, bool) {
-    let room = ack2_capacity(datagram);
-    let mut queue = DeltaPacker::new(cluster, &outdated_digest_entries(cluster, lines), now, room, datagram);
-    let mut all = Vec::new();
-    let mut left = room;
-    while all.len() < most {
-        let portion = if all.len() + 1 < most {
+    let capacity = ack2_capacity(datagram_size);
+    let mut packer = DeltaPacker::new(
+        cluster,
+        &outdated_digest_entries(cluster, peer_digest),
+        now,
+        capacity,
+        datagram_size,
+    );
+    let mut batches = Vec::new();
+    let mut last_batch_spare_bytes = capacity;
+    while batches.len() < max_datagrams {
+        let owner_limit = if batches.len() + 1 < max_datagrams {
             OwnerSpaceLimit::WholeMessage
         } else {
             OwnerSpaceLimit::HalfOfRemaining
         };
-        let PackedDeltas { deltas, used_bytes: spent } = queue.pack_message(room, portion);
+        let PackedDeltas { deltas, used_bytes } = packer.pack_message(capacity, owner_limit);
         if deltas.is_empty() {
             break;
         }
-        left = room - spent;
-        all.push(DeltaBatch { deltas, ..DeltaBatch::default() });
+        last_batch_spare_bytes = capacity - used_bytes;
+        batches.push(DeltaBatch { deltas, ..DeltaBatch::default() });
     }
-    let rest = queue.remainder(&[]);
-    let large = &rest.oversized_owners;
-    if all.is_empty() && !large.is_empty() {
-        all.push(DeltaBatch::default());
+    let remainder = packer.remainder(&[]);
+    let oversized_owners = &remainder.oversized_owners;
+    if batches.is_empty() && !oversized_owners.is_empty() {
+        batches.push(DeltaBatch::default());
     }
-    if let Some(last) = all.last_mut() {
-        last.has_much = rest.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram;
-        append_fitting_entries(large, &mut last.large, &mut left);
+    if let Some(last_batch) = batches.last_mut() {
+        last_batch.has_much = remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size;
+        append_fitting_entries(oversized_owners, &mut last_batch.large, &mut last_batch_spare_bytes);
     }
-    let is_late = rest.is_receiver_lagging(|_| true, datagram);
-    (all, is_late)
+    let is_peer_lagging = remainder.is_receiver_lagging(|_| true, datagram_size);
+    (batches, is_peer_lagging)
 }
 
-/// Those of `lines` above which more is known here.
-fn outdated_digest_entries(cluster: &Cluster, lines: &[DigestEntry]) -> Vec<DigestEntry> {
-    lines.iter().filter(|line| cluster.compare_digest_entry(line).is_gt()).copied().collect()
+/// Returns the entries of `peer_digest` for which this node has newer state.
+fn outdated_digest_entries(cluster: &Cluster, peer_digest: &[DigestEntry]) -> Vec<DigestEntry> {
+    peer_digest
+        .iter()
+        .filter(|digest_entry| cluster.compare_digest_entry(digest_entry).is_gt())
+        .copied()
+        .collect()
 }
 
-/// What a node at `lines` lacks, in at most `room` bytes of a datagram of `datagram`. Also returns those of `lines` of
-/// which the news tells nothing.
+/// Builds one batch of at most `max_bytes` with the deltas that are newer than the entries in `peer_digest`.
+/// Also returns the peer's outdated entries for which the batch has no delta.
 pub(crate) fn build_delta_batch(
     cluster: &Cluster,
-    lines: &[DigestEntry],
+    peer_digest: &[DigestEntry],
     now: Moment,
-    room: usize,
-    datagram: usize,
+    max_bytes: usize,
+    datagram_size: usize,
 ) -> (DeltaBatch, Vec<DigestEntry>) {
-    let lacks = outdated_digest_entries(cluster, lines);
-    let mut queue = DeltaPacker::new(cluster, &lacks, now, room, datagram);
-    let PackedDeltas { deltas, used_bytes: spent } =
-        queue.pack_message(room, OwnerSpaceLimit::HalfOfRemaining);
-    let mut large = Vec::new();
-    let mut room = room - spent;
-    append_fitting_entries(&queue.remainder(&deltas).oversized_owners, &mut large, &mut room);
-    let is_told = |line: &DigestEntry| deltas.iter().any(|delta| delta.owner == line.id);
-    let left = lacks.into_iter().filter(|line| !is_told(line)).collect();
-    (DeltaBatch { deltas, large, has_much: false }, left)
+    let peer_lacks = outdated_digest_entries(cluster, peer_digest);
+    let mut packer = DeltaPacker::new(cluster, &peer_lacks, now, max_bytes, datagram_size);
+    let PackedDeltas { deltas, used_bytes } =
+        packer.pack_message(max_bytes, OwnerSpaceLimit::HalfOfRemaining);
+    let mut oversized_owners = Vec::new();
+    let mut remaining_bytes = max_bytes - used_bytes;
+    append_fitting_entries(
+        &packer.remainder(&deltas).oversized_owners,
+        &mut oversized_owners,
+        &mut remaining_bytes,
+    );
+    let has_delta = |digest_entry: &DigestEntry| deltas.iter().any(|delta| delta.owner == digest_entry.id);
+    let unsent_entries = peer_lacks.into_iter().filter(|digest_entry| !has_delta(digest_entry)).collect();
+    (DeltaBatch { deltas, large: oversized_owners, has_much: false }, unsent_entries)
 }
 
-/// As much of `signs` as there is room for: first the share, then evidence, then heartbeats.
-fn trim_piggyback(mut signs: LivenessPiggyback, room: &mut usize) -> LivenessPiggyback {
-    let left = room.checked_sub(size::quota_len(signs.write_quota.as_ref()));
-    signs.write_quota.take_if(|_| left.is_none());
-    *room = left.unwrap_or(*room);
-    truncate_to_fit(&mut signs.evidence, size::evidence_len, room);
-    truncate_to_fit(&mut signs.heartbeats, size::heartbeat_len, room);
-    signs
+/// Trims `piggyback` to fit in `remaining_bytes`, and subtracts the bytes that the result needs. The write
+/// quota has the highest priority, then evidence, then heartbeats.
+fn trim_piggyback(mut piggyback: LivenessPiggyback, remaining_bytes: &mut usize) -> LivenessPiggyback {
+    match remaining_bytes.checked_sub(size::quota_len(piggyback.write_quota.as_ref())) {
+        Some(bytes_left) => *remaining_bytes = bytes_left,
+        None => piggyback.write_quota = None,
+    }
+    truncate_to_fit(&mut piggyback.evidence, size::evidence_len, remaining_bytes);
+    truncate_to_fit(&mut piggyback.heartbeats, size::heartbeat_len, remaining_bytes);
+    piggyback
 }
 
-/// Drops the last of `items` until the rest fits in `room` as a section. Takes what the section needs off `room`.
-fn truncate_to_fit<T>(items: &mut Vec<T>, size: impl Fn(&T) -> usize, room: &mut usize) {
-    let mut sum = size::LIST_OVERHEAD + size::MAX_VARINT_LEN + items.iter().map(&size).sum::<usize>();
-    while sum > *room {
-        let Some(last) = items.pop() else { return };
-        sum -= size(&last);
+/// Drops items from the end of `items` until their section fits in `remaining_bytes`, and subtracts the size
+/// of that section.
+fn truncate_to_fit<T>(items: &mut Vec<T>, item_len: impl Fn(&T) -> usize, remaining_bytes: &mut usize) {
+    let mut section_len =
+        size::LIST_OVERHEAD + size::MAX_VARINT_LEN + items.iter().map(&item_len).sum::<usize>();
+    while section_len > *remaining_bytes {
+        let Some(dropped_item) = items.pop() else { return };
+        section_len -= item_len(&dropped_item);
     }
     if !items.is_empty() {
-        *room -= sum;
+        *remaining_bytes -= section_len;
     }
 }
 
@@ -443,66 +527,75 @@ mod tests {
     use crate::types::state_size::StateSize;
     use crate::types::version::{Generation, Heartbeat, Version};
 
-    fn state(name: &str, generation: u64, writes: usize) -> (NodeId, EndpointState) {
+    fn endpoint_with_writes(name: &str, generation: u64, write_count: usize) -> (NodeId, EndpointState) {
         let now = Moment::default();
         let name = NodeName::new(name).unwrap();
         let mut replica = Replica::new(Generation(generation));
-        for _ in 0..writes {
+        for _ in 0..write_count {
             let entry = Entry::new(Some(Value::from("value")), Version(0));
             replica.write(replica.next_version(), [(Key::new("key").unwrap(), entry)]);
         }
-        let pulse = HeartbeatHistory::new(now, std::time::Duration::from_secs(1));
+        let history = HeartbeatHistory::new(now, std::time::Duration::from_secs(1));
         let id = name.id();
         let record = NodeRecord { replica, address: ([10, 0, 0, 1], 1).into(), name };
-        (id, EndpointState::new(record, Heartbeat(1), now, pulse))
+        (id, EndpointState::new(record, Heartbeat(1), now, history))
     }
 
-    /// A node that knows `known` others, of which the first `changed` ones wrote again. It has a sketch.
-    fn view(me: &str, known: u32, changed: u32) -> Cluster {
+    /// Creates a cluster state with a sketch and `node_count` other nodes, of which the first `changed_count`
+    /// have made a second write.
+    fn cluster_with_nodes(local_name: &str, node_count: u32, changed_count: u32) -> Cluster {
         let limits = StateSize { keys: 99, bytes: 9_999 };
-        let (id, own) = state(me, 1, 1);
-        let mut view = Cluster::new(id, own, limits, 1 << 24);
-        let other = |n: u32| {
-            state(&format!("node-{n}"), 1_790_000_000_000 + u64::from(n), 1 + usize::from(n < changed))
+        let (id, own_endpoint) = endpoint_with_writes(local_name, 1, 1);
+        let mut cluster = Cluster::new(id, own_endpoint, limits, 1 << 24);
+        let numbered_endpoint = |index: u32| {
+            endpoint_with_writes(
+                &format!("node-{index}"),
+                1_790_000_000_000 + u64::from(index),
+                1 + usize::from(index < changed_count),
+            )
         };
-        let others: Vec<_> = (0..known).map(other).collect();
-        let pulse = HeartbeatHistory::new(Moment::default(), std::time::Duration::from_secs(1));
-        let all = PreloadedMembers::new(others.iter().map(|(id, other)| (*id, other)));
-        view.preload_members(&all, Moment::default(), &pulse);
-        view.enable_sketch(Sketch::MAX_CELLS);
-        view
+        let endpoints: Vec<_> = (0..node_count).map(numbered_endpoint).collect();
+        let history = HeartbeatHistory::new(Moment::default(), std::time::Duration::from_secs(1));
+        let members = PreloadedMembers::new(endpoints.iter().map(|(id, endpoint)| (*id, endpoint)));
+        cluster.preload_members(&members, Moment::default(), &history);
+        cluster.enable_sketch(Sketch::MAX_CELLS);
+        cluster
     }
 
-    /// D9, D10: how much an exchange looks at depends on what differs, and not on how many nodes are known.
+    /// Checks that the number of nodes visited in an exchange depends on how many differ, not on how many are
+    /// known. This keeps load bounded in large clusters (rule D9, overload).
     #[test]
-    fn d9_an_exchange_looks_at_as_many_nodes_as_differ() {
-        for known in [1_000, 10_000, 100_000] {
-            let ours = view("ann", known, 10);
-            let theirs = view("ann", known, 0);
-            for (depth, differ) in
+    fn exchange_cost_depends_on_differences_and_not_on_cluster_size() {
+        for node_count in [1_000, 10_000, 100_000] {
+            let newer_cluster = cluster_with_nodes("ann", node_count, 10);
+            let older_cluster = cluster_with_nodes("ann", node_count, 0);
+            for (digest_scope, difference_count) in
                 [(DigestScope::RecentChanges, 0), (DigestScope::Sketch(Sketch::MAX_CELLS), 10)]
             {
-                let kind = SynOptions { is_pull: false, cookie: None, digest_scope: depth };
+                let options = SynOptions { is_pull: false, cookie: None, digest_scope };
                 touched();
-                let syn = build_syn(&theirs, LivenessPiggyback::default(), kind, 1_200);
-                let sender = theirs.digest_entry(theirs.local_id());
+                let syn = build_syn(&older_cluster, LivenessPiggyback::default(), options, 1_200);
+                let sender_entry = older_cluster.digest_entry(older_cluster.local_id());
                 let rng = &mut Rng::new(9);
-                let responder = if differ == 0 { &theirs } else { &ours };
-                let room =
+                let responder = if difference_count == 0 { &older_cluster } else { &newer_cluster };
+                let limits =
                     AckLimits { max_ack_bytes: 1_200, datagram_size: 1_200, max_preceding_datagrams: 0 };
-                let answer = build_ack(
+                let response = build_ack(
                     responder,
-                    &sender,
+                    &sender_entry,
                     &syn,
                     LivenessPiggyback::default(),
                     rng,
                     Moment::default(),
-                    room,
+                    limits,
                 );
-                assert_eq!(answer.ack.deltas.len(), differ);
-                let most = 5 + 12 * differ;
-                let touched = touched();
-                assert!(touched <= most, "{touched} among {known}, {differ} of whom differ");
+                assert_eq!(response.ack.deltas.len(), difference_count);
+                let max_visited = 5 + 12 * difference_count;
+                let visited = touched();
+                assert!(
+                    visited <= max_visited,
+                    "{visited} among {node_count}, {difference_count} of whom differ"
+                );
             }
         }
     }

@@ -1,8 +1,12 @@
-//! Failure detection: which nodes run.
+//! Failure detection, by which each node decides for itself which other nodes are unreachable.
 //!
-//! It is a part of its own. [`DetectorState`](detector::DetectorState) is its state. [`DetectionRules`](rules::DetectionRules) is all that its rules read,
-//! and [`FailureDetection`](detection::FailureDetection) all that it may change. The state machine tells it what happened, and sends the
-//! probes that it wants.
+//! It combines a phi accrual detector on heartbeats with SWIM's direct and indirect probes. Unlike in SWIM, a
+//! suspicion does not time out: failed probes of several nodes add up to a phi value, which is compared with
+//! the same threshold as silence.
+//!
+//! [`DetectorState`](detector::DetectorState) holds the state, [`DetectionRules`](rules::DetectionRules) is
+//! the read-only view, and [`FailureDetection`](detection::FailureDetection) handles events. The state
+//! machine reports what happened, and sends the requested probes.
 
 mod convict;
 pub(crate) mod detection;

@@ -1,4 +1,8 @@
-//! Other nodes as contacts: their addresses, whether messages get through to them, and which one to gossip with next.
+//! What a node tracks in order to contact its peers: their addresses and whether those are validated,
+//! round-trip times, path MTUs, pending exchanges, and the choice of gossip partners.
+//!
+//! This module also covers two steps of startup: checking that the node's name is free (`name_check`), and
+//! `joining` the cluster.
 
 pub(crate) mod address_book;
 pub(crate) mod address_validation;

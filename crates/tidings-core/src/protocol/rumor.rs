@@ -1,6 +1,9 @@
-//! Rumors: hot owners, whose news this node still has to spread; and owners whose news it was offered and waits for.
+//! The state for rumor mongering (Demers et al. 1987), which spreads updates between gossip rounds.
 //!
-//! Rumors are for speed alone. If one is lost, or dropped because there are too many, anti-entropy finds the news.
+//! An owner is *hot* while this node has an update of that owner still to spread. Unlike in the paper, a
+//! rumor by default only offers the update, along the [`ring`], and receivers request what they lack. This
+//! module tracks hot owners, awaited updates and the send budgets. Rumors only add speed: if one is lost or
+//! dropped, anti-entropy delivers the update.
 
 pub(crate) mod ring;
 
@@ -14,35 +17,37 @@ use crate::types::name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 
-/// How many owners are hot at most, and how many are waited for.
+/// The maximum number of hot owners per queue, and also the maximum number of owners with awaited updates.
 const MAX_TRACKED_OWNERS: usize = 1_024;
-/// How many nodes are remembered that have the news of a hot owner.
+/// The maximum number of peers that are remembered as already having a hot owner's update.
 const MAX_INFORMED_PEERS: usize = 16;
-/// How many nodes are remembered that offered news which this one waits for.
+/// The maximum number of peers that are remembered as having offered an awaited update.
 const MAX_OFFERERS: usize = 4;
-/// How much of a second's budget may be spent at once.
+/// The amount of send budget that may be spent in advance, as time at the configured rate.
 const BURST_WINDOW: Duration = Duration::from_millis(250);
 
-/// The least time from one relay of news to the next, and the most that it becomes while the rate is high and all nodes
-/// are near.
+/// The minimum time between two sends of relayed updates.
 pub(crate) const MIN_RELAY_DELAY: Duration = Duration::from_millis(5);
+/// The limit to which the time between sends grows under a high update rate, if round-trip times are short.
 pub(crate) const MAX_RELAY_DELAY: Duration = Duration::from_millis(40);
 
-/// Owners to ask for, by the node to ask.
+/// The owners whose updates should be requested, grouped by the peer to ask and by the budget to charge.
 type RequestsByOfferer = BTreeMap<(Offerer, RumorClass), Vec<NodeId>>;
 
-/// What news is about. Publications have a budget of their own, so that they never delay other news.
+/// The kind of updates that a rumor carries. Topic publications have a separate budget, so that they never
+/// delay other updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RumorClass {
-    /// Nodes and their keys.
+    /// Changes of membership and of ordinary keys.
     State,
-    /// Publications alone.
+    /// Only topic publications.
     Topics,
 }
 
-/// The rumors of one node.
+/// One node's rumor state: the updates that it has to spread, and the offered updates that it is waiting for.
 ///
-/// Invariants: `turns` has the owners in `wanted`, each at its `next`. No owner is hot in both lanes.
+/// Invariants: `request_schedule` contains exactly the owners in `awaited_updates`, each at its
+/// `next_request_at`. No owner is hot in both queues.
 #[derive(Debug)]
 pub(crate) struct Rumors {
     state_queue: RumorQueue,
@@ -51,113 +56,121 @@ pub(crate) struct Rumors {
     request_schedule: BTreeSet<(Moment, NodeId)>,
 }
 
-/// The rumors about one [`RumorClass`].
+/// The hot owners, send schedule and budgets for one [`RumorClass`].
 #[derive(Debug)]
 pub(crate) struct RumorQueue {
     hot_rumors: BTreeMap<NodeId, HotRumor>,
-    /// When news was last told, and when the news of hot owners is told next.
+    /// The time at which rumors were last sent.
     last_sent_at: Moment,
+    /// The time at which to send rumors next. It is ignored while no owner is hot.
     next_send_at: Moment,
-    /// How long news waits for more after some was told. It grows while there is always more.
+    /// The minimum time between two sends, during which updates are batched. It grows while updates keep
+    /// arriving.
     relay_delay: Duration,
-    /// The budget of rumors, and the budget of requests and answers.
+    /// The rate limit for outgoing rumors.
     offer_budget: SendBudget,
+    /// The rate limit for requests for offered updates, and for the responses to such requests.
     request_budget: SendBudget,
 }
 
-/// An owner whose news has to be spread.
+/// An update of one owner that this node still has to spread.
 #[derive(Debug, Clone)]
 pub(crate) struct HotRumor {
-    /// The version at which nodes most likely are that have not heard the news. That is the `max_version` before, or
-    /// zero if the owner was unknown.
+    /// The version that peers without the update most likely have: the owner's `max_version` before the
+    /// update, or zero if the owner was unknown.
     pub base_version: Version,
-    /// When it became hot.
+    /// The time at which the owner became hot.
     pub queued_at: Moment,
-    /// Some nodes that have the news already.
+    /// Some of the peers that are known to have the update already.
     pub informed_peers: Vec<NodeId>,
-    /// How often the news was told, and how many of the random nodes that it was told to had it already.
+    /// The number of times that this node has sent the update.
     pub send_count: u32,
+    /// The number of sends to random peers that turned out to have the update already.
     pub redundant_sends: u32,
 }
 
-/// An owner whose news was offered to this node.
+/// An update that a peer offered to this node, and that has not arrived yet.
 #[derive(Debug, Clone)]
 struct AwaitedUpdate {
     class: RumorClass,
-    /// The digest entry of the best offer.
+    /// The newest digest entry that any peer has offered for the owner.
     best_offer: DigestEntry,
-    /// The nodes that offered it, which are asked in turn.
+    /// The peers that offered the update. Requests rotate among them.
     offerers: Vec<Offerer>,
-    /// How often a node was asked, and when the next one is.
+    /// The number of requests sent so far.
     request_count: u32,
+    /// The time at which to request the update again.
     next_request_at: Moment,
 }
 
-/// A node that offered news.
+/// A peer that offered an update in a rumor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Offerer {
     pub address: SocketAddr,
-    /// The number of its offer. In a request, it shows that this node is at its address.
+    /// The exchange id of the offer. Repeating this id in the request validates this node's address to the
+    /// peer.
     pub offer_token: u32,
-    /// Whether the node is known to be at its address. A node that has not shown that is asked once.
+    /// Whether the peer's address has been validated. An unvalidated address gets only one request.
     pub is_validated: bool,
 }
 
 impl RumorQueue {
-    fn new(datagrams: u32, bytes: u32) -> Self {
+    fn new(datagrams_per_second: u32, bytes_per_second: u32) -> Self {
         Self {
             hot_rumors: BTreeMap::new(),
             last_sent_at: Moment::default(),
             next_send_at: Moment::NEVER,
             relay_delay: MIN_RELAY_DELAY,
-            offer_budget: SendBudget::new(datagrams, bytes),
-            request_budget: SendBudget::new(datagrams, bytes),
+            offer_budget: SendBudget::new(datagrams_per_second, bytes_per_second),
+            request_budget: SendBudget::new(datagrams_per_second, bytes_per_second),
         }
     }
 
-    /// The owners that are hot.
+    /// Returns the updates that still have to be spread, by owner.
     pub(crate) fn hot_rumors(&self) -> &BTreeMap<NodeId, HotRumor> {
         &self.hot_rumors
     }
 
-    /// When news is told next.
+    /// Returns when rumors should be sent next, or `Moment::NEVER` if no owner is hot.
     pub(crate) fn next_send_at(&self) -> Moment {
         if self.hot_rumors.is_empty() { Moment::NEVER } else { self.next_send_at }
     }
 
-    /// Tells the news of hot owners at `due`.
-    pub(crate) fn schedule_send(&mut self, due: Moment) {
-        self.next_send_at = due;
+    /// Schedules the next send of this queue's rumors for `send_at`.
+    pub(crate) fn schedule_send(&mut self, send_at: Moment) {
+        self.next_send_at = send_at;
     }
 
-    /// When more news may be told at the earliest, which is `least` after the last time.
-    pub(crate) fn earliest_send_at(&self, least: Duration) -> Moment {
-        self.last_sent_at + self.relay_delay.max(least)
+    /// Returns the earliest time for the next send: the last send plus the relay delay, or plus `min_delay`
+    /// if that is longer.
+    pub(crate) fn earliest_send_at(&self, min_delay: Duration) -> Moment {
+        self.last_sent_at + self.relay_delay.max(min_delay)
     }
 
-    /// The news of hot owners is told at `now`. If there always is some as soon as it may be told, more is told at a
-    /// time, and so in fewer datagrams. News waits up to `longest` for that.
-    pub(crate) fn record_send(&mut self, now: Moment, longest: Duration) {
-        let pause = now.since(self.last_sent_at);
-        if pause < 2 * self.relay_delay {
-            self.relay_delay = (self.relay_delay * 5 / 4).min(longest);
-        } else if pause > 4 * self.relay_delay {
+    /// Records that rumors were sent at `now`, and adapts the relay delay. While sends follow each other
+    /// closely, the delay grows up to `max_delay`, so that more updates share a datagram. A quiet period
+    /// resets the delay.
+    pub(crate) fn record_send(&mut self, now: Moment, max_delay: Duration) {
+        let time_since_last_send = now.since(self.last_sent_at);
+        if time_since_last_send < 2 * self.relay_delay {
+            self.relay_delay = (self.relay_delay * 5 / 4).min(max_delay);
+        } else if time_since_last_send > 4 * self.relay_delay {
             self.relay_delay = MIN_RELAY_DELAY;
         }
         self.last_sent_at = now;
     }
 
-    /// Lets news wait for more for `least` from now on, but not longer than `most`.
-    pub(crate) fn raise_relay_delay(&mut self, least: Duration, most: Duration) {
-        self.relay_delay = self.relay_delay.max(least.min(most));
+    /// Raises the relay delay to `min_delay` or to `max_delay`, whichever is smaller. Never lowers the delay.
+    pub(crate) fn raise_relay_delay(&mut self, min_delay: Duration, max_delay: Duration) {
+        self.relay_delay = self.relay_delay.max(min_delay.min(max_delay));
     }
 
-    /// The budget of rumors.
+    /// Returns the rate limiter for outgoing rumors.
     pub(crate) fn offer_budget(&mut self) -> &mut SendBudget {
         &mut self.offer_budget
     }
 
-    /// The budget of requests and answers.
+    /// Returns the rate limiter for requests for offered updates, and for the responses to such requests.
     pub(crate) fn request_budget(&mut self) -> &mut SendBudget {
         &mut self.request_budget
     }
@@ -173,111 +186,125 @@ impl Rumors {
         }
     }
 
-    /// Halves the budgets of rumors so many times, until the next call. Requests and answers keep theirs: they follow
-    /// from rumors.
-    pub(crate) fn set_backoff_level(&mut self, times: u32) {
-        self.state_queue.offer_budget.backoff_level = times;
-        self.topic_queue.offer_budget.backoff_level = times;
+    /// Divides the budgets for outgoing rumors by `2^level`, until the next call. The budgets for requests
+    /// and responses stay the same, because fewer rumors already cause fewer requests.
+    pub(crate) fn set_backoff_level(&mut self, level: u32) {
+        self.state_queue.offer_budget.backoff_level = level;
+        self.topic_queue.offer_budget.backoff_level = level;
     }
 
-    /// The rumors about `subject`.
-    pub(crate) fn queue_mut(&mut self, subject: RumorClass) -> &mut RumorQueue {
-        match subject {
+    /// Returns the queue for rumors of the given class.
+    pub(crate) fn queue_mut(&mut self, class: RumorClass) -> &mut RumorQueue {
+        match class {
             RumorClass::State => &mut self.state_queue,
             RumorClass::Topics => &mut self.topic_queue,
         }
     }
 
-    /// There is news of `id`, from version `since` on, to be told by `due`. The node `from` has it.
+    /// Marks an owner as hot, so that its updates after `base_version` are spread by `send_at`.
+    /// `informed_peer` is a peer that already has them, such as the peer that sent them. Does nothing if the
+    /// queue is full.
     pub(crate) fn queue_rumor(
         &mut self,
-        subject: RumorClass,
-        id: NodeId,
-        mut since: Version,
-        from: Option<NodeId>,
+        class: RumorClass,
+        owner_id: NodeId,
+        mut base_version: Version,
+        informed_peer: Option<NodeId>,
         now: Moment,
-        due: Moment,
+        send_at: Moment,
     ) {
-        // Whatever is told of an owner is told in the order of its versions. So what it published goes with other news.
-        let subject = if self.state_queue.hot_rumors.contains_key(&id) { RumorClass::State } else { subject };
-        if subject == RumorClass::State
-            && let Some(published) = self.topic_queue.hot_rumors.remove(&id)
+        // An owner's updates are sent in version order, so its publications move to the state queue while it
+        // has other updates.
+        let class =
+            if self.state_queue.hot_rumors.contains_key(&owner_id) { RumorClass::State } else { class };
+        if class == RumorClass::State
+            && let Some(topic_rumor) = self.topic_queue.hot_rumors.remove(&owner_id)
         {
-            since = since.min(published.base_version);
+            base_version = base_version.min(topic_rumor.base_version);
         }
-        let lane = self.queue_mut(subject);
-        if lane.hot_rumors.len() >= MAX_TRACKED_OWNERS && !lane.hot_rumors.contains_key(&id) {
+        let queue = self.queue_mut(class);
+        if queue.hot_rumors.len() >= MAX_TRACKED_OWNERS && !queue.hot_rumors.contains_key(&owner_id) {
             return;
         }
-        // If nothing is hot, the old `due` was for news that has been told.
-        lane.next_send_at = lane.next_send_at().min(due);
-        let new = || HotRumor {
-            base_version: since,
+        // The getter ignores the stored time if no owner is hot, because that time belongs to rumors that
+        // were already sent.
+        queue.next_send_at = queue.next_send_at().min(send_at);
+        let new_rumor = || HotRumor {
+            base_version,
             queued_at: now,
             informed_peers: Vec::new(),
             send_count: 0,
             redundant_sends: 0,
         };
-        let hot = lane.hot_rumors.entry(id).or_insert_with(new);
-        hot.base_version = hot.base_version.min(since);
-        hot.send_count = 0;
-        hot.redundant_sends = 0;
-        hot.informed_peers.clear();
-        hot.informed_peers.extend(from);
+        let rumor = queue.hot_rumors.entry(owner_id).or_insert_with(new_rumor);
+        rumor.base_version = rumor.base_version.min(base_version);
+        rumor.send_count = 0;
+        rumor.redundant_sends = 0;
+        rumor.informed_peers.clear();
+        rumor.informed_peers.extend(informed_peer);
     }
 
-    /// `who` has as much of `id` as this node does. Returns the owner, if it is hot.
-    pub(crate) fn record_informed_peer(&mut self, id: NodeId, who: NodeId) -> Option<&mut HotRumor> {
-        let hot = self.hot_rumor_mut(id)?;
-        if hot.informed_peers.len() < MAX_INFORMED_PEERS && !hot.informed_peers.contains(&who) {
-            hot.informed_peers.push(who);
+    /// Records that `peer_id` already has this node's version of an owner. Returns the owner's rumor, or
+    /// `None` if the owner is not hot.
+    pub(crate) fn record_informed_peer(
+        &mut self,
+        owner_id: NodeId,
+        peer_id: NodeId,
+    ) -> Option<&mut HotRumor> {
+        let rumor = self.hot_rumor_mut(owner_id)?;
+        if rumor.informed_peers.len() < MAX_INFORMED_PEERS && !rumor.informed_peers.contains(&peer_id) {
+            rumor.informed_peers.push(peer_id);
         }
-        Some(hot)
+        Some(rumor)
     }
 
-    /// A hot owner.
-    pub(crate) fn hot_rumor(&self, id: NodeId) -> Option<&HotRumor> {
-        self.state_queue.hot_rumors.get(&id).or_else(|| self.topic_queue.hot_rumors.get(&id))
+    /// Returns an owner's rumor from either queue, or `None` if the owner is not hot.
+    pub(crate) fn hot_rumor(&self, owner_id: NodeId) -> Option<&HotRumor> {
+        self.state_queue.hot_rumors.get(&owner_id).or_else(|| self.topic_queue.hot_rumors.get(&owner_id))
     }
 
-    /// A hot owner, to be changed.
-    pub(crate) fn hot_rumor_mut(&mut self, id: NodeId) -> Option<&mut HotRumor> {
-        self.state_queue.hot_rumors.get_mut(&id).or_else(|| self.topic_queue.hot_rumors.get_mut(&id))
+    /// Returns an owner's rumor from either queue for modification, or `None` if the owner is not hot.
+    pub(crate) fn hot_rumor_mut(&mut self, owner_id: NodeId) -> Option<&mut HotRumor> {
+        self.state_queue
+            .hot_rumors
+            .get_mut(&owner_id)
+            .or_else(|| self.topic_queue.hot_rumors.get_mut(&owner_id))
     }
 
-    /// `id` is no longer hot: its news was told, or it is too late for that.
-    pub(crate) fn retire_rumor(&mut self, id: NodeId) {
-        self.state_queue.hot_rumors.remove(&id);
-        self.topic_queue.hot_rumors.remove(&id);
+    /// Stops spreading an owner's update, because it has been sent or is too old.
+    pub(crate) fn retire_rumor(&mut self, owner_id: NodeId) {
+        self.state_queue.hot_rumors.remove(&owner_id);
+        self.topic_queue.hot_rumors.remove(&owner_id);
     }
 
-    /// Drops owners that became hot before `then`. By now, anti-entropy spreads their news.
-    pub(crate) fn expire(&mut self, then: Moment) {
-        self.state_queue.hot_rumors.retain(|_, hot| hot.queued_at >= then);
-        self.topic_queue.hot_rumors.retain(|_, hot| hot.queued_at >= then);
+    /// Drops the rumors that were queued before `cutoff`, and leaves their updates to anti-entropy.
+    pub(crate) fn expire(&mut self, cutoff: Moment) {
+        self.state_queue.hot_rumors.retain(|_, rumor| rumor.queued_at >= cutoff);
+        self.topic_queue.hot_rumors.retain(|_, rumor| rumor.queued_at >= cutoff);
     }
 
-    /// A node offers `line`, of which this one has less. Returns whether to ask for it now, which is so if no other
-    /// node was asked lately. The next node is asked at `next`.
+    /// Records that `offerer` has offered `offered_entry`, which is newer than the local replica. Returns
+    /// whether to request the update now, in which case a retry is scheduled for `retry_at`. Returns `false`
+    /// if a request is already pending, or if too many updates are awaited.
     pub(crate) fn record_offer(
         &mut self,
-        subject: RumorClass,
-        line: &DigestEntry,
-        from: Offerer,
-        next: Moment,
+        class: RumorClass,
+        offered_entry: &DigestEntry,
+        offerer: Offerer,
+        retry_at: Moment,
     ) -> bool {
-        if let Some(wanted) = self.awaited_updates.get_mut(&line.id) {
-            if subject == RumorClass::State {
-                wanted.class = subject;
+        if let Some(awaited) = self.awaited_updates.get_mut(&offered_entry.id) {
+            if class == RumorClass::State {
+                awaited.class = class;
             }
-            if wanted.best_offer.known_revision() < line.known_revision() {
-                wanted.best_offer = *line;
-                wanted.offerers.clear();
+            if awaited.best_offer.known_revision() < offered_entry.known_revision() {
+                awaited.best_offer = *offered_entry;
+                awaited.offerers.clear();
             }
-            if wanted.offerers.len() < MAX_OFFERERS
-                && !wanted.offerers.iter().any(|o| o.address == from.address)
+            if awaited.offerers.len() < MAX_OFFERERS
+                && !awaited.offerers.iter().any(|existing| existing.address == offerer.address)
             {
-                wanted.offerers.push(from);
+                awaited.offerers.push(offerer);
             }
             return false;
         }
@@ -285,133 +312,143 @@ impl Rumors {
             return false;
         }
         self.awaited_updates.insert(
-            line.id,
+            offered_entry.id,
             AwaitedUpdate {
-                class: subject,
-                best_offer: *line,
-                offerers: vec![from],
+                class,
+                best_offer: *offered_entry,
+                offerers: vec![offerer],
                 request_count: 1,
-                next_request_at: next,
+                next_request_at: retry_at,
             },
         );
-        self.request_schedule.insert((next, line.id));
+        self.request_schedule.insert((retry_at, offered_entry.id));
         true
     }
 
-    /// Whether this node waits for news of `id` that was offered with this `number`.
-    pub(crate) fn has_offer(&self, id: NodeId, number: u32) -> bool {
-        let offerers = self.awaited_updates.get(&id).map_or(&[][..], |wanted| &wanted.offerers);
-        offerers.iter().any(|offerer| offerer.offer_token == number)
+    /// Returns whether this node is waiting for an update of the owner that was offered with `offer_token`.
+    pub(crate) fn has_offer(&self, owner_id: NodeId, offer_token: u32) -> bool {
+        let offerers = self.awaited_updates.get(&owner_id).map_or(&[][..], |awaited| &awaited.offerers);
+        offerers.iter().any(|offerer| offerer.offer_token == offer_token)
     }
 
-    /// Whether this node waits for news of `id`.
-    pub(crate) fn is_awaited(&self, id: NodeId) -> bool {
-        self.awaited_updates.contains_key(&id)
+    /// Returns whether this node is waiting for an offered update of the owner.
+    pub(crate) fn is_awaited(&self, owner_id: NodeId) -> bool {
+        self.awaited_updates.contains_key(&owner_id)
     }
 
-    /// This node is at `line` now. If more was offered, it asks for the rest at `next`.
-    pub(crate) fn on_update_applied(&mut self, line: &DigestEntry, next: Moment) {
-        let Some(wanted) = self.awaited_updates.get_mut(&line.id) else { return };
-        if wanted.best_offer.known_revision() <= line.known_revision() {
-            self.stop_awaiting(line.id);
+    /// Records that the local replica has reached `local_entry`. Stops waiting if that covers the newest
+    /// offer, and otherwise schedules a request for the rest at `request_at`.
+    pub(crate) fn on_update_applied(&mut self, local_entry: &DigestEntry, request_at: Moment) {
+        let Some(awaited) = self.awaited_updates.get_mut(&local_entry.id) else { return };
+        if awaited.best_offer.known_revision() <= local_entry.known_revision() {
+            self.stop_awaiting(local_entry.id);
         } else {
-            self.request_schedule.remove(&(wanted.next_request_at, line.id));
-            self.request_schedule.insert((next, line.id));
-            wanted.next_request_at = next;
+            self.request_schedule.remove(&(awaited.next_request_at, local_entry.id));
+            self.request_schedule.insert((request_at, local_entry.id));
+            awaited.next_request_at = request_at;
         }
     }
 
-    /// The owners to ask for by `now`, and the nodes to ask, in turn. Each owner is asked for again after `wait`, and a
-    /// quarter more every time. Owners that were asked for `most` times are given up.
-    pub(crate) fn poll_due_requests(&mut self, now: Moment, wait: Duration, most: u32) -> RequestsByOfferer {
-        let mut due = Vec::new();
-        while self.request_schedule.first().is_some_and(|(next, _)| *next <= now) {
-            due.extend(self.request_schedule.pop_first().map(|(_, id)| id));
+    /// Returns the requests that are due at `now`, each addressed to the owner's next validated offerer.
+    ///
+    /// Each request is rescheduled after `retry_delay`, plus a quarter of that for every earlier request. An
+    /// update is abandoned after `max_requests` requests, or if it has no validated offerer.
+    pub(crate) fn poll_due_requests(
+        &mut self,
+        now: Moment,
+        retry_delay: Duration,
+        max_requests: u32,
+    ) -> RequestsByOfferer {
+        let mut due_owners = Vec::new();
+        while self.request_schedule.first().is_some_and(|(request_at, _)| *request_at <= now) {
+            due_owners.extend(self.request_schedule.pop_first().map(|(_, owner_id)| owner_id));
         }
-        due.sort_unstable();
-        let mut asks = RequestsByOfferer::new();
-        for id in due {
-            let Some(wanted) = self.awaited_updates.get_mut(&id) else { continue };
-            wanted.offerers.retain(|offerer| offerer.is_validated);
-            if wanted.request_count >= most || wanted.offerers.is_empty() {
-                self.awaited_updates.remove(&id);
+        due_owners.sort_unstable();
+        let mut requests = RequestsByOfferer::new();
+        for owner_id in due_owners {
+            let Some(awaited) = self.awaited_updates.get_mut(&owner_id) else { continue };
+            awaited.offerers.retain(|offerer| offerer.is_validated);
+            if awaited.request_count >= max_requests || awaited.offerers.is_empty() {
+                self.awaited_updates.remove(&owner_id);
                 continue;
             }
-            wanted.offerers.rotate_left(1);
-            asks.entry((wanted.offerers[0], wanted.class)).or_default().push(id);
-            wanted.next_request_at = now + wait + wait * wanted.request_count / 4;
-            self.request_schedule.insert((wanted.next_request_at, id));
-            wanted.request_count += 1;
+            awaited.offerers.rotate_left(1);
+            requests.entry((awaited.offerers[0], awaited.class)).or_default().push(owner_id);
+            awaited.next_request_at = now + retry_delay + retry_delay * awaited.request_count / 4;
+            self.request_schedule.insert((awaited.next_request_at, owner_id));
+            awaited.request_count += 1;
         }
-        asks
+        requests
     }
 
-    /// When the next step is due.
+    /// Returns the time of the next scheduled rumor or request, or `Moment::NEVER` if there is none.
     pub(crate) fn next_deadline(&self) -> Moment {
-        let due = self.state_queue.next_send_at().min(self.topic_queue.next_send_at());
-        self.request_schedule.first().map_or(due, |(next, _)| due.min(*next))
+        let next_send_at = self.state_queue.next_send_at().min(self.topic_queue.next_send_at());
+        self.request_schedule.first().map_or(next_send_at, |(request_at, _)| next_send_at.min(*request_at))
     }
 
-    /// How many owners are hot, and how many are waited for.
+    /// Returns the number of hot owners and the number of owners with awaited updates.
     pub(crate) fn hot_and_awaited_counts(&self) -> (usize, usize) {
         (self.state_queue.hot_rumors.len() + self.topic_queue.hot_rumors.len(), self.awaited_updates.len())
     }
 
-    /// `id` is no longer waited for: its news comes another way, or is not taken.
-    pub(crate) fn stop_awaiting(&mut self, id: NodeId) {
-        if let Some(wanted) = self.awaited_updates.remove(&id) {
-            self.request_schedule.remove(&(wanted.next_request_at, id));
+    /// Stops waiting for an owner's update, for example because it arrives another way or was rejected.
+    pub(crate) fn stop_awaiting(&mut self, owner_id: NodeId) {
+        if let Some(awaited) = self.awaited_updates.remove(&owner_id) {
+            self.request_schedule.remove(&(awaited.next_request_at, owner_id));
         }
     }
 }
 
-/// How many datagrams, and how many bytes, may be sent in a second. Each datagram takes its part of the second, and a
-/// quarter of a second may be taken in advance.
+/// A rate limiter for both datagrams and bytes per second. Each datagram costs a span of time, according to
+/// the stricter of the two rates, and up to [`BURST_WINDOW`] may be spent in advance.
 #[derive(Debug)]
 pub(crate) struct SendBudget {
     time_per_datagram: Duration,
     time_per_byte: Duration,
-    /// How often the budget is halved for now.
+    /// The number of times that the rate is currently halved because of overload.
     backoff_level: u32,
-    /// Until when all time is taken.
+    /// The time up to which the budget is already spent.
     spent_until: Moment,
 }
 
 impl SendBudget {
-    fn new(datagrams: u32, bytes: u32) -> Self {
-        let part = |count: u32| Duration::from_secs(1) / count.max(1);
+    fn new(datagrams_per_second: u32, bytes_per_second: u32) -> Self {
+        let time_per_unit = |per_second: u32| Duration::from_secs(1) / per_second.max(1);
         Self {
-            time_per_datagram: part(datagrams),
-            time_per_byte: part(bytes),
+            time_per_datagram: time_per_unit(datagrams_per_second),
+            time_per_byte: time_per_unit(bytes_per_second),
             backoff_level: 0,
             spent_until: Moment::default(),
         }
     }
 
-    /// When the next datagram may be sent.
+    /// Returns the earliest time at which the budget allows another datagram.
     pub(crate) fn earliest_send_at(&self) -> Moment {
         self.spent_until - BURST_WINDOW
     }
 
-    /// Whether a datagram of `len` bytes may be sent at `now`. If so, it counts as sent.
+    /// Charges a datagram of `len` bytes if the budget allows one at `now`. Returns whether the datagram may
+    /// be sent.
     pub(crate) fn try_spend(&mut self, now: Moment, len: usize) -> bool {
-        let is_free = self.earliest_send_at() <= now;
-        if is_free {
+        let has_budget = self.earliest_send_at() <= now;
+        if has_budget {
             self.spend(now, len);
         }
-        is_free
+        has_budget
     }
 
-    /// A datagram of `len` bytes is sent at `now`.
+    /// Charges a datagram of `len` bytes, even if the budget is exhausted.
     pub(crate) fn spend(&mut self, now: Moment, len: usize) {
         let bytes = u32::try_from(len).unwrap_or(u32::MAX);
         if planted!(IgnoresRumorBudget) {
             return;
         }
-        let taken = self.spent_until.max(now)
-            + self.time_per_datagram.max(self.time_per_byte * bytes) * (1 << self.backoff_level);
-        // Alarms are sent without asking, and must not silence all else for long.
-        self.spent_until = taken.min(now + 4 * BURST_WINDOW * (1 << self.backoff_level.min(4)));
+        let cost = self.time_per_datagram.max(self.time_per_byte * bytes) * (1 << self.backoff_level);
+        let spent_until = self.spent_until.max(now) + cost;
+        // Cap the debt, because evidence broadcasts ignore the budget and must not block other rumors for
+        // long.
+        self.spent_until = spent_until.min(now + 4 * BURST_WINDOW * (1 << self.backoff_level.min(4)));
     }
 }
 
@@ -420,9 +457,9 @@ mod tests {
     use super::*;
     use crate::types::version::Generation;
 
-    const WAIT: Duration = Duration::from_millis(15);
+    const RETRY_DELAY: Duration = Duration::from_millis(15);
 
-    fn rumors() -> Rumors {
+    fn new_rumors() -> Rumors {
         Rumors::new(&Config { rumor_datagrams: 100, rumor_bytes: 50_000, ..Config::new("test") })
     }
 
@@ -430,66 +467,72 @@ mod tests {
         Offerer { address: ([10, 0, 0, 1], port).into(), offer_token: port.into(), is_validated: true }
     }
 
-    fn line(max: u64) -> DigestEntry {
-        DigestEntry { id: NodeId(1), generation: Generation(1), max: Version(max) }
+    fn digest_entry(version: u64) -> DigestEntry {
+        DigestEntry { id: NodeId(1), generation: Generation(1), max: Version(version) }
     }
 
-    fn at(millis: u64) -> Moment {
+    fn at_millis(millis: u64) -> Moment {
         Moment::default() + Duration::from_millis(millis)
     }
 
     #[test]
-    fn those_who_offer_are_asked_in_turn_until_it_is_given_up() {
-        let mut rumors = rumors();
-        assert!(rumors.record_offer(RumorClass::State, &line(2), offerer(1), at(15)));
-        assert!(!rumors.record_offer(RumorClass::State, &line(2), offerer(2), at(16)));
-        assert!(rumors.poll_due_requests(at(14), WAIT, 3).is_empty());
-        for (now, asked) in [(15, 2), (34, 1)] {
-            let asks = rumors.poll_due_requests(at(now), WAIT, 3);
-            assert_eq!(asks, BTreeMap::from([((offerer(asked), RumorClass::State), vec![NodeId(1)])]));
+    fn requests_rotate_among_offerers_until_the_retry_limit() {
+        let mut rumors = new_rumors();
+        assert!(rumors.record_offer(RumorClass::State, &digest_entry(2), offerer(1), at_millis(15)));
+        assert!(!rumors.record_offer(RumorClass::State, &digest_entry(2), offerer(2), at_millis(16)));
+        assert!(rumors.poll_due_requests(at_millis(14), RETRY_DELAY, 3).is_empty());
+        for (now, expected_port) in [(15, 2), (34, 1)] {
+            let requests = rumors.poll_due_requests(at_millis(now), RETRY_DELAY, 3);
+            assert_eq!(
+                requests,
+                BTreeMap::from([((offerer(expected_port), RumorClass::State), vec![NodeId(1)])])
+            );
         }
-        assert!(rumors.poll_due_requests(at(57), WAIT, 3).is_empty());
+        assert!(rumors.poll_due_requests(at_millis(57), RETRY_DELAY, 3).is_empty());
         assert!(!rumors.is_awaited(NodeId(1)), "it is given up");
         assert_eq!(rumors.next_deadline(), Moment::NEVER);
     }
 
     #[test]
-    fn what_came_is_waited_for_no_longer_and_the_rest_of_it_is_asked_for() {
-        let mut rumors = rumors();
-        rumors.record_offer(RumorClass::State, &line(5), offerer(1), at(15));
-        rumors.on_update_applied(&line(4), at(7));
-        assert_eq!(rumors.next_deadline(), at(7));
-        rumors.on_update_applied(&line(5), at(8));
+    fn keeps_requesting_until_the_offered_version_has_arrived() {
+        let mut rumors = new_rumors();
+        rumors.record_offer(RumorClass::State, &digest_entry(5), offerer(1), at_millis(15));
+        rumors.on_update_applied(&digest_entry(4), at_millis(7));
+        assert_eq!(rumors.next_deadline(), at_millis(7));
+        rumors.on_update_applied(&digest_entry(5), at_millis(8));
         assert!(!rumors.is_awaited(NodeId(1)));
         assert_eq!(rumors.next_deadline(), Moment::NEVER);
     }
 
     #[test]
-    fn a_second_has_room_for_so_many_datagrams_and_so_many_bytes() {
-        for (len, count) in [(1, 100), (1_000, 50)] {
-            let mut budget = rumors().state_queue.offer_budget;
-            let mut sent = 0;
+    fn budget_limits_datagrams_and_bytes_per_second() {
+        for (len, datagrams_per_second) in [(1, 100), (1_000, 50)] {
+            let mut budget = new_rumors().state_queue.offer_budget;
+            let mut sent_count = 0;
             for now in 0..4_000 {
-                while budget.earliest_send_at() <= at(now) {
-                    budget.spend(at(now), len);
-                    sent += 1;
+                while budget.earliest_send_at() <= at_millis(now) {
+                    budget.spend(at_millis(now), len);
+                    sent_count += 1;
                 }
             }
-            let in_advance = count / 4 + 1;
-            assert!((4 * count..=4 * count + in_advance).contains(&sent), "{sent} of {len} bytes");
+            let burst_allowance = datagrams_per_second / 4 + 1;
+            assert!(
+                (4 * datagrams_per_second..=4 * datagrams_per_second + burst_allowance).contains(&sent_count),
+                "{sent_count} of {len} bytes"
+            );
         }
     }
 
     #[test]
-    fn everything_is_bounded() {
-        let mut rumors = rumors();
+    fn bounds_the_number_of_tracked_owners_and_informed_peers() {
+        let mut rumors = new_rumors();
         for id in 0..10_000 {
-            rumors.queue_rumor(RumorClass::State, NodeId(id), Version(0), None, at(0), at(0));
+            rumors.queue_rumor(RumorClass::State, NodeId(id), Version(0), None, at_millis(0), at_millis(0));
             rumors.record_offer(
                 RumorClass::State,
-                &DigestEntry { id: NodeId(id), ..line(1) },
+                &DigestEntry { id: NodeId(id), ..digest_entry(1) },
                 offerer(1),
-                at(1),
+                at_millis(1),
             );
             rumors.record_informed_peer(NodeId(1), NodeId(id));
         }

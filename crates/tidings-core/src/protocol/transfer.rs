@@ -1,4 +1,8 @@
-//! State that fits no datagram: it goes by stream, or in pieces where no stream works.
+//! The transfer of state that is too large for datagrams, over TCP `streams` or, where those fail, in UDP
+//! `pieces`.
+//!
+//! The other modules track replicas that are known to be incomplete: `rejections` and `backlog` for owners
+//! that exceed this node's limits, and `staleness` for owners whose updates this node may have missed.
 
 pub(crate) mod backlog;
 pub(crate) mod pieces;

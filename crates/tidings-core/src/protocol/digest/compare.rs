@@ -1,4 +1,8 @@
-//! Which of two nodes lacks what, as far as the messages of an exchange show.
+//! Compares a peer's partial digest with the local state, to find the owners in which either side is behind.
+//!
+//! A message lists only some digest entries. Because the summary is a sum of one hash per owner, subtracting
+//! the known differences from the difference of the two summaries shows whether anything else differs, and
+//! often what.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -16,243 +20,270 @@ use crate::types::summary::Summary;
 use crate::types::version::Version;
 use crate::wire::message::{Ack, DigestWindow, Syn};
 
-/// What a node lacks that asks for state. It is at `lines`, and in the range of `window` it knows only what the window
-/// lists. Returns the node's digest entries, in the order in which to settle them.
+/// Returns the peer's digest entries for the owners in which the peer is behind, in the order in which their
+/// deltas should be sent. The peer's state is given by `peer_entries` and by `window`, in whose range any
+/// unlisted owner is unknown to the peer.
 pub(crate) fn find_peer_lacks(
     cluster: &Cluster,
-    lines: &[DigestEntry],
+    peer_entries: &[DigestEntry],
     window: Option<&DigestWindow>,
     rng: &mut Rng,
 ) -> Vec<DigestEntry> {
-    let mut wants = Vec::new();
-    let mut lacks = Vec::new();
-    let mut far = Vec::new();
-    let mut named = PeerDigest::new();
-    for theirs in lines {
-        if insert_if_absent(&mut named, *theirs) {
-            classify_digest_entry(cluster, theirs, &mut wants, &mut lacks);
+    let mut local_lacks = Vec::new();
+    let mut peer_lacks = Vec::new();
+    let mut older_peer_lacks = Vec::new();
+    let mut peer_digest = PeerDigest::new();
+    for peer_entry in peer_entries {
+        if insert_if_absent(&mut peer_digest, *peer_entry) {
+            classify_digest_entry(cluster, peer_entry, &mut local_lacks, &mut peer_lacks);
         }
     }
     if let Some(window) = window {
-        compare_window(cluster, window, &mut named, &mut wants, &mut far);
+        compare_window(cluster, window, &mut peer_digest, &mut local_lacks, &mut older_peer_lacks);
     }
-    rng.shuffle(&mut far);
-    lacks.append(&mut far);
-    lacks
+    rng.shuffle(&mut older_peer_lacks);
+    peer_lacks.append(&mut older_peer_lacks);
+    peer_lacks
 }
 
-/// The peer's digest entries of owners that were named, by id.
+/// The part of a peer's digest that is known from its message, by owner id.
 pub(super) type PeerDigest = BTreeMap<NodeId, DigestEntry>;
 
-/// Notes the peer's digest entry of an owner. Returns whether the owner was not named before.
-pub(super) fn insert_if_absent(named: &mut PeerDigest, theirs: DigestEntry) -> bool {
-    let entry = named.entry(theirs.id);
-    let is_new = matches!(entry, Entry::Vacant(_));
-    entry.or_insert(theirs);
+/// Adds `peer_entry` to `peer_digest` unless that already has an entry for the owner. Returns whether the
+/// entry was added.
+pub(super) fn insert_if_absent(peer_digest: &mut PeerDigest, peer_entry: DigestEntry) -> bool {
+    let slot = peer_digest.entry(peer_entry.id);
+    let is_new = matches!(slot, Entry::Vacant(_));
+    slot.or_insert(peer_entry);
     is_new
 }
 
-/// What the sender of `ack` lacks besides all that the ACK names. These can only be owners that changed here lately and
-/// for which the SYN had no room: it listed others up to `listed`. Returns the sender's digest entries of them. `None`
-/// if they do not explain why the two nodes differ.
+/// Infers the owners in which the sender of `ack` is behind although the ACK does not mention them.
+///
+/// The candidates are the recent local changes that did not fit in the SYN, which are those older than the
+/// owner `last_listed`. Returns the sender's presumed digest entries for them, or `None` if no run of
+/// candidates explains the difference between the summaries.
 pub(crate) fn infer_unlisted_differences(
     cluster: &Cluster,
-    sender: &DigestEntry,
+    sender_entry: &DigestEntry,
     ack: &Ack,
-    listed: Option<NodeId>,
+    last_listed: Option<NodeId>,
 ) -> Option<Vec<DigestEntry>> {
-    let of_delta =
+    let entry_from_delta =
         |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.max };
-    let lines = ack.lines.iter().chain(&ack.large).copied().chain(ack.deltas.iter().map(of_delta));
-    let mut named = PeerDigest::new();
-    for theirs in std::iter::once(*sender).chain(lines) {
-        insert_if_absent(&mut named, theirs);
+    let ack_entries =
+        ack.lines.iter().chain(&ack.large).copied().chain(ack.deltas.iter().map(entry_from_delta));
+    let mut peer_digest = PeerDigest::new();
+    for peer_entry in std::iter::once(*sender_entry).chain(ack_entries) {
+        insert_if_absent(&mut peer_digest, peer_entry);
     }
-    let left = unexplained_difference(cluster, ack.summary, &named);
-    let older = listed.into_iter().flat_map(|listed| cluster.recent_changes().older_than_owner(listed));
-    let others = older.filter(|item| item.id != cluster.local_id() && !named.contains_key(&item.id));
+    let unexplained = unexplained_difference(cluster, ack.summary, &peer_digest);
+    let older_changes = last_listed
+        .into_iter()
+        .flat_map(|last_listed| cluster.recent_changes().older_than_owner(last_listed));
+    let unlisted_changes = older_changes
+        .filter(|change| change.id != cluster.local_id() && !peer_digest.contains_key(&change.id));
     find_run_explaining_difference(
         cluster,
-        left,
-        others.map(|item| digest_entry_before_change(cluster, item)),
+        unexplained,
+        unlisted_changes.map(|change| digest_entry_before_change(cluster, change)),
     )
 }
 
-/// The difference between this node and one with `summary`, once all that is `named` is settled.
-fn unexplained_difference(cluster: &Cluster, summary: Summary, named: &PeerDigest) -> Summary {
-    let all = cluster.summary().minus(summary);
-    named.values().fold(all, |left, theirs| left.minus(summary_difference_for_owner(cluster, theirs)))
+/// Returns the difference between the local summary and `peer_summary` that the entries in `peer_digest` do
+/// not account for.
+fn unexplained_difference(cluster: &Cluster, peer_summary: Summary, peer_digest: &PeerDigest) -> Summary {
+    let total_difference = cluster.summary().minus(peer_summary);
+    peer_digest.values().fold(total_difference, |difference, peer_entry| {
+        difference.minus(summary_difference_for_owner(cluster, peer_entry))
+    })
 }
 
-/// How much of the difference between the two nodes comes from the peer being at `theirs`.
-fn summary_difference_for_owner(cluster: &Cluster, theirs: &DigestEntry) -> Summary {
-    let ours = cluster.digest_entry(theirs.id);
-    if ours == *theirs { Summary::default() } else { summary_term(&ours).minus(summary_term(theirs)) }
-}
-
-/// Those of `lines`, one after the other, that explain what is `left` of a difference.
-fn find_run_explaining_difference(
-    cluster: &Cluster,
-    left: Summary,
-    lines: impl Iterator<Item = DigestEntry>,
-) -> Option<Vec<DigestEntry>> {
-    let mut sum = Summary::default();
-    let mut run = Vec::new();
-    // The sum over the first entries, and how many these are.
-    let mut sums = BTreeMap::from([(sum, 0)]);
-    let mut lines = lines.take(MAX_EXPLAINING_RUN_LEN);
-    loop {
-        if let Some(&start) = sums.get(&sum.minus(left)) {
-            return Some(run.split_off(start));
-        }
-        let theirs = lines.next()?;
-        sum = sum.plus(summary_difference_for_owner(cluster, &theirs));
-        run.push(theirs);
-        sums.insert(sum, run.len());
+/// Returns the part of the difference between the two summaries that is due to the owner of `peer_entry`.
+fn summary_difference_for_owner(cluster: &Cluster, peer_entry: &DigestEntry) -> Summary {
+    let local_entry = cluster.digest_entry(peer_entry.id);
+    if local_entry == *peer_entry {
+        Summary::default()
+    } else {
+        summary_term(&local_entry).minus(summary_term(peer_entry))
     }
 }
 
-/// Longest run that is looked for. A stream settles longer ones.
-const MAX_EXPLAINING_RUN_LEN: usize = 512;
-
-fn summary_term(line: &DigestEntry) -> Summary {
-    Summary::from_digest_entry(line).unwrap_or_default()
+/// Searches for a contiguous run of `candidates` (presumed digest entries of the peer) whose summary
+/// differences add up to exactly `unexplained`. Returns `None` if there is no such run.
+fn find_run_explaining_difference(
+    cluster: &Cluster,
+    unexplained: Summary,
+    candidates: impl Iterator<Item = DigestEntry>,
+) -> Option<Vec<DigestEntry>> {
+    let mut prefix_sum = Summary::default();
+    let mut run = Vec::new();
+    // A run adds up to the target if two prefix sums differ by the target.
+    let mut prefix_lens_by_sum = BTreeMap::from([(prefix_sum, 0)]);
+    let mut candidates = candidates.take(MAX_EXPLAINING_RUN_LEN);
+    loop {
+        if let Some(&run_start) = prefix_lens_by_sum.get(&prefix_sum.minus(unexplained)) {
+            return Some(run.split_off(run_start));
+        }
+        let peer_entry = candidates.next()?;
+        prefix_sum = prefix_sum.plus(summary_difference_for_owner(cluster, &peer_entry));
+        run.push(peer_entry);
+        prefix_lens_by_sum.insert(prefix_sum, run.len());
+    }
 }
 
-/// What an exchange found: this node's digest entries of owners of which it lacks something, and the peer's digest
-/// entries of owners of which the peer does. They are in the order in which to settle them.
+/// The maximum number of candidates searched for a run that explains a summary difference. Larger differences
+/// are repaired on a stream.
+const MAX_EXPLAINING_RUN_LEN: usize = 512;
+
+fn summary_term(digest_entry: &DigestEntry) -> Summary {
+    Summary::from_digest_entry(digest_entry).unwrap_or_default()
+}
+
+/// The result of comparing a SYN with the local state. Both lists of entries are in the order in which they
+/// should be handled.
 pub(super) struct DigestComparison {
+    /// This node's digest entries for the owners in which this node is behind.
     pub local_lacks: Vec<DigestEntry>,
+    /// The peer's digest entries for the owners in which the peer is, or may be, behind.
     pub peer_lacks: Vec<DigestEntry>,
-    /// Whether the peer lacks these for sure. Otherwise it may have some of what changed lately, and had no room to
-    /// list it.
+    /// Whether the peer certainly lacks everything in `peer_lacks`. If not, the peer may have some of those
+    /// recent changes, but had no space to list them.
     pub is_peer_lack_certain: bool,
-    /// What the peer said of owners, or showed by leaving them out.
+    /// The peer's digest entries that the SYN stated, or implied by omitting an owner.
     pub peer_digest: PeerDigest,
-    /// The marks of the peer's changes that are missing here.
+    /// The fingerprints in the SYN that match no local digest entry.
     pub missing_fingerprints: Vec<u16>,
 }
 
 pub(super) fn compare_syn(
     cluster: &Cluster,
-    sender: &DigestEntry,
+    sender_entry: &DigestEntry,
     syn: &Syn,
     rng: &mut Rng,
 ) -> DigestComparison {
-    let mut wants = Vec::new();
-    let mut lacks = Vec::new();
-    let mut far = Vec::new();
-    let mut named = PeerDigest::new();
-    for theirs in std::iter::once(sender).chain(&syn.lines) {
-        if insert_if_absent(&mut named, *theirs) {
-            classify_digest_entry(cluster, theirs, &mut wants, &mut lacks);
+    let mut local_lacks = Vec::new();
+    let mut peer_lacks = Vec::new();
+    let mut older_peer_lacks = Vec::new();
+    let mut peer_digest = PeerDigest::new();
+    for peer_entry in std::iter::once(sender_entry).chain(&syn.lines) {
+        if insert_if_absent(&mut peer_digest, *peer_entry) {
+            classify_digest_entry(cluster, peer_entry, &mut local_lacks, &mut peer_lacks);
         }
     }
     if let Some(sketch) = cluster.sketch().filter(|_| !syn.sketch.is_empty()) {
-        compare_sketch(cluster, &sketch.difference(&syn.sketch), &mut named, &mut wants, &mut far);
+        compare_sketch(
+            cluster,
+            &sketch.difference(&syn.sketch),
+            &mut peer_digest,
+            &mut local_lacks,
+            &mut older_peer_lacks,
+        );
     }
     if let Some(window) = &syn.window {
-        compare_window(cluster, window, &mut named, &mut wants, &mut far);
+        compare_window(cluster, window, &mut peer_digest, &mut local_lacks, &mut older_peer_lacks);
     }
-    let marks = syn.marks.as_ref();
-    let missing = marks.map_or_else(Vec::new, |marks| {
-        fingerprints::compare_fingerprints(cluster, syn.summary, marks, &mut named)
-    });
-    let mut young = unlisted_recent_changes(cluster, &named);
-    let certain = match marks {
+    let peer_fingerprints = syn.marks.as_ref();
+    let missing_fingerprints = match peer_fingerprints {
+        Some(peer_fingerprints) => {
+            fingerprints::compare_fingerprints(cluster, syn.summary, peer_fingerprints, &mut peer_digest)
+        }
+        None => Vec::new(),
+    };
+    let mut possible_lacks = unlisted_recent_changes(cluster, &peer_digest);
+    let explaining_run = match peer_fingerprints {
         Some(_) => None,
         None => {
-            let left = unexplained_difference(cluster, syn.summary, &named);
-            find_run_explaining_difference(cluster, left, young.iter().copied())
+            let unexplained = unexplained_difference(cluster, syn.summary, &peer_digest);
+            find_run_explaining_difference(cluster, unexplained, possible_lacks.iter().copied())
         }
     };
-    let is_certain = certain.is_some() || marks.is_some();
-    // There may be more than fits a list, or the answer. So the order is random, and each owner has its turn.
-    rng.shuffle(&mut young);
-    lacks.extend(certain.unwrap_or(young));
-    rng.shuffle(&mut far);
-    lacks.append(&mut far);
-    DigestComparison {
-        local_lacks: wants,
-        peer_lacks: lacks,
-        is_peer_lack_certain: is_certain,
-        peer_digest: named,
-        missing_fingerprints: missing,
-    }
+    let is_peer_lack_certain = explaining_run.is_some() || peer_fingerprints.is_some();
+    // The response may not have space for all of these, so shuffle them to give every owner a chance.
+    rng.shuffle(&mut possible_lacks);
+    peer_lacks.extend(explaining_run.unwrap_or(possible_lacks));
+    rng.shuffle(&mut older_peer_lacks);
+    peer_lacks.append(&mut older_peer_lacks);
+    DigestComparison { local_lacks, peer_lacks, is_peer_lack_certain, peer_digest, missing_fingerprints }
 }
 
-/// Sorts out the owners between the bounds of `window` that were not `named` before. If the window leaves out an owner,
-/// its sender does not know that owner.
+/// Compares the owners in the range of `window` that are not yet in `peer_digest`, and adds them to
+/// `local_lacks` or `peer_lacks`. An owner that the window omits is unknown to the peer.
 fn compare_window(
     cluster: &Cluster,
     window: &DigestWindow,
-    named: &mut PeerDigest,
-    wants: &mut Vec<DigestEntry>,
-    lacks: &mut Vec<DigestEntry>,
+    peer_digest: &mut PeerDigest,
+    local_lacks: &mut Vec<DigestEntry>,
+    peer_lacks: &mut Vec<DigestEntry>,
 ) {
-    for theirs in &window.lines {
-        if insert_if_absent(named, *theirs) {
-            classify_digest_entry(cluster, theirs, wants, lacks);
+    for peer_entry in &window.lines {
+        if insert_if_absent(peer_digest, *peer_entry) {
+            classify_digest_entry(cluster, peer_entry, local_lacks, peer_lacks);
         }
     }
     for id in cluster.digest_ids_in_range(window.first..=window.last) {
-        if insert_if_absent(named, DigestEntry::unknown(id)) {
-            lacks.push(DigestEntry::unknown(id));
+        if insert_if_absent(peer_digest, DigestEntry::unknown(id)) {
+            peer_lacks.push(DigestEntry::unknown(id));
         }
     }
 }
 
-/// Sorts out the owners of which a sketch tells and that were not `named` before. If the sketch shows that only this
-/// node holds an owner, its sender does not know that owner.
+/// Compares the owners in a decoded sketch difference that are not yet in `peer_digest`, and adds them to
+/// `local_lacks` or `peer_lacks`. If the sketch was decoded completely, an owner that appears only on the
+/// local side is unknown to the peer.
 fn compare_sketch(
     cluster: &Cluster,
     difference: &SketchDifference,
-    named: &mut PeerDigest,
-    wants: &mut Vec<DigestEntry>,
-    lacks: &mut Vec<DigestEntry>,
+    peer_digest: &mut PeerDigest,
+    local_lacks: &mut Vec<DigestEntry>,
+    peer_lacks: &mut Vec<DigestEntry>,
 ) {
-    for theirs in &difference.only_theirs {
-        if insert_if_absent(named, *theirs) {
-            classify_digest_entry(cluster, theirs, wants, lacks);
+    for peer_entry in &difference.only_theirs {
+        if insert_if_absent(peer_digest, *peer_entry) {
+            classify_digest_entry(cluster, peer_entry, local_lacks, peer_lacks);
         }
     }
-    for ours in &difference.only_ours {
-        if difference.is_complete && insert_if_absent(named, DigestEntry::unknown(ours.id)) {
-            lacks.push(DigestEntry::unknown(ours.id));
+    for local_entry in &difference.only_ours {
+        if difference.is_complete && insert_if_absent(peer_digest, DigestEntry::unknown(local_entry.id)) {
+            peer_lacks.push(DigestEntry::unknown(local_entry.id));
         }
     }
 }
 
 fn classify_digest_entry(
     cluster: &Cluster,
-    theirs: &DigestEntry,
-    wants: &mut Vec<DigestEntry>,
-    lacks: &mut Vec<DigestEntry>,
+    peer_entry: &DigestEntry,
+    local_lacks: &mut Vec<DigestEntry>,
+    peer_lacks: &mut Vec<DigestEntry>,
 ) {
-    match cluster.compare_digest_entry(theirs) {
-        Ordering::Less => wants.push(cluster.digest_entry(theirs.id)),
-        Ordering::Greater => lacks.push(*theirs),
+    match cluster.compare_digest_entry(peer_entry) {
+        Ordering::Less => local_lacks.push(cluster.digest_entry(peer_entry.id)),
+        Ordering::Greater => peer_lacks.push(*peer_entry),
         Ordering::Equal => {}
     }
 }
 
-/// Recent runs of changes, of owners that the peer has not `named`. A peer that had these changes would have listed
-/// them. So it is most likely where the run began.
-pub(super) fn unlisted_recent_changes(cluster: &Cluster, named: &PeerDigest) -> Vec<DigestEntry> {
-    let young = recent_changes::propagation_rounds(cluster.endpoints().len());
-    let news = cluster
+/// Returns the peer's presumed digest entries for the owners that changed recently here and are not in
+/// `peer_digest`. A peer that had those changes would have listed them, so the peer is most likely at the
+/// version before them.
+pub(super) fn unlisted_recent_changes(cluster: &Cluster, peer_digest: &PeerDigest) -> Vec<DigestEntry> {
+    let propagation_rounds = recent_changes::propagation_rounds(cluster.endpoints().len());
+    let recent_changes = cluster
         .recent_changes()
         .newest_first()
-        .take_while(|item| item.last_change_round + young > cluster.round());
-    let unnamed = news.filter(|item| !named.contains_key(&item.id));
-    let lines = unnamed.map(|item| digest_entry_before_change(cluster, item));
-    lines.filter(|line| cluster.compare_digest_entry(line) == Ordering::Greater).collect()
+        .take_while(|change| change.last_change_round + propagation_rounds > cluster.round());
+    let unlisted_changes = recent_changes.filter(|change| !peer_digest.contains_key(&change.id));
+    let presumed_entries = unlisted_changes.map(|change| digest_entry_before_change(cluster, change));
+    presumed_entries
+        .filter(|digest_entry| cluster.compare_digest_entry(digest_entry) == Ordering::Greater)
+        .collect()
 }
 
-/// The digest entry of a node that lacks an owner's latest run of changes.
-pub(super) fn digest_entry_before_change(cluster: &Cluster, item: &RecentChange) -> DigestEntry {
-    match item.base_version {
-        Version(0) => DigestEntry::unknown(item.id),
-        since => DigestEntry { max: since, ..cluster.digest_entry(item.id) },
+/// Returns the digest entry that a peer has for the owner of `change` if the peer missed the owner's most
+/// recent series of updates.
+pub(super) fn digest_entry_before_change(cluster: &Cluster, change: &RecentChange) -> DigestEntry {
+    match change.base_version {
+        Version(0) => DigestEntry::unknown(change.id),
+        base_version => DigestEntry { max: base_version, ..cluster.digest_entry(change.id) },
     }
 }

@@ -1,8 +1,9 @@
-//! Marks: digest entries in two bytes each. Where many nodes join, a SYN has room for the marks of all of them.
+//! Fingerprints, which are two-byte hashes of digest entries. While many nodes are joining, a SYN uses them
+//! for the new nodes, because hundreds fit in a datagram.
 //!
-//! They show which of its own recent changes the receiver need not send, and how many of the sender's it lacks. Two
-//! digest entries may have the same mark. Then a change waits for another exchange: marks depend on the summary of the
-//! SYN, and so differ each time.
+//! The receiver compares them with its own recent changes to find which changes it need not send, and which
+//! it lacks. A collision only delays a change until another exchange, because fingerprints are salted with
+//! the SYN's summary.
 
 use std::collections::BTreeSet;
 
@@ -15,76 +16,102 @@ use crate::types::summary::Summary;
 use crate::wire::message::{Ack, DigestFingerprints};
 use crate::wire::size;
 
-/// With so many nodes that became known in the last rounds, or fewer, a SYN has digest entries.
+/// The number of recently added nodes above which a SYN uses fingerprints instead of digest entries.
 const NEW_NODE_THRESHOLD: usize = 16;
-/// How many rounds these are. Marks go back further. Where more changed at once than fits, they would show too little.
+/// The number of rounds in which added nodes count towards [`NEW_NODE_THRESHOLD`]. The fingerprints must
+/// reach back at least this far, because otherwise they would reveal too little.
 const NEW_NODE_ROUNDS: u64 = 4;
-/// About how many bytes a SYN has besides its marks.
+/// The approximate size of a SYN without its fingerprints, in bytes.
 const TYPICAL_SYN_OVERHEAD: usize = 512;
 
-/// Whether so many nodes are new here that a SYN of `datagram` bytes has marks.
-pub(crate) fn syn_uses_fingerprints(cluster: &Cluster, datagram: usize) -> bool {
-    should_use_fingerprints(cluster, datagram.saturating_sub(TYPICAL_SYN_OVERHEAD) / size::FINGERPRINT_LEN)
+/// Returns whether so many nodes were added recently that a SYN of `datagram_size` bytes would use
+/// fingerprints.
+pub(crate) fn syn_uses_fingerprints(cluster: &Cluster, datagram_size: usize) -> bool {
+    should_use_fingerprints(
+        cluster,
+        datagram_size.saturating_sub(TYPICAL_SYN_OVERHEAD) / size::FINGERPRINT_LEN,
+    )
 }
 
-/// Whether marks are better than digest entries. Of a new node, another one has all or nothing. Of other changes it may have
-/// some, which only digest entries show.
-fn should_use_fingerprints(cluster: &Cluster, most: usize) -> bool {
-    let recent = cluster.recent_changes();
-    if recent.len() <= NEW_NODE_THRESHOLD {
-        return false; // As mostly.
+/// Returns whether many nodes were added in the last few rounds, and `max_fingerprints` is enough to cover
+/// all changes of those rounds.
+///
+/// Fingerprints suit new nodes, because a peer usually has all or nothing of a new node's state. For other
+/// changes a peer may have some of the versions, which only a full digest entry reveals.
+fn should_use_fingerprints(cluster: &Cluster, max_fingerprints: usize) -> bool {
+    let recent_changes = cluster.recent_changes();
+    if recent_changes.len() <= NEW_NODE_THRESHOLD {
+        return false; // This is the common case.
     }
-    let is_late = |item: &&RecentChange| item.last_change_round + NEW_NODE_ROUNDS > cluster.round();
-    let new = recent.newest_first().take_while(is_late).filter(|item| item.is_new_owner()).count();
-    new > NEW_NODE_THRESHOLD && recent.newest_first().nth(most).is_none_or(|item| !is_late(&item))
-}
-
-/// The mark of `line` in an exchange that began with `summary`.
-#[allow(clippy::cast_possible_truncation)] // The highest quarter.
-fn fingerprint(line: &DigestEntry, summary: Summary) -> u16 {
-    let sum = line.id.0 ^ line.generation.0.rotate_left(32) ^ line.max.0.rotate_left(16) ^ summary.0;
-    (sum.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16
-}
-
-/// The marks of the owners that changed here lately: the newest first, and `most` at most. `None` if digest entries are
-/// better.
-pub(super) fn recent_change_fingerprints(cluster: &Cluster, most: usize) -> Option<DigestFingerprints> {
-    let summary = cluster.summary();
-    let recent = cluster.recent_changes();
-    let marks = recent
+    let is_very_recent =
+        |change: &&RecentChange| change.last_change_round + NEW_NODE_ROUNDS > cluster.round();
+    let new_node_count = recent_changes
         .newest_first()
-        .take(most)
-        .filter(|item| item.is_new_owner())
-        .map(|item| fingerprint(&cluster.digest_entry(item.id), summary));
-    should_use_fingerprints(cluster, most)
-        .then(|| DigestFingerprints { is_whole: recent.len() <= most, marks: marks.collect() })
+        .take_while(is_very_recent)
+        .filter(|change| change.is_new_owner())
+        .count();
+    new_node_count > NEW_NODE_THRESHOLD
+        && recent_changes.newest_first().nth(max_fingerprints).is_none_or(|change| !is_very_recent(&change))
 }
 
-/// Names the owners of which the sender of `theirs` has what changed here lately. Returns the marks of changes that are
-/// missing here.
+/// Returns the two-byte hash of `digest_entry`, salted with the `summary` of the SYN that began the exchange.
+#[allow(clippy::cast_possible_truncation)] // Only the top 16 bits are kept.
+fn fingerprint(digest_entry: &DigestEntry, summary: Summary) -> u16 {
+    let mixed = digest_entry.id.0
+        ^ digest_entry.generation.0.rotate_left(32)
+        ^ digest_entry.max.0.rotate_left(16)
+        ^ summary.0;
+    (mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16
+}
+
+/// Returns the fingerprints of the new nodes among the last `max_fingerprints` changes, newest first. Returns
+/// `None` if the SYN should use digest entries instead.
+pub(super) fn recent_change_fingerprints(
+    cluster: &Cluster,
+    max_fingerprints: usize,
+) -> Option<DigestFingerprints> {
+    if !should_use_fingerprints(cluster, max_fingerprints) {
+        return None;
+    }
+    let summary = cluster.summary();
+    let recent_changes = cluster.recent_changes();
+    let fingerprints = recent_changes
+        .newest_first()
+        .take(max_fingerprints)
+        .filter(|change| change.is_new_owner())
+        .map(|change| fingerprint(&cluster.digest_entry(change.id), summary))
+        .collect();
+    Some(DigestFingerprints { is_whole: recent_changes.len() <= max_fingerprints, marks: fingerprints })
+}
+
+/// Compares a peer's fingerprints with this node's recent changes, and adds the changes that the peer has to
+/// `peer_digest`. Returns the peer's fingerprints that match nothing here.
 pub(super) fn compare_fingerprints(
     cluster: &Cluster,
     summary: Summary,
-    theirs: &DigestFingerprints,
-    named: &mut PeerDigest,
+    peer_fingerprints: &DigestFingerprints,
+    peer_digest: &mut PeerDigest,
 ) -> Vec<u16> {
-    let mut left: BTreeSet<u16> = theirs.marks.iter().copied().collect();
-    // What changed earlier here may have had no room there.
-    let told = if theirs.is_whole { usize::MAX } else { theirs.marks.len() / 2 };
-    for (place, item) in cluster.recent_changes().newest_first().enumerate() {
-        let line = cluster.digest_entry(item.id);
-        if left.remove(&fingerprint(&line, summary)) || item.is_new_owner() && place >= told {
-            insert_if_absent(named, line);
+    let mut unmatched: BTreeSet<u16> = peer_fingerprints.marks.iter().copied().collect();
+    // If the peer's list was truncated, an older change may be absent only for lack of space, so assume that
+    // the peer has it.
+    let covered_count =
+        if peer_fingerprints.is_whole { usize::MAX } else { peer_fingerprints.marks.len() / 2 };
+    for (index, change) in cluster.recent_changes().newest_first().enumerate() {
+        let digest_entry = cluster.digest_entry(change.id);
+        let is_matched = unmatched.remove(&fingerprint(&digest_entry, summary));
+        if is_matched || (change.is_new_owner() && index >= covered_count) {
+            insert_if_absent(peer_digest, digest_entry);
         }
     }
-    for line in named.values() {
-        left.remove(&fingerprint(line, summary));
+    for digest_entry in peer_digest.values() {
+        unmatched.remove(&fingerprint(digest_entry, summary));
     }
-    left.into_iter().collect()
+    unmatched.into_iter().collect()
 }
 
-/// The digest entries of a node that sent `ack`, and lacks the changes with the marks in it. These are of this node's SYN,
-/// which had `summary`.
+/// Converts the fingerprints that `ack` reports as missing into the responder's presumed digest entries for
+/// those owners. `summary` is the summary of this node's SYN, which salted the fingerprints.
 pub(crate) fn resolve_missing_fingerprints(
     cluster: &Cluster,
     summary: Summary,
@@ -94,10 +121,15 @@ pub(crate) fn resolve_missing_fingerprints(
         return Vec::new();
     }
     let missing: BTreeSet<u16> = ack.missing.iter().copied().collect();
-    // The sender may have a later change in the place of this one.
-    let told: BTreeSet<NodeId> = ack.deltas.iter().map(|delta| delta.owner).collect();
-    let recent = cluster.recent_changes().newest_first();
-    let is_missing =
-        |id| missing.contains(&fingerprint(&cluster.digest_entry(id), summary)) && !told.contains(&id);
-    recent.filter(|item| is_missing(item.id)).map(|item| digest_entry_before_change(cluster, item)).collect()
+    // Skip owners for which the ACK has a delta, because the responder's fingerprint may differ by being
+    // newer.
+    let owners_with_delta: BTreeSet<NodeId> = ack.deltas.iter().map(|delta| delta.owner).collect();
+    let recent_changes = cluster.recent_changes().newest_first();
+    let is_missing = |id| {
+        missing.contains(&fingerprint(&cluster.digest_entry(id), summary)) && !owners_with_delta.contains(&id)
+    };
+    recent_changes
+        .filter(|change| is_missing(change.id))
+        .map(|change| digest_entry_before_change(cluster, change))
+        .collect()
 }

@@ -1,4 +1,7 @@
-//! Which deltas go into a message, and in which order. Each owner has its turn, however much there is to tell of
+//! Chooses which deltas go into a message of limited size, and in which order.
+//!
+//! As in Scuttlebutt's depth-first ordering, the owners in which the peer is furthest behind get priority.
+//! Unlike there, small deltas go first, up to half of the message, so that a busy owner cannot starve the
 //! others.
 
 use std::cmp::Reverse;
@@ -11,195 +14,232 @@ use crate::types::name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::size;
 
-/// Hardly any delta is smaller than this. With less room left, there is no need to look for one that fits.
+/// The practical minimum size of a delta, in bytes. Packing stops when less space than this remains.
 const MIN_DELTA_LEN: usize = 32;
-/// After this many deltas that do not fit, there is no need to look for one that does.
+/// The number of deltas that may fail to fit before the packer stops searching for one that does.
 const MAX_SKIPPED_DELTAS: usize = 16;
-/// How many bytes are little, compared with a datagram.
+/// The size in bytes up to which a delta counts as small, and is packed before larger ones.
 const SMALL_DELTA_BYTES: usize = 200;
-/// How many owners are put in order, which is more than all messages of an answer tell of. As many are looked at to
-/// know what is left. In a cluster of ten thousand, the others wait.
+/// The maximum number of owners that are sorted by priority, and normally examined to estimate the remaining
+/// bytes. This exceeds what one response can carry, and bounds the work in very large clusters.
 const MAX_OWNERS_EXAMINED: usize = 512;
-/// With more than this many datagrams left to send, a stream is the better way.
+/// The backlog, in datagrams, above which the peer is advised to fetch on a stream.
 pub(super) const STREAM_THRESHOLD_DATAGRAMS: usize = 8;
-/// How many owners a message names that need a stream.
+/// The maximum number of oversized owners that one message lists.
 const MAX_OVERSIZED_OWNERS: usize = 8;
 
-/// What a node lacks, in the order in which to tell it. The digest entries say where the node is once all deltas that
-/// were taken out so far have arrived.
+/// A priority queue of the owners in which a peer is behind, from which deltas are packed into successive
+/// messages. Its digest entries describe the peer's state after all deltas packed so far have arrived.
 pub(super) struct DeltaPacker<'a> {
     cluster: &'a Cluster,
     now: Moment,
-    /// The size of the receiver's datagrams in bytes.
+    /// The maximum size of a datagram to the peer, in bytes.
     datagram_size: usize,
     pending_owners: VecDeque<DigestEntry>,
-    /// Owners whose next delta fits no datagram, as far as that was found out.
+    /// The peer's digest entries for the owners found so far whose next delta does not fit in any datagram.
     oversized_owners: Vec<DigestEntry>,
 }
 
-/// Deltas, and the room that they take.
+/// The deltas chosen for one message, with an upper bound for their encoded size.
 #[derive(Default)]
 pub(super) struct PackedDeltas {
     pub deltas: Vec<Delta>,
     pub used_bytes: usize,
 }
 
-/// How much of a message's room one owner takes if there is much to tell of it.
+/// The share of a message that a single owner with a large backlog may take.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OwnerSpaceLimit {
-    /// All of it. There is another message for the owners that wait.
+    /// The owner may fill the message, because another message follows for the other owners.
     WholeMessage,
-    /// Half of what is left while other owners wait, unless not even one version fits in that.
+    /// The owner may take half of the remaining space while other owners are waiting, or more if not even one
+    /// version fits in that half.
     HalfOfRemaining,
 }
 
-/// What none of the messages tells.
+/// The updates that the peer still lacks after the last message of a response.
 #[derive(Default)]
 pub(super) struct UnsentRemainder {
-    /// This node's digest entries of owners that the receiver knows, and of which the last message tells nothing.
+    /// This node's digest entries for the owners that the peer knows and is still behind in, and that have no
+    /// delta in the last message.
     pub unsent_owners: Vec<DigestEntry>,
-    /// Owners whose next delta fits no datagram.
+    /// This node's digest entries for the owners whose next delta does not fit in any datagram.
     pub oversized_owners: Vec<DigestEntry>,
-    /// About how many bytes there are left to send, as far as that matters.
+    /// The estimated number of bytes still to send, excluding oversized owners. Counting may stop once the
+    /// stream threshold is exceeded.
     pub remaining_bytes: usize,
-    /// The same for each owner whose present life the receiver knows.
+    /// The estimated number of bytes still to send for each owner whose current incarnation the peer knows.
     pub remaining_bytes_by_known_owner: Vec<(NodeId, usize)>,
 }
 
 impl UnsentRemainder {
-    /// Whether much is left, and more than a datagram of it is of owners that are `named` and whose present lives the
-    /// receiver knows.
-    pub(super) fn is_receiver_lagging(&self, named: impl Fn(NodeId) -> bool, datagram: usize) -> bool {
-        let late =
-            self.remaining_bytes_by_known_owner.iter().filter(|(id, _)| named(*id)).map(|(_, left)| left);
-        self.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram && late.sum::<usize>() > datagram
+    /// Returns whether the receiver cannot keep up with writes: the backlog exceeds the stream threshold, and
+    /// more than one datagram of it belongs to owners that the receiver listed and whose current incarnations
+    /// it knows.
+    pub(super) fn is_receiver_lagging(
+        &self,
+        is_listed_by_receiver: impl Fn(NodeId) -> bool,
+        datagram_size: usize,
+    ) -> bool {
+        let backlog_sizes = self
+            .remaining_bytes_by_known_owner
+            .iter()
+            .filter(|(id, _)| is_listed_by_receiver(*id))
+            .map(|(_, bytes)| bytes);
+        self.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size
+            && backlog_sizes.sum::<usize>() > datagram_size
     }
 }
 
 impl<'a> DeltaPacker<'a> {
-    /// A queue for a node at `lacks`. First come owners of which there is little to tell, as far as half the `room`
-    /// goes, however much there is of others. Then come owners in which the node is most versions behind, so that each
-    /// has its turn.
+    /// Creates a packer for a peer with the outdated digest entries `peer_lacks`. Owners with small deltas
+    /// come first, up to half of `max_bytes`. The others follow, starting with those in which the peer is the
+    /// most versions behind.
     pub(super) fn new(
         cluster: &'a Cluster,
-        lacks: &[DigestEntry],
+        peer_lacks: &[DigestEntry],
         now: Moment,
-        room: usize,
-        datagram: usize,
+        max_bytes: usize,
+        datagram_size: usize,
     ) -> Self {
-        let mut slice = room / 2;
-        let mut waiting = VecDeque::new();
-        let mut others = Vec::new();
-        for (place, line) in lacks.iter().enumerate() {
-            let is_room = slice > MIN_DELTA_LEN;
-            let left =
-                if is_room { cluster.estimate_missing_bytes(line, SMALL_DELTA_BYTES) } else { usize::MAX };
-            match slice.checked_sub(left).filter(|_| left <= SMALL_DELTA_BYTES) {
-                Some(left) => {
-                    slice = left;
-                    waiting.push_back(*line);
-                }
-                None => others.push((Reverse(cluster.versions_behind(line)), place)),
+        let mut small_delta_budget = max_bytes / 2;
+        let mut pending_owners = VecDeque::new();
+        let mut larger_owners = Vec::new();
+        for (index, digest_entry) in peer_lacks.iter().enumerate() {
+            let missing_bytes = if small_delta_budget > MIN_DELTA_LEN {
+                cluster.estimate_missing_bytes(digest_entry, SMALL_DELTA_BYTES)
+            } else {
+                usize::MAX
+            };
+            if missing_bytes <= SMALL_DELTA_BYTES && missing_bytes <= small_delta_budget {
+                small_delta_budget -= missing_bytes;
+                pending_owners.push_back(*digest_entry);
+            } else {
+                larger_owners.push((Reverse(cluster.versions_behind(digest_entry)), index));
             }
         }
-        let ordered = others.len().min(MAX_OWNERS_EXAMINED);
-        if ordered < others.len() {
-            others.select_nth_unstable(ordered);
+        let sorted_len = larger_owners.len().min(MAX_OWNERS_EXAMINED);
+        if sorted_len < larger_owners.len() {
+            larger_owners.select_nth_unstable(sorted_len);
         }
-        others[..ordered].sort_unstable();
-        waiting.extend(others.iter().map(|&(_, place)| lacks[place]));
-        Self { cluster, now, datagram_size: datagram, pending_owners: waiting, oversized_owners: Vec::new() }
+        larger_owners[..sorted_len].sort_unstable();
+        pending_owners.extend(larger_owners.iter().map(|&(_, index)| peer_lacks[index]));
+        Self { cluster, now, datagram_size, pending_owners, oversized_owners: Vec::new() }
     }
 
-    /// Whether all that waits takes more than about `room`.
-    pub(super) fn has_more_bytes_than(&self, room: usize) -> bool {
-        let mut sum = 0;
-        self.pending_owners.iter().any(|theirs| {
-            sum += self.cluster.estimate_missing_bytes(theirs, room);
-            sum > room
-        })
+    /// Returns whether the estimated size of all pending deltas exceeds `max_bytes`.
+    pub(super) fn has_more_bytes_than(&self, max_bytes: usize) -> bool {
+        let mut total_bytes = 0;
+        for peer_entry in &self.pending_owners {
+            total_bytes += self.cluster.estimate_missing_bytes(peer_entry, max_bytes);
+            if total_bytes > max_bytes {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Takes out the deltas that fit a message of `room` bytes. If there is more of an owner, the rest waits behind all
-    /// others.
-    pub(super) fn pack_message(&mut self, room: usize, portion: OwnerSpaceLimit) -> PackedDeltas {
+    /// Removes and returns the next deltas that fit in `max_bytes`. An owner whose delta was truncated moves
+    /// to the back of the queue.
+    pub(super) fn pack_message(&mut self, max_bytes: usize, owner_limit: OwnerSpaceLimit) -> PackedDeltas {
         let mut packed = PackedDeltas::default();
-        let mut missed = Vec::new();
-        let mut cut = Vec::new();
-        while missed.len() < MAX_SKIPPED_DELTAS && room - packed.used_bytes >= MIN_DELTA_LEN {
-            let Some(theirs) = self.pending_owners.pop_front() else { break };
-            match self.next_delta(&theirs, room - packed.used_bytes, portion) {
+        let mut skipped = Vec::new();
+        let mut partly_sent = Vec::new();
+        while skipped.len() < MAX_SKIPPED_DELTAS && max_bytes - packed.used_bytes >= MIN_DELTA_LEN {
+            let Some(peer_entry) = self.pending_owners.pop_front() else { break };
+            match self.next_delta(&peer_entry, max_bytes - packed.used_bytes, owner_limit) {
                 Some(delta) => {
                     packed.used_bytes += size::delta_len(&delta);
-                    let at =
+                    let entry_after_delta =
                         DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
                     packed.deltas.push(delta);
-                    cut.extend(Some(at).filter(|at| self.cluster.compare_digest_entry(at).is_gt()));
+                    if self.cluster.compare_digest_entry(&entry_after_delta).is_gt() {
+                        partly_sent.push(entry_after_delta);
+                    }
                 }
-                None if self.cluster.needs_stream(&theirs, self.datagram_size) => {
-                    self.oversized_owners.push(theirs);
+                None if self.cluster.needs_stream(&peer_entry, self.datagram_size) => {
+                    self.oversized_owners.push(peer_entry);
                 }
-                None if self.cluster.compare_digest_entry(&theirs).is_gt() => missed.push(theirs),
+                None if self.cluster.compare_digest_entry(&peer_entry).is_gt() => skipped.push(peer_entry),
                 None => {}
             }
         }
-        missed.into_iter().rev().for_each(|line| self.pending_owners.push_front(line));
-        self.pending_owners.extend(cut);
+        for peer_entry in skipped.into_iter().rev() {
+            self.pending_owners.push_front(peer_entry);
+        }
+        self.pending_owners.extend(partly_sent);
         packed
     }
 
-    /// The next delta for a node at `theirs`, if it fits in `room`.
-    fn next_delta(&self, theirs: &DigestEntry, room: usize, portion: OwnerSpaceLimit) -> Option<Delta> {
-        let Self { cluster, now, pending_owners: waiting, .. } = self;
-        if planted!(StarvesSmallDeltas) && is_small_delta_behind_busy_owner(cluster, theirs) {
+    /// Builds the next delta after `peer_entry`. Returns `None` if no delta fits in `max_bytes`.
+    fn next_delta(
+        &self,
+        peer_entry: &DigestEntry,
+        max_bytes: usize,
+        owner_limit: OwnerSpaceLimit,
+    ) -> Option<Delta> {
+        let Self { cluster, now, pending_owners, .. } = self;
+        if planted!(StarvesSmallDeltas) && is_small_delta_behind_busy_owner(cluster, peer_entry) {
             return None;
         }
-        let others_wait = portion == OwnerSpaceLimit::HalfOfRemaining && !waiting.is_empty();
-        let half =
-            others_wait && cluster.estimate_missing_bytes(theirs, SMALL_DELTA_BYTES) > SMALL_DELTA_BYTES;
-        let half = half.then(|| cluster.next_delta(theirs, *now, room / 2)).flatten();
-        half.or_else(|| cluster.next_delta(theirs, *now, room))
+        let must_share = owner_limit == OwnerSpaceLimit::HalfOfRemaining && !pending_owners.is_empty();
+        if must_share
+            && cluster.estimate_missing_bytes(peer_entry, SMALL_DELTA_BYTES) > SMALL_DELTA_BYTES
+            && let Some(delta) = cluster.next_delta(peer_entry, *now, max_bytes / 2)
+        {
+            return Some(delta);
+        }
+        cluster.next_delta(peer_entry, *now, max_bytes)
     }
 
-    /// What still waits after the last message, which has the deltas `told`.
-    pub(super) fn remainder(&self, told: &[Delta]) -> UnsentRemainder {
-        let mut rest = UnsentRemainder::default();
-        let much = STREAM_THRESHOLD_DATAGRAMS * self.datagram_size;
-        for (place, theirs) in self.oversized_owners.iter().chain(&self.pending_owners).enumerate() {
-            if place >= MAX_OWNERS_EXAMINED && rest.remaining_bytes > much {
+    /// Summarises what the peer will still lack after the last message, which carries `last_message_deltas`.
+    pub(super) fn remainder(&self, last_message_deltas: &[Delta]) -> UnsentRemainder {
+        let mut remainder = UnsentRemainder::default();
+        let stream_threshold = STREAM_THRESHOLD_DATAGRAMS * self.datagram_size;
+        for (index, peer_entry) in self.oversized_owners.iter().chain(&self.pending_owners).enumerate() {
+            if index >= MAX_OWNERS_EXAMINED && remainder.remaining_bytes > stream_threshold {
                 break;
             }
-            let left = self.cluster.estimate_missing_bytes(theirs, much);
-            let may_be_large = left > size::max_bytes_per_version(self.datagram_size)
-                && rest.oversized_owners.len() < MAX_OVERSIZED_OWNERS;
-            if may_be_large && self.cluster.needs_stream(theirs, self.datagram_size) {
-                rest.oversized_owners.push(self.cluster.digest_entry(theirs.id));
+            let missing_bytes = self.cluster.estimate_missing_bytes(peer_entry, stream_threshold);
+            let may_be_oversized = missing_bytes > size::max_bytes_per_version(self.datagram_size)
+                && remainder.oversized_owners.len() < MAX_OVERSIZED_OWNERS;
+            if may_be_oversized && self.cluster.needs_stream(peer_entry, self.datagram_size) {
+                remainder.oversized_owners.push(self.cluster.digest_entry(peer_entry.id));
                 continue;
             }
-            rest.remaining_bytes += left;
-            if self.cluster.digest_entry(theirs.id).generation == theirs.generation {
-                rest.remaining_bytes_by_known_owner.push((theirs.id, left));
+            remainder.remaining_bytes += missing_bytes;
+            if self.cluster.digest_entry(peer_entry.id).generation == peer_entry.generation {
+                remainder.remaining_bytes_by_known_owner.push((peer_entry.id, missing_bytes));
             }
-            if theirs.known_revision().is_some() && !told.iter().any(|delta| delta.owner == theirs.id) {
-                rest.unsent_owners.push(self.cluster.digest_entry(theirs.id));
+            if peer_entry.known_revision().is_some()
+                && !last_message_deltas.iter().any(|delta| delta.owner == peer_entry.id)
+            {
+                remainder.unsent_owners.push(self.cluster.digest_entry(peer_entry.id));
             }
         }
-        rest
+        remainder
     }
 }
 
-/// Whether there is little to tell of an owner, while another one just changed.
-fn is_small_delta_behind_busy_owner(cluster: &Cluster, theirs: &DigestEntry) -> bool {
-    let newest = cluster.recent_changes().newest_first().next();
-    let is_busy =
-        newest.is_some_and(|item| item.id != theirs.id && item.last_change_round + 1 >= cluster.round());
-    is_busy && cluster.estimate_missing_bytes(theirs, SMALL_DELTA_BYTES) < SMALL_DELTA_BYTES
+/// Returns whether the delta after `peer_entry` is small and a different owner has just changed. Only a
+/// planted fault uses this.
+fn is_small_delta_behind_busy_owner(cluster: &Cluster, peer_entry: &DigestEntry) -> bool {
+    let newest_change = cluster.recent_changes().newest_first().next();
+    let is_other_owner_busy = newest_change
+        .is_some_and(|change| change.id != peer_entry.id && change.last_change_round + 1 >= cluster.round());
+    is_other_owner_busy && cluster.estimate_missing_bytes(peer_entry, SMALL_DELTA_BYTES) < SMALL_DELTA_BYTES
 }
 
-pub(super) fn append_fitting_entries(from: &[DigestEntry], to: &mut Vec<DigestEntry>, room: &mut usize) {
-    for line in from {
-        let Some(left) = room.checked_sub(size::digest_entry_len(line)) else { return };
-        *room = left;
-        to.push(*line);
+pub(super) fn append_fitting_entries(
+    source: &[DigestEntry],
+    destination: &mut Vec<DigestEntry>,
+    remaining_bytes: &mut usize,
+) {
+    for digest_entry in source {
+        let Some(bytes_left) = remaining_bytes.checked_sub(size::digest_entry_len(digest_entry)) else {
+            return;
+        };
+        *remaining_bytes = bytes_left;
+        destination.push(*digest_entry);
     }
 }

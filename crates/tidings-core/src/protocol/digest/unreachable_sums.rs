@@ -1,11 +1,14 @@
-//! Which nodes are unreachable for a node, as a few sums of their ids.
+//! A compact encoding of the set of nodes that a node considers unreachable: up to 16 buckets, each the XOR
+//! of the ids in it.
 //!
-//! A SYN has these sums. Where two nodes differ in few, the sums name them.
+//! Every SYN carries these sums. If a bucket differs between two nodes by a single id, the difference is that
+//! id. The receiver can then send its evidence against a node that the sender still considers live.
 
 use crate::types::name::NodeId;
 use crate::wire::message::MAX_UNREACHABLE_SUMS;
 
-/// The sums of `ids`: one for each of them, up to [`MAX_UNREACHABLE_SUMS`], and none if there are no ids.
+/// Returns the XOR sums of `ids`. The number of sums is the number of ids rounded up to a power of two, at
+/// most [`MAX_UNREACHABLE_SUMS`], and zero for no ids.
 pub(crate) fn xor_sums(ids: &[NodeId]) -> Vec<u32> {
     if ids.is_empty() {
         Vec::new()
@@ -14,30 +17,34 @@ pub(crate) fn xor_sums(ids: &[NodeId]) -> Vec<u32> {
     }
 }
 
-fn xor_into_buckets(ids: &[NodeId], count: usize) -> Vec<u32> {
-    let mut sums = vec![0; count];
-    ids.iter().for_each(|id| sums[bucket_index(*id, count)] ^= truncated_id(*id));
+fn xor_into_buckets(ids: &[NodeId], bucket_count: usize) -> Vec<u32> {
+    let mut sums = vec![0; bucket_count];
+    for id in ids {
+        sums[bucket_index(*id, bucket_count)] ^= truncated_id(*id);
+    }
     sums
 }
 
-/// The sum in which `id` is.
-fn bucket_index(id: NodeId, count: usize) -> usize {
-    usize::try_from((id.0 >> 32) % count as u64).unwrap_or_default()
+/// Returns the index of the sum that `id` belongs to, which depends on the upper 32 bits of the id.
+fn bucket_index(id: NodeId, bucket_count: usize) -> usize {
+    usize::try_from((id.0 >> 32) % bucket_count as u64).unwrap_or_default()
 }
 
-#[allow(clippy::cast_possible_truncation)] // The other half says in which sum it is.
+#[allow(clippy::cast_possible_truncation)] // The upper half of the id selects the bucket.
 fn truncated_id(id: NodeId) -> u32 {
     id.0 as u32
 }
 
-/// Those of `ids` that may be missing in `theirs`. If some sums differ by one id, it is these ids. If each sum differs by
-/// several, it is all ids in them.
-pub(crate) fn ids_missing_from_sums(ids: &[NodeId], theirs: &[u32]) -> Vec<NodeId> {
-    let mut differences = match theirs.len() {
+/// Returns those of `ids` that the peer's set may lack, judging by `peer_sums`. If any buckets differ by
+/// exactly one id, only those ids are returned. Otherwise all ids in the differing buckets are returned.
+pub(crate) fn ids_missing_from_sums(ids: &[NodeId], peer_sums: &[u32]) -> Vec<NodeId> {
+    let mut differences = match peer_sums.len() {
         0 => xor_sums(ids),
-        count => xor_into_buckets(ids, count),
+        bucket_count => xor_into_buckets(ids, bucket_count),
     };
-    differences.iter_mut().zip(theirs).for_each(|(sum, theirs)| *sum ^= theirs);
+    for (difference, peer_sum) in differences.iter_mut().zip(peer_sums) {
+        *difference ^= peer_sum;
+    }
     let difference = |id: NodeId| differences[bucket_index(id, differences.len())];
     let mut missing: Vec<_> = ids.iter().copied().filter(|id| difference(*id) != 0).collect();
     if missing.iter().any(|id| difference(*id) == truncated_id(*id)) {
@@ -51,39 +58,39 @@ mod tests {
     use super::*;
     use crate::types::rng::Rng;
 
-    fn ids(count: usize) -> Vec<NodeId> {
+    fn random_ids(count: usize) -> Vec<NodeId> {
         let mut rng = Rng::new(7);
         (0..count).map(|_| NodeId(rng.next_u64())).collect()
     }
 
     #[test]
-    fn few_missing_ids_are_named_whatever_else_both_know() {
-        for (count, lacking) in [(1, 1), (2, 1), (700, 1), (700, 2), (700, 5)] {
-            let all = ids(count);
-            let mut known = xor_sums(&all[lacking..]);
-            let mut told = Vec::new();
-            while told.len() < lacking {
-                let named = ids_missing_from_sums(&all, &known);
+    fn identifies_a_few_missing_ids_among_many_shared_ones() {
+        for (id_count, missing_count) in [(1, 1), (2, 1), (700, 1), (700, 2), (700, 5)] {
+            let all_ids = random_ids(id_count);
+            let mut peer_sums = xor_sums(&all_ids[missing_count..]);
+            let mut found_ids = Vec::new();
+            while found_ids.len() < missing_count {
+                let candidates = ids_missing_from_sums(&all_ids, &peer_sums);
                 assert!(
-                    named.iter().all(|id| all[..lacking].contains(id)),
-                    "{lacking} of {count}: {named:?}"
+                    candidates.iter().all(|id| all_ids[..missing_count].contains(id)),
+                    "{missing_count} of {id_count}: {candidates:?}"
                 );
-                told.extend(named);
-                let left: Vec<_> = all
+                found_ids.extend(candidates);
+                let peer_ids: Vec<_> = all_ids
                     .iter()
                     .copied()
-                    .filter(|id| !all[..lacking].contains(id) || told.contains(id))
+                    .filter(|id| !all_ids[..missing_count].contains(id) || found_ids.contains(id))
                     .collect();
-                known = xor_sums(&left);
+                peer_sums = xor_sums(&peer_ids);
             }
-            assert_eq!(ids_missing_from_sums(&all, &known), []);
+            assert_eq!(ids_missing_from_sums(&all_ids, &peer_sums), []);
         }
     }
 
     #[test]
-    fn where_much_is_missing_any_may_be() {
-        let all = ids(700);
-        assert_eq!(ids_missing_from_sums(&all, &[]).len(), 700);
-        assert_eq!(ids_missing_from_sums(&[], &xor_sums(&all)), []);
+    fn returns_all_ids_if_the_peer_sent_no_sums() {
+        let all_ids = random_ids(700);
+        assert_eq!(ids_missing_from_sums(&all_ids, &[]).len(), 700);
+        assert_eq!(ids_missing_from_sums(&[], &xor_sums(&all_ids)), []);
     }
 }

@@ -1,7 +1,7 @@
-//! When nodes are judged, and what follows.
+//! Evaluates live nodes with the rule in `verdict`, and marks them as unreachable.
 //!
-//! A node that has contact with others decides quickly, since the fault is not its own. A node that is alone marks no
-//! single node as unreachable. After a while, it marks all others together.
+//! A node that has contact with other nodes decides quickly, because the fault cannot be its own. An isolated
+//! node marks no individual node as unreachable. If the isolation lasts, it marks all of them together.
 
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::indirect_probes::MAX_REPORTED_FAILURES;
@@ -12,11 +12,13 @@ use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// For how many intervals a node is alone before it marks all others as unreachable.
+/// The number of gossip intervals without any message after which an isolated node marks all other nodes as
+/// unreachable.
 const ISOLATION_VERDICT_INTERVALS: u32 = 10;
 
 impl FailureDetection<'_> {
-    /// Marks nodes as unreachable if there is enough evidence against them.
+    /// Evaluates all suspected nodes and all nodes whose silence check is due, and marks those with enough
+    /// evidence as unreachable.
     pub(crate) fn evaluate_due_nodes(&mut self) {
         let now = self.now.moment;
         while let Some(id) = self.cluster.pop_due_check(now) {
@@ -29,51 +31,55 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Marks `id` as unreachable if it is live and there is enough evidence against it. Returns whether it is still
-    /// live.
+    /// Marks the node `id` as unreachable if it is live and the evidence against it is sufficient. Returns
+    /// whether the node is still live.
     pub(super) fn evaluate_node(&mut self, id: NodeId) -> bool {
-        let Some(case) = self.rules().verdict_input(id) else { return false };
+        let Some(input) = self.rules().verdict_input(id) else { return false };
         if planted!(NeverConvictsSomeNodes) && id.0.is_multiple_of(3) {
             return true;
         }
-        let verdict = case.verdict();
+        let verdict = input.verdict();
         if verdict == Verdict::RecentlyRecovered {
             self.defer_verdict(id);
         }
-        let Verdict::Unreachable { displayed_phi: phi, cause, evidence_since: since } = verdict else {
-            let span = self.config.patience_duration() + SILENCE_INTERVALS * self.config.interval;
-            if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|pulse| pulse.suspicion.as_mut())
+        let Verdict::Unreachable { displayed_phi: phi, cause, evidence_since } = verdict else {
+            let persistence_threshold =
+                self.config.patience_duration() + SILENCE_INTERVALS * self.config.interval;
+            if let Some(suspicion) =
+                self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
             {
-                suspicion.is_persistent = suspicion.has_failures_spanning(span);
+                suspicion.is_persistent = suspicion.has_failures_spanning(persistence_threshold);
             }
             return true;
         };
-        self.mark_unreachable(id, since, phi, cause);
+        self.mark_unreachable(id, evidence_since, phi, cause);
         false
     }
 
-    /// The evidence against `id` would be enough if it had not come back lately. If it answers now, that counts as another
-    /// return.
+    /// Records that only flap damping keeps the node `id` from being marked as unreachable. If the node
+    /// responds after this, that counts as another recovery.
     fn defer_verdict(&mut self, id: NodeId) {
-        if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|pulse| pulse.suspicion.as_mut()) {
+        if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
+        {
             suspicion.is_verdict_deferred = true;
         }
     }
 
-    fn mark_unreachable(&mut self, id: NodeId, first: Moment, phi: f64, cause: UnreachableCause) {
+    fn mark_unreachable(&mut self, id: NodeId, unanswered_since: Moment, phi: f64, cause: UnreachableCause) {
         self.stop_monitoring(id, MemberState::Unreachable);
-        self.detector.recent_contacts.record_unreachable(id, first);
+        self.detector.recent_contacts.record_unreachable(id, unanswered_since);
         self.report_failures_to_requesters(id, MAX_REPORTED_FAILURES);
         if !planted!(OmitsUnreachableEvent) {
             self.emit_event(id, EventKind::Unreachable { phi, cause });
         }
     }
 
-    /// Marks all other nodes as unreachable together, if this node has been alone for ten intervals.
+    /// Marks all other nodes as unreachable if this node has been isolated for
+    /// [`ISOLATION_VERDICT_INTERVALS`], except for those that flap damping protects.
     pub(crate) fn mark_all_unreachable_if_isolated(&mut self) {
         let interval = self.config.interval;
-        let unheard_for = self.now.moment.since(self.detector.recent_contacts.last_message_at());
-        if unheard_for < ISOLATION_VERDICT_INTERVALS * interval
+        let time_without_messages = self.now.moment.since(self.detector.recent_contacts.last_message_at());
+        if time_without_messages < ISOLATION_VERDICT_INTERVALS * interval
             || self.detector.are_verdicts_suspended(self.now.moment)
         {
             return;
@@ -83,18 +89,18 @@ impl FailureDetection<'_> {
         {
             return;
         }
-        let first = self.detector.recent_contacts.last_message_at();
+        let last_message_at = self.detector.recent_contacts.last_message_at();
         for id in self.cluster.live_members().to_vec() {
-            let last_contact = self
+            let last_contact_at = self
                 .cluster
                 .endpoint(id)
-                .map_or(first, |endpoint| endpoint.heartbeat_history.last_contact_at);
-            if self.rules().is_flap_damped(id, last_contact) {
+                .map_or(last_message_at, |endpoint| endpoint.heartbeat_history.last_contact_at);
+            if self.rules().is_flap_damped(id, last_contact_at) {
                 self.defer_verdict(id);
                 continue;
             }
             let phi = self.rules().silence_phi(id).max(self.config.threshold);
-            self.mark_unreachable(id, first, phi, UnreachableCause::Attempts);
+            self.mark_unreachable(id, last_message_at, phi, UnreachableCause::Attempts);
         }
     }
 }

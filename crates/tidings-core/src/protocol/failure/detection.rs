@@ -1,4 +1,6 @@
-//! What failure detection may change, and what it may read.
+//! [`FailureDetection`], the handler through which the state machine drives failure detection. Its fields
+//! show everything that failure detection can read and change. The sibling modules implement most of its
+//! methods.
 
 use std::time::Duration;
 
@@ -15,60 +17,66 @@ use crate::types::rng::Rng;
 use crate::types::time::Time;
 use crate::wire::message::Body;
 
-/// Failure detection, in a call.
+/// A short-lived handler for failure detection, which borrows the parts of the `Gossiper` that it needs for
+/// one call.
 #[derive(Debug)]
 pub(crate) struct FailureDetection<'a> {
-    /// The present time.
+    /// The current time.
     pub now: Time,
     pub config: &'a Config,
     pub contacts: &'a AddressBook,
-    /// How long an answer takes, once there was one.
+    /// The smoothed round-trip time to peers. `None` until the first response has arrived.
     pub smoothed_rtt: Option<Duration>,
     pub rng: &'a mut Rng,
-    /// It changes which nodes are live and unreachable, and what is kept of their heartbeats.
+    /// The cluster state, in which failure detection changes member states and heartbeat histories.
     pub cluster: &'a mut Cluster,
     pub detector: &'a mut DetectorState,
     pub outbox: &'a mut Outbox,
 }
 
 impl FailureDetection<'_> {
-    /// The rules, as things are now.
+    /// Returns a read-only view of the current state, for evaluating the detection rules.
     pub(super) fn rules(&self) -> DetectionRules<'_> {
         let Self { now, config, contacts, cluster, detector, .. } = self;
         DetectionRules { now: now.moment, config, cluster, contacts, detector }
     }
 
-    /// What is kept of the heartbeats of `id`.
+    /// Returns the heartbeat history of the node `id`, or `None` if the node is unknown.
     pub(super) fn heartbeat_history_mut(&mut self, id: NodeId) -> Option<&mut HeartbeatHistory> {
         Some(&mut self.cluster.endpoint_mut(id)?.heartbeat_history)
     }
 
-    /// Plans when to look at `id` next.
+    /// Schedules the next check of whether the node `id` has been silent for too long.
     pub(super) fn schedule_check(&mut self, id: NodeId) {
         let rules = self.rules();
-        let floor = rules.expected_heartbeat_interval();
+        let expected_interval = rules.expected_heartbeat_interval();
         let threshold = self.config.threshold;
-        let hold = self.detector.verdicts_suspended_until;
-        // If more heartbeats come in by then, the look must not come too late. This is their spacing if as many come in
-        // as can.
-        let least = rules.min_heartbeat_interval();
-        let after = self.now.moment + self.config.interval / 4;
-        let soon = self.now.moment + 3 * least;
-        // The supply may change until then. A look in three spacings costs the same at any number of nodes.
-        self.cluster.schedule_check(id, |pulse| {
-            pulse.silence_deadline(threshold, floor).min(soon).max(hold).max(after)
+        let suspended_until = self.detector.verdicts_suspended_until;
+        // The silence deadline moves closer if heartbeats start to arrive more often. So check again within
+        // three times the shortest possible heartbeat interval. That interval grows with the cluster, which
+        // keeps the total cost of these checks constant.
+        let min_heartbeat_interval = rules.min_heartbeat_interval();
+        let earliest_check_at = self.now.moment + self.config.interval / 4;
+        let latest_check_at = self.now.moment + 3 * min_heartbeat_interval;
+        self.cluster.schedule_check(id, |history| {
+            history
+                .silence_deadline(threshold, expected_interval)
+                .min(latest_check_at)
+                .max(suspended_until)
+                .max(earliest_check_at)
         });
     }
 
-    /// Tells users what happened to `id`.
+    /// Emits a membership event about the node `id` to the user.
     pub(super) fn emit_event(&mut self, id: NodeId, kind: EventKind) {
         self.outbox.emit_event(self.cluster, self.now.wall, id, kind);
     }
 
-    /// Sends a message that belongs to no exchange to a known node. No other address gets one: help must not be a way
-    /// to make this node send to strangers.
-    pub(super) fn send_to_member(&mut self, to: NodeId, body: Body) {
-        if let Some(address) = self.contacts.routable_address(self.cluster, self.config.reach, to) {
+    /// Sends a message outside of any exchange to a known member, and does nothing for an unknown one. Taking
+    /// an id instead of an address prevents indirect probes from being used to send traffic to arbitrary
+    /// hosts.
+    pub(super) fn send_to_member(&mut self, recipient: NodeId, body: Body) {
+        if let Some(address) = self.contacts.routable_address(self.cluster, self.config.reach, recipient) {
             self.outbox.send_datagram(self.cluster, address, 0, body);
         }
     }

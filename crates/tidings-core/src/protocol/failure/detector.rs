@@ -1,4 +1,6 @@
-//! The state of failure detection, beside what is kept of each node in its [`HeartbeatHistory`](crate::state::phi::HeartbeatHistory).
+//! The failure detector's state that concerns the whole cluster: the suspected nodes, pending refutations and
+//! per-round budgets. The state for each individual node is in its
+//! [`HeartbeatHistory`](crate::state::phi::HeartbeatHistory).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,51 +12,54 @@ use crate::types::config::Config;
 use crate::types::name::NodeId;
 use crate::types::time::Moment;
 
-/// What a node keeps to find out which others run.
+/// The long-lived state of a node's failure detector, apart from the per-node heartbeat histories.
 #[derive(Debug)]
 pub(crate) struct DetectorState {
     pub probe_loss: ProbeLoss,
     pub local_health: LocalHealth,
-    /// The suspected nodes: there is evidence against each of them, of this node or of others.
+    /// The nodes against which there is evidence, from this node's own probes or from other nodes' reports.
     pub(super) suspected: BTreeSet<NodeId>,
-    /// Those of them that are live and failed probes of this node.
+    /// The suspected nodes that are still live and have failed this node's own probes.
     pub(super) locally_suspected: BTreeSet<NodeId>,
-    /// Nodes that run, though others may suspect them: they answered some node after there was strong evidence against
-    /// them, or they came back. Each has the time of the last contact with it, and the round since which that is told.
+    /// The nodes whose liveness this node announces to others, because they refuted strong evidence or came
+    /// back. Each has the time of its last contact and the round in which the refutation was recorded.
     pub(super) refutations: BTreeMap<NodeId, (Moment, u64)>,
-    /// The nodes of which all others are to be told at once, and when that may be done next.
+    /// The nodes whose evidence or refutation is waiting to be broadcast to the cluster.
     pub(super) pending_broadcasts: BTreeSet<NodeId>,
+    /// The earliest time for the next evidence broadcast.
     pub(super) next_broadcast_at: Moment,
     pub recent_contacts: RecentContacts,
     /// No node is marked as unreachable before this time.
     pub(super) verdicts_suspended_until: Moment,
-    /// When this node last recovered from a pause or from being alone. Contacts from before then refute no evidence,
-    /// because a pause shifts their times.
+    /// The time at which this node last recovered from a pause or from isolation. Earlier contacts cannot
+    /// refute evidence, because a pause shifts their timestamps.
     pub(super) resumed_at: Moment,
-    /// Until when this node is learning most of the cluster, and how many unknown nodes the last message named that told of
-    /// state.
+    /// The time until which this node is still discovering most members, so that silence says nothing about a
+    /// new node.
     pub(super) discovering_members_until: Moment,
+    /// The number of unknown nodes mentioned in the last message that carried state.
     pub(super) unknown_node_count: usize,
-    /// How many answers came since the last round, and how many nodes this one last tried to see who is there.
+    /// The number of probe responses received in the current round.
     pub(super) answers_this_round: u32,
+    /// The number of quiet nodes to probe per round, as chosen in the last search for surviving nodes.
     pub(super) quiet_node_probe_count: u32,
-    /// `heads` counts the heartbeats that came in since the last round. `supply` is how many come in during 256 rounds,
-    /// smoothed over the last few.
+    /// The number of heartbeats received in the current round.
     pub(super) heartbeats_this_round: u32,
+    /// The smoothed rate of received heartbeats, per 256 rounds.
     pub(super) heartbeats_per_256_rounds: u32,
-    /// How many suspected nodes may still be probed again in this round, and how often another node may be asked for help
-    /// with one.
+    /// The remaining budget of additional probes, such as retries, for the current round.
     pub(super) probe_retries_left: u32,
+    /// The remaining budget of indirect probe requests for the current round.
     pub(super) indirect_probes_left: u32,
 }
 
-/// How many suspected nodes are probed again in a round.
+/// The budget of probe retries until the first round begins.
 const INITIAL_PROBE_RETRIES: u32 = 8;
-/// How often nodes are asked for help in a round.
+/// The maximum number of indirect probe requests that a node sends per round.
 const MAX_INDIRECT_PROBES_PER_ROUND: u32 = 128;
 
 impl DetectorState {
-    /// The state of a node that begins at `now`.
+    /// Creates the detector state for a node that starts at `now`.
     pub(crate) fn new(now: Moment, config: &Config) -> Self {
         Self {
             probe_loss: ProbeLoss::new(),
@@ -78,48 +83,52 @@ impl DetectorState {
         }
     }
 
-    /// A round begins. This many suspected nodes may be probed again in it, if this node is not overloaded.
-    pub(crate) fn begin_round(&mut self, retries: u32) {
-        self.probe_retries_left = self.local_health.scale_budget(retries).max(2);
+    /// Resets the per-round budgets of probe retries and indirect probes. Both are scaled down while this
+    /// node is overloaded.
+    pub(crate) fn begin_round(&mut self, retry_budget: u32) {
+        self.probe_retries_left = self.local_health.scale_budget(retry_budget).max(2);
         self.indirect_probes_left = self.local_health.scale_budget(MAX_INDIRECT_PROBES_PER_ROUND).max(2);
     }
 
-    /// The suspected nodes: there is evidence against each of them.
+    /// Returns the nodes against which there is evidence, from this node or from others.
     pub(crate) fn suspected(&self) -> &BTreeSet<NodeId> {
         &self.suspected
     }
 
-    /// The nodes of which others are told that they run.
+    /// Returns the nodes whose liveness this node currently announces, each with its last contact time and
+    /// the round of the refutation.
     pub(crate) fn refutations(&self) -> &BTreeMap<NodeId, (Moment, u64)> {
         &self.refutations
     }
 
-    /// Whether no node is marked as unreachable for now.
+    /// Returns whether marking nodes as unreachable is suspended at `now`, for example after a local pause.
     pub(crate) fn are_verdicts_suspended(&self, now: Moment) -> bool {
         now < self.verdicts_suspended_until
     }
 
-    /// So many heartbeats came in.
+    /// Adds `count` to the number of heartbeats received in the current round.
     pub(crate) fn count_heartbeats(&mut self, count: usize) {
         self.heartbeats_this_round =
             self.heartbeats_this_round.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
     }
 
-    /// When all nodes may next be told of evidence, if there is any to tell.
+    /// Returns the earliest time for the next evidence broadcast, or `None` if there is nothing to broadcast.
     pub(crate) fn broadcast_due_at(&self) -> Option<Moment> {
         (!self.pending_broadcasts.is_empty()).then_some(self.next_broadcast_at)
     }
 
-    /// Updates how many heartbeats come in, smoothed over some rounds. It counts no more than the answers to this
-    /// node's own exchanges bring in a calm cluster, since it may rely on no others.
+    /// Folds the last round's heartbeat count into the smoothed rate. The count is capped at what the
+    /// responses to this node's own exchanges normally carry, because other sources of heartbeats are not
+    /// dependable.
     pub(crate) fn update_heartbeat_rate(&mut self, config: &Config) {
-        let most = max_heartbeat_rate(config);
-        let heads = std::mem::take(&mut self.heartbeats_this_round).min(most / 256);
-        let supply = self.heartbeats_per_256_rounds - self.heartbeats_per_256_rounds / 16 + heads * 16;
-        self.heartbeats_per_256_rounds = supply.clamp(min_heartbeat_rate(config), most);
+        let max_rate = max_heartbeat_rate(config);
+        let heartbeat_count = std::mem::take(&mut self.heartbeats_this_round).min(max_rate / 256);
+        let smoothed_rate =
+            self.heartbeats_per_256_rounds - self.heartbeats_per_256_rounds / 16 + heartbeat_count * 16;
+        self.heartbeats_per_256_rounds = smoothed_rate.clamp(min_heartbeat_rate(config), max_rate);
     }
 
-    /// `id` is forgotten.
+    /// Removes all detector state for the forgotten node `id`.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.locally_suspected.remove(&id);
         self.suspected.remove(&id);

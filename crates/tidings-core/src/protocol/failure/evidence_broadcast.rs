@@ -1,7 +1,8 @@
-//! Evidence that all nodes should hear of at once: new strong evidence, and news that refutes it.
+//! Broadcasts strong evidence and its refutations to the whole cluster at once ("Alarms" in PROTOCOL.md).
 //!
-//! [`poll_evidence_broadcast`](FailureDetection::poll_evidence_broadcast) says what there is to tell. Rumors carry it along the ring of ids, however other news is
-//! told.
+//! These correspond to SWIM's suspect and alive messages, but do not wait to be piggybacked.
+//! [`poll_evidence_broadcast`](FailureDetection::poll_evidence_broadcast) returns what is due, and rumors
+//! carry it along the ring of ids, regardless of the rumor setting.
 
 use std::time::Duration;
 
@@ -13,63 +14,70 @@ use crate::types::time::Moment;
 use crate::wire::message::Evidence;
 use crate::wire::size;
 
-/// How many alarms are given in an interval at most. Evidence that comes in between waits for the next alarm.
+/// The maximum number of evidence broadcasts per gossip interval. Evidence that arrives in between waits for
+/// the next one.
 const MAX_BROADCASTS_PER_INTERVAL: u32 = 10;
 
 impl FailureDetection<'_> {
-    /// Lets all nodes be told, if the evidence against `id` became strong, or the patience with it is over.
+    /// Queues a broadcast if the evidence against the node `id` has reached a new stage: strong, or
+    /// sufficient for a verdict.
     pub(super) fn broadcast_if_escalated(&mut self, id: NodeId) {
-        let due = self.rules().due_broadcast_stage(id);
-        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|pulse| pulse.suspicion.as_mut())
+        let due_stage = self.rules().due_broadcast_stage(id);
+        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
         else {
             return;
         };
-        if due > suspicion.broadcast_stage {
-            suspicion.broadcast_stage = due;
+        if due_stage > suspicion.broadcast_stage {
+            suspicion.broadcast_stage = due_stage;
             self.queue_broadcast(id);
         }
     }
 
-    /// `id` is back, and other nodes may not have heard that.
+    /// Queues a broadcast that the node `id` is live again, because other nodes may still consider it
+    /// unreachable.
     pub(super) fn broadcast_recovery(&mut self, id: NodeId) {
-        let heard = self
+        let last_alive_at = self
             .cluster
             .endpoint(id)
             .map_or(self.now.moment, |endpoint| endpoint.heartbeat_history.last_contact_at);
-        self.detector.refutations.insert(id, (heard, self.cluster.round()));
+        self.detector.refutations.insert(id, (last_alive_at, self.cluster.round()));
         self.queue_broadcast(id);
     }
 
-    /// Another node suspects this one. This node says that it runs.
+    /// Queues a broadcast that this node is alive, in response to evidence against it.
     pub(super) fn refute_own_suspicion(&mut self) {
         self.queue_broadcast(self.cluster.local_id());
     }
 
-    /// The time from which on failed probes of `id` count, of those sent between `first` and `latest`. `None` if
-    /// none count. If this node heard from `id` meanwhile, it says so, once. After the patience is over, that is too
-    /// late, and `id` may have stopped just then. So the probes since count.
+    /// Checks reported failed probes of the node `id`, sent from `first_failure_at` to `latest_failure_at`,
+    /// against this node's last contact with it. Returns the time from which the failures count, or `None` if
+    /// that contact refutes them.
+    ///
+    /// A contact after the first failure refutes the evidence, and this is broadcast once. If the failures
+    /// already span the patience, however, the node may have crashed just after that contact, so the later
+    /// failures still count.
     pub(super) fn unrefuted_evidence_start(
         &mut self,
         id: NodeId,
-        first: Moment,
-        latest: Moment,
+        first_failure_at: Moment,
+        latest_failure_at: Moment,
     ) -> Option<Moment> {
         let endpoint = self.cluster.endpoint(id)?;
         // A pause shifts the time of the last contact, so only the heartbeat says when the node really ran.
         let is_shifted = endpoint.heartbeat_history.last_contact_at <= self.detector.resumed_at;
-        let heard = if is_shifted {
+        let last_alive_at = if is_shifted {
             endpoint.heartbeat_authored_at
         } else {
             endpoint.heartbeat_history.last_contact_at
         };
-        if heard < first {
-            return Some(first);
+        if last_alive_at < first_failure_at {
+            return Some(first_failure_at);
         }
-        if latest.since(first) >= self.config.patience_duration() {
-            return (heard < latest).then(|| heard + Duration::from_micros(1));
+        if latest_failure_at.since(first_failure_at) >= self.config.patience_duration() {
+            return (last_alive_at < latest_failure_at).then(|| last_alive_at + Duration::from_micros(1));
         }
-        if self.detector.refutations.get(&id).is_none_or(|(at, _)| *at < first) {
-            self.detector.refutations.insert(id, (heard, self.cluster.round()));
+        if self.detector.refutations.get(&id).is_none_or(|(alive_at, _)| *alive_at < first_failure_at) {
+            self.detector.refutations.insert(id, (last_alive_at, self.cluster.round()));
             self.queue_broadcast(id);
         }
         None
@@ -79,44 +87,51 @@ impl FailureDetection<'_> {
         self.detector.pending_broadcasts.insert(id);
     }
 
-    /// What to tell all nodes now, unless there was an alarm just now.
+    /// Returns the evidence and refutations to broadcast now. Returns nothing if the previous broadcast was
+    /// too recent.
     pub(crate) fn poll_evidence_broadcast(&mut self) -> Vec<Evidence> {
-        if self.detector.broadcast_due_at().is_none_or(|due| due > self.now.moment) {
+        if self.detector.broadcast_due_at().is_none_or(|due_at| due_at > self.now.moment) {
             return Vec::new();
         }
         let evidence = self.drain_broadcast_queue();
         if !evidence.is_empty() {
-            // Under strain, rounds tell most of it.
-            let wait =
+            // Under overload, broadcasts are spaced further apart, and gossip rounds carry most of the
+            // evidence.
+            let delay =
                 self.detector.local_health.scale_delay(self.config.interval / MAX_BROADCASTS_PER_INTERVAL);
-            self.detector.next_broadcast_at = self.now.moment + wait;
+            self.detector.next_broadcast_at = self.now.moment + delay;
         }
         evidence
     }
 
-    /// Evidence that is strong and was not told yet, or news that refutes what was told: as much as fits a datagram. It
-    /// counts as told from now on.
+    /// Removes nodes from the broadcast queue and returns their strong evidence or refutations, as many as
+    /// fit in one datagram.
     fn drain_broadcast_queue(&mut self) -> Vec<Evidence> {
-        let mut room = self.config.datagram.saturating_sub(size::MESSAGE_OVERHEAD + size::LIST_OVERHEAD);
-        let mut news = Vec::new();
+        let mut remaining_bytes =
+            self.config.datagram.saturating_sub(size::MESSAGE_OVERHEAD + size::LIST_OVERHEAD);
+        let mut batch = Vec::new();
         while let Some(&id) = self.detector.pending_broadcasts.first() {
             let rules = self.rules();
-            let strong = rules.evidence_against(id).filter(|_| rules.has_strong_evidence(id));
-            if let Some(evidence) = strong.or_else(|| rules.refutation(id)) {
-                let Some(left) = room.checked_sub(size::evidence_len(&evidence)) else { return news };
-                room = left;
-                news.push(evidence);
+            let strong_evidence = rules.evidence_against(id).filter(|_| rules.has_strong_evidence(id));
+            if let Some(evidence) = strong_evidence.or_else(|| rules.refutation(id)) {
+                let Some(bytes_left) = remaining_bytes.checked_sub(size::evidence_len(&evidence)) else {
+                    return batch;
+                };
+                remaining_bytes = bytes_left;
+                batch.push(evidence);
             }
             self.detector.pending_broadcasts.pop_first();
         }
-        news
+        batch
     }
 }
 
 impl DetectionRules<'_> {
-    /// What all nodes should know of `id` by now. Even strong evidence is not told before two fifths of the patience are
-    /// over. By then, most evidence that looks strong through losses is refuted. And nodes that hear from `id` in their
-    /// next round still have time to say so.
+    /// Returns the broadcast stage that the evidence against the node `id` has reached.
+    ///
+    /// Even strong evidence is held back for two fifths of the patience. By then most evidence that is due to
+    /// packet loss has been refuted, and nodes that have contact with the suspect in their next round can
+    /// still refute the rest in time.
     fn due_broadcast_stage(&self, id: NodeId) -> BroadcastStage {
         match self.suspicion(id).filter(|_| self.has_strong_evidence(id)) {
             Some(_) if self.has_conclusive_probe_failures(id) => BroadcastStage::Verdict,
@@ -129,10 +144,11 @@ impl DetectionRules<'_> {
         }
     }
 
-    /// The news that `id` ran after it was suspected.
+    /// Returns the refutation to broadcast for the node `id`, or `None` if none is recorded. This node can
+    /// always vouch for itself.
     fn refutation(&self, id: NodeId) -> Option<Evidence> {
-        let is_me = id == self.cluster.local_id();
-        let (at, _) = if is_me { (self.now, 0) } else { *self.detector.refutations.get(&id)? };
-        self.alive_evidence(id, at)
+        let is_local_node = id == self.cluster.local_id();
+        let alive_at = if is_local_node { self.now } else { self.detector.refutations.get(&id)?.0 };
+        self.alive_evidence(id, alive_at)
     }
 }

@@ -1,5 +1,9 @@
-//! Evidence of several nodes: asking others to probe a suspected node, too, reporting on such probes, and taking what
-//! others report.
+//! Indirect probes (SWIM's ping-req), and the exchange of evidence between nodes.
+//!
+//! A node whose probes fail asks *helpers* to probe the suspected node too. Unlike in SWIM, the helpers are
+//! not random: they are the suspect's neighbours on the ring of ids, so all nodes ask the same ones. Like
+//! Lifeguard's nack, their reports also cover failures. Evidence maps each reporting node to its number of
+//! failed probes, and is merged by taking the larger number.
 
 use std::cell::LazyCell;
 use std::cmp::Reverse;
@@ -18,194 +22,239 @@ use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 use crate::wire::message::{Body, Evidence};
 
-/// How many nodes are asked in all, if the first ones do not answer.
+/// The number of helpers asked about one suspected node from which no more are added.
 const MAX_HELPERS_ASKED: usize = 32;
-/// The phi of this node's own failed probes at which it asks for help. One gives it where hardly any probe fails. It
-/// takes three where a quarter of all messages is lost.
+/// The phi from this node's own failed probes at which it requests indirect probes. One failure is enough on
+/// a reliable network, and three are needed at 25 % packet loss.
 const INDIRECT_PROBE_PHI_THRESHOLD: f64 = 1.0;
-/// Of how many suspected or refuted nodes a SYN or an ACK tells: usually, and while many are suspected.
+/// The maximum number of suspicions and refutations piggybacked on one gossip message: normally, and during a
+/// mass failure.
 const PIGGYBACKED_EVIDENCE_LIMITS: (usize, usize) = (2, 24);
-/// How many suspected nodes are looked at for that.
+/// The maximum number of suspected nodes that are examined when choosing the evidence to piggyback on a
+/// message.
 const MAX_SUSPECTS_EXAMINED: usize = 32;
-/// Of how many unreachable nodes an ACK tells a node that does not know that.
+/// The maximum number of unreachable nodes that one ACK reports to a peer that still considers them live.
 const MAX_MISSED_VERDICTS_PER_ACK: usize = 8;
-/// For how many rounds evidence of others is kept if nothing is added to it.
+/// The number of rounds after which evidence is dropped if nothing has been added to it.
 const EVIDENCE_RETENTION_ROUNDS: u32 = 10;
 
-/// How many failed probes count for a node that this one has marked as unreachable, or that another one has forgotten.
-/// That is as much as one reporting node can say.
+/// The number of failed probes that a node reports for a node that it has marked as unreachable. A death
+/// certificate counts as the same number. More failures from one reporter would add no weight.
 pub(crate) const MAX_REPORTED_FAILURES: u32 = 16;
 
 impl FailureDetection<'_> {
-    /// Asks some nodes to probe `id`, once probes of this node's own failed. Helpers that did not answer are asked
-    /// again.
+    /// Asks helpers to probe the node `id`, once this node's own failed probes reach
+    /// [`INDIRECT_PROBE_PHI_THRESHOLD`]. Helpers that have not reported yet are asked again.
     pub(super) fn request_indirect_probes(&mut self, id: NodeId) {
         let rules = self.rules();
-        let weight = self.detector.probe_loss.phi_per_failure();
-        let own = |suspicion: &Suspicion| f64::from(suspicion.own_failed_probes) * weight;
+        let phi_per_failure = self.detector.probe_loss.phi_per_failure();
+        let own_phi = |suspicion: &Suspicion| f64::from(suspicion.own_failed_probes) * phi_per_failure;
         let Some(suspicion) =
-            rules.suspicion(id).filter(|suspicion| own(suspicion) >= INDIRECT_PROBE_PHI_THRESHOLD)
+            rules.suspicion(id).filter(|suspicion| own_phi(suspicion) >= INDIRECT_PROBE_PHI_THRESHOLD)
         else {
             return;
         };
-        // More nodes are asked from time to time, since many of those that were asked may not answer either.
-        let asks = suspicion.asked_helpers.is_empty() || suspicion.own_failed_probes.is_multiple_of(2);
-        let has_room = suspicion.asked_helpers.len() < MAX_HELPERS_ASKED;
-        // Helpers whose probes have all the weight that they may have need not be asked.
-        let mut reports = suspicion.failure_reports(self.cluster.local_id());
-        reports.retain(|(_, failed)| *failed >= FAILURES_FOR_FULL_WEIGHT);
-        let has_spoken = |helper: &NodeId| reports.iter().any(|(reporter, _)| reporter == helper);
-        let mut fresh = if asks && has_room { rules.helpers_for(id) } else { Vec::new() };
-        fresh.retain(|helper| !suspicion.asked_helpers.contains(helper));
-        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|pulse| pulse.suspicion.as_mut())
+        // Add helpers after every second failure, because the ones already asked may have failed too.
+        let should_add_helpers =
+            suspicion.asked_helpers.is_empty() || suspicion.own_failed_probes.is_multiple_of(2);
+        let can_add_helpers = suspicion.asked_helpers.len() < MAX_HELPERS_ASKED;
+        // A helper whose reports already have their full weight need not be asked again.
+        let mut full_weight_reports = suspicion.failure_reports(self.cluster.local_id());
+        full_weight_reports.retain(|(_, failed_probes)| *failed_probes >= FAILURES_FOR_FULL_WEIGHT);
+        let has_full_weight =
+            |helper: &NodeId| full_weight_reports.iter().any(|(reporter, _)| reporter == helper);
+        let mut new_helpers =
+            if should_add_helpers && can_add_helpers { rules.helpers_for(id) } else { Vec::new() };
+        new_helpers.retain(|helper| !suspicion.asked_helpers.contains(helper));
+        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
         else {
             return;
         };
-        suspicion.asked_helpers.extend(fresh.iter().copied());
-        // After many probes, a report was lost, or never made.
-        let asked = if suspicion.own_failed_probes >= MAX_FAST_PROBES {
+        suspicion.asked_helpers.extend(new_helpers.iter().copied());
+        // After this many failures, a report has probably been lost, so ask all helpers again.
+        let helpers_to_ask = if suspicion.own_failed_probes >= MAX_FAST_PROBES {
             suspicion.asked_helpers.iter().copied().collect()
         } else {
-            fresh
+            new_helpers
         };
-        suspicion.pending_helpers.extend(asked.into_iter().filter(|helper| !has_spoken(helper)));
+        suspicion
+            .pending_helpers
+            .extend(helpers_to_ask.into_iter().filter(|helper| !has_full_weight(helper)));
         let mut helpers = suspicion.pending_helpers.clone();
         helpers.retain(|helper| !self.detector.locally_suspected.contains(helper));
         let Some(evidence) = self.rules().evidence_against(id) else { return };
-        let most = self.detector.indirect_probes_left.min(u32::try_from(helpers.len()).unwrap_or(u32::MAX));
-        self.detector.indirect_probes_left -= most;
-        for helper in helpers.into_iter().take(most as usize) {
+        let request_count =
+            self.detector.indirect_probes_left.min(u32::try_from(helpers.len()).unwrap_or(u32::MAX));
+        self.detector.indirect_probes_left -= request_count;
+        for helper in helpers.into_iter().take(request_count as usize) {
             self.send_to_member(helper, Body::Help(evidence.clone()));
         }
     }
 
-    /// The node `asker` asks for help with a node. If this node knows the answer already, it says so. Returns whether no probe
-    /// is needed.
-    pub(crate) fn try_report_without_probing(&mut self, asker: NodeId, evidence: &Evidence) -> bool {
+    /// Answers an indirect probe request from existing knowledge if possible: the suspect is already
+    /// unreachable here, or this node had contact with it after the first failed probe. Returns whether the
+    /// request needs no probe, which is also the case for an unknown suspect.
+    pub(crate) fn try_report_without_probing(&mut self, requester: NodeId, evidence: &Evidence) -> bool {
         let now = self.now.moment;
-        let resumed = self.detector.resumed_at;
+        let resumed_at = self.detector.resumed_at;
         let id = evidence.head.id;
         if self.cluster.member_state(id) == Some(MemberState::Unreachable) {
-            // This node has tried it, and knows nothing newer. Its decision stands.
+            // This node has already reached a verdict and has had no contact since, so it reports that
+            // verdict.
             let reports = vec![(self.cluster.local_id(), MAX_REPORTED_FAILURES)];
-            self.send_probe_report(asker, id, reports, evidence.since);
+            self.send_probe_report(requester, id, reports, evidence.since);
             return true;
         }
-        let Some(pulse) = self.heartbeat_history_mut(id) else { return true };
-        let first = now - evidence.since;
-        let has_heard = pulse.last_contact_at >= first && resumed < first;
-        if has_heard {
-            let since = now.since(pulse.last_contact_at);
-            self.send_probe_report(asker, id, Vec::new(), since);
+        let Some(history) = self.heartbeat_history_mut(id) else { return true };
+        let first_failure_at = now - evidence.since;
+        let has_later_contact = history.last_contact_at >= first_failure_at && resumed_at < first_failure_at;
+        if has_later_contact {
+            let contact_age = now.since(history.last_contact_at);
+            self.send_probe_report(requester, id, Vec::new(), contact_age);
         }
-        has_heard
+        has_later_contact
     }
 
-    /// Helps `asker` with `id`, which it suspects for as long as `since`. Returns whether to probe the node now.
-    pub(crate) fn accept_indirect_probe(&mut self, asker: NodeId, id: NodeId, since: Duration) -> bool {
+    /// Registers `requester` for reports about the node `id`, which it has suspected for `suspicion_age`, and
+    /// sends it this node's failed probes so far. Returns whether the caller should probe the node now.
+    pub(crate) fn accept_indirect_probe(
+        &mut self,
+        requester: NodeId,
+        id: NodeId,
+        suspicion_age: Duration,
+    ) -> bool {
         if self.cluster.member_state(id) != Some(MemberState::Live) || self.detector.probe_retries_left == 0 {
             return false;
         }
         let now = self.now.moment;
-        let wait = self.config.interval / 10;
-        let Some(pulse) = self.heartbeat_history_mut(id) else { return false };
-        let suspicion = pulse.suspicion.get_or_insert_with(|| Box::new(Suspicion::new(now - since, wait)));
-        let is_new = suspicion.requesters.len() < HELPER_COUNT && suspicion.requesters.insert(asker);
-        let failed = suspicion.own_failed_probes;
-        let is_waiting = suspicion.next_probe_at.is_some();
+        let retry_delay = self.config.interval / 10;
+        let Some(history) = self.heartbeat_history_mut(id) else { return false };
+        let suspicion = history
+            .suspicion
+            .get_or_insert_with(|| Box::new(Suspicion::new(now - suspicion_age, retry_delay)));
+        let is_new_requester =
+            suspicion.requesters.len() < HELPER_COUNT && suspicion.requesters.insert(requester);
+        let failed_probes = suspicion.own_failed_probes;
+        let is_probe_scheduled = suspicion.next_probe_at.is_some();
         self.detector.suspected.insert(id);
-        if failed > 0 {
-            let reports = vec![(self.cluster.local_id(), failed)];
-            self.send_probe_report(asker, id, reports, since);
+        if failed_probes > 0 {
+            let reports = vec![(self.cluster.local_id(), failed_probes)];
+            self.send_probe_report(requester, id, reports, suspicion_age);
         }
-        let is_due = is_new && !is_waiting;
-        self.detector.probe_retries_left -= u32::from(is_due);
-        is_due && self.begin_probe(id)
+        if !is_new_requester || is_probe_scheduled {
+            return false;
+        }
+        self.detector.probe_retries_left -= 1;
+        self.begin_probe(id)
     }
 
-    /// Whether a report of `from` on `id` counts. That is so if it is a helper, or if it asked for help.
-    pub(crate) fn accept_report_from(&mut self, from: NodeId, id: NodeId) -> bool {
-        let suspicion = self.heartbeat_history_mut(id).and_then(|pulse| pulse.suspicion.as_mut());
-        suspicion.is_some_and(|suspicion| {
-            suspicion.pending_helpers.remove(&from);
-            suspicion.asked_helpers.contains(&from) || suspicion.requesters.contains(&from)
-        })
+    /// Records that `reporter` has sent a probe report about the node `id`. Returns whether the report
+    /// counts, which requires that `reporter` was asked to probe that node or has itself requested an
+    /// indirect probe of it.
+    pub(crate) fn accept_report_from(&mut self, reporter: NodeId, id: NodeId) -> bool {
+        let suspicion = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut());
+        let Some(suspicion) = suspicion else { return false };
+        suspicion.pending_helpers.remove(&reporter);
+        suspicion.asked_helpers.contains(&reporter) || suspicion.requesters.contains(&reporter)
     }
 
-    /// Tells the helpers that were asked about `id` that it ran at `at`. The evidence that they gathered before that is
-    /// void.
-    pub(super) fn send_refutation_to_helpers(&mut self, id: NodeId, at: Moment, suspicion: &Suspicion) {
-        self.outbox.alive_reports.extend(suspicion.asked_helpers.iter().map(|&to| AliveReport {
-            recipient: to,
+    /// Queues a report to each helper that was asked about the node `id`, saying that the node was alive at
+    /// `alive_at`. This voids the helpers' earlier evidence.
+    pub(super) fn send_refutation_to_helpers(&mut self, id: NodeId, alive_at: Moment, suspicion: &Suspicion) {
+        self.outbox.alive_reports.extend(suspicion.asked_helpers.iter().map(|&helper| AliveReport {
+            recipient: helper,
             subject: id,
-            alive_at: at,
+            alive_at,
         }));
     }
 
-    /// Another node says that `id` answered at `answered`. Each node that passes this on makes it seem younger, by the
-    /// time that it was on its way. So it could keep a crashed node live for ever. A running node has a newer heartbeat
-    /// soon after, so no later time than that counts.
-    pub(crate) fn refute_by_report(&mut self, id: NodeId, answered: Moment) {
+    /// Handles another node's report that the node `id` responded at `answered_at`.
+    ///
+    /// Each hop makes such a report look younger by its transit time, which could keep a crashed node live
+    /// forever. A running node produces a new heartbeat every interval, so the time is capped at one and a
+    /// half intervals after the newest known heartbeat.
+    pub(crate) fn refute_by_report(&mut self, id: NodeId, answered_at: Moment) {
         if let Some(endpoint) = self.cluster.endpoint(id) {
-            let latest = endpoint.heartbeat_authored_at + self.config.interval * 3 / 2;
-            self.refute_suspicion(id, answered.min(latest));
+            let latest_plausible_at = endpoint.heartbeat_authored_at + self.config.interval * 3 / 2;
+            self.refute_suspicion(id, answered_at.min(latest_plausible_at));
         }
     }
 
-    /// Ends the suspicion against `id`, which answered a node at `answered`. The probes before that failed by bad luck, or
-    /// through the fault of the nodes that sent them.
-    fn refute_suspicion(&mut self, id: NodeId, answered: Moment) {
+    /// Ends the suspicion against the node `id` if its response at `answered_at` came after the first failed
+    /// probe. Such failures were due to packet loss or to a fault at the probing nodes.
+    fn refute_suspicion(&mut self, id: NodeId, answered_at: Moment) {
         if self.rules().suspicion(id).is_none() {
             return;
         }
         if planted!(ConvictsOnSingleReport) {
             return;
         }
-        // Evidence that comes later, but rests on probes from before that, no longer counts.
-        let refuted = self.heartbeat_history_mut(id).and_then(|pulse| pulse.record_contact(answered));
-        if refuted.is_some() {
-            self.record_liveness(id, answered, refuted);
+        // Recording the contact also voids evidence that arrives later but is based on earlier probes.
+        let refuted_suspicion =
+            self.heartbeat_history_mut(id).and_then(|history| history.record_contact(answered_at));
+        if refuted_suspicion.is_some() {
+            self.record_liveness(id, answered_at, refuted_suspicion);
         }
     }
 
-    /// Takes what others report of a node. The heartbeat in the `evidence` is known already.
+    /// Merges evidence from another node into the local suspicion, and evaluates the suspected node. Evidence
+    /// against this node itself triggers a refutation. The caller must already have applied the heartbeat in
+    /// `evidence`.
     pub(crate) fn merge_evidence(&mut self, evidence: &Evidence) {
         let Evidence { head, since, until, accusers: reports } = evidence;
         let now = self.now.moment;
         let id = head.id;
         if id == self.cluster.local_id() {
-            return self.refute_own_suspicion();
+            self.refute_own_suspicion();
+            return;
         }
-        let credible = |reporter: &NodeId| {
+        let is_credible = |reporter: &NodeId| {
             let is_known =
                 self.cluster.member_state(*reporter).is_some() || *reporter == self.cluster.local_id();
             *reporter != id && is_known
         };
-        let reports: Vec<_> =
-            reports.iter().filter(|(reporter, _)| credible(reporter)).take(MAX_REPORTERS).copied().collect();
+        let reports: Vec<_> = reports
+            .iter()
+            .filter(|(reporter, _)| is_credible(reporter))
+            .take(MAX_REPORTERS)
+            .copied()
+            .collect();
         if reports.is_empty() || self.cluster.member_state(id) != Some(MemberState::Live) {
             return;
         }
-        let wait = self.config.interval / 10;
-        // No node counts how long evidence was on its way. Without this correction, it would grow younger with each
-        // hop. Over long links it would then be passed on for ever, even if the node runs.
-        let travelled = self.smoothed_rtt.unwrap_or_default() / 2;
-        let told = now - travelled;
-        let first = told - *since;
-        let latest = told - (*until).min(*since);
-        let Some(first) = self.unrefuted_evidence_start(id, first, latest) else { return };
-        let Some(pulse) = self.heartbeat_history_mut(id) else { return };
-        let mut suspicion = pulse.suspicion.take().unwrap_or_else(|| Box::new(Suspicion::new(first, wait)));
-        // Known evidence does not grow older when it is told again.
-        suspicion.first_failure_at = suspicion.first_failure_at.min(first + travelled);
-        suspicion.latest_failure_at = suspicion.latest_failure_at.max(latest);
+        let retry_delay = self.config.interval / 10;
+        // The ages in a message exclude its transit time. Without this correction, evidence would look
+        // younger after each hop, and on high-latency links it would circulate forever even if the node is
+        // running.
+        let transit_time = self.smoothed_rtt.unwrap_or_default() / 2;
+        let sent_at = now - transit_time;
+        let first_failure_at = sent_at - *since;
+        let latest_failure_at = sent_at - (*until).min(*since);
+        let Some(first_failure_at) = self.unrefuted_evidence_start(id, first_failure_at, latest_failure_at)
+        else {
+            return;
+        };
+        let Some(history) = self.heartbeat_history_mut(id) else { return };
+        let mut suspicion = history
+            .suspicion
+            .take()
+            .unwrap_or_else(|| Box::new(Suspicion::new(first_failure_at, retry_delay)));
+        // Undo the correction here, so that known evidence does not become older each time it is received
+        // again.
+        suspicion.first_failure_at = suspicion.first_failure_at.min(first_failure_at + transit_time);
+        suspicion.latest_failure_at = suspicion.latest_failure_at.max(latest_failure_at);
         let helpers = LazyCell::new(|| self.rules().helpers_for(id));
-        for (reporter, failed) in reports {
+        for (reporter, failed_probes) in reports {
             let was_asked = suspicion.asked_helpers.contains(&reporter);
-            suspicion.record_report(reporter, failed, || was_asked || helpers.contains(&reporter), now);
+            suspicion.record_report(
+                reporter,
+                failed_probes,
+                || was_asked || helpers.contains(&reporter),
+                now,
+            );
         }
-        if let Some(pulse) = self.heartbeat_history_mut(id) {
-            pulse.suspicion = Some(suspicion);
+        if let Some(history) = self.heartbeat_history_mut(id) {
+            history.suspicion = Some(suspicion);
         }
         self.detector.suspected.insert(id);
         self.schedule_confirmation_probe(id);
@@ -213,150 +262,178 @@ impl FailureDetection<'_> {
         self.evaluate_node(id);
     }
 
-    /// Plans a probe of this node's own, half an interval before the patience is over, if the evidence of others is
-    /// strong. So a node that misses the decision of others comes to its own.
+    /// Schedules this node's own probe of the node `id` for half an interval before the patience ends, if
+    /// other nodes' evidence is strong. This lets a node reach a verdict even if it misses the verdicts of
+    /// the others.
     fn schedule_confirmation_probe(&mut self, id: NodeId) {
         let now = self.now.moment;
         let patience = self.config.patience_duration();
         let interval = self.config.interval;
-        // Here all reporting nodes count. By then, this node asks the ones that count for a decision.
-        let all = |suspicion: &Suspicion| {
+        // All reporters count here, not only helpers. If the probe fails, this node asks the helpers whose
+        // reports count for a verdict.
+        let uncapped_phi = |suspicion: &Suspicion| {
             suspicion.total_phi(self.detector.probe_loss.phi_per_failure(), f64::INFINITY, |_| true)
         };
         let rules = self.rules();
-        let is_strong = rules.suspicion(id).is_some_and(|known| all(known) >= self.config.threshold / 2.0);
-        let allowed = self.contacts.can_gossip_with(id);
-        // If many nodes are suspected, it would take too many probes if each node tried all of them.
-        let are_few = !rules.is_mass_failure();
-        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|pulse| pulse.suspicion.as_mut())
+        let is_strong = rules
+            .suspicion(id)
+            .is_some_and(|suspicion| uncapped_phi(suspicion) >= self.config.threshold / 2.0);
+        let can_probe = self.contacts.can_gossip_with(id);
+        // In a mass failure, it would take too many probes if every node confirmed every suspect.
+        let is_mass_failure = rules.is_mass_failure();
+        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
         else {
             return;
         };
         if is_strong
-            && allowed
-            && are_few
+            && can_probe
+            && !is_mass_failure
             && suspicion.own_failed_probes == 0
             && suspicion.confirmation_probe_at.is_none()
         {
-            let due = now.max((suspicion.first_failure_at + patience) - interval / 2);
-            suspicion.confirmation_probe_at = Some(due);
-            suspicion.next_probe_at = Some(due);
+            let probe_at = now.max((suspicion.first_failure_at + patience) - interval / 2);
+            suspicion.confirmation_probe_at = Some(probe_at);
+            suspicion.next_probe_at = Some(probe_at);
         }
     }
 
-    /// Evidence that all nodes should know: what is strong, and what refutes such evidence.
+    /// Returns a random selection of strong evidence and refutations to piggyback on a gossip message.
     pub(crate) fn evidence_to_piggyback(&mut self) -> Vec<Evidence> {
-        let DetectorState { suspected, refutations: refuted, .. } = &*self.detector;
-        if suspected.is_empty() && refuted.is_empty() {
-            return Vec::new(); // As mostly.
+        let DetectorState { suspected, refutations, .. } = &*self.detector;
+        if suspected.is_empty() && refutations.is_empty() {
+            return Vec::new(); // This is the common case.
         }
-        // If many nodes are suspected, each message looks at some of them.
-        let from =
+        // With many suspects, each message examines only a random range of them, to bound the cost.
+        let start_index =
             if suspected.len() > MAX_SUSPECTS_EXAMINED { self.rng.random_below(suspected.len()) } else { 0 };
-        let looked_at = suspected.iter().cycle().skip(from).take(MAX_SUSPECTS_EXAMINED.min(suspected.len()));
+        let examined_suspects =
+            suspected.iter().cycle().skip(start_index).take(MAX_SUSPECTS_EXAMINED.min(suspected.len()));
         let rules = self.rules();
-        let strong = looked_at.filter(|&&id| rules.has_strong_evidence(id)).map(|&id| (id, None));
-        let answered = refuted.iter().map(|(&id, &(answered, _))| (id, Some(answered)));
-        let mut told: Vec<_> = answered.chain(strong).collect();
-        self.rng.shuffle(&mut told);
+        let strongly_suspected =
+            examined_suspects.filter(|&&id| rules.has_strong_evidence(id)).map(|&id| (id, None));
+        let refuted = refutations.iter().map(|(&id, &(alive_at, _))| (id, Some(alive_at)));
+        let mut subjects: Vec<_> = refuted.chain(strongly_suspected).collect();
+        self.rng.shuffle(&mut subjects);
         let rules = self.rules();
-        told.truncate(if rules.is_mass_failure() {
-            PIGGYBACKED_EVIDENCE_LIMITS.1
-        } else {
-            PIGGYBACKED_EVIDENCE_LIMITS.0
-        });
-        let tell = |(id, answered): (NodeId, Option<Moment>)| match answered {
-            Some(answered) => rules.alive_evidence(id, answered),
+        let (normal_limit, mass_failure_limit) = PIGGYBACKED_EVIDENCE_LIMITS;
+        subjects.truncate(if rules.is_mass_failure() { mass_failure_limit } else { normal_limit });
+        let build_evidence = |(id, alive_at): (NodeId, Option<Moment>)| match alive_at {
+            Some(alive_at) => rules.alive_evidence(id, alive_at),
             None => rules.evidence_against(id),
         };
-        told.into_iter().filter_map(tell).collect()
+        subjects.into_iter().filter_map(build_evidence).collect()
     }
 
-    /// Tells the nodes that asked for help with `id` that so many probes `failed`.
-    pub(super) fn report_failures_to_requesters(&mut self, id: NodeId, failed: u32) {
+    /// Reports this node's number of `failed_probes` to every node that requested an indirect probe of the
+    /// node `id`.
+    pub(super) fn report_failures_to_requesters(&mut self, id: NodeId, failed_probes: u32) {
         let rules = self.rules();
         let Some(suspicion) = rules.suspicion(id) else { return };
-        let reports = vec![(self.cluster.local_id(), failed)];
-        let since = self.now.moment.since(suspicion.first_failure_at);
-        for asker in suspicion.requesters.clone() {
-            self.send_probe_report(asker, id, reports.clone(), since);
+        let reports = vec![(self.cluster.local_id(), failed_probes)];
+        let suspicion_age = self.now.moment.since(suspicion.first_failure_at);
+        for requester in suspicion.requesters.clone() {
+            self.send_probe_report(requester, id, reports.clone(), suspicion_age);
         }
     }
 
-    /// `id` answered this node just now. Tells the nodes that asked for help with it.
+    /// Handles a response from the node `id`: reports it to every node that requested an indirect probe, and
+    /// ends the local suspicion.
     pub(crate) fn report_answer_to_requesters(&mut self, id: NodeId) {
         let now = self.now.moment;
-        let askers = self.rules().suspicion(id).map(|suspicion| suspicion.requesters.clone());
-        let reports =
-            askers.into_iter().flatten().map(|to| AliveReport { recipient: to, subject: id, alive_at: now });
+        let requesters = self.rules().suspicion(id).map(|suspicion| suspicion.requesters.clone());
+        let reports = requesters.into_iter().flatten().map(|requester| AliveReport {
+            recipient: requester,
+            subject: id,
+            alive_at: now,
+        });
         self.outbox.alive_reports.extend(reports);
         self.refute_suspicion(id, now);
     }
 
-    /// Tells the node `to` how many probes of `id` failed since so long ago, for each node that sent some. If there are
-    /// none, `id` ran then.
+    /// Sends a probe report about the node `id` to `recipient`. `reports` lists each reporter's number of
+    /// failed probes, and `evidence_age` is the time since the first failure. Empty `reports` mean that the
+    /// node was alive `evidence_age` ago.
     pub(crate) fn send_probe_report(
         &mut self,
-        to: NodeId,
+        recipient: NodeId,
         id: NodeId,
         reports: Vec<(NodeId, u32)>,
-        since: Duration,
+        evidence_age: Duration,
     ) {
         if let Some(endpoint) = self.cluster.endpoint(id) {
             let now = self.now.moment;
-            let head = endpoint.heartbeat_entry(id, now);
-            let latest = endpoint.heartbeat_history.suspicion.as_ref().filter(|_| !reports.is_empty());
-            let until = latest.map_or(since, |suspicion| now.since(suspicion.latest_failure_at));
-            self.send_to_member(to, Body::Report(Evidence { head, since, until, accusers: reports }));
+            let heartbeat = endpoint.heartbeat_entry(id, now);
+            let reported_suspicion =
+                endpoint.heartbeat_history.suspicion.as_ref().filter(|_| !reports.is_empty());
+            let until =
+                reported_suspicion.map_or(evidence_age, |suspicion| now.since(suspicion.latest_failure_at));
+            self.send_to_member(
+                recipient,
+                Body::Report(Evidence { head: heartbeat, since: evidence_age, until, accusers: reports }),
+            );
         }
     }
 
-    /// Forgets refutations that all nodes know by now, and returns of long ago.
+    /// Drops the refutations that have had time to reach all nodes, and the recoveries that no longer matter
+    /// for flap damping.
     pub(crate) fn expire_refutations(&mut self) {
         let round = self.cluster.round();
-        let young = recent_changes::propagation_rounds(self.cluster.endpoints().len());
-        self.detector.refutations.retain(|_, (_, since)| *since + young > round);
-        // Evidence that begins soon enough after a return may have to last as long again.
+        let propagation_rounds = recent_changes::propagation_rounds(self.cluster.endpoints().len());
+        self.detector
+            .refutations
+            .retain(|_, (_, recorded_round)| *recorded_round + propagation_rounds > round);
+        // A suspicion that starts within the damping period after a recovery is damped for another such
+        // period.
         self.detector
             .recent_contacts
             .expire_recoveries(self.now.moment - 2 * FLAP_DAMPING_INTERVALS * self.config.interval);
     }
 
-    /// Drops the evidence against `id` if it was refuted, or if nothing was added to it for ten rounds. Returns whether
-    /// to probe the node now.
+    /// Drops the suspicion against the node `id` if it was refuted or has had no new evidence for
+    /// [`EVIDENCE_RETENTION_ROUNDS`]. Returns whether the caller should probe the node now.
     pub(crate) fn expire_evidence(&mut self, id: NodeId) -> bool {
         let now = self.now.moment;
-        let kept = EVIDENCE_RETENTION_ROUNDS * self.config.interval;
-        let Some(pulse) = self.heartbeat_history_mut(id) else { return false };
-        pulse.suspicion.as_mut().and_then(|suspicion| suspicion.ring_helpers.take());
-        let stale = pulse.suspicion.take_if(|s| now.since(s.updated_at) > kept).is_some();
-        if (stale || pulse.suspicion.is_none()) && !planted!(KeepsRefutedEvidence) {
+        let retention = EVIDENCE_RETENTION_ROUNDS * self.config.interval;
+        let Some(history) = self.heartbeat_history_mut(id) else { return false };
+        if let Some(suspicion) = &mut history.suspicion {
+            // Membership may have changed, so the helpers are computed again when they are next needed.
+            suspicion.ring_helpers.take();
+        }
+        let has_expired =
+            history.suspicion.take_if(|suspicion| now.since(suspicion.updated_at) > retention).is_some();
+        if (has_expired || history.suspicion.is_none()) && !planted!(KeepsRefutedEvidence) {
             self.detector.suspected.remove(&id);
         }
-        // All others may have decided by now, and say no more. So this node finds out for itself.
-        let is_open = stale
+        // The other nodes may have stopped sending evidence because they reached a verdict, so this node
+        // checks for itself.
+        let is_undecided = has_expired
             && self.cluster.member_state(id) == Some(MemberState::Live)
             && self.contacts.can_gossip_with(id);
-        let tries = is_open && self.detector.probe_retries_left > 0;
-        self.detector.probe_retries_left -= u32::from(tries);
-        tries
+        let should_probe = is_undecided && self.detector.probe_retries_left > 0;
+        if should_probe {
+            self.detector.probe_retries_left -= 1;
+        }
+        should_probe
     }
 }
 
 impl DetectionRules<'_> {
-    /// The evidence against `id`, with as many reporting nodes as a message may have. Those that count most come first.
+    /// Returns the evidence against the node `id` for a message, or `None` if there is none. With more than
+    /// [`HELPER_COUNT`] reporters, helpers and then the reporters with the most failures are kept.
     pub(super) fn evidence_against(&self, id: NodeId) -> Option<Evidence> {
         let endpoint = self.cluster.endpoint(id)?;
         let suspicion = endpoint.heartbeat_history.suspicion.as_ref()?;
-        let me = self.cluster.local_id();
-        let mut reports = suspicion.failure_reports(me);
+        let local_id = self.cluster.local_id();
+        let mut reports = suspicion.failure_reports(local_id);
         if self.cluster.member_state(id) == Some(MemberState::Unreachable) {
-            reports.retain(|(reporter, _)| *reporter != me);
-            reports.insert(0, (me, MAX_REPORTED_FAILURES));
+            reports.retain(|(reporter, _)| *reporter != local_id);
+            reports.insert(0, (local_id, MAX_REPORTED_FAILURES));
         }
         if reports.len() > HELPER_COUNT {
             let helpers = suspicion.ring_helpers.get_or_init(|| self.helpers_for(id));
-            reports.sort_by_key(|(reporter, failed)| (!helpers.contains(reporter), Reverse(*failed)));
+            reports.sort_by_key(|(reporter, failed_probes)| {
+                (!helpers.contains(reporter), Reverse(*failed_probes))
+            });
             reports.truncate(HELPER_COUNT);
         }
         let since = self.now.since(suspicion.first_failure_at);
@@ -364,30 +441,47 @@ impl DetectionRules<'_> {
         Some(Evidence { head: endpoint.heartbeat_entry(id, self.now), since, until, accusers: reports })
     }
 
-    /// Evidence against nodes that are unreachable here, and that the sender of a SYN still takes for live, as the sums in it
-    /// show. It may have missed all that others said, or be new.
-    pub(crate) fn evidence_missed_by_peer(&self, sums: &[u32]) -> Vec<Evidence> {
-        let missing =
-            unreachable_sums::ids_missing_from_sums(self.cluster.members_in(MemberState::Unreachable), sums);
-        let turn = usize::try_from(self.cluster.round()).unwrap_or_default();
-        let from = (turn * MAX_MISSED_VERDICTS_PER_ACK).checked_rem(missing.len()).unwrap_or_default();
-        let some = missing.iter().cycle().skip(from).take(MAX_MISSED_VERDICTS_PER_ACK.min(missing.len()));
-        some.filter_map(|&id| self.evidence_against(id).or_else(|| self.evidence_from_verdict(id))).collect()
+    /// Returns evidence against nodes that are unreachable here, but that the sender of a SYN still considers
+    /// live according to its `peer_sums`. That peer may be new, or may have missed the evidence broadcasts.
+    pub(crate) fn evidence_missed_by_peer(&self, peer_sums: &[u32]) -> Vec<Evidence> {
+        let missed_ids = unreachable_sums::ids_missing_from_sums(
+            self.cluster.members_in(MemberState::Unreachable),
+            peer_sums,
+        );
+        let round = usize::try_from(self.cluster.round()).unwrap_or_default();
+        let start_index =
+            (round * MAX_MISSED_VERDICTS_PER_ACK).checked_rem(missed_ids.len()).unwrap_or_default();
+        let selected_ids = missed_ids
+            .iter()
+            .cycle()
+            .skip(start_index)
+            .take(MAX_MISSED_VERDICTS_PER_ACK.min(missed_ids.len()));
+        selected_ids
+            .filter_map(|&id| self.evidence_against(id).or_else(|| self.evidence_from_verdict(id)))
+            .collect()
     }
 
-    /// All that is left of the evidence against `id`, which is unreachable. It is just enough to make another node probe it.
+    /// Builds substitute evidence against the unreachable node `id`, whose real evidence has expired. The
+    /// result is just strong enough to make the receiver probe that node.
     fn evidence_from_verdict(&self, id: NodeId) -> Option<Evidence> {
-        // By then, its failed probes were spread over the patience.
-        let at = self.detector.recent_contacts.unanswered_since(id)? + self.config.patience_duration();
-        let head = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
-        let since = self.now.since(at);
-        Some(Evidence { head, since, until: since, accusers: vec![(self.cluster.local_id(), 2)] })
+        // The verdict came no earlier than one patience after the first failed probe.
+        let verdict_at =
+            self.detector.recent_contacts.unanswered_since(id)? + self.config.patience_duration();
+        let heartbeat = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
+        let age = self.now.since(verdict_at);
+        Some(Evidence {
+            head: heartbeat,
+            since: age,
+            until: age,
+            accusers: vec![(self.cluster.local_id(), 2)],
+        })
     }
 
-    /// The news that `id` ran at `at`, after it was suspected.
-    pub(super) fn alive_evidence(&self, id: NodeId, at: Moment) -> Option<Evidence> {
-        let head = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
-        let since = self.now.since(at);
-        Some(Evidence { head, since, until: since, accusers: Vec::new() })
+    /// Builds a refutation, which states that the node `id` was alive at `alive_at`. Returns `None` for an
+    /// unknown node.
+    pub(super) fn alive_evidence(&self, id: NodeId, alive_at: Moment) -> Option<Evidence> {
+        let heartbeat = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
+        let age = self.now.since(alive_at);
+        Some(Evidence { head: heartbeat, since: age, until: age, accusers: Vec::new() })
     }
 }

@@ -1,4 +1,7 @@
-//! Signs of life: which nodes are heard of, which came back, and which are new.
+//! Handles signs that a node is alive: heartbeats, direct messages, introductions and restarts.
+//!
+//! These end suspicions, bring unreachable nodes back, and decide the initial state of new nodes. The module
+//! also discounts the silence of other nodes after this node was itself paused or isolated.
 
 use std::time::Duration;
 
@@ -11,93 +14,104 @@ use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 use crate::types::version::HeartbeatState;
 
-/// The first answer to a newcomer names few nodes, since its address is not proved yet. There may be this many more. Where
-/// there are many more, the answer says so.
+/// The minimum number of still unknown nodes that is assumed when estimating the heartbeat interval of a new
+/// node. The first response to a joining node lists few nodes, because its address is not validated yet. If
+/// many more exist, the response says so.
 const MIN_ASSUMED_UNKNOWN_NODES: usize = 32;
 
 impl FailureDetection<'_> {
-    /// This node was told nothing for as long as it `slept`. What it did not hear meanwhile is no other node's fault. So
-    /// all arrival clocks move on by that time, and no node is marked as unreachable for two intervals.
-    pub(crate) fn on_resume_after_pause(&mut self, slept: Duration) {
+    /// Handles the end of a local pause. Other nodes are not to blame for that silence, so their contact and
+    /// probe times are shifted by `pause_duration`, and verdicts are suspended for two intervals.
+    pub(crate) fn on_resume_after_pause(&mut self, pause_duration: Duration) {
         let now = self.now.moment;
         self.detector.verdicts_suspended_until = now + 2 * self.config.interval;
         self.detector.local_health.record_pause();
-        // Others allow for an error of one interval when they are told that a node ran.
-        if slept > self.config.interval {
+        // A shorter shift is harmless, because peers tolerate an error of one interval in reports that a node
+        // was alive.
+        if pause_duration > self.config.interval {
             self.detector.resumed_at = now;
         }
         for id in self.cluster.live_members().to_vec() {
-            if let Some(pulse) = self.heartbeat_history_mut(id) {
-                pulse.last_contact_at = (pulse.last_contact_at + slept).min(now);
-                if let Some(suspicion) = &mut pulse.suspicion {
+            if let Some(history) = self.heartbeat_history_mut(id) {
+                history.last_contact_at = (history.last_contact_at + pause_duration).min(now);
+                if let Some(suspicion) = &mut history.suspicion {
                     for moment in [
                         &mut suspicion.first_failure_at,
                         &mut suspicion.latest_failure_at,
                         &mut suspicion.updated_at,
                         &mut suspicion.last_own_failure_at,
                     ] {
-                        *moment = (*moment + slept).min(now);
+                        *moment = (*moment + pause_duration).min(now);
                     }
-                    suspicion.next_probe_at = suspicion.next_probe_at.map(|next| next + slept);
+                    suspicion.next_probe_at =
+                        suspicion.next_probe_at.map(|probe_at| probe_at + pause_duration);
                 }
             }
             self.schedule_check(id);
         }
     }
 
-    /// Takes a heartbeat of `id` that was authored at `authored`. Only a newer heartbeat of the known life counts.
-    /// Returns whether it is one. `None` if the node is not known.
+    /// Handles a heartbeat that the node `id` produced at `authored_at`. Returns whether the heartbeat was
+    /// accepted, which requires that it is newer and belongs to the known incarnation. Returns `None` if the
+    /// node is unknown.
     pub(crate) fn on_heartbeat(
         &mut self,
         id: NodeId,
-        head: HeartbeatState,
-        authored: Moment,
+        heartbeat_state: HeartbeatState,
+        authored_at: Moment,
     ) -> Option<bool> {
         let now = self.now.moment;
         let endpoint = self.cluster.endpoint_mut(id)?;
-        let known = endpoint.heartbeat_state();
-        if head <= known || head.generation > known.generation {
-            if planted!(CountsKnownHeartbeatAsContact) && head == known {
+        let known_state = endpoint.heartbeat_state();
+        if heartbeat_state <= known_state || heartbeat_state.generation > known_state.generation {
+            if planted!(CountsKnownHeartbeatAsContact) && heartbeat_state == known_state {
                 endpoint.heartbeat_history.record_contact(now);
                 self.record_liveness(id, now, None);
             }
             return Some(false);
         }
-        let authored = authored.max(endpoint.heartbeat_authored_at);
+        let authored_at = authored_at.max(endpoint.heartbeat_authored_at);
         endpoint
             .heartbeat_history
-            .record_heartbeat(authored.since(endpoint.heartbeat_authored_at), now.since(authored));
-        endpoint.heartbeat = head.heartbeat;
-        endpoint.heartbeat_authored_at = authored;
-        let refuted = endpoint.heartbeat_history.record_contact(authored);
-        self.record_liveness(id, authored, refuted);
+            .record_heartbeat(authored_at.since(endpoint.heartbeat_authored_at), now.since(authored_at));
+        endpoint.heartbeat = heartbeat_state.heartbeat;
+        endpoint.heartbeat_authored_at = authored_at;
+        let refuted_suspicion = endpoint.heartbeat_history.record_contact(authored_at);
+        self.record_liveness(id, authored_at, refuted_suspicion);
         Some(true)
     }
 
-    /// `id` itself sent a message in its known life. So it runs now, even if its heartbeat is not newer.
-    pub(crate) fn on_direct_contact(&mut self, id: NodeId, head: HeartbeatState) {
+    /// Handles a message sent by the node `id` itself, which proves that it is running now even without a
+    /// newer heartbeat. Does nothing unless `heartbeat_state` equals the known one.
+    pub(crate) fn on_direct_contact(&mut self, id: NodeId, heartbeat_state: HeartbeatState) {
         let now = self.now.moment;
         let Some(endpoint) =
-            self.cluster.endpoint_mut(id).filter(|endpoint| endpoint.heartbeat_state() == head)
+            self.cluster.endpoint_mut(id).filter(|endpoint| endpoint.heartbeat_state() == heartbeat_state)
         else {
             return;
         };
-        let refuted = endpoint.heartbeat_history.record_contact(now);
-        self.record_liveness(id, now, refuted);
+        let refuted_suspicion = endpoint.heartbeat_history.record_contact(now);
+        self.record_liveness(id, now, refuted_suspicion);
     }
 
-    /// Something showed that `id` ran at `at`. `refuted` is the suspicion that this ends, if there is one. Then the
-    /// helpers are told.
-    pub(super) fn record_liveness(&mut self, id: NodeId, at: Moment, refuted: Option<Box<Suspicion>>) {
-        self.detector.recent_contacts.record_contact(id, at);
-        if let Some(suspicion) = refuted {
+    /// Records that the node `id` was alive at `alive_at`, which may make an unreachable node live again. If
+    /// this ended a suspicion, given as `refuted_suspicion`, the helpers are informed.
+    pub(super) fn record_liveness(
+        &mut self,
+        id: NodeId,
+        alive_at: Moment,
+        refuted_suspicion: Option<Box<Suspicion>>,
+    ) {
+        self.detector.recent_contacts.record_contact(id, alive_at);
+        if let Some(suspicion) = refuted_suspicion {
             if suspicion.is_verdict_deferred {
                 self.record_recovery(id);
             }
             self.detector.probe_loss.record_failures(suspicion.own_failed_probes);
-            self.send_refutation_to_helpers(id, at, &suspicion);
+            self.send_refutation_to_helpers(id, alive_at, &suspicion);
         }
-        // In a calm cluster no node is suspected or unreachable, and this is called for every heartbeat that comes in.
+        // The emptiness checks avoid lookups in the common case, because this runs for every received
+        // heartbeat.
         if !self.detector.suspected.is_empty()
             && self.rules().suspicion(id).is_none()
             && !planted!(KeepsRefutedEvidence)
@@ -105,31 +119,35 @@ impl FailureDetection<'_> {
             self.detector.suspected.remove(&id);
             self.detector.locally_suspected.remove(&id);
         }
-        let given_up = !self.cluster.members_in(MemberState::Unreachable).is_empty()
+        let is_unreachable = !self.cluster.members_in(MemberState::Unreachable).is_empty()
             && self.cluster.member_state(id) == Some(MemberState::Unreachable);
-        if given_up
+        if is_unreachable
             || planted!(RevivesDepartedNode) && self.cluster.member_state(id) == Some(MemberState::Departed)
         {
-            self.try_mark_live(id, at);
+            self.try_mark_live(id, alive_at);
         }
     }
 
-    /// Takes back an unreachable node that shows signs of life, if they are fresh enough not to mark it as unreachable
-    /// again at once. They have to be newer than its silence allows, and newer than the probes that it did not
-    /// answer, even if these are forgotten.
+    /// Marks the unreachable node `id` as live if its sign of life at `alive_at` is recent enough that it
+    /// would not be marked as unreachable again at once. Its silence phi must be below the threshold, and
+    /// `alive_at` must be later than its failed probes, even if that evidence has expired.
     ///
-    /// `at` is when the node ran. `last_contact_at` does not say that, since it moves on while this node sleeps.
-    fn try_mark_live(&mut self, id: NodeId, at: Moment) {
+    /// `last_contact_at` cannot replace `alive_at`, because a local pause shifts it.
+    fn try_mark_live(&mut self, id: NodeId, alive_at: Moment) {
         let is_silent = self.rules().silence_phi(id) >= self.config.threshold;
-        let fails_probes = self.rules().has_conclusive_probe_failures(id);
-        // Each node that passed a heartbeat on told its age without the time on the way.
-        let late = self.config.interval + 4 * self.smoothed_rtt.unwrap_or_default();
+        let has_conclusive_failures = self.rules().has_conclusive_probe_failures(id);
+        // A relayed heartbeat looks younger than it is, because its age excludes the transit time of each
+        // hop.
+        let transit_margin = self.config.interval + 4 * self.smoothed_rtt.unwrap_or_default();
         let unanswered_since = self.detector.recent_contacts.unanswered_since(id);
-        let has_run =
-            Some(at) >= unanswered_since.map(|since| since + late) || planted!(RevivesOnOldHeartbeat);
-        let forgiven = has_run && !is_silent && !fails_probes && !planted!(NeverRevivesUnreachableNode);
-        if forgiven
-            && self.is_fresh_liveness_proof(id, at)
+        let has_run_since_failures = unanswered_since.is_none_or(|since| alive_at >= since + transit_margin)
+            || planted!(RevivesOnOldHeartbeat);
+        let may_recover = has_run_since_failures
+            && !is_silent
+            && !has_conclusive_failures
+            && !planted!(NeverRevivesUnreachableNode);
+        if may_recover
+            && self.is_fresh_liveness_proof(id, alive_at)
             && self.cluster.set_member_state(id, MemberState::Live)
         {
             self.record_recovery(id);
@@ -140,20 +158,20 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Whether the unreachable node `id`, which ran at `at`, can be taken to run now.
+    /// Returns whether a sign of life at `alive_at` shows that the unreachable node `id` is still running.
     ///
-    /// When a partition heals, peers relay the last heartbeats of nodes that died during it, and these are new here. So a
-    /// heartbeat that is older than usual counts only if it was authored after the first such heartbeat arrived. A running
-    /// node gets there however long its heartbeats travel, and a dead one never does.
-    fn is_fresh_liveness_proof(&mut self, id: NodeId, at: Moment) -> bool {
+    /// When a partition heals, peers relay the last heartbeats of nodes that crashed during it, and those
+    /// heartbeats are new to this node. So an unusually old heartbeat counts only if it was produced after
+    /// the first such heartbeat arrived. A running node eventually meets that condition however long its
+    /// heartbeats travel, and a crashed one never does.
+    fn is_fresh_liveness_proof(&mut self, id: NodeId, alive_at: Moment) -> bool {
         let now = self.now.moment;
-        let floor = self.rules().expected_heartbeat_interval();
-        let spacing = self
-            .cluster
-            .endpoint(id)
-            .map_or(floor, |endpoint| endpoint.heartbeat_history.mean_interval(floor));
-        now.since(at) <= SILENCE_INTERVALS * spacing
-            || at >= self.detector.recent_contacts.record_old_heartbeat(id, now)
+        let expected_interval = self.rules().expected_heartbeat_interval();
+        let mean_interval = self.cluster.endpoint(id).map_or(expected_interval, |endpoint| {
+            endpoint.heartbeat_history.mean_interval(expected_interval)
+        });
+        now.since(alive_at) <= SILENCE_INTERVALS * mean_interval
+            || alive_at >= self.detector.recent_contacts.record_old_heartbeat(id, now)
     }
 
     fn record_recovery(&mut self, id: NodeId) {
@@ -161,21 +179,22 @@ impl FailureDetection<'_> {
         self.outbox.reconnected_nodes.push(id);
     }
 
-    /// So many unknown nodes were named. The age of heartbeats depends on the size of the cluster. If there are `many` more,
-    /// silence says nothing for a while.
-    pub(crate) fn expect_unknown_nodes(&mut self, count: usize, many: bool) {
-        self.detector.unknown_node_count = count;
-        if many {
+    /// Records that a message mentioned `unknown_count` unknown nodes, because the expected age of heartbeats
+    /// depends on the cluster size. If many more are expected, verdicts are suspended for two intervals.
+    pub(crate) fn expect_unknown_nodes(&mut self, unknown_count: usize, are_many_more_expected: bool) {
+        self.detector.unknown_node_count = unknown_count;
+        if are_many_more_expected {
             self.detector.discovering_members_until = self.now.moment + 2 * self.config.interval;
             self.detector.verdicts_suspended_until =
                 self.detector.verdicts_suspended_until.max(self.detector.discovering_members_until);
         }
     }
 
-    /// Decides on a node of which nothing is believed yet. `is_unreachable` is the verdict of the node that introduced it.
+    /// Decides whether a newly introduced node starts as live or as unreachable. `is_unreachable` is the
+    /// verdict of the node that introduced it.
     ///
-    /// Without a verdict, the node is live unless its heartbeat is stale. The introducer may be of an earlier release,
-    /// or may have just woken from a long pause.
+    /// Even without such a verdict, a node with a stale heartbeat starts as unreachable, because the
+    /// introducer may run an earlier release or may have just resumed from a long pause.
     pub(crate) fn evaluate_new_node(&mut self, id: NodeId, is_unreachable: bool) {
         let now = self.now.moment;
         if self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed()) {
@@ -185,16 +204,17 @@ impl FailureDetection<'_> {
             self.cluster.set_member_state(id, MemberState::Unreachable);
             self.adopt_verdict(id);
             let phi = self.rules().silence_phi(id).max(self.config.threshold);
-            return self.emit_event(id, EventKind::Unreachable { phi, cause: UnreachableCause::Attempts });
+            self.emit_event(id, EventKind::Unreachable { phi, cause: UnreachableCause::Attempts });
+            return;
         }
-        let floor = self.rules().expected_heartbeat_interval_for(
+        let expected_interval = self.rules().expected_heartbeat_interval_for(
             self.cluster.live_members().len()
                 + self.detector.unknown_node_count.max(MIN_ASSUMED_UNKNOWN_NODES),
         );
         let phi = self
             .cluster
             .endpoint(id)
-            .map_or(0.0, |endpoint| endpoint.heartbeat_history.silence_phi(now, floor));
+            .map_or(0.0, |endpoint| endpoint.heartbeat_history.silence_phi(now, expected_interval));
         let threshold = self.config.threshold;
         if phi < threshold || now < self.detector.discovering_members_until {
             self.cluster.set_member_state(id, MemberState::Live);
@@ -209,21 +229,24 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Records that another node has marked `id` as unreachable. That took at least the patience, so heartbeats from
-    /// before then don't bring `id` back.
+    /// Records that another node has marked the node `id` as unreachable. That verdict took at least the
+    /// patience, so older heartbeats must not make the node live again.
     fn adopt_verdict(&mut self, id: NodeId) {
         self.detector
             .recent_contacts
             .record_unreachable(id, self.now.moment - self.config.patience_duration());
     }
 
-    /// A known node is in a new life. What was believed of the old one no longer holds. Only how often its heartbeats
-    /// come, and how late, still does, since that depends on the way that they take.
+    /// Handles a new incarnation of the known node `id`. `is_unreachable` is the verdict of the node that
+    /// introduced the incarnation.
+    ///
+    /// The suspicion against the old incarnation ends. The heartbeat interval and lag are kept, because they
+    /// depend on the network path.
     pub(crate) fn evaluate_restarted_node(&mut self, id: NodeId, is_unreachable: bool) {
         let Some(endpoint) = self.cluster.endpoint_mut(id) else { return };
-        let authored = endpoint.heartbeat_authored_at;
-        endpoint.heartbeat_history.begin_incarnation(authored);
-        // The new life may be over as well. So the probes that the node has not answered still count.
+        let authored_at = endpoint.heartbeat_authored_at;
+        endpoint.heartbeat_history.begin_incarnation(authored_at);
+        // The new incarnation may have crashed too, so an unreachable node's unanswered probes still count.
         if self.cluster.member_state(id) != Some(MemberState::Unreachable) {
             self.detector.recent_contacts.forget_node(id);
         }
@@ -231,47 +254,48 @@ impl FailureDetection<'_> {
         match self.cluster.member_state(id) {
             Some(MemberState::Live) => self.schedule_check(id),
             Some(MemberState::Unreachable) if is_unreachable => self.adopt_verdict(id),
-            Some(MemberState::Unreachable) => self.try_mark_live(id, authored),
+            Some(MemberState::Unreachable) => self.try_mark_live(id, authored_at),
             Some(MemberState::Departed) | None => self.evaluate_new_node(id, is_unreachable),
         }
-        // A start does not count as a return.
+        // A restart does not count as a recovery for flap damping.
         self.detector.recent_contacts.clear_recovery(id);
     }
 
-    /// `id` announced its departure.
+    /// Marks the node `id` as departed after it has announced that it is leaving.
     pub(crate) fn on_leave(&mut self, id: NodeId) {
         self.detector.recent_contacts.forget_node(id);
         self.stop_monitoring(id, MemberState::Departed);
         self.emit_event(id, EventKind::Departed);
     }
 
-    /// Moves `id` to `standing`, and no longer watches it.
-    pub(super) fn stop_monitoring(&mut self, id: NodeId, standing: MemberState) {
+    /// Sets the node `id` to `member_state`, and cancels its silence checks.
+    pub(super) fn stop_monitoring(&mut self, id: NodeId, member_state: MemberState) {
         self.detector.locally_suspected.remove(&id);
         self.cluster.schedule_check(id, |_| Moment::NEVER);
-        self.cluster.set_member_state(id, standing);
+        self.cluster.set_member_state(id, member_state);
     }
 
-    /// Another node sent a message. If this node heard from none before, the evidence that it gathered was its own
-    /// fault.
+    /// Records that a message has arrived from another node. If that ends a period of isolation, all
+    /// suspicions are dropped and verdicts are suspended for two intervals, because the fault was probably
+    /// local.
     pub(crate) fn on_any_message(&mut self) {
         let now = self.now.moment;
         let interval = self.config.interval;
-        let alone_for = self.rules().isolation_duration();
+        let isolation_duration = self.rules().isolation_duration();
         self.detector.recent_contacts.record_message(now);
-        if alone_for < SILENCE_INTERVALS * interval {
+        if isolation_duration < SILENCE_INTERVALS * interval {
             return;
         }
         self.detector.recent_contacts.record_isolation_end(now);
-        if alone_for > self.config.patience_duration() + SILENCE_INTERVALS * interval {
+        if isolation_duration > self.config.patience_duration() + SILENCE_INTERVALS * interval {
             self.outbox.reconnected_nodes.extend_from_slice(self.cluster.live_members());
         }
         self.detector.verdicts_suspended_until =
             self.detector.verdicts_suspended_until.max(now + 2 * interval);
         self.detector.resumed_at = now;
         for id in std::mem::take(&mut self.detector.suspected) {
-            if let Some(pulse) = self.heartbeat_history_mut(id) {
-                pulse.suspicion = None;
+            if let Some(history) = self.heartbeat_history_mut(id) {
+                history.suspicion = None;
             }
         }
         self.detector.locally_suspected.clear();

@@ -1,4 +1,8 @@
-//! Failed probes of this node's own, and which nodes it probes next.
+//! Direct probes: records this node's failed probes, schedules retries, and chooses additional nodes to
+//! probe.
+//!
+//! Unlike in SWIM there is no separate ping message. Every gossip exchange that this node starts is a probe,
+//! which fails if the ACK does not arrive in time.
 
 use std::time::Duration;
 
@@ -11,57 +15,72 @@ use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// How many intervals there are between probes that would add nothing to the evidence. They are to refute it.
+/// The number of gossip intervals between probes once further failures would add no evidence. These probes
+/// only give the suspected node a chance to refute the suspicion.
 const SLOW_PROBE_INTERVALS: u32 = 5;
-/// How many nodes have to leave this one without an answer before it searches for those that run. In a small cluster, one
-/// less is enough.
+/// The number of nodes that must fail this node's probes before it searches for surviving nodes by probing
+/// quiet ones. In a small cluster, one less is enough.
 const MIN_SUSPECTS_TO_PROBE_QUIET_NODES: usize = 3;
 
 impl FailureDetection<'_> {
-    /// A probe of `id`, sent at `sent`, failed. Probes that are too close to each other fail by the same bad luck, and
-    /// count once.
-    pub(crate) fn record_failed_probe(&mut self, id: NodeId, sent: Moment) {
+    /// Records that the probe sent to the node `id` at `sent_at` has timed out. Schedules a retry, and
+    /// informs helpers and requesters as needed. Probes sent in quick succession count once, because the same
+    /// network glitch can fail them all.
+    pub(crate) fn record_failed_probe(&mut self, id: NodeId, sent_at: Moment) {
         if self.cluster.member_state(id) != Some(MemberState::Live) {
-            return; // Nobody waits for more evidence.
+            return; // Evidence only matters for live nodes.
         }
         let now = self.now.moment;
-        let apart = self.smoothed_rtt.unwrap_or(MIN_PROBE_SPACING).max(MIN_PROBE_SPACING);
+        let min_spacing = self.smoothed_rtt.unwrap_or(MIN_PROBE_SPACING).max(MIN_PROBE_SPACING);
         let interval = self.config.interval;
-        let most = if planted!(SkipsProbeBackoff) { u32::MAX } else { self.rules().fast_probe_limit(id) };
+        let fast_probe_limit =
+            if planted!(SkipsProbeBackoff) { u32::MAX } else { self.rules().fast_probe_limit(id) };
         let patience = self.config.patience_duration();
-        let Some(pulse) = self.heartbeat_history_mut(id).filter(|pulse| pulse.last_contact_at <= sent) else {
+        let Some(history) =
+            self.heartbeat_history_mut(id).filter(|history| history.last_contact_at <= sent_at)
+        else {
             return;
         };
-        let suspicion = pulse.suspicion.get_or_insert_with(|| Box::new(Suspicion::new(sent, interval / 10)));
-        if suspicion.own_failed_probes == 0 || sent.since(suspicion.last_own_failure_at) >= apart {
+        let suspicion =
+            history.suspicion.get_or_insert_with(|| Box::new(Suspicion::new(sent_at, interval / 10)));
+        if suspicion.own_failed_probes == 0 || sent_at.since(suspicion.last_own_failure_at) >= min_spacing {
             suspicion.own_failed_probes += 1;
-            suspicion.last_own_failure_at = sent;
+            suspicion.last_own_failure_at = sent_at;
             suspicion.updated_at = now;
-            suspicion.first_failure_at = suspicion.first_failure_at.min(sent);
-            suspicion.latest_failure_at = suspicion.latest_failure_at.max(sent);
+            suspicion.first_failure_at = suspicion.first_failure_at.min(sent_at);
+            suspicion.latest_failure_at = suspicion.latest_failure_at.max(sent_at);
         }
-        // The next probe has to be apart from this one. The time spent waiting for the answer counts for that.
-        let rest = apart.saturating_sub(now.since(sent));
-        let wait = if planted!(SkipsProbeBackoff) { Duration::ZERO } else { suspicion.retry_delay.max(rest) };
-        let wait = match (suspicion.first_failure_at + patience).since(now) {
-            _ if suspicion.own_failed_probes < most => wait,
-            // The evidence counts once there is a failed probe after the patience.
-            rest if most > 1 && !rest.is_zero() => wait.max(rest),
-            _ => wait.max(SLOW_PROBE_INTERVALS * interval),
+        // The next probe must be spaced from this one, and the time spent waiting for the response counts
+        // towards that.
+        let remaining_spacing = min_spacing.saturating_sub(now.since(sent_at));
+        let retry_delay = if planted!(SkipsProbeBackoff) {
+            Duration::ZERO
+        } else {
+            suspicion.retry_delay.max(remaining_spacing)
         };
-        suspicion.next_probe_at = Some(now + wait);
-        let failed = suspicion.own_failed_probes;
+        let remaining_patience = (suspicion.first_failure_at + patience).since(now);
+        let next_probe_delay = if suspicion.own_failed_probes < fast_probe_limit {
+            retry_delay
+        } else if fast_probe_limit > 1 && !remaining_patience.is_zero() {
+            // The evidence only counts once a probe has also failed after the patience.
+            retry_delay.max(remaining_patience)
+        } else {
+            retry_delay.max(SLOW_PROBE_INTERVALS * interval)
+        };
+        suspicion.next_probe_at = Some(now + next_probe_delay);
+        let failed_probes = suspicion.own_failed_probes;
         if !planted!(SkipsProbeBackoff) {
             suspicion.retry_delay = (suspicion.retry_delay * 3 / 2).min(interval * 3 / 10);
         }
         self.detector.locally_suspected.insert(id);
         self.detector.suspected.insert(id);
-        self.report_failures_to_requesters(id, failed);
+        self.report_failures_to_requesters(id, failed_probes);
         self.request_indirect_probes(id);
         self.broadcast_if_escalated(id);
     }
 
-    /// `id` answered `exchange`.
+    /// Handles the response of the node `id` to `exchange`: updates the overload and packet loss estimates,
+    /// and ends any suspicion against that node.
     pub(crate) fn on_probe_answered(&mut self, id: NodeId, exchange: &PendingExchange) {
         let is_late = exchange.times_out_at.is_none();
         self.detector.answers_this_round += 1;
@@ -72,34 +91,43 @@ impl FailureDetection<'_> {
         self.report_answer_to_requesters(id);
     }
 
-    /// Whether to probe the suspected node `id` again by now, beside the rounds.
+    /// Returns whether the caller should retry probing the suspected node `id` now. A due retry is charged to
+    /// this round's budget.
     pub(crate) fn claim_due_retry(&mut self, id: NodeId) -> bool {
-        let is_due = self.rules().retry_due_at(id).is_some_and(|next| next <= self.now.moment);
-        self.detector.probe_retries_left -= u32::from(is_due && !planted!(SkipsProbeBackoff));
-        is_due && self.begin_probe(id)
+        let is_due = self.rules().retry_due_at(id).is_some_and(|retry_at| retry_at <= self.now.moment);
+        if !is_due {
+            return false;
+        }
+        if !planted!(SkipsProbeBackoff) {
+            self.detector.probe_retries_left -= 1;
+        }
+        self.begin_probe(id)
     }
 
-    /// The suspected node `id` is to be probed now. Returns whether this node may do that.
+    /// Clears the scheduled probe of the suspected node `id`, because that probe is about to be sent. Returns
+    /// whether this node may gossip with that node.
     pub(super) fn begin_probe(&mut self, id: NodeId) -> bool {
-        if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|pulse| pulse.suspicion.as_mut()) {
+        if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
+        {
             suspicion.next_probe_at = None;
         }
         self.contacts.can_gossip_with(id)
     }
 
-    /// Probes one of the unreachable nodes if another one came back lately: what kept them away may have been the same.
+    /// Probes a random unreachable node if another node has recovered recently, because both may have been
+    /// affected by the same fault.
     pub(crate) fn probe_unreachable_after_recovery(&mut self) {
-        let gone = self.cluster.members_in(MemberState::Unreachable);
-        let then = self.now.moment - SLOW_PROBE_INTERVALS * self.config.interval;
-        if gone.is_empty() || !self.detector.recent_contacts.has_recovery_since(then) {
+        let unreachable_ids = self.cluster.members_in(MemberState::Unreachable);
+        let cutoff = self.now.moment - SLOW_PROBE_INTERVALS * self.config.interval;
+        if unreachable_ids.is_empty() || !self.detector.recent_contacts.has_recovery_since(cutoff) {
             return;
         }
-        if let Some(&id) = self.rng.pick(gone) {
+        if let Some(&id) = self.rng.pick(unreachable_ids) {
             self.request_probe(id);
         }
     }
 
-    /// Probes `id` beside the rounds, unless this round's retries are used up.
+    /// Queues an additional probe of the node `id`, unless this round's retry budget is used up.
     pub(crate) fn request_probe(&mut self, id: NodeId) {
         if self.detector.probe_retries_left > 0 {
             self.detector.probe_retries_left -= 1;
@@ -107,39 +135,48 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Nodes without recent contact, to probe them if several others do not answer. The nodes that are left have to find
-    /// each other.
+    /// Returns a random selection of live nodes without recent contact to probe, if several other nodes have
+    /// stopped responding. After a mass failure, this lets the surviving nodes find each other.
     pub(crate) fn select_quiet_nodes_to_probe(&mut self) -> Vec<NodeId> {
-        let failed = self.detector.locally_suspected.len();
-        let answers = std::mem::take(&mut self.detector.answers_this_round);
-        let hears_of_all = self.rules().has_frequent_heartbeats();
-        let some = if hears_of_all {
+        let suspect_count = self.detector.locally_suspected.len();
+        let answer_count = std::mem::take(&mut self.detector.answers_this_round);
+        let is_small_cluster = self.rules().has_frequent_heartbeats();
+        let min_suspects = if is_small_cluster {
             MIN_SUSPECTS_TO_PROBE_QUIET_NODES - 1
         } else {
             MIN_SUSPECTS_TO_PROBE_QUIET_NODES
         };
-        if failed < some || 3 * failed < answers as usize {
+        if suspect_count < min_suspects || 3 * suspect_count < answer_count as usize {
             return Vec::new();
         }
         let now = self.now.moment;
         let interval = self.config.interval;
         let lacks_contact = |id: &NodeId| {
-            let heard = self.cluster.endpoint(*id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
-            !self.detector.suspected.contains(id) && heard.is_some_and(|at| at + interval < now)
+            let last_contact_at =
+                self.cluster.endpoint(*id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
+            !self.detector.suspected.contains(id)
+                && last_contact_at.is_some_and(|contact_at| contact_at + interval < now)
         };
-        let mut found: Vec<_> = self.rules().live_partners().iter().copied().filter(lacks_contact).collect();
-        self.rng.shuffle(&mut found);
-        // All that are left do the same. Only if hardly any of the last probes was answered, few are left.
-        let last = if planted!(IgnoresLocalHealth) {
+        let mut quiet_nodes: Vec<_> =
+            self.rules().live_partners().iter().copied().filter(lacks_contact).collect();
+        self.rng.shuffle(&mut quiet_nodes);
+        // Every survivor searches too, so widen the search only if few of the last probes were answered,
+        // which means that few nodes are left.
+        let previous_count = if planted!(IgnoresLocalHealth) {
             QUIET_NODE_PROBE_LIMITS.1
         } else {
             self.detector.quiet_node_probe_count
         };
-        let next = if 3 * answers <= last || planted!(IgnoresLocalHealth) { 4 * last } else { last / 2 };
-        let least = if hears_of_all { 2 * QUIET_NODE_PROBE_LIMITS.0 } else { QUIET_NODE_PROBE_LIMITS.0 };
-        self.detector.quiet_node_probe_count = next.clamp(least, QUIET_NODE_PROBE_LIMITS.1);
-        found
+        let next_count = if 3 * answer_count <= previous_count || planted!(IgnoresLocalHealth) {
+            4 * previous_count
+        } else {
+            previous_count / 2
+        };
+        let min_count =
+            if is_small_cluster { 2 * QUIET_NODE_PROBE_LIMITS.0 } else { QUIET_NODE_PROBE_LIMITS.0 };
+        self.detector.quiet_node_probe_count = next_count.clamp(min_count, QUIET_NODE_PROBE_LIMITS.1);
+        quiet_nodes
             .truncate(self.detector.local_health.scale_budget(self.detector.quiet_node_probe_count) as usize);
-        found
+        quiet_nodes
     }
 }

@@ -1,166 +1,177 @@
-//! With which nodes this one has contact at all, which ones came back lately, and since when unreachable ones had not
-//! answered.
+//! Tracks which nodes this node has had contact with most recently, which nodes have recovered, and since
+//! when unreachable nodes have not responded.
+//!
+//! The failure detector uses the contacts to distinguish a failure of the local network from the failure of a
+//! peer, and the recoveries for flap damping.
 
 use std::collections::BTreeMap;
 
 use crate::types::name::NodeId;
 use crate::types::time::Moment;
 
-/// This many other nodes are enough to decide with: see [`RecentContacts::witness_count_since`].
+/// The number of witnesses (other nodes known to be running) beyond which more make no difference to a
+/// verdict. See [`RecentContacts::witness_count_since`].
 const MAX_WITNESSES: usize = 3;
 
-/// What tells a failure of this node's own network from a failure of its peers.
+/// The recent history of contacts and recoveries, which distinguishes a failure of this node's own network
+/// from a failure of its peers.
 #[derive(Debug)]
 pub(crate) struct RecentContacts {
-    /// The nodes that were heard of last, and when they ran.
+    /// The nodes with the most recent contacts, each with the time at which it was last known to be running.
     latest_contacts: [(NodeId, Moment); MAX_WITNESSES + 1],
-    /// When a message last came in, and when one last came in after this node had been alone.
+    /// The time at which this node last received any message.
     last_message_at: Moment,
+    /// The time at which a message last ended a period of isolation. `None` if that has never happened.
     isolation_ended_at: Option<Moment>,
-    /// When this machine last refused to send something.
+    /// The time at which the operating system last refused to send a datagram. `None` if it never has.
     last_send_failure_at: Option<Moment>,
-    /// The node whose message is being read, or was the last one.
+    /// The sender of the message that is being handled, or was handled last.
     current_sender: NodeId,
-    /// When nodes came back that were marked as unreachable, or nearly were, and whose messages showed it.
+    /// The nodes that recently recovered from being unreachable or nearly so. Each has the time of its
+    /// recovery and the node whose message revealed the recovery.
     recoveries: BTreeMap<NodeId, (Moment, NodeId)>,
-    /// The nodes that were marked as unreachable, and since when they had not answered then.
+    /// The nodes that are marked as unreachable, each with the time from which it had not responded.
     unanswered_since: BTreeMap<NodeId, Moment>,
-    /// When the first heartbeat of an unreachable node arrived that was too old to bring it back.
+    /// For each unreachable node, the arrival time of its first heartbeat that was new but too old to make
+    /// the node live again.
     first_old_heartbeat_at: BTreeMap<NodeId, Moment>,
 }
 
 impl RecentContacts {
-    /// The company of a node that begins at `now`, and hears no other one yet.
+    /// Creates an empty history for a node that starts at `now`.
     pub(crate) fn new(now: Moment) -> Self {
-        let nobody = (NodeId(0), Moment::from_micros(i64::MIN));
-        let returned = BTreeMap::new();
-        let unanswered = BTreeMap::new();
+        let empty_slot = (NodeId(0), Moment::from_micros(i64::MIN));
         Self {
-            latest_contacts: [nobody; MAX_WITNESSES + 1],
+            latest_contacts: [empty_slot; MAX_WITNESSES + 1],
             last_message_at: now,
             isolation_ended_at: None,
             last_send_failure_at: None,
             current_sender: NodeId(0),
-            recoveries: returned,
-            unanswered_since: unanswered,
+            recoveries: BTreeMap::new(),
+            unanswered_since: BTreeMap::new(),
             first_old_heartbeat_at: BTreeMap::new(),
         }
     }
 
-    /// `id` ran at `at`.
-    pub(crate) fn record_contact(&mut self, id: NodeId, at: Moment) {
-        let known = self.latest_contacts.iter().position(|(known, _)| *known == id);
-        let oldest =
-            || (0..=MAX_WITNESSES).min_by_key(|&place| self.latest_contacts[place].1).unwrap_or_default();
-        let place = known.unwrap_or_else(oldest);
-        if self.latest_contacts[place].1 < at {
-            self.latest_contacts[place] = (id, at);
+    /// Records that the node `id` was running at `contact_at`. Only the most recent few contacts are kept.
+    pub(crate) fn record_contact(&mut self, id: NodeId, contact_at: Moment) {
+        let known_index = self.latest_contacts.iter().position(|(peer, _)| *peer == id);
+        let oldest_index =
+            || (0..=MAX_WITNESSES).min_by_key(|&index| self.latest_contacts[index].1).unwrap_or_default();
+        let index = known_index.unwrap_or_else(oldest_index);
+        if self.latest_contacts[index].1 < contact_at {
+            self.latest_contacts[index] = (id, contact_at);
         }
     }
 
-    /// How many nodes other than `id` are known to have run since `first`: three at most.
-    pub(crate) fn witness_count_since(&self, first: Moment, id: NodeId) -> usize {
+    /// Returns the number of nodes other than `excluded_id` that are known to have been running at or after
+    /// `since`, up to [`MAX_WITNESSES`].
+    pub(crate) fn witness_count_since(&self, since: Moment, excluded_id: NodeId) -> usize {
         self.latest_contacts
             .iter()
-            .filter(|(other, at)| *other != id && *at >= first)
+            .filter(|(peer, contact_at)| *peer != excluded_id && *contact_at >= since)
             .count()
             .min(MAX_WITNESSES)
     }
 
-    /// When a node other than `id` was last known to run.
-    pub(crate) fn last_contact_excluding(&self, id: NodeId) -> Moment {
-        let others = self.latest_contacts.iter().filter(|(other, _)| *other != id);
-        others.map(|(_, at)| *at).max().unwrap_or_default()
+    /// Returns the most recent time at which any node other than `excluded_id` is known to have been running.
+    pub(crate) fn last_contact_excluding(&self, excluded_id: NodeId) -> Moment {
+        let other_contacts = self.latest_contacts.iter().filter(|(peer, _)| *peer != excluded_id);
+        other_contacts.map(|(_, contact_at)| *contact_at).max().unwrap_or_default()
     }
 
-    /// What is learned from now on, `id` says.
+    /// Records `id` as the sender of the message being handled.
     pub(crate) fn set_current_sender(&mut self, id: NodeId) {
         self.current_sender = id;
     }
 
-    /// A message came in.
+    /// Records that a message arrived at `now`.
     pub(crate) fn record_message(&mut self, now: Moment) {
         self.last_message_at = now;
     }
 
-    /// When a message came in last.
+    /// Returns the time at which this node last received any message.
     pub(crate) fn last_message_at(&self) -> Moment {
         self.last_message_at
     }
 
-    /// A message came in after this node had been alone.
+    /// Records that a message ended a period of isolation at `now`.
     pub(crate) fn record_isolation_end(&mut self, now: Moment) {
         self.isolation_ended_at = Some(now);
     }
 
-    /// This machine refused to send something.
+    /// Records that the operating system refused to send a datagram at `now`.
     pub(crate) fn record_send_failure(&mut self, now: Moment) {
         self.last_send_failure_at = Some(now);
     }
 
-    /// When this machine last refused to send something.
+    /// Returns the time at which the operating system last refused to send a datagram, if it ever has.
     pub(crate) fn last_send_failure_at(&self) -> Option<Moment> {
         self.last_send_failure_at
     }
 
-    /// When a message last came in after this node had been alone.
+    /// Returns the time at which a message last ended a period of isolation, if that has ever happened.
     pub(crate) fn isolation_ended_at(&self) -> Option<Moment> {
         self.isolation_ended_at
     }
 
-    /// `id` was marked as unreachable. It had not answered since `first`.
-    pub(crate) fn record_unreachable(&mut self, id: NodeId, first: Moment) {
-        self.unanswered_since.insert(id, first);
+    /// Records that the node `id` was marked as unreachable, and has not responded since `unanswered_since`.
+    pub(crate) fn record_unreachable(&mut self, id: NodeId, unanswered_since: Moment) {
+        self.unanswered_since.insert(id, unanswered_since);
     }
 
-    /// Since when `id` had not answered when it was marked as unreachable, if it was.
+    /// Returns the time from which the unreachable node `id` had not responded, or `None` if no verdict is
+    /// recorded for it.
     pub(crate) fn unanswered_since(&self, id: NodeId) -> Option<Moment> {
         self.unanswered_since.get(&id).copied()
     }
 
-    /// Records that an old heartbeat of the unreachable node `id` arrived at `now`. Returns when the first one did.
+    /// Records that a stale heartbeat of the unreachable node `id` arrived at `now`. Returns the arrival time
+    /// of the first such heartbeat.
     pub(crate) fn record_old_heartbeat(&mut self, id: NodeId, now: Moment) -> Moment {
         *self.first_old_heartbeat_at.entry(id).or_insert(now)
     }
 
-    /// `id` is back at `now`, as the present speaker shows.
+    /// Records that the node `id` recovered at `now`, and that the current sender's message revealed this.
     pub(crate) fn record_recovery(&mut self, id: NodeId, now: Moment) {
         self.first_old_heartbeat_at.remove(&id);
         self.unanswered_since.remove(&id);
         self.recoveries.insert(id, (now, self.current_sender));
     }
 
-    /// When `id` last came back, if that was lately.
+    /// Returns the time at which the node `id` last recovered, or `None` if it has not recovered recently.
     pub(crate) fn recovered_at(&self, id: NodeId) -> Option<Moment> {
-        self.recoveries.get(&id).map(|(at, _)| *at)
+        self.recoveries.get(&id).map(|(recovered_at, _)| *recovered_at)
     }
 
-    /// Whether a node came back since `then`.
-    pub(crate) fn has_recovery_since(&self, then: Moment) -> bool {
-        self.recoveries.values().any(|(at, _)| *at >= then)
+    /// Returns whether any node has recovered at or after `cutoff`.
+    pub(crate) fn has_recovery_since(&self, cutoff: Moment) -> bool {
+        self.recoveries.values().any(|(recovered_at, _)| *recovered_at >= cutoff)
     }
 
-    /// Whose message showed that `id` is back, if it came back lately.
+    /// Returns the node whose message revealed that the node `id` had recovered, or `None` if there was no
+    /// recent recovery.
     pub(crate) fn recovery_reporter(&self, id: NodeId) -> Option<NodeId> {
-        self.recoveries.get(&id).map(|(_, through)| *through)
+        self.recoveries.get(&id).map(|(_, reporter)| *reporter)
     }
 
-    /// `id` is in another life, has departed, or is forgotten. What is known of it from before no longer counts.
+    /// Removes the verdict and recovery history of the node `id`, because it has restarted, left or been
+    /// forgotten.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.first_old_heartbeat_at.remove(&id);
         self.unanswered_since.remove(&id);
         self.recoveries.remove(&id);
     }
 
-    /// `id` did not come back, but began a new life.
+    /// Removes the recorded recovery of the node `id`, because the node restarted instead of coming back.
     pub(crate) fn clear_recovery(&mut self, id: NodeId) {
         self.recoveries.remove(&id);
     }
 
-    /// Forgets returns from before `then`.
-    pub(crate) fn expire_recoveries(&mut self, then: Moment) {
+    /// Drops the recoveries that happened before `cutoff`.
+    pub(crate) fn expire_recoveries(&mut self, cutoff: Moment) {
         if !self.recoveries.is_empty() {
-            self.recoveries.retain(|_, (at, _)| *at >= then);
+            self.recoveries.retain(|_, (recovered_at, _)| *recovered_at >= cutoff);
         }
     }
 }
@@ -169,23 +180,27 @@ impl RecentContacts {
 mod tests {
     use super::*;
 
-    fn at(micros: i64) -> Moment {
+    fn at_micros(micros: i64) -> Moment {
         Moment::from_micros(micros)
     }
 
     #[test]
-    fn others_are_counted_once_and_without_the_one_in_question() {
-        let mut company = RecentContacts::new(at(0));
-        assert_eq!(company.witness_count_since(at(0), NodeId(1)), 0);
-        for (id, when) in [(1, 5), (2, 6), (2, 7), (3, 4)] {
-            company.record_contact(NodeId(id), at(when));
+    fn counts_each_witness_once_and_excludes_the_suspect() {
+        let mut contacts = RecentContacts::new(at_micros(0));
+        assert_eq!(contacts.witness_count_since(at_micros(0), NodeId(1)), 0);
+        for (id, micros) in [(1, 5), (2, 6), (2, 7), (3, 4)] {
+            contacts.record_contact(NodeId(id), at_micros(micros));
         }
-        assert_eq!(company.witness_count_since(at(5), NodeId(1)), 1);
-        assert_eq!(company.witness_count_since(at(4), NodeId(9)), 3);
-        // The newest ones stay, even if older ones come later.
-        (10..90).for_each(|id| company.record_contact(NodeId(id), at(1)));
-        assert_eq!(company.witness_count_since(at(4), NodeId(9)), 3);
-        (10..90).for_each(|id| company.record_contact(NodeId(id), at(8)));
-        assert_eq!(company.witness_count_since(at(8), NodeId(9)), 3);
+        assert_eq!(contacts.witness_count_since(at_micros(5), NodeId(1)), 1);
+        assert_eq!(contacts.witness_count_since(at_micros(4), NodeId(9)), 3);
+        // The newest contacts are kept, even if older ones are recorded later.
+        for id in 10..90 {
+            contacts.record_contact(NodeId(id), at_micros(1));
+        }
+        assert_eq!(contacts.witness_count_since(at_micros(4), NodeId(9)), 3);
+        for id in 10..90 {
+            contacts.record_contact(NodeId(id), at_micros(8));
+        }
+        assert_eq!(contacts.witness_count_since(at_micros(8), NodeId(9)), 3);
     }
 }

@@ -1,5 +1,6 @@
-//! What the rules of failure detection read, and the rules that others build upon: how often a node is heard of, who helps,
-//! and what is tried again.
+//! [`DetectionRules`], the read-only view of the failure detector, and the basic rules that the other modules
+//! build on: the expected interval between heartbeats, the probe retry limits, the choice of helpers, and
+//! whether this node is isolated.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// All that the rules of failure detection read.
+/// A read-only view of everything that failure detection bases its decisions on, at one point in time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DetectionRules<'a> {
     pub now: Moment,
@@ -23,147 +24,171 @@ pub(crate) struct DetectionRules<'a> {
     pub detector: &'a DetectorState,
 }
 
-/// How many nodes are asked for help.
+/// The number of helpers that are asked at a time to probe a suspected node indirectly.
 pub(crate) const HELPER_COUNT: usize = 8;
-/// After how many failed probes a node is probed seldom, and all helpers are asked again.
+/// The number of failed probes after which retries slow down, and all helpers are asked again.
 pub(super) const MAX_FAST_PROBES: u32 = 16;
-/// From how many suspected nodes on what is done about each has to be little, as all others do it, too.
+/// The number of suspected nodes that indicates a mass failure. Each node then does less per suspect, because
+/// all other nodes are probing too.
 const MASS_FAILURE_SUSPECTS: usize = 16;
-/// For how many intervals a node is without contact before it is silent, or alone.
+/// The number of gossip intervals without contact after which a peer counts as silent, or this node as
+/// isolated.
 pub(super) const SILENCE_INTERVALS: u32 = 3;
-/// The least and the most nodes that a node probes in an interval to find those that run.
+/// The minimum and maximum number of quiet nodes that a node probes per round while it searches for surviving
+/// nodes.
 pub(super) const QUIET_NODE_PROBE_LIMITS: (u32, u32) = (4, 64);
-/// The least and the most suspected nodes that may be probed again in a round.
+/// The minimum and the normal maximum of the per-round budget of probe retries.
 const PROBE_RETRY_LIMITS: (usize, usize) = (8, 32);
 
 impl<'a> DetectionRules<'a> {
-    /// The live nodes that this one may gossip with.
+    /// Returns the live nodes that this node may gossip with.
     pub(super) fn live_partners(&self) -> Cow<'a, [NodeId]> {
         self.contacts.partners_in(self.cluster, MemberState::Live)
     }
 
-    /// The evidence against `id`.
+    /// Returns the evidence against the node `id`, or `None` if it is not suspected.
     pub(crate) fn suspicion(&self, id: NodeId) -> Option<&'a Suspicion> {
         if self.detector.suspected.is_empty() {
-            return None; // As mostly, and without a search.
+            return None; // This is the common case, and avoids a lookup.
         }
         self.cluster.endpoint(id)?.heartbeat_history.suspicion.as_deref()
     }
 
-    // How often a node is heard of.
+    // Heartbeat timing.
 
-    /// S of `id`: the phi that its silence gives.
+    /// Returns the phi accrual value for the time since the last contact with the node `id` (S in
+    /// PROTOCOL.md), or 0 for an unknown node.
     pub(crate) fn silence_phi(&self, id: NodeId) -> f64 {
         self.cluster.endpoint(id).map_or(0.0, |endpoint| {
             endpoint.heartbeat_history.silence_phi(self.now, self.expected_heartbeat_interval())
         })
     }
 
-    /// The interval at which heartbeats of one node can be expected. It is the interval of the rounds, or longer if
-    /// many nodes share the heartbeats that come in. A push brings no answer, which would have some, too.
+    /// Returns the expected time between two heartbeats received for any one node. It is at least the gossip
+    /// interval, and grows with the cluster, because each message relays only a few heartbeats. It is also
+    /// longer in push mode, where no responses bring heartbeats.
     pub(crate) fn expected_heartbeat_interval(&self) -> Duration {
         self.expected_heartbeat_interval_for(self.cluster.live_members().len())
     }
 
-    /// The same, if this many nodes are live.
-    pub(crate) fn expected_heartbeat_interval_for(&self, live: usize) -> Duration {
-        self.heartbeat_interval_at_rate(live, self.detector.heartbeats_per_256_rounds)
+    /// Returns the expected time between two heartbeats received for any one node, if `live_count` nodes are
+    /// live.
+    pub(crate) fn expected_heartbeat_interval_for(&self, live_count: usize) -> Duration {
+        self.heartbeat_interval_at_rate(live_count, self.detector.heartbeats_per_256_rounds)
     }
 
-    /// How far apart the heartbeats of each of `live` nodes are, if `supply` heartbeats of all of them come in during
-    /// 256 rounds.
-    fn heartbeat_interval_at_rate(&self, live: usize, supply: u32) -> Duration {
-        let rounds = (256 * live).div_ceil(supply as usize).max(1);
+    /// Returns the time between two heartbeats received for each of `live_count` nodes, given the total rate
+    /// of received heartbeats.
+    fn heartbeat_interval_at_rate(&self, live_count: usize, heartbeats_per_256_rounds: u32) -> Duration {
+        let rounds = (256 * live_count).div_ceil(heartbeats_per_256_rounds as usize).max(1);
         self.config.interval * u32::try_from(rounds).unwrap_or(u32::MAX)
     }
 
-    /// The same, if as many come in as can.
+    /// Returns the time between two heartbeats received for any one node, if heartbeats arrive at the maximum
+    /// rate.
     pub(super) fn min_heartbeat_interval(&self) -> Duration {
         self.heartbeat_interval_at_rate(self.cluster.live_members().len(), max_heartbeat_rate(self.config))
     }
 
-    /// Whether so few nodes are live that each is heard of every three intervals.
+    /// Returns whether the cluster is so small that a heartbeat of each live node can arrive at least every
+    /// [`SILENCE_INTERVALS`].
     pub(super) fn has_frequent_heartbeats(&self) -> bool {
         self.min_heartbeat_interval() <= SILENCE_INTERVALS * self.config.interval
     }
 
-    /// The latest time at which silence alone will have marked `id` as unreachable. This node may have reckoned with
-    /// half as many heartbeats when it last looked at `id`. It looks again once in three times the spacing of
-    /// heartbeats. After a pause, it first waits until it may mark nodes as unreachable again.
+    /// Returns the latest time by which silence alone will have made the node `id` unreachable, or `None` if
+    /// it is unknown.
+    ///
+    /// The bound allows for a heartbeat rate that was half as high at the node's last check, for three
+    /// heartbeat intervals between checks, and for suspended verdicts and flap damping.
     pub(crate) fn silence_verdict_deadline(&self, id: NodeId) -> Option<Moment> {
-        let pulse = &self.cluster.endpoint(id)?.heartbeat_history;
-        let fewest = (self.detector.heartbeats_per_256_rounds / 2).max(min_heartbeat_rate(self.config));
-        let widest = self.heartbeat_interval_at_rate(self.cluster.live_members().len(), fewest);
-        let enough =
-            pulse.silence_deadline(self.config.threshold, widest).max(self.detector.verdicts_suspended_until);
-        let damped =
-            self.flap_damped_until(id, pulse.last_contact_at).map_or(enough, |until| enough.max(until));
-        Some(damped + 3 * widest)
+        let history = &self.cluster.endpoint(id)?.heartbeat_history;
+        let lowest_rate = (self.detector.heartbeats_per_256_rounds / 2).max(min_heartbeat_rate(self.config));
+        let longest_interval =
+            self.heartbeat_interval_at_rate(self.cluster.live_members().len(), lowest_rate);
+        let threshold_reached_at = history
+            .silence_deadline(self.config.threshold, longest_interval)
+            .max(self.detector.verdicts_suspended_until);
+        let verdict_at = self
+            .flap_damped_until(id, history.last_contact_at)
+            .map_or(threshold_reached_at, |damped_until| threshold_reached_at.max(damped_until));
+        Some(verdict_at + 3 * longest_interval)
     }
 
-    // Who is probed, and by whom.
+    // Probe retries and helpers.
 
-    /// When the next suspected node is to be probed again.
+    /// Returns the time of the earliest scheduled probe retry, or `None` if there is none or this round's
+    /// budget is used up.
     pub(crate) fn next_retry_at(&self) -> Option<Moment> {
         self.detector.suspected.iter().filter_map(|&id| self.retry_due_at(id)).min()
     }
 
-    /// When `id` is to be probed again, while it is live. That goes on even when the failed ones amount to all that one node
-    /// may say, since an answer ends what others may have made of them.
+    /// Returns when the suspected live node `id` should be probed again, or `None` if no retry is scheduled
+    /// or the budget is used up. Retries continue after this node's failures have their full weight, because
+    /// a response would also refute the suspicion at other nodes.
     pub(super) fn retry_due_at(&self, id: NodeId) -> Option<Moment> {
         if self.detector.probe_retries_left == 0 {
-            return None; // As for most of the time if many are suspected, and without a search.
+            return None; // This is the common case in a mass failure, and avoids a lookup.
         }
         self.suspicion(id)?.next_probe_at.filter(|_| self.cluster.member_state(id) == Some(MemberState::Live))
     }
 
-    /// How many suspected nodes may be probed again in a round.
+    /// Returns the number of probe retries allowed per round, which grows with the number of suspected nodes.
     pub(crate) fn retry_budget(&self) -> u32 {
-        let most =
-            if self.is_among_few_survivors() { 2 * PROBE_RETRY_LIMITS.1 } else { PROBE_RETRY_LIMITS.1 };
-        u32::try_from(self.detector.suspected.len().clamp(PROBE_RETRY_LIMITS.0, most))
-            .expect("sixty-four at most")
+        let (min_retries, normal_max_retries) = PROBE_RETRY_LIMITS;
+        let max_retries =
+            if self.is_among_few_survivors() { 2 * normal_max_retries } else { normal_max_retries };
+        u32::try_from(self.detector.suspected.len().clamp(min_retries, max_retries))
+            .expect("the budget is at most 64")
     }
 
-    /// After how many failed probes `id` is probed seldom. If many nodes are suspected, its helpers decide: they go on until
-    /// more would add nothing to the evidence, and other nodes leave it at one.
+    /// Returns the number of failed probes of the node `id` after which retries slow down. In a mass failure
+    /// the verdict is left to the helpers, which continue until their failures have full weight, while other
+    /// nodes slow down after one failure.
     pub(super) fn fast_probe_limit(&self, id: NodeId) -> u32 {
-        match self.is_mass_failure() {
-            false => MAX_FAST_PROBES,
-            true if self.is_helper_for(id) => self.failures_for_full_weight(id),
-            true => 1,
+        if !self.is_mass_failure() {
+            MAX_FAST_PROBES
+        } else if self.is_helper_for(id) {
+            self.failures_for_full_weight(id)
+        } else {
+            1
         }
     }
 
-    /// After how many failed probes this node has all the weight against `id` that it may have.
+    /// Returns the number of failed probes at which this node's evidence against the node `id` reaches the
+    /// cap for one reporter.
     fn failures_for_full_weight(&self, id: NodeId) -> u32 {
-        let cap = self
-            .max_phi_per_reporter(id, self.suspicion(id).map_or(self.now, |known| known.first_failure_at));
-        let weight = self.detector.probe_loss.phi_per_failure();
+        let max_phi = self.max_phi_per_reporter(
+            id,
+            self.suspicion(id).map_or(self.now, |suspicion| suspicion.first_failure_at),
+        );
+        let phi_per_failure = self.detector.probe_loss.phi_per_failure();
         (FAILURES_FOR_FULL_WEIGHT..MAX_FAST_PROBES)
-            .find(|failed| f64::from(*failed) * weight >= cap)
+            .find(|failed_probes| f64::from(*failed_probes) * phi_per_failure >= max_phi)
             .unwrap_or(MAX_FAST_PROBES)
     }
 
-    /// Whether so many nodes are suspected that something befell the cluster, and not a node.
+    /// Returns whether so many nodes are suspected that a shared cause is likely, such as the loss of a rack.
     pub(crate) fn is_mass_failure(&self) -> bool {
         self.detector.suspected.len() >= MASS_FAILURE_SUSPECTS && !planted!(IgnoresLocalHealth)
     }
 
-    /// Whether hardly any of the nodes answers that this one searched for lately. The fewer are left, the more falls to each.
+    /// Returns whether the search for surviving nodes gets hardly any responses although this node is not
+    /// overloaded. The fewer nodes survive, the more probing each has to do.
     fn is_among_few_survivors(&self) -> bool {
         self.detector.quiet_node_probe_count >= QUIET_NODE_PROBE_LIMITS.1 / 2
             && self.detector.local_health.backoff_level() == 0
     }
 
-    /// Some live nodes that answer here and stand around `id` on the ring of ids. All of them, if there are few. Nodes
-    /// that know the same cluster choose the same helpers.
+    /// Returns the helpers for indirect probes of the node `id`: unsuspected live nodes linked to it on the
+    /// ring of ids, or all other live nodes in a small cluster. Nodes with the same view of the cluster
+    /// choose the same helpers.
     pub(super) fn helpers_for(&self, id: NodeId) -> Vec<NodeId> {
-        let live = self.live_partners();
-        if live.len() <= HELPER_COUNT {
-            return live.iter().copied().filter(|&other| other != id).collect();
+        let live_partners = self.live_partners();
+        if live_partners.len() <= HELPER_COUNT {
+            return live_partners.iter().copied().filter(|&candidate| candidate != id).collect();
         }
-        let may_help = |other| self.is_unsuspected(other) && self.contacts.can_gossip_with(other);
+        let may_help = |candidate| self.is_unsuspected(candidate) && self.contacts.can_gossip_with(candidate);
         crate::protocol::rumor::ring::select_linked_nodes(
             self.cluster.endpoints().ids(),
             id,
@@ -172,55 +197,63 @@ impl<'a> DetectionRules<'a> {
         )
     }
 
-    /// Whether others ask this node for help with `id`.
+    /// Returns whether other nodes would choose this node as a helper for indirect probes of the node `id`.
     fn is_helper_for(&self, id: NodeId) -> bool {
-        let me = self.cluster.local_id();
-        let may_help = |other| other == me || self.is_unsuspected(other);
+        let local_id = self.cluster.local_id();
+        let may_help = |candidate| candidate == local_id || self.is_unsuspected(candidate);
         crate::protocol::rumor::ring::select_linked_nodes(
             self.cluster.endpoints().ids(),
             id,
             may_help,
             HELPER_COUNT,
         )
-        .contains(&me)
+        .contains(&local_id)
     }
 
-    /// Whether `id` is live, and no probe of this node's own has failed since the last contact.
+    /// Returns whether the node `id` is live and has failed none of this node's own probes since the last
+    /// contact.
     pub(crate) fn is_unsuspected(&self, id: NodeId) -> bool {
         self.cluster.member_state(id) == Some(MemberState::Live)
             && !self.detector.locally_suspected.contains(&id)
     }
 
-    // Whether the fault is this node's own.
+    // Isolation of the local node.
 
-    /// How long this node has had contact with no other one, though it asked and there are several.
+    /// Returns the time since this node received any message. Returns zero unless its probes are failing and
+    /// it has several live partners, because only then does silence suggest isolation.
     pub(super) fn isolation_duration(&self) -> Duration {
-        let asks = !self.detector.locally_suspected.is_empty() && self.live_partners().len() > 1;
-        if asks { self.now.since(self.detector.recent_contacts.last_message_at()) } else { Duration::ZERO }
+        let is_probing_in_vain =
+            !self.detector.locally_suspected.is_empty() && self.live_partners().len() > 1;
+        if is_probing_in_vain {
+            self.now.since(self.detector.recent_contacts.last_message_at())
+        } else {
+            Duration::ZERO
+        }
     }
 
-    /// Whether the silence of each other node is enough to mark it as unreachable. A node that only pushes asks nobody, and
-    /// has nothing else to go by.
+    /// Returns whether there are several live nodes, and the silence phi of each has reached the threshold.
+    /// In push mode a node sends no probes, so this is its only sign of isolation.
     pub(super) fn are_all_peers_silent(&self) -> bool {
-        let live = self.cluster.live_members();
-        live.len() > 1 && live.iter().all(|id| self.silence_phi(*id) >= self.config.threshold)
+        let live_members = self.cluster.live_members();
+        live_members.len() > 1 && live_members.iter().all(|id| self.silence_phi(*id) >= self.config.threshold)
     }
 
-    /// Whether this machine lately refused to send this node's datagrams.
+    /// Returns whether the operating system refused to send a datagram within the last [`SILENCE_INTERVALS`].
     pub(super) fn has_recent_send_failure(&self) -> bool {
-        let unsent_at = self.detector.recent_contacts.last_send_failure_at();
-        unsent_at.is_some_and(|at| self.now.since(at) < SILENCE_INTERVALS * self.config.interval)
+        let last_failure_at = self.detector.recent_contacts.last_send_failure_at();
+        last_failure_at
+            .is_some_and(|failed_at| self.now.since(failed_at) < SILENCE_INTERVALS * self.config.interval)
     }
 }
 
-/// The most heartbeats that can come in during 256 rounds.
+/// Returns the maximum rate at which responses deliver heartbeats, per 256 rounds.
 pub(super) fn max_heartbeat_rate(config: &Config) -> u32 {
     256 * u32::try_from(config.fanout * config.heads).unwrap_or(u32::MAX)
 }
 
-/// Lower bound for the expected supply of heartbeats. Without it, a node that receives no heartbeats would never
-/// mark any node as unreachable. It is lower in the mode push: a leaf of a star hears of the others only when its
-/// hub happens to push to it.
+/// Returns the lower bound for the estimated heartbeat rate, per 256 rounds. Without a bound, a node that
+/// receives no heartbeats would never mark any node as unreachable. The bound is lower in push mode, where a
+/// leaf of a star topology gets heartbeats only when the hub happens to push to it.
 pub(super) fn min_heartbeat_rate(config: &Config) -> u32 {
     max_heartbeat_rate(config) / if config.mode == Mode::Push { 16 } else { 4 }
 }

@@ -1,32 +1,39 @@
-//! What users are told of nodes that do not answer, before any of them is marked as unreachable.
+//! Reports live nodes that have stopped responding, before any verdict marks them as unreachable (rule D8 in
+//! PROTOCOL.md, "Silent nodes").
+//!
+//! This is an early warning for users and for service lookups, and never changes a node's member state. The
+//! module also produces the breakdown of a node's phi for diagnostics.
 
 use crate::protocol::failure::rules::{DetectionRules, SILENCE_INTERVALS};
 use crate::state::evidence::Suspicion;
 use crate::types::name::{NodeId, NodeName};
 use crate::types::snapshot::{MemberState, PhiBreakdown};
 
-/// How many answers in a row a running node has to miss before it is reported as `one_way`.
+/// The number of consecutive probes that a running node must leave unanswered before it is reported as
+/// `one_way`.
 pub(crate) const ONE_WAY_MISSED_ANSWERS: u8 = 12;
 
-/// Live nodes that do not answer.
+/// The nodes that still count as live, but do not respond or whose state may be out of date on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct UnresponsiveNodes {
-    /// Nodes that are known to have answered no node for three intervals, sorted by name.
+    /// The silent nodes, which are not known to have responded to any node for three gossip intervals. Sorted
+    /// by name.
     pub nodes: Vec<NodeName>,
-    /// Those of `nodes` whose silence a pause shorter than the patience would explain, sorted by name. Lookups still use
-    /// them.
+    /// The subset of `nodes` whose silence could still be a pause shorter than the patience, sorted by name.
+    /// Service lookups still return their instances.
     pub within_patience: Vec<NodeName>,
-    /// Nodes that are known to run, but no longer answer this node. Messages get lost on the way there or on the way
-    /// back.
+    /// The nodes that are known to be running but do not respond to this node, because messages are lost in
+    /// at least one direction. Sorted by name.
     pub one_way: Vec<NodeName>,
-    /// Whether this node has received no message from any node for three intervals. Then its own network is the
-    /// likelier cause.
+    /// Whether this node is isolated: it has received no message for three gossip intervals. Its own network
+    /// is then the more likely cause of the silence.
     pub is_alone: bool,
-    /// Nodes whose updates this node rejects, sorted by name. They may answer, but their keys are out of date here.
+    /// The nodes whose updates this node rejects, sorted by name. They may respond, but the local copies of
+    /// their keys are out of date.
     pub rejected: Vec<NodeName>,
-    /// Live nodes whose updates this node may have missed, sorted by name. Either contact with them has only just resumed,
-    /// or they have updates that this node can't request.
+    /// The live nodes whose updates this node may have missed, sorted by name. Either contact with them has
+    /// only just resumed, or they have updates that this node cannot request.
     pub outdated: Vec<NodeName>,
 }
 
@@ -46,40 +53,46 @@ impl UnresponsiveNodes {
 }
 
 impl DetectionRules<'_> {
-    /// The live nodes that answer no node at `now`. A running node is listed by chance as rarely as one is marked as
-    /// unreachable.
+    /// Returns the live nodes that are silent or reachable in one direction only. A running node is listed as
+    /// silent by chance about as rarely as it is wrongly marked as unreachable. The caller fills in
+    /// `rejected` and `outdated`.
     pub(crate) fn unresponsive_nodes(&self) -> UnresponsiveNodes {
         let one_way = self.one_way_nodes();
-        let is_heard = self.now.since(self.detector.recent_contacts.last_message_at())
+        let has_recent_message = self.now.since(self.detector.recent_contacts.last_message_at())
             < SILENCE_INTERVALS * self.config.interval;
-        if self.detector.suspected.is_empty() && is_heard && !self.was_recently_isolated() {
-            return UnresponsiveNodes { one_way, ..UnresponsiveNodes::default() }; // As mostly.
+        if self.detector.suspected.is_empty() && has_recent_message && !self.was_recently_isolated() {
+            return UnresponsiveNodes { one_way, ..UnresponsiveNodes::default() }; // This is the common case.
         }
         let is_alone = self.is_isolated();
         let may_be_silent = |id: &&NodeId| is_alone || self.has_lost_contact_with(**id);
-        let found: Vec<_> = self
+        let candidates: Vec<_> = self
             .cluster
             .live_members()
             .iter()
             .filter(may_be_silent)
             .map(|&id| (id, self.uncapped_phi(id)))
             .collect();
-        // Several running nodes that are unlucky at once are as unlikely as all their bad luck together, so the doubts
-        // are added up. This counts only if every node is heard of so often that three intervals of silence say
-        // something.
-        let sum = found.iter().map(|(_, phi)| phi).sum::<f64>();
-        let are_many =
-            self.has_frequent_heartbeats() && (sum >= self.config.threshold || self.was_recently_isolated());
-        // A node that came back lately is most likely gone again. It stays live for long, so this has to say so soon.
-        let was_gone = |id| self.detector.recent_contacts.recovered_at(id).is_some();
-        let is_silent =
-            |id, phi: f64| is_alone || are_many || phi >= 2.0 * self.config.threshold || was_gone(id);
-        let silent: Vec<_> =
-            found.iter().filter(|(id, phi)| is_silent(*id, *phi)).map(|(id, _)| *id).collect();
-        let within_patience = silent.iter().copied().filter(|&id| self.is_within_patience(id, is_alone));
+        // The chance that several running nodes are all silent is the product of their individual chances, so
+        // their phi values add up. This is only valid if heartbeats are so frequent that three intervals of
+        // silence are significant.
+        let combined_phi = candidates.iter().map(|(_, phi)| phi).sum::<f64>();
+        let are_jointly_conclusive = self.has_frequent_heartbeats()
+            && (combined_phi >= self.config.threshold || self.was_recently_isolated());
+        // A node that recovered recently has most likely failed again. Flap damping keeps it live for a long
+        // time, so it must be reported early here.
+        let has_recently_recovered = |id| self.detector.recent_contacts.recovered_at(id).is_some();
+        let is_silent = |id, phi: f64| {
+            is_alone
+                || are_jointly_conclusive
+                || phi >= 2.0 * self.config.threshold
+                || has_recently_recovered(id)
+        };
+        let silent_ids: Vec<_> =
+            candidates.iter().filter(|(id, phi)| is_silent(*id, *phi)).map(|(id, _)| *id).collect();
+        let within_patience = silent_ids.iter().copied().filter(|&id| self.is_within_patience(id, is_alone));
         UnresponsiveNodes {
             within_patience: self.sorted_names(within_patience),
-            nodes: self.sorted_names(silent.iter().copied()),
+            nodes: self.sorted_names(silent_ids.iter().copied()),
             one_way,
             is_alone,
             ..UnresponsiveNodes::default()
@@ -93,104 +106,113 @@ impl DetectionRules<'_> {
         names
     }
 
-    /// Whether a pause shorter than the patience would explain the silence of `id`.
+    /// Returns whether the silence of the node `id` could still be a pause shorter than the patience.
     fn is_within_patience(&self, id: NodeId, is_alone: bool) -> bool {
         let patience = self.config.patience_duration();
         match self.suspicion(id).filter(|_| !is_alone) {
-            // While many nodes are suspected, the probe that would show that the patience is over can come late.
+            // In a mass failure, the probe that would complete the patience may be sent late, so elapsed time
+            // also ends it.
             Some(suspicion) => {
                 !suspicion.has_failures_spanning(patience)
                     && self.now.since(suspicion.first_failure_at) < patience + self.config.interval
             }
-            None => self
-                .cluster
-                .endpoint(id)
-                .is_some_and(|known| self.now.since(known.heartbeat_history.last_contact_at) < patience),
+            None => self.cluster.endpoint(id).is_some_and(|endpoint| {
+                self.now.since(endpoint.heartbeat_history.last_contact_at) < patience
+            }),
         }
     }
 
-    /// Live nodes that were heard of just now, but did not answer so often in a row that it is no chance.
+    /// Returns the sorted names of the live nodes that have recent signs of life, but have missed
+    /// [`ONE_WAY_MISSED_ANSWERS`] of this node's probes in a row.
     fn one_way_nodes(&self) -> Vec<NodeName> {
-        let interval = SILENCE_INTERVALS * self.config.interval;
-        let heard_of = |id: NodeId| {
-            let endpoint = self
-                .cluster
-                .endpoint(id)
-                .filter(|known| self.now.since(known.heartbeat_history.last_contact_at) < interval);
-            endpoint
-                .filter(|_| self.cluster.member_state(id) == Some(MemberState::Live))
-                .map(|known| known.name().clone())
+        let contact_window = SILENCE_INTERVALS * self.config.interval;
+        let name_if_recently_alive = |id: NodeId| {
+            let endpoint = self.cluster.endpoint(id)?;
+            let has_recent_contact =
+                self.now.since(endpoint.heartbeat_history.last_contact_at) < contact_window;
+            let is_live = self.cluster.member_state(id) == Some(MemberState::Live);
+            (has_recent_contact && is_live).then(|| endpoint.name().clone())
         };
-        // What a node missed while it was unreachable says nothing of its links now.
-        let missed = self
+        // Probes that a node missed while it was unreachable say nothing about its links now.
+        let unanswering_ids = self
             .contacts
             .nodes_with_missed_answers(ONE_WAY_MISSED_ANSWERS)
             .filter(|id| self.detector.recent_contacts.recovered_at(*id).is_none());
-        let mut names: Vec<_> = missed.filter_map(heard_of).collect();
+        let mut names: Vec<_> = unanswering_ids.filter_map(name_if_recently_alive).collect();
         names.sort_unstable();
         names
     }
 
-    /// Whether this node is alone: no other one answers it. All its failed probes together have to be as improbable as those
-    /// of a node that is unreachable.
+    /// Returns whether this node is cut off from all others. That requires [`SILENCE_INTERVALS`] without a
+    /// message, and either local send errors or failed probes whose combined phi reaches the threshold.
     fn is_isolated(&self) -> bool {
-        let failed = |id: &NodeId| self.suspicion(*id).map_or(0, |suspicion| suspicion.own_failed_probes);
-        let failed: u32 = self.detector.locally_suspected.iter().map(failed).sum();
+        let own_failures =
+            |id: &NodeId| self.suspicion(*id).map_or(0, |suspicion| suspicion.own_failed_probes);
+        let failed_probes: u32 = self.detector.locally_suspected.iter().map(own_failures).sum();
+        let combined_phi = f64::from(failed_probes) * self.detector.probe_loss.phi_per_failure();
         self.isolation_duration() >= SILENCE_INTERVALS * self.config.interval
-            && (f64::from(failed) * self.detector.probe_loss.phi_per_failure() >= self.config.threshold
-                || self.has_recent_send_failure())
+            && (combined_phi >= self.config.threshold || self.has_recent_send_failure())
     }
 
-    /// Whether there was no contact with `id` for three intervals, and probes have failed for the last quarter of one.
+    /// Returns whether there has been no contact with the node `id` for [`SILENCE_INTERVALS`], and something
+    /// supports that: probes failing for a quarter of an interval, a silence phi at the threshold, or this
+    /// node's own recent isolation.
     fn has_lost_contact_with(&self, id: NodeId) -> bool {
-        let last_contact =
+        let last_contact_at =
             self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
-        let was_alone = self.was_recently_isolated();
-        let since = |suspicion: &Suspicion| self.now.since(suspicion.first_failure_at);
-        let is_tried =
-            self.suspicion(id).is_some_and(|suspicion| since(suspicion) >= self.config.interval / 4);
-        last_contact.is_some_and(|at| self.now.since(at) >= SILENCE_INTERVALS * self.config.interval)
-            && (is_tried || was_alone || self.silence_phi(id) >= self.config.threshold)
+        let was_isolated = self.was_recently_isolated();
+        let suspicion_age = |suspicion: &Suspicion| self.now.since(suspicion.first_failure_at);
+        let are_probes_failing =
+            self.suspicion(id).is_some_and(|suspicion| suspicion_age(suspicion) >= self.config.interval / 4);
+        last_contact_at
+            .is_some_and(|contact_at| self.now.since(contact_at) >= SILENCE_INTERVALS * self.config.interval)
+            && (are_probes_failing || was_isolated || self.silence_phi(id) >= self.config.threshold)
     }
 
-    /// Whether this node was alone until just now. Then its own evidence is void, and the other nodes may
-    /// still be gone.
+    /// Returns whether this node's isolation ended less than two intervals ago. Its evidence was dropped at
+    /// that point, although other nodes may still be down.
     fn was_recently_isolated(&self) -> bool {
         self.detector
             .recent_contacts
             .isolation_ended_at()
-            .is_some_and(|at| self.now.since(at) < 2 * self.config.interval)
+            .is_some_and(|ended_at| self.now.since(ended_at) < 2 * self.config.interval)
     }
 
-    /// How unlikely it is that `id` runs, by its silence or by all probes on it. Only the verdict limits how
-    /// much each reporting node counts. That no heartbeats come in any more is no reason to expect fewer.
+    /// Returns the larger of the silence phi and the failed-probe phi of the node `id`, without the cap per
+    /// reporter that a verdict applies. It assumes the maximum heartbeat rate, because a drop in that rate
+    /// must not excuse the silence.
     fn uncapped_phi(&self, id: NodeId) -> f64 {
-        let sum = |suspicion: &Suspicion| {
+        let probe_phi = |suspicion: &Suspicion| {
             suspicion.total_phi(self.detector.probe_loss.phi_per_failure(), f64::INFINITY, |_| true)
         };
-        let spacing = self.min_heartbeat_interval();
-        let silence = self
+        let heartbeat_interval = self.min_heartbeat_interval();
+        let silence_phi = self
             .cluster
             .endpoint(id)
-            .map_or(0.0, |known| known.heartbeat_history.silence_phi(self.now, spacing));
-        silence.max(self.suspicion(id).map_or(0.0, sum))
+            .map_or(0.0, |endpoint| endpoint.heartbeat_history.silence_phi(self.now, heartbeat_interval));
+        silence_phi.max(self.suspicion(id).map_or(0.0, probe_phi))
     }
 
-    /// The evidence against `id`. `None` for this node itself, and for a departed node.
+    /// Returns the components of the phi of the node `id`, for diagnostics. Returns `None` for this node
+    /// itself, and for a departed or unknown node.
     pub(crate) fn phi_breakdown(&self, id: NodeId) -> Option<PhiBreakdown> {
-        self.cluster.member_state(id).filter(|standing| *standing != MemberState::Departed)?;
-        let name = |id: NodeId| {
-            let known = self.cluster.endpoint(id).map(|endpoint| endpoint.name().to_string());
-            known.unwrap_or_else(|| format!("{:016x}", id.0))
+        self.cluster.member_state(id).filter(|member_state| *member_state != MemberState::Departed)?;
+        let display_name = |id: NodeId| {
+            let known_name = self.cluster.endpoint(id).map(|endpoint| endpoint.name().to_string());
+            known_name.unwrap_or_else(|| format!("{:016x}", id.0))
         };
-        let me = self.cluster.local_id();
-        let reports = self.suspicion(id).map(|suspicion| suspicion.failure_reports(me)).unwrap_or_default();
+        let local_id = self.cluster.local_id();
+        let reports =
+            self.suspicion(id).map(|suspicion| suspicion.failure_reports(local_id)).unwrap_or_default();
         Some(PhiBreakdown {
             silence: self.silence_phi(id),
             attempts: self.failed_probe_phi(id),
             threshold: self.config.threshold,
             quiet: self.now.since(self.cluster.endpoint(id)?.heartbeat_history.last_contact_at),
-            accusers: reports.into_iter().map(|(reporter, failed)| (name(reporter), failed)).collect(),
+            accusers: reports
+                .into_iter()
+                .map(|(reporter, failed_probes)| (display_name(reporter), failed_probes))
+                .collect(),
         })
     }
 }

@@ -1,7 +1,9 @@
-//! The rule by which a live node is marked as unreachable.
+//! The rule that decides whether a live node is unreachable.
 //!
-//! A [`VerdictInput`] is all that the rule looks at. It is gathered before, so that the rule can be read and tested by itself. D1 to
-//! D7 are the numbers of its parts in PROTOCOL.md.
+//! A node's phi is the larger of two values: one from its silence, as in a phi accrual detector, and one from
+//! the failed probes of several nodes. Reaching the threshold is not enough if the fault may be local, or if
+//! the node has been flapping. All inputs are first gathered in a [`VerdictInput`], so that the rule can be
+//! read and tested by itself. D1 to D7 refer to "When a node is unreachable" in PROTOCOL.md.
 
 use crate::protocol::failure::rules::{DetectionRules, SILENCE_INTERVALS};
 use crate::state::event::UnreachableCause;
@@ -10,86 +12,97 @@ use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// Whether a live node is unreachable. If not, the reason.
+/// The result of evaluating a live node: either it is unreachable, or the reason why it stays live.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Verdict {
-    /// It is. The evidence against it begins at `since`.
+    /// The node is unreachable, based on silence or failed probes that began at `evidence_since`.
     Unreachable { displayed_phi: f64, cause: UnreachableCause, evidence_since: Moment },
-    /// It is not improbable enough that the node runs (D1).
+    /// The node's phi is below the threshold (rule D1).
     TooLittleEvidence,
-    /// The failed probes are not spread over the patience. A short stall explains them (D1).
+    /// The failed probes span less time than the patience, so a short stall could explain them.
     WithinPatience,
-    /// The failed probes of others are enough. One of this node's own is due or on its way, and it
-    /// decides (D6).
+    /// Other nodes report enough failed probes, but this node's own confirmation probe is pending and will
+    /// decide (rule D6, whose evidence counts).
     AwaitsOwnProbe,
-    /// The failed probes of others are enough, but half of the helpers or more report none. This node has none of its own,
-    /// and most of the nodes that others suspect answer here (D6).
+    /// Other nodes report enough failed probes, but they lack a majority of the helpers. This node has no
+    /// failed probes of its own, and most suspected nodes respond to it, so the reporters may be at fault
+    /// (rule D6, whose evidence counts).
     UnconfirmedReports,
-    /// This node slept, was alone, or is learning most of the cluster (D3).
+    /// Verdicts are suspended, because this node was just paused or isolated, or is still discovering the
+    /// cluster (rule D3, local pauses).
     VerdictsSuspended,
-    /// This node has no witness: it had no contact with any other node either. The fault may be its own (D2).
+    /// No other node is known to have run recently either, so the fault may be local (rule D2, isolation).
     NoWitness,
-    /// The node came back lately. The evidence has to last for longer (D7).
+    /// The node recovered recently, so the evidence must last longer than usual (rule D7, flap damping).
     RecentlyRecovered,
 }
 
-/// All that counts for or against a live node.
+/// All facts about one live node that determine whether it is marked as unreachable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct VerdictInput {
-    /// The phi at which a node is unreachable.
+    /// The phi at which a node is marked as unreachable.
     pub phi_threshold: f64,
-    /// S, the phi of its silence, and when the last contact with it was.
+    /// The phi accrual value for the time since the last contact with the node (S in PROTOCOL.md).
     pub silence_phi: f64,
+    /// The time of the last contact with the node.
     pub last_contact_at: Moment,
-    /// Its failed probes, if there are any.
+    /// The evidence from failed probes of the node. `None` if the node is not suspected.
     pub failed_probes: Option<FailedProbes>,
-    /// Whether this node marks no node as unreachable for now.
+    /// Whether this node currently marks no node as unreachable, for example after a local pause.
     pub are_verdicts_suspended: bool,
-    /// When the last contact with any other node was. `None` if there is no other one to hear from.
+    /// The time of the last contact with any third node. `None` if there is no third node to have contact
+    /// with.
     pub last_witness_contact_at: Option<Moment>,
-    /// Whether the node came back so lately that the evidence has to last for longer.
+    /// Whether the node recovered so recently that flap damping still delays a verdict.
     pub is_flap_damped: bool,
 }
 
-/// The failed probes of a node.
+/// A summary of the failed probes of one suspected node, from all reporting nodes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FailedProbes {
-    /// When the first of them was sent.
+    /// The time at which the first failed probe was sent.
     pub first_failure_at: Moment,
-    /// Since when another node must have run to count as a witness.
+    /// The time after which a third node must have been running to count as a witness.
     pub witness_window_start: Moment,
-    /// Whether they are spread over the patience.
+    /// Whether the first and the latest failed probe are at least the patience apart.
     pub spans_patience: bool,
-    /// What they amount to.
+    /// The phi values that the failed probes add up to.
     pub probe_phi: ProbePhi,
-    /// Whether it does not matter who reports them.
+    /// Whether the reports of all nodes count, rather than only those of helpers.
     pub should_count_all_reporters: bool,
-    /// Whether some are this node's own. If none are, whether one of its own is due or on its way.
+    /// Whether any of the failed probes were sent by this node.
     pub has_own_failures: bool,
+    /// Whether this node has no failed probes of its own yet, but its confirmation probe is scheduled or in
+    /// flight.
     pub is_own_probe_pending: bool,
-    /// Whether most of the nodes that others suspect answer here.
+    /// Whether most of the suspected nodes have not failed any of this node's own probes.
     pub are_most_suspects_responsive: bool,
 }
 
-/// What failed probes amount to, by the nodes that report them.
+/// The phi that the failed probes of a suspected node add up to (A in PROTOCOL.md), depending on whose
+/// reports count.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ProbePhi {
-    /// A, if all reporting nodes count.
+    /// The phi from the failed probes of all reporting nodes.
     pub from_all_reporters: f64,
-    /// A, if only those count that do. If `all` is too little, it does not matter which these are, and it is the same.
+    /// The phi from the failed probes of this node and of the helpers only. If `from_all_reporters` is
+    /// already too low to matter, the helpers are not computed and this has the same value.
     pub from_counted_reporters: f64,
-    /// Whether no more than half of the helpers report any, if that matters.
+    /// Whether at most half of the helpers report failed probes. Always `false` if the helpers were not
+    /// computed.
     pub lacks_helper_majority: bool,
 }
 
 impl VerdictInput {
-    /// The rule. The first condition that holds decides.
+    /// Decides whether the node is unreachable. If several reasons speak against that, returns the first one
+    /// that applies.
     pub(crate) fn verdict(&self) -> Verdict {
-        let objection = self
-            .failed_probes
-            .map_or(Some(Verdict::TooLittleEvidence), |probes| probes.acquittal_reason(self.phi_threshold));
-        let counted = self.failed_probes.filter(|_| objection.is_none());
-        let (phi, cause, since, witnesses_since) = match counted {
+        let acquittal = match self.failed_probes {
+            Some(probes) => probes.acquittal_reason(self.phi_threshold),
+            None => Some(Verdict::TooLittleEvidence),
+        };
+        let conclusive_probes = self.failed_probes.filter(|_| acquittal.is_none());
+        let (phi, cause, evidence_since, witness_window_start) = match conclusive_probes {
             Some(probes) if probes.probe_phi.from_counted_reporters > self.silence_phi => (
                 probes.probe_phi.from_counted_reporters,
                 UnreachableCause::Attempts,
@@ -101,21 +114,22 @@ impl VerdictInput {
             }
         };
         if !reaches_threshold(phi, self.phi_threshold) {
-            objection.unwrap_or(Verdict::TooLittleEvidence)
+            acquittal.unwrap_or(Verdict::TooLittleEvidence)
         } else if self.are_verdicts_suspended {
             Verdict::VerdictsSuspended
-        } else if self.last_witness_contact_at.is_some_and(|heard| heard < witnesses_since) {
+        } else if self.last_witness_contact_at.is_some_and(|contact_at| contact_at < witness_window_start) {
             Verdict::NoWitness
         } else if self.is_flap_damped {
             Verdict::RecentlyRecovered
         } else {
-            Verdict::Unreachable { displayed_phi: phi, cause, evidence_since: since }
+            Verdict::Unreachable { displayed_phi: phi, cause, evidence_since }
         }
     }
 }
 
 impl FailedProbes {
-    /// Why they are not enough by themselves, if they are not. The first condition that holds decides.
+    /// Returns the first reason why these failed probes do not justify marking the node as unreachable, or
+    /// `None` if they do.
     pub(crate) fn acquittal_reason(&self, threshold: f64) -> Option<Verdict> {
         if !self.spans_patience {
             Some(Verdict::WithinPatience)
@@ -137,7 +151,8 @@ impl FailedProbes {
         }
     }
 
-    /// A, as users see it. It reaches the threshold only if nothing speaks against it.
+    /// Returns the phi from failed probes as it is shown to users. The value reaches the threshold only if
+    /// the probes justify a verdict.
     pub(crate) fn displayed_phi(&self, threshold: f64) -> f64 {
         match self.acquittal_reason(threshold) {
             Some(Verdict::WithinPatience) => 0.0,
@@ -149,156 +164,183 @@ impl FailedProbes {
     }
 }
 
-/// Whether `phi` is at least `threshold`. A sum of floats may be a billionth too low, and the verdict allows for that.
+/// Returns whether `phi` is at least `threshold`, with a tolerance for the rounding errors of floating-point
+/// sums.
 fn reaches_threshold(phi: f64, threshold: f64) -> bool {
     phi >= threshold - 1e-9
 }
 
-/// For how many intervals after its return a node is marked as unreachable only by evidence that lasts as long.
+/// The flap damping period, in gossip intervals. A node that fails within this period after a recovery is
+/// marked as unreachable only once the failure has lasted equally long.
 pub(super) const FLAP_DAMPING_INTERVALS: u32 = 60;
 
-/// What the rule looks at is gathered here.
+/// The methods that gather the input of the verdict.
 impl DetectionRules<'_> {
-    /// All that counts for or against `id`. `None` if it is not live.
+    /// Gathers the facts for a verdict on the node `id`. Returns `None` if the node is not live.
     pub(super) fn verdict_input(&self, id: NodeId) -> Option<VerdictInput> {
         let endpoint = self.cluster.endpoint(id)?;
-        let pulse = &endpoint.heartbeat_history;
-        (endpoint.list_position.member_state() == Some(MemberState::Live)).then(|| VerdictInput {
+        let history = &endpoint.heartbeat_history;
+        if endpoint.list_position.member_state() != Some(MemberState::Live) {
+            return None;
+        }
+        Some(VerdictInput {
             phi_threshold: self.config.threshold,
-            silence_phi: pulse.silence_phi(self.now, self.expected_heartbeat_interval()),
-            last_contact_at: pulse.last_contact_at,
+            silence_phi: history.silence_phi(self.now, self.expected_heartbeat_interval()),
+            last_contact_at: history.last_contact_at,
             failed_probes: self.failed_probes(id),
             are_verdicts_suspended: self.detector.are_verdicts_suspended(self.now),
             last_witness_contact_at: self.last_witness_contact_at(id),
-            is_flap_damped: self.is_flap_damped(id, pulse.last_contact_at),
+            is_flap_damped: self.is_flap_damped(id, history.last_contact_at),
         })
     }
 
-    /// The failed probes of `id`, if there are any.
+    /// Summarises the failed probes of the node `id`. Returns `None` if the node is not suspected.
     fn failed_probes(&self, id: NodeId) -> Option<FailedProbes> {
         let suspicion = self.suspicion(id)?;
-        let is_enough = match suspicion.own_failed_probes {
+        let is_conviction_planted = match suspicion.own_failed_probes {
             0 => false,
             1 => planted!(ConvictsAfterOneFailedProbe),
             _ if planted!(ConvictsAfterOneFailedProbe) => true,
             _ => planted!(ConvictsOnSingleReport),
         };
-        let are_spread = suspicion.has_failures_spanning(self.config.patience_duration()) || is_enough;
-        let weight = match are_spread {
-            true if is_enough => ProbePhi {
+        let spans_patience =
+            suspicion.has_failures_spanning(self.config.patience_duration()) || is_conviction_planted;
+        let probe_phi = if is_conviction_planted {
+            ProbePhi {
                 from_all_reporters: f64::INFINITY,
                 from_counted_reporters: f64::INFINITY,
                 lacks_helper_majority: false,
-            },
-            true => self.weigh_evidence(id, suspicion, self.config.threshold),
-            false => ProbePhi::default(),
+            }
+        } else if spans_patience {
+            self.weigh_evidence(id, suspicion, self.config.threshold)
+        } else {
+            ProbePhi::default()
         };
-        let is_awaited = |due: Moment| self.now < due + self.config.interval;
-        let has_own = suspicion.own_failed_probes > 0;
+        let is_pending = |probe_at: Moment| self.now < probe_at + self.config.interval;
+        let has_own_failures = suspicion.own_failed_probes > 0;
         Some(FailedProbes {
             first_failure_at: suspicion.first_failure_at,
             witness_window_start: self.witness_window_start(suspicion.first_failure_at),
-            spans_patience: are_spread,
-            probe_phi: weight,
+            spans_patience,
+            probe_phi,
             should_count_all_reporters: self.should_count_all_reporters(),
-            has_own_failures: has_own,
-            is_own_probe_pending: !has_own && suspicion.confirmation_probe_at.is_some_and(is_awaited),
+            has_own_failures,
+            is_own_probe_pending: !has_own_failures
+                && suspicion.confirmation_probe_at.is_some_and(is_pending),
             are_most_suspects_responsive: self.detector.suspected.len()
                 > 2 * (self.detector.locally_suspected.len() + 1),
         })
     }
 
-    /// Whether all reporting nodes count. That is so with neighbours, since there may be no other helpers.
+    /// Returns whether the reports of all nodes count, not only those of helpers. This is the case with
+    /// configured neighbours, because the usual helpers may then be out of reach.
     fn should_count_all_reporters(&self) -> bool {
         self.contacts.has_neighbours() || planted!(TrustsIsolatedReporters)
     }
 
-    /// What the failed probes of `id` amount to. Those of this node count, and those of the helpers that all nodes ask
-    /// about `id`. Any other reporting node may hear only from nodes that report, too. If all together are below `least`,
-    /// it does not matter whose they are.
-    fn weigh_evidence(&self, id: NodeId, suspicion: &Suspicion, least: f64) -> ProbePhi {
-        let weight = self.detector.probe_loss.phi_per_failure();
-        let cap = self.max_phi_per_reporter(id, suspicion.first_failure_at);
-        let all = suspicion.total_phi(weight, cap, |_| true);
-        if !reaches_threshold(all, least) || self.should_count_all_reporters() {
+    /// Computes the phi from the failed probes of the node `id`.
+    ///
+    /// Only this node and the helpers count, because other reporters may themselves be cut off from most of
+    /// the cluster. If all reports together stay below `min_relevant_phi`, the helpers are not computed.
+    fn weigh_evidence(&self, id: NodeId, suspicion: &Suspicion, min_relevant_phi: f64) -> ProbePhi {
+        let phi_per_failure = self.detector.probe_loss.phi_per_failure();
+        let max_phi = self.max_phi_per_reporter(id, suspicion.first_failure_at);
+        let total_phi = suspicion.total_phi(phi_per_failure, max_phi, |_| true);
+        if !reaches_threshold(total_phi, min_relevant_phi) || self.should_count_all_reporters() {
             return ProbePhi {
-                from_all_reporters: all,
-                from_counted_reporters: all,
+                from_all_reporters: total_phi,
+                from_counted_reporters: total_phi,
                 lacks_helper_majority: false,
             };
         }
         let helpers = suspicion.ring_helpers.get_or_init(|| self.helpers_for(id));
-        let counts = |reporter| helpers.contains(&reporter) || suspicion.asked_helpers.contains(&reporter);
-        let reporting =
-            suspicion.failure_reports(id).into_iter().filter(|(reporter, _)| counts(*reporter)).count();
+        let is_counted =
+            |reporter| helpers.contains(&reporter) || suspicion.asked_helpers.contains(&reporter);
+        let reporting_helper_count =
+            suspicion.failure_reports(id).into_iter().filter(|(reporter, _)| is_counted(*reporter)).count();
         ProbePhi {
-            from_all_reporters: all,
-            from_counted_reporters: suspicion.total_phi(weight, cap, counts),
-            lacks_helper_majority: 2 * reporting <= helpers.len(),
+            from_all_reporters: total_phi,
+            from_counted_reporters: suspicion.total_phi(phi_per_failure, max_phi, is_counted),
+            lacks_helper_majority: 2 * reporting_helper_count <= helpers.len(),
         }
     }
 
-    /// The most that the probes of one reporting node may amount to against `id`, including those of this node. The
-    /// more witnesses there are, the more of them have to report.
-    pub(super) fn max_phi_per_reporter(&self, id: NodeId, first: Moment) -> f64 {
-        let witnesses =
-            self.detector.recent_contacts.witness_count_since(self.witness_window_start(first), id);
-        let reporters = u32::try_from(1 + witnesses).expect("four at most");
-        (self.config.threshold / f64::from(reporters)).max(2.0)
+    /// Returns the maximum phi that one reporting node, including this one, can contribute against the node
+    /// `id`. The cap falls as the number of witnesses rises, so that more of them must agree.
+    pub(super) fn max_phi_per_reporter(&self, id: NodeId, first_failure_at: Moment) -> f64 {
+        let witness_count = self
+            .detector
+            .recent_contacts
+            .witness_count_since(self.witness_window_start(first_failure_at), id);
+        let required_reporters = u32::try_from(1 + witness_count).expect("four at most");
+        (self.config.threshold / f64::from(required_reporters)).max(2.0)
     }
 
-    /// Since when a node must have run to be a witness of a suspicion that began at `first`.
+    /// Returns the time after which a node must have been running to count as a witness of a suspicion that
+    /// began at `first_failure_at`.
     ///
-    /// The window moves on with time. A witness that has crashed will never report, so a verdict must not keep waiting
-    /// for it.
-    fn witness_window_start(&self, first: Moment) -> Moment {
+    /// The window slides forward with time, because a witness that has crashed will never report, and a
+    /// verdict must not keep waiting for it.
+    fn witness_window_start(&self, first_failure_at: Moment) -> Moment {
         if planted!(WaitsForCrashedWitnesses) {
-            return first;
+            return first_failure_at;
         }
-        first.max(self.now - (self.config.patience_duration() + SILENCE_INTERVALS * self.config.interval))
+        first_failure_at
+            .max(self.now - (self.config.patience_duration() + SILENCE_INTERVALS * self.config.interval))
     }
 
-    /// Whether the evidence against `id` is strong, so that all nodes should know of it. It is if it amounts to half the
-    /// threshold.
+    /// Returns whether the failed probes of the node `id` add up to at least half the phi threshold. Such
+    /// strong evidence is spread to all nodes.
     pub(super) fn has_strong_evidence(&self, id: NodeId) -> bool {
-        let least = self.config.threshold / 2.0;
-        self.suspicion(id)
-            .is_some_and(|known| self.weigh_evidence(id, known, least).from_counted_reporters >= least)
+        let strong_phi = self.config.threshold / 2.0;
+        self.suspicion(id).is_some_and(|suspicion| {
+            self.weigh_evidence(id, suspicion, strong_phi).from_counted_reporters >= strong_phi
+        })
     }
 
-    /// Whether the failed probes of `id` are enough by themselves to mark it as unreachable.
+    /// Returns whether the failed probes of the node `id` alone are sufficient to mark it as unreachable.
     pub(super) fn has_conclusive_probe_failures(&self, id: NodeId) -> bool {
         let threshold = self.config.threshold;
-        let decides = |probes: FailedProbes| {
+        let is_conclusive = |probes: FailedProbes| {
             probes.acquittal_reason(threshold).is_none()
                 && probes.probe_phi.from_counted_reporters >= threshold
         };
-        self.failed_probes(id).is_some_and(decides)
+        self.failed_probes(id).is_some_and(is_conclusive)
     }
 
-    /// A of `id`: the phi that failed probes give, as users see it.
+    /// Returns the phi from the failed probes of the node `id` as it is shown to users, or 0 if the node is
+    /// not suspected.
     pub(crate) fn failed_probe_phi(&self, id: NodeId) -> f64 {
         self.failed_probes(id).map_or(0.0, |probes| probes.displayed_phi(self.config.threshold))
     }
 
-    /// When this node last had contact with any node but `id`. `None` if there is no other one to hear from.
+    /// Returns the time of the last contact with any node other than `id`, or `None` if this node has no
+    /// other live partner.
     fn last_witness_contact_at(&self, id: NodeId) -> Option<Moment> {
-        let is_only = self.live_partners().len() <= 1;
-        (!is_only && !planted!(ConvictsOnSingleReport))
-            .then(|| self.detector.recent_contacts.last_contact_excluding(id))
+        let has_other_partners = self.live_partners().len() > 1;
+        if !has_other_partners || planted!(ConvictsOnSingleReport) {
+            return None;
+        }
+        Some(self.detector.recent_contacts.last_contact_excluding(id))
     }
 
-    /// Whether the evidence against `id` has to last longer, because the node came back shortly before `first`, when the
-    /// last contact with it was.
-    pub(super) fn is_flap_damped(&self, id: NodeId, first: Moment) -> bool {
-        self.flap_damped_until(id, first).is_some_and(|until| self.now < until) && !planted!(SkipsFlapDamping)
+    /// Returns whether flap damping still delays a verdict on the node `id`, because the node recovered
+    /// shortly before its last contact at `last_contact_at`.
+    pub(super) fn is_flap_damped(&self, id: NodeId, last_contact_at: Moment) -> bool {
+        self.flap_damped_until(id, last_contact_at).is_some_and(|damped_until| self.now < damped_until)
+            && !planted!(SkipsFlapDamping)
     }
 
-    /// Until when it has to last, if the node came back shortly before.
-    pub(super) fn flap_damped_until(&self, id: NodeId, first: Moment) -> Option<Moment> {
-        let span = FLAP_DAMPING_INTERVALS * self.config.interval;
-        let returned = self.detector.recent_contacts.recovered_at(id).filter(|at| first.since(*at) < span);
-        returned.map(|at| first.max(at) + span)
+    /// Returns the time until which flap damping delays a verdict on the node `id`, or `None` if the node did
+    /// not recover within the damping period before `last_contact_at`.
+    pub(super) fn flap_damped_until(&self, id: NodeId, last_contact_at: Moment) -> Option<Moment> {
+        let damping_period = FLAP_DAMPING_INTERVALS * self.config.interval;
+        let recent_recovery = self
+            .detector
+            .recent_contacts
+            .recovered_at(id)
+            .filter(|recovered_at| last_contact_at.since(*recovered_at) < damping_period);
+        recent_recovery.map(|recovered_at| last_contact_at.max(recovered_at) + damping_period)
     }
 }
 
@@ -306,17 +348,18 @@ impl DetectionRules<'_> {
 mod tests {
     use super::*;
 
-    const SENT: Moment = Moment::from_micros(7);
+    const FIRST_FAILURE_AT: Moment = Moment::from_micros(7);
 
-    /// Others report enough failed probes. This node has some, too, and hears others.
-    fn verdict_input() -> VerdictInput {
-        let weight =
+    /// Returns an input that leads to `Verdict::Unreachable`: enough failed probes, some of them this node's
+    /// own, and a recent witness.
+    fn convicting_input() -> VerdictInput {
+        let probe_phi =
             ProbePhi { from_all_reporters: 12.0, from_counted_reporters: 9.0, lacks_helper_majority: false };
         let probes = FailedProbes {
-            first_failure_at: SENT,
-            witness_window_start: SENT,
+            first_failure_at: FIRST_FAILURE_AT,
+            witness_window_start: FIRST_FAILURE_AT,
             spans_patience: true,
-            probe_phi: weight,
+            probe_phi,
             should_count_all_reporters: false,
             has_own_failures: true,
             is_own_probe_pending: false,
@@ -333,99 +376,114 @@ mod tests {
         }
     }
 
-    /// The verdict after `change`, and the phi that users see.
-    fn after(change: impl FnOnce(&mut VerdictInput, &mut FailedProbes)) -> (Verdict, f64) {
-        let mut case = verdict_input();
-        let mut probes = case.failed_probes.unwrap();
-        change(&mut case, &mut probes);
-        case.failed_probes = case.failed_probes.map(|_| probes);
-        (case.verdict(), case.failed_probes.map_or(0.0, |probes| probes.displayed_phi(case.phi_threshold)))
+    /// Applies `modify` to [`convicting_input`], and returns the verdict and the probe phi that users would
+    /// see.
+    fn evaluate_with(modify: impl FnOnce(&mut VerdictInput, &mut FailedProbes)) -> (Verdict, f64) {
+        let mut input = convicting_input();
+        let mut probes = input.failed_probes.unwrap();
+        modify(&mut input, &mut probes);
+        input.failed_probes = input.failed_probes.map(|_| probes);
+        (input.verdict(), input.failed_probes.map_or(0.0, |probes| probes.displayed_phi(input.phi_threshold)))
     }
 
     #[test]
-    fn enough_failed_probes_decide() {
+    fn enough_failed_probes_make_a_node_unreachable() {
         let verdict = Verdict::Unreachable {
             displayed_phi: 9.0,
             cause: UnreachableCause::Attempts,
-            evidence_since: SENT,
+            evidence_since: FIRST_FAILURE_AT,
         };
-        assert_eq!(after(|_, _| {}), (verdict, 9.0));
-        assert_eq!(after(|_, probes| probes.probe_phi.from_counted_reporters = 8.0 - 1e-12).0, {
+        assert_eq!(evaluate_with(|_, _| {}), (verdict, 9.0));
+        assert_eq!(evaluate_with(|_, probes| probes.probe_phi.from_counted_reporters = 8.0 - 1e-12).0, {
             Verdict::Unreachable {
                 displayed_phi: 8.0 - 1e-12,
                 cause: UnreachableCause::Attempts,
-                evidence_since: SENT,
+                evidence_since: FIRST_FAILURE_AT,
             }
         });
     }
 
     #[test]
-    fn each_objection_to_the_probes_has_its_reason() {
-        let few = after(|_, probes| probes.probe_phi.from_counted_reporters = 7.0);
-        assert_eq!(few, (Verdict::TooLittleEvidence, 7.0), "the others are no helpers");
-        let stall = after(|_, probes| probes.spans_patience = false);
-        assert_eq!(stall, (Verdict::WithinPatience, 0.0));
-        let awaited =
-            after(|_, probes| (probes.has_own_failures, probes.is_own_probe_pending) = (false, true));
-        assert_eq!(awaited, (Verdict::AwaitsOwnProbe, 4.0));
-        let hearsay = |lacks_helpers, has_own| {
-            after(|_, probes| {
+    fn reports_why_failed_probes_are_insufficient() {
+        let too_few_helpers = evaluate_with(|_, probes| probes.probe_phi.from_counted_reporters = 7.0);
+        assert_eq!(too_few_helpers, (Verdict::TooLittleEvidence, 7.0), "the others are no helpers");
+        let short_stall = evaluate_with(|_, probes| probes.spans_patience = false);
+        assert_eq!(short_stall, (Verdict::WithinPatience, 0.0));
+        let own_probe_pending = evaluate_with(|_, probes| {
+            probes.has_own_failures = false;
+            probes.is_own_probe_pending = true;
+        });
+        assert_eq!(own_probe_pending, (Verdict::AwaitsOwnProbe, 4.0));
+        let with_responsive_suspects = |lacks_helper_majority, has_own_failures| {
+            evaluate_with(|_, probes| {
                 probes.are_most_suspects_responsive = true;
-                probes.has_own_failures = has_own;
-                probes.probe_phi.lacks_helper_majority = lacks_helpers;
+                probes.has_own_failures = has_own_failures;
+                probes.probe_phi.lacks_helper_majority = lacks_helper_majority;
             })
         };
-        assert_eq!(hearsay(true, false), (Verdict::UnconfirmedReports, 4.0));
-        for decides in [hearsay(false, false), hearsay(true, true)] {
-            assert_eq!(decides, after(|_, _| {}));
+        assert_eq!(with_responsive_suspects(true, false), (Verdict::UnconfirmedReports, 4.0));
+        for outcome in [with_responsive_suspects(false, false), with_responsive_suspects(true, true)] {
+            assert_eq!(outcome, evaluate_with(|_, _| {}));
         }
-        let neighbours = after(|_, probes| {
+        let with_neighbours = evaluate_with(|_, probes| {
             probes.should_count_all_reporters = true;
             probes.is_own_probe_pending = true;
             probes.has_own_failures = false;
             probes.are_most_suspects_responsive = true;
         });
-        assert_eq!(neighbours, after(|_, _| {}), "no neighbour is only a helper");
-        assert_eq!(after(|case, _| case.failed_probes = None), (Verdict::TooLittleEvidence, 0.0));
+        assert_eq!(with_neighbours, evaluate_with(|_, _| {}), "no neighbour is only a helper");
+        assert_eq!(evaluate_with(|input, _| input.failed_probes = None), (Verdict::TooLittleEvidence, 0.0));
     }
 
-    /// An objection to the probes is none to silence.
+    /// A reason to disregard the failed probes does not prevent a verdict that is based on silence.
     #[test]
-    fn silence_decides_by_itself() {
-        let silent = after(|case, probes| (case.silence_phi, probes.spans_patience) = (8.5, false)).0;
-        let since = Moment::from_micros(5);
+    fn silence_alone_makes_a_node_unreachable() {
+        let (silence_verdict, _) = evaluate_with(|input, probes| {
+            input.silence_phi = 8.5;
+            probes.spans_patience = false;
+        });
+        let last_contact_at = Moment::from_micros(5);
         assert_eq!(
-            silent,
+            silence_verdict,
             Verdict::Unreachable {
                 displayed_phi: 8.5,
                 cause: UnreachableCause::Silence,
-                evidence_since: since
+                evidence_since: last_contact_at
             }
         );
-        let both = after(|case, _| case.silence_phi = 8.5).0;
+        let combined_verdict = evaluate_with(|input, _| input.silence_phi = 8.5).0;
         assert_eq!(
-            both,
+            combined_verdict,
             Verdict::Unreachable {
                 displayed_phi: 9.0,
                 cause: UnreachableCause::Attempts,
-                evidence_since: SENT
+                evidence_since: FIRST_FAILURE_AT
             }
         );
     }
 
     #[test]
-    fn what_speaks_for_this_node_or_a_return_delays_the_decision() {
-        assert_eq!(after(|case, _| case.are_verdicts_suspended = true).0, Verdict::VerdictsSuspended);
-        assert_eq!(after(|case, _| case.is_flap_damped = true).0, Verdict::RecentlyRecovered);
-        let heard = |at| after(|case, _| case.last_witness_contact_at = at).0;
-        assert_eq!(heard(Some(Moment::from_micros(6))), Verdict::NoWitness);
-        assert_eq!([heard(None), heard(Some(SENT))], [after(|_, _| {}).0; 2], "there is no other one");
-        let later = after(|_, probes| probes.witness_window_start = Moment::from_micros(9)).0;
-        assert_eq!(later, Verdict::NoWitness, "the only witness has fallen silent");
-        let little = after(|case, probes| {
-            (case.are_verdicts_suspended, probes.probe_phi.from_counted_reporters) = (true, 7.0);
-        })
-        .0;
-        assert_eq!(little, Verdict::TooLittleEvidence, "what is lacking is said first");
+    fn suspension_flap_damping_and_missing_witnesses_delay_the_verdict() {
+        assert_eq!(
+            evaluate_with(|input, _| input.are_verdicts_suspended = true).0,
+            Verdict::VerdictsSuspended
+        );
+        assert_eq!(evaluate_with(|input, _| input.is_flap_damped = true).0, Verdict::RecentlyRecovered);
+        let with_witness_contact =
+            |contact_at| evaluate_with(|input, _| input.last_witness_contact_at = contact_at).0;
+        assert_eq!(with_witness_contact(Some(Moment::from_micros(6))), Verdict::NoWitness);
+        assert_eq!(
+            [with_witness_contact(None), with_witness_contact(Some(FIRST_FAILURE_AT))],
+            [evaluate_with(|_, _| {}).0; 2],
+            "there is no other one"
+        );
+        let expired_witness =
+            evaluate_with(|_, probes| probes.witness_window_start = Moment::from_micros(9)).0;
+        assert_eq!(expired_witness, Verdict::NoWitness, "the only witness has fallen silent");
+        let (weak_evidence, _) = evaluate_with(|input, probes| {
+            input.are_verdicts_suspended = true;
+            probes.probe_phi.from_counted_reporters = 7.0;
+        });
+        assert_eq!(weak_evidence, Verdict::TooLittleEvidence, "insufficient evidence is reported first");
     }
 }

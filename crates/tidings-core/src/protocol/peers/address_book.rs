@@ -1,4 +1,8 @@
-//! Addresses that are worth a try, beside those of live nodes.
+//! The addresses that a node keeps besides those in the cluster state: seeds, configured neighbours, and
+//! peers remembered from before a restart.
+//!
+//! The [`AddressBook`] also decides which members this node can send to and may gossip with, and records
+//! doubts about their addresses.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,78 +15,86 @@ use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 use crate::types::version::Generation;
 
-/// Seeds, neighbours, and addresses of an earlier life.
+/// A node's seeds, neighbours and remembered peer addresses, and what it knows about the routability of other
+/// nodes.
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {
-    /// The seeds as they were set, and those of them that are not shunned.
+    /// The seed addresses as they were configured.
     configured_seeds: Vec<SocketAddr>,
+    /// The seeds, or the neighbours if those are configured, without the blocked addresses.
     usable_seeds: Vec<SocketAddr>,
-    /// The seeds that ever answered, and when they last did.
+    /// The time of the last response from each seed that has ever responded.
     seed_answered_at: BTreeMap<SocketAddr, Moment>,
-    /// Addresses at which this node met itself, and until when they are not tried again. Behind the address of a load
-    /// balancer, there may be another node next time.
+    /// The addresses that turned out to lead back to this node, each with the time until which it is not
+    /// contacted. Blocks expire because a load balancer's address may lead to a different node next time.
     blocked_until: BTreeMap<SocketAddr, Moment>,
-    /// The seeds among these addresses that were not reported yet.
+    /// The blocked addresses that are seeds, and have not been reported to the user yet.
     unreported_self_seeds: BTreeSet<SocketAddr>,
+    /// The addresses of peers that were saved before this node restarted.
     remembered_addresses: Vec<SocketAddr>,
-    /// The only addresses with which this node may gossip, if that was set, and the node that was last met at each.
+    /// The only addresses that this node may gossip with, each with the id of the node last seen there.
+    /// `None` if gossip is not restricted.
     neighbours: Option<BTreeMap<SocketAddr, Option<NodeId>>>,
-    /// `here` are nodes that sent from a loopback address, and so are on this machine. `beyond` are nodes to which
-    /// nothing can be sent from here.
+    /// The nodes that have sent from a loopback address, and therefore run on this machine.
     same_host_nodes: BTreeSet<NodeId>,
+    /// The nodes whose addresses this node cannot send to, for example because of the address family.
     unroutable_nodes: BTreeSet<NodeId>,
-    /// Nodes that were heard from another address than their known one, or did not answer at their known one.
+    /// The nodes that have sent from an address other than their known one, or have not responded at their
+    /// known one.
     address_doubts: BTreeMap<NodeId, AddressDoubt>,
 }
 
-/// Doubts about the known address of a node.
+/// The indications that the known address of a node may be wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct AddressDoubt {
-    /// The other address from which the node was last heard, if there is one, and in which life that was.
+    /// The different source address from which the node last sent a message, and its generation at that time.
+    /// `None` if there is no such address.
     pub observed_address: Option<(SocketAddr, Generation)>,
-    /// How often the node did not answer at its known address since it last did.
+    /// The number of consecutive probes that the node has not answered at its known address.
     pub missed_answers: u8,
 }
 
 impl AddressBook {
-    /// How many addresses are remembered.
+    /// The maximum number of remembered addresses. The same limit applies to blocked addresses and to nodes
+    /// on the same host.
     const MAX_ADDRESSES: usize = 256;
 
-    /// The addresses to try where no other node is known: the seeds, or the neighbours if these were set. Shunned
-    /// addresses are left out.
+    /// Returns the addresses through which to find the cluster: the seeds, or the neighbours if those are
+    /// configured. Blocked addresses are omitted.
     pub(crate) fn usable_seeds(&self) -> &[SocketAddr] {
         &self.usable_seeds
     }
 
-    /// The addresses of an earlier life.
+    /// Returns the addresses of peers that were saved before this node restarted.
     pub(crate) fn remembered_addresses(&self) -> &[SocketAddr] {
         &self.remembered_addresses
     }
 
-    /// Sets the seeds, in the place of all earlier ones. Returns whether they differ.
+    /// Replaces the seeds. Returns whether the list has changed.
     pub(crate) fn set_seeds(&mut self, seeds: Vec<SocketAddr>, now: Moment) -> bool {
-        let news = seeds != self.configured_seeds;
+        let has_changed = seeds != self.configured_seeds;
         self.configured_seeds = seeds;
         self.seed_answered_at.retain(|address, _| self.configured_seeds.contains(address));
         self.refresh_usable_seeds(now);
-        news
+        has_changed
     }
 
-    /// Sets the neighbours, in the place of all earlier ones. Returns whether they differ.
+    /// Replaces the neighbours, which restricts gossip to these addresses. Returns whether the set has
+    /// changed.
     pub(crate) fn set_neighbours(&mut self, neighbours: &[SocketAddr], now: Moment) -> bool {
-        let old = self.neighbours.take().unwrap_or_default();
-        let met = |address: &SocketAddr| (*address, old.get(address).copied().flatten());
-        let new: BTreeMap<_, _> = neighbours.iter().map(met).collect();
-        let news = !new.keys().eq(old.keys());
-        self.neighbours = Some(new);
+        let old_neighbours = self.neighbours.take().unwrap_or_default();
+        let with_known_id = |address: &SocketAddr| (*address, old_neighbours.get(address).copied().flatten());
+        let new_neighbours: BTreeMap<_, _> = neighbours.iter().map(with_known_id).collect();
+        let has_changed = !new_neighbours.keys().eq(old_neighbours.keys());
+        self.neighbours = Some(new_neighbours);
         self.refresh_usable_seeds(now);
-        news
+        has_changed
     }
 
-    /// A node answered at `address`.
+    /// Records a response from `address`, if that address is a seed.
     pub(crate) fn record_seed_answer(&mut self, address: SocketAddr, now: Moment) {
-        if let Some(at) = self.seed_answered_at.get_mut(&address) {
-            *at = now;
+        if let Some(answered_at) = self.seed_answered_at.get_mut(&address) {
+            *answered_at = now;
         } else if self.seed_answered_at.len() < self.configured_seeds.len()
             && self.configured_seeds.contains(&address)
         {
@@ -90,12 +102,12 @@ impl AddressBook {
         }
     }
 
-    /// When the seed at `address` answered last. `None` if it never did.
+    /// Returns the time of the last response from the seed at `address`, or `None` if it has never responded.
     pub(crate) fn seed_answered_at(&self, address: SocketAddr) -> Option<Moment> {
         self.seed_answered_at.get(&address).copied()
     }
 
-    /// Whether this node met itself at `address` lately.
+    /// Returns whether `address` is blocked because it recently led back to this node.
     pub(crate) fn is_blocked(&self, address: SocketAddr) -> bool {
         self.blocked_until.contains_key(&address)
     }
@@ -110,16 +122,17 @@ impl AddressBook {
         }
     }
 
-    /// Drops the addresses of an earlier life, which have served.
+    /// Drops the peer addresses that were saved before the restart, once they are no longer needed to find
+    /// the cluster.
     pub(crate) fn clear_remembered_addresses(&mut self) {
         self.remembered_addresses.clear();
     }
 
-    pub(crate) fn block_address(&mut self, address: SocketAddr, until: Moment) {
+    pub(crate) fn block_address(&mut self, address: SocketAddr, blocked_until: Moment) {
         if self.blocked_until.len() >= Self::MAX_ADDRESSES && !self.blocked_until.contains_key(&address) {
             self.blocked_until.pop_first();
         }
-        self.blocked_until.insert(address, until);
+        self.blocked_until.insert(address, blocked_until);
         if self.configured_seeds.contains(&address) {
             self.unreported_self_seeds.insert(address);
         }
@@ -127,141 +140,160 @@ impl AddressBook {
         self.usable_seeds.retain(|seed| *seed != address);
     }
 
-    /// A seed at which this node met itself, if it was not reported yet.
+    /// Removes and returns a seed that leads back to this node and has not been reported to the user yet.
     pub(crate) fn pop_unreported_self_seed(&mut self) -> Option<SocketAddr> {
         self.unreported_self_seeds.pop_first()
     }
 
-    /// Tries `address` again, though this node met itself there.
+    /// Allows contacting `address` again, although it previously led back to this node.
     pub(crate) fn unblock_address(&mut self, address: SocketAddr, now: Moment) {
         self.blocked_until.remove(&address);
         self.refresh_usable_seeds(now);
     }
 
-    /// In each round: tries addresses again that were shunned for long enough.
+    /// Unblocks the addresses whose block has expired. Called once per round.
     pub(crate) fn expire_blocks(&mut self, now: Moment) {
         if !self.blocked_until.is_empty() {
             self.refresh_usable_seeds(now);
         }
     }
 
-    /// The seeds are all addresses that were set, the neighbours or the seeds, but for those that are still shunned.
+    /// Drops expired blocks, and recomputes `usable_seeds` from the neighbours or the configured seeds.
     fn refresh_usable_seeds(&mut self, now: Moment) {
-        self.blocked_until.retain(|_, until| *until > now);
-        let free = |seed: &&SocketAddr| !self.blocked_until.contains_key(*seed);
+        self.blocked_until.retain(|_, blocked_until| *blocked_until > now);
+        let is_unblocked = |seed: &&SocketAddr| !self.blocked_until.contains_key(*seed);
         self.usable_seeds = match &self.neighbours {
-            None => self.configured_seeds.iter().filter(free).copied().collect(),
-            Some(neighbours) => neighbours.keys().filter(free).copied().collect(),
+            None => self.configured_seeds.iter().filter(is_unblocked).copied().collect(),
+            Some(neighbours) => neighbours.keys().filter(is_unblocked).copied().collect(),
         };
     }
 
-    /// `id` was met at `address`.
+    /// Records that the node `id` was seen at `address`, if that address is a neighbour.
     pub(crate) fn record_neighbour_id(&mut self, address: SocketAddr, id: NodeId) {
-        if let Some(met) = self.neighbours.as_mut().and_then(|neighbours| neighbours.get_mut(&address)) {
-            *met = Some(id);
+        if let Some(neighbour_id) =
+            self.neighbours.as_mut().and_then(|neighbours| neighbours.get_mut(&address))
+        {
+            *neighbour_id = Some(id);
         }
     }
 
-    /// Notes that `id` sent from this machine. Returns whether that is news.
+    /// Records that the node `id` runs on this machine. Returns whether the node was newly added.
     pub(crate) fn record_same_host(&mut self, id: NodeId) -> bool {
         self.same_host_nodes.len() < Self::MAX_ADDRESSES && self.same_host_nodes.insert(id)
     }
 
-    /// Whether `id` sent from this machine.
+    /// Returns whether the node `id` is known to run on this machine, because it has sent from a loopback
+    /// address.
     pub(crate) fn is_on_same_host(&self, id: NodeId) -> bool {
         self.same_host_nodes.contains(&id)
     }
 
-    /// Notes whether nothing can be sent to `id` from here.
-    pub(crate) fn set_unroutable(&mut self, id: NodeId, is_beyond: bool) {
-        if is_beyond {
+    /// Records whether this node is unable to send to the address of the node `id`.
+    pub(crate) fn set_unroutable(&mut self, id: NodeId, is_unroutable: bool) {
+        if is_unroutable {
             self.unroutable_nodes.insert(id);
         } else if !self.unroutable_nodes.is_empty() {
             self.unroutable_nodes.remove(&id);
         }
     }
 
-    /// `id` is not known any more.
+    /// Removes all address information about the forgotten node `id`.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.set_address_doubt(id, AddressDoubt::default());
         self.set_unroutable(id, false);
         self.same_host_nodes.remove(&id);
     }
 
-    /// The doubts about the address of `id`.
+    /// Returns the indications that the known address of the node `id` is wrong, or the default value if
+    /// there are none.
     pub(crate) fn address_doubt(&self, id: NodeId) -> AddressDoubt {
         self.address_doubts.get(&id).copied().unwrap_or_default()
     }
 
-    /// The nodes that did not answer at least this often in a row.
-    pub(crate) fn nodes_with_missed_answers(&self, least: u8) -> impl Iterator<Item = NodeId> {
+    /// Returns the nodes that have left at least `min_missed` consecutive probes unanswered.
+    pub(crate) fn nodes_with_missed_answers(&self, min_missed: u8) -> impl Iterator<Item = NodeId> {
         self.address_doubts
             .iter()
-            .filter(move |(_, astray)| astray.missed_answers >= least)
+            .filter(move |(_, doubt)| doubt.missed_answers >= min_missed)
             .map(|(id, _)| *id)
     }
 
-    /// Sets the doubts about the address of `id`.
-    pub(crate) fn set_address_doubt(&mut self, id: NodeId, astray: AddressDoubt) {
-        if astray != AddressDoubt::default() {
-            self.address_doubts.insert(id, astray);
+    /// Replaces the doubts about the known address of the node `id`. The default value clears them.
+    pub(crate) fn set_address_doubt(&mut self, id: NodeId, doubt: AddressDoubt) {
+        if doubt != AddressDoubt::default() {
+            self.address_doubts.insert(id, doubt);
         } else if !self.address_doubts.is_empty() {
             self.address_doubts.remove(&id);
         }
     }
 
-    /// Whether this node may gossip with its neighbours alone.
+    /// Returns whether gossip is restricted to configured neighbours.
     pub(crate) fn has_neighbours(&self) -> bool {
         self.neighbours.is_some()
     }
 
-    /// How many neighbours there are. `None` if none were set.
+    /// Returns the number of configured neighbours, or `None` if gossip is not restricted.
     pub(crate) fn neighbour_count(&self) -> Option<usize> {
         self.neighbours.as_ref().map(BTreeMap::len)
     }
 
-    /// The nodes with this standing that this one may gossip with.
-    pub(crate) fn partners_in<'a>(&self, cluster: &'a Cluster, standing: MemberState) -> Cow<'a, [NodeId]> {
-        let roll = cluster.members_in(standing);
+    /// Returns the nodes in `member_state` that this node may gossip with: its neighbours if those are
+    /// configured, and otherwise all routable nodes.
+    pub(crate) fn partners_in<'a>(
+        &self,
+        cluster: &'a Cluster,
+        member_state: MemberState,
+    ) -> Cow<'a, [NodeId]> {
+        let members = cluster.members_in(member_state);
         let Some(neighbours) = &self.neighbours else {
-            let reached = |id: &NodeId| !self.unroutable_nodes.contains(id);
-            let all = self.unroutable_nodes.is_empty();
-            return if all { Cow::Borrowed(roll) } else { roll.iter().copied().filter(reached).collect() };
+            let is_routable = |id: &NodeId| !self.unroutable_nodes.contains(id);
+            let are_all_routable = self.unroutable_nodes.is_empty();
+            return if are_all_routable {
+                Cow::Borrowed(members)
+            } else {
+                members.iter().copied().filter(is_routable).collect()
+            };
         };
-        let met = neighbours.values().copied().flatten();
-        let mut among: Vec<_> = met.filter(|&id| cluster.member_state(id) == Some(standing)).collect();
-        among.sort_unstable();
-        among.dedup();
-        Cow::Owned(among)
+        let neighbour_ids = neighbours.values().copied().flatten();
+        let mut partners: Vec<_> =
+            neighbour_ids.filter(|&id| cluster.member_state(id) == Some(member_state)).collect();
+        partners.sort_unstable();
+        partners.dedup();
+        Cow::Owned(partners)
     }
 
-    /// The known address of `id`, if anything can be sent there.
+    /// Returns the known address of the node `id`, or `None` if the node is unknown or this node cannot send
+    /// there.
     pub(crate) fn routable_address(
         &self,
         cluster: &Cluster,
-        reach: AddressFamily,
+        socket_family: AddressFamily,
         id: NodeId,
     ) -> Option<SocketAddr> {
         let address = cluster.endpoint(id)?.address();
-        self.is_routable(cluster, reach, id, address).then_some(address)
+        self.is_routable(cluster, socket_family, id, address).then_some(address)
     }
 
-    /// Whether datagrams to this address can get to this node. They cannot if the socket does not `reach` such addresses.
-    /// They cannot either if it is a loopback address, which every machine has, and the node is on another machine.
+    /// Returns whether datagrams sent to `address` can reach the node `id`. They cannot if the local socket
+    /// does not support the address family, or if the address is a loopback address and the node runs on
+    /// another machine.
     pub(crate) fn is_routable(
         &self,
         cluster: &Cluster,
-        reach: AddressFamily,
+        socket_family: AddressFamily,
         id: NodeId,
         address: SocketAddr,
     ) -> bool {
-        let is_of_each_machine =
+        let requires_same_host =
             address.ip().is_loopback() && !cluster.own_endpoint().address().ip().is_loopback();
-        reach.covers(address) && (!is_of_each_machine || self.is_on_same_host(id))
+        socket_family.covers(address) && (!requires_same_host || self.is_on_same_host(id))
     }
 
-    /// Whether this node may gossip with `id`.
+    /// Returns whether this node may gossip with the node `id`, which is always true unless neighbours are
+    /// configured.
     pub(crate) fn can_gossip_with(&self, id: NodeId) -> bool {
-        self.neighbours.as_ref().is_none_or(|neighbours| neighbours.values().any(|met| *met == Some(id)))
+        self.neighbours
+            .as_ref()
+            .is_none_or(|neighbours| neighbours.values().any(|neighbour_id| *neighbour_id == Some(id)))
     }
 }

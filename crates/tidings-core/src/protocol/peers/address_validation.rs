@@ -1,5 +1,9 @@
-//! Which addresses have shown that a node is there. Before that, this node sends at most three times as many bytes to
-//! an address as came from it.
+//! Address validation and per-source rate limits, which keep a node from amplifying traffic towards a spoofed
+//! address.
+//!
+//! As in QUIC (RFC 9000, section 8), a node responds to an unvalidated address with at most three times the
+//! bytes that it received. A peer validates its address by responding to a request, or by echoing a stateless
+//! cookie. There are no connections here, so validation is per IP and port, and expires after ten minutes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,18 +15,20 @@ use crate::types::rng::Rng;
 use crate::types::time::Moment;
 use crate::wire::message::Cookie;
 
-/// How long a proof holds, and how long a cookie is good at least.
+/// The time for which an address stays validated. This is also the length of a cookie epoch, so a cookie is
+/// valid for at least this long.
 const VALIDATION_LIFETIME: Duration = Duration::from_secs(600);
-/// An unproved address gets back at most this many times the bytes that came from it.
+/// The maximum ratio of response bytes to request bytes for an address that is not validated.
 const MAX_AMPLIFICATION_FACTOR: usize = 3;
-/// How much of what a source sends is answered in an interval, or in a second if that is shorter. It is counted in
-/// quarters of a message: a request for pieces counts for one.
+/// The total cost of requests that one source address may send per rate limit window. An ordinary request
+/// costs 4, and a cheap one, such as a request for pieces, costs 1.
 const MAX_COST_PER_WINDOW: u32 = 4 * 64;
 
-/// Addresses that were proved, and how much each source sent in the present interval.
+/// The validated peer addresses, and the request cost that each source address has used in the current rate
+/// limit window.
 #[derive(Debug)]
 pub(crate) struct AddressValidator {
-    /// The secret that cookies are made with.
+    /// The random secret from which cookies are derived.
     cookie_secret: [u8; 32],
     validated_until: BTreeMap<AddressKey, Moment>,
     cost_by_source: BTreeMap<AddressKey, u32>,
@@ -32,56 +38,63 @@ pub(crate) struct AddressValidator {
 }
 
 impl AddressValidator {
-    /// Keeps `most` addresses at most. Budgets are for `window`, or for a second if that is shorter.
-    pub(crate) fn new(rng: &mut Rng, most: usize, window: Duration) -> Self {
-        let mut secret = [0; 32];
-        secret.chunks_mut(8).for_each(|part| part.copy_from_slice(&rng.next_u64().to_be_bytes()));
-        let window = window.min(Duration::from_secs(1));
-        let proved = BTreeMap::new();
-        let spent = BTreeMap::new();
-        let since = Moment::default();
+    /// Creates a validator that tracks at most `max_addresses` addresses. Rate limits reset every
+    /// `rate_limit_window`, or every second if that is shorter.
+    pub(crate) fn new(rng: &mut Rng, max_addresses: usize, rate_limit_window: Duration) -> Self {
+        let mut cookie_secret = [0; 32];
+        for chunk in cookie_secret.chunks_mut(8) {
+            chunk.copy_from_slice(&rng.next_u64().to_be_bytes());
+        }
+        let rate_limit_window = rate_limit_window.min(Duration::from_secs(1));
         Self {
-            cookie_secret: secret,
-            validated_until: proved,
-            cost_by_source: spent,
-            window_started_at: since,
-            rate_limit_window: window,
-            max_addresses: most,
+            cookie_secret,
+            validated_until: BTreeMap::new(),
+            cost_by_source: BTreeMap::new(),
+            window_started_at: Moment::default(),
+            rate_limit_window,
+            max_addresses,
         }
     }
 
-    /// `address` is proved, since it answered what was sent there.
+    /// Marks `address` as validated for [`VALIDATION_LIFETIME`], because it has shown that it receives what
+    /// this node sends there.
     pub(crate) fn mark_validated(&mut self, address: SocketAddr, now: Moment) {
-        let source = AddressKey::from_address(address);
-        if self.validated_until.len() >= self.max_addresses && !self.validated_until.contains_key(&source) {
-            self.validated_until.retain(|_, until| *until > now);
+        let address_key = AddressKey::from_address(address);
+        if self.validated_until.len() >= self.max_addresses
+            && !self.validated_until.contains_key(&address_key)
+        {
+            self.validated_until.retain(|_, expires_at| *expires_at > now);
             if self.validated_until.len() >= self.max_addresses {
                 self.validated_until.pop_first();
             }
         }
-        self.validated_until.insert(source, now + VALIDATION_LIFETIME);
+        self.validated_until.insert(address_key, now + VALIDATION_LIFETIME);
     }
 
-    /// Whether `address` was proved lately.
+    /// Returns whether `address` was validated within the last [`VALIDATION_LIFETIME`].
     pub(crate) fn is_validated(&self, address: SocketAddr, now: Moment) -> bool {
-        self.validated_until.get(&AddressKey::from_address(address)).is_some_and(|until| *until > now)
+        self.validated_until
+            .get(&AddressKey::from_address(address))
+            .is_some_and(|expires_at| *expires_at > now)
     }
 
-    /// How many bytes may be sent to `address` in answer to the `len` bytes that just came from there.
-    pub(crate) fn max_response_bytes(&self, address: SocketAddr, len: usize, now: Moment) -> usize {
+    /// Returns the maximum size of the response to a request of `request_len` bytes from `address`. There is
+    /// no limit for a validated address.
+    pub(crate) fn max_response_bytes(&self, address: SocketAddr, request_len: usize, now: Moment) -> usize {
         if self.is_validated(address, now) {
             usize::MAX
         } else {
-            MAX_AMPLIFICATION_FACTOR.saturating_mul(len)
+            MAX_AMPLIFICATION_FACTOR.saturating_mul(request_len)
         }
     }
 
-    /// The cookie of `address`. Nothing is stored for it.
+    /// Returns the current cookie for `address`. Cookies are derived from a secret, so no state is stored for
+    /// them.
     pub(crate) fn cookie(&self, address: SocketAddr, now: Moment) -> Cookie {
         self.cookie_for_epoch(address, cookie_epoch(now))
     }
 
-    /// `address` shows `cookie`. If that is its own cookie, of this epoch or the one before, the address is proved.
+    /// Validates `address` if `cookie` is the cookie for that address in the current or the previous epoch.
     pub(crate) fn validate_with_cookie(&mut self, address: SocketAddr, cookie: Cookie, now: Moment) {
         let epoch = cookie_epoch(now);
         if [epoch, epoch.wrapping_sub(1)].iter().any(|&epoch| self.cookie_for_epoch(address, epoch) == cookie)
@@ -90,60 +103,64 @@ impl AddressValidator {
         }
     }
 
-    /// The number with which this node offers news to `address`: half of the address's cookie. A request with the same
-    /// number can only come from there.
+    /// Returns the exchange id for rumors sent to `address`, which is the low half of its cookie. A request
+    /// that echoes this token must come from a peer that receives datagrams at that address.
     #[allow(clippy::cast_possible_truncation)]
     pub(crate) fn offer_token(&self, address: SocketAddr, now: Moment) -> u32 {
         self.cookie(address, now).0 as u32
     }
 
-    /// `address` asks with the `number` of an offer. If that is its own number, of this epoch or the one before, the
-    /// address is proved.
+    /// Validates `address` if `offer_token` is the token for that address in the current or the previous
+    /// epoch.
     #[allow(clippy::cast_possible_truncation)]
-    pub(crate) fn validate_with_offer_token(&mut self, address: SocketAddr, number: u32, now: Moment) {
+    pub(crate) fn validate_with_offer_token(&mut self, address: SocketAddr, offer_token: u32, now: Moment) {
         let epoch = cookie_epoch(now);
         if [epoch, epoch.wrapping_sub(1)]
             .iter()
-            .any(|&epoch| self.cookie_for_epoch(address, epoch).0 as u32 == number)
+            .any(|&epoch| self.cookie_for_epoch(address, epoch).0 as u32 == offer_token)
         {
             self.mark_validated(address, now);
         }
     }
 
     fn cookie_for_epoch(&self, address: SocketAddr, epoch: u64) -> Cookie {
-        let mut hash = Sha256::new_with_prefix(self.cookie_secret);
+        let mut hasher = Sha256::new_with_prefix(self.cookie_secret);
         match address.ip() {
-            IpAddr::V4(ip) => hash.update(ip.octets()),
-            IpAddr::V6(ip) => hash.update(ip.octets()),
+            IpAddr::V4(ip) => hasher.update(ip.octets()),
+            IpAddr::V6(ip) => hasher.update(ip.octets()),
         }
-        hash.update(address.port().to_be_bytes());
-        hash.update(epoch.to_be_bytes());
-        let digest: [u8; 32] = hash.finalize().into();
+        hasher.update(address.port().to_be_bytes());
+        hasher.update(epoch.to_be_bytes());
+        let digest: [u8; 32] = hasher.finalize().into();
         Cookie(u64::from_be_bytes(*digest.first_chunk().expect("32 bytes hold 8")))
     }
 
-    /// Takes `quarters` of a message from the budget of `address`. Returns whether there was enough left.
-    pub(crate) fn try_spend_budget(&mut self, address: SocketAddr, quarters: u32, now: Moment) -> bool {
+    /// Charges `cost` to the rate limit of `address`, where an ordinary request costs 4. Returns whether the
+    /// request is within the limit. If the table of addresses is full, requests from untracked addresses are
+    /// allowed.
+    pub(crate) fn try_spend_budget(&mut self, address: SocketAddr, cost: u32, now: Moment) -> bool {
         if now.since(self.window_started_at) >= self.rate_limit_window {
             self.cost_by_source.clear();
             self.window_started_at = now;
         }
-        let source = AddressKey::from_address(address);
-        if self.cost_by_source.len() >= self.max_addresses && !self.cost_by_source.contains_key(&source) {
+        let address_key = AddressKey::from_address(address);
+        if self.cost_by_source.len() >= self.max_addresses && !self.cost_by_source.contains_key(&address_key)
+        {
             return true;
         }
-        let spent = self.cost_by_source.entry(source).or_default();
-        *spent = spent.saturating_add(quarters);
-        *spent <= MAX_COST_PER_WINDOW
+        let total_cost = self.cost_by_source.entry(address_key).or_default();
+        *total_cost = total_cost.saturating_add(cost);
+        *total_cost <= MAX_COST_PER_WINDOW
     }
 }
 
-/// An address as numbers. Each message takes a look-up by it, and comparing socket addresses takes four times as long.
+/// A socket address in a form that is cheap to compare. Every message needs a map lookup, and comparing
+/// `SocketAddr` values takes four times as long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum AddressKey {
-    /// IP and port.
+    /// An IPv4 address and a port, packed into one integer.
     V4(u64),
-    /// IP, port, and the scope of the link. The flow label makes no difference.
+    /// An IPv6 address, a port and a scope id. The flow label is ignored.
     V6([u8; 16], u16, u32),
 }
 
@@ -156,7 +173,7 @@ impl AddressKey {
     }
 }
 
-/// The epoch of a cookie. Each epoch has other cookies.
+/// Returns the number of the cookie epoch that contains `now`. All cookies change with each epoch.
 fn cookie_epoch(now: Moment) -> u64 {
     now.since(Moment::default()).as_secs() / VALIDATION_LIFETIME.as_secs()
 }
@@ -165,44 +182,47 @@ fn cookie_epoch(now: Moment) -> u64 {
 mod tests {
     use super::*;
 
-    const ANN: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
-    const BOB: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 2);
+    const ADDRESS_A: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
+    const ADDRESS_B: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 2);
 
-    fn after(seconds: u64) -> Moment {
+    fn at_seconds(seconds: u64) -> Moment {
         Moment::default() + Duration::from_secs(seconds)
     }
 
     #[test]
-    fn a_cookie_is_good_for_its_address_and_its_time() {
-        let mut proofs = AddressValidator::new(&mut Rng::new(1), 10, Duration::from_secs(60));
-        let cookie = proofs.cookie(ANN, after(599));
-        proofs.validate_with_cookie(BOB, cookie, after(599));
-        assert!(!proofs.is_validated(BOB, after(599)));
-        proofs.validate_with_cookie(ANN, cookie, after(1_800));
-        assert!(!proofs.is_validated(ANN, after(1_800)));
-        proofs.validate_with_cookie(ANN, cookie, after(1_199));
-        assert!(proofs.is_validated(ANN, after(1_798)) && !proofs.is_validated(ANN, after(1_799)));
-        assert_eq!(proofs.max_response_bytes(ANN, 100, after(1_200)), usize::MAX);
-        assert_eq!(proofs.max_response_bytes(BOB, 100, after(1_200)), 300);
+    fn cookie_validates_only_its_own_address_and_expires() {
+        let mut validator = AddressValidator::new(&mut Rng::new(1), 10, Duration::from_secs(60));
+        let cookie = validator.cookie(ADDRESS_A, at_seconds(599));
+        validator.validate_with_cookie(ADDRESS_B, cookie, at_seconds(599));
+        assert!(!validator.is_validated(ADDRESS_B, at_seconds(599)));
+        validator.validate_with_cookie(ADDRESS_A, cookie, at_seconds(1_800));
+        assert!(!validator.is_validated(ADDRESS_A, at_seconds(1_800)));
+        validator.validate_with_cookie(ADDRESS_A, cookie, at_seconds(1_199));
+        assert!(
+            validator.is_validated(ADDRESS_A, at_seconds(1_798))
+                && !validator.is_validated(ADDRESS_A, at_seconds(1_799))
+        );
+        assert_eq!(validator.max_response_bytes(ADDRESS_A, 100, at_seconds(1_200)), usize::MAX);
+        assert_eq!(validator.max_response_bytes(ADDRESS_B, 100, at_seconds(1_200)), 300);
     }
 
     #[test]
-    fn a_source_has_a_budget_of_its_own() {
-        let mut proofs = AddressValidator::new(&mut Rng::new(1), 10, Duration::from_secs(60));
-        assert!((0..64).all(|_| proofs.try_spend_budget(ANN, 4, after(7))));
-        assert!(!proofs.try_spend_budget(ANN, 4, after(7)));
-        assert!(proofs.try_spend_budget(BOB, 4, after(7)));
-        assert!(proofs.try_spend_budget(ANN, 4, after(8)));
+    fn rate_limits_each_source_address_separately() {
+        let mut validator = AddressValidator::new(&mut Rng::new(1), 10, Duration::from_secs(60));
+        assert!((0..64).all(|_| validator.try_spend_budget(ADDRESS_A, 4, at_seconds(7))));
+        assert!(!validator.try_spend_budget(ADDRESS_A, 4, at_seconds(7)));
+        assert!(validator.try_spend_budget(ADDRESS_B, 4, at_seconds(7)));
+        assert!(validator.try_spend_budget(ADDRESS_A, 4, at_seconds(8)));
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
-        let mut proofs = AddressValidator::new(&mut Rng::new(1), 10, Duration::from_secs(60));
+    fn bounds_the_number_of_tracked_addresses() {
+        let mut validator = AddressValidator::new(&mut Rng::new(1), 10, Duration::from_secs(60));
         for port in 1..1_000 {
-            let address = SocketAddr::new(ANN.ip(), port);
-            proofs.mark_validated(address, after(0));
-            proofs.try_spend_budget(address, 1, after(0));
+            let address = SocketAddr::new(ADDRESS_A.ip(), port);
+            validator.mark_validated(address, at_seconds(0));
+            validator.try_spend_budget(address, 1, at_seconds(0));
         }
-        assert_eq!((proofs.validated_until.len(), proofs.cost_by_source.len()), (10, 10));
+        assert_eq!((validator.validated_until.len(), validator.cost_by_source.len()), (10, 10));
     }
 }

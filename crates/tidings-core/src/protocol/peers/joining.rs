@@ -1,7 +1,8 @@
-//! The progress of a newcomer: whether an informed node has answered, and what is left to fetch from it.
+//! Tracks a new node's progress in joining its cluster (PROTOCOL.md, "Joining").
 //!
-//! A node is *informed* once it has joined. It joins by fetching what an informed node held when it answered. The first
-//! informed node is a founder: it has no seeds, or it is one of several newcomers that found no informed node.
+//! A node has *joined* once it has fetched the state that a joined node held when that node responded. The
+//! first joined node is a founder: either it has no seeds, or it is one of several new nodes that searched
+//! for a joined node and found none.
 
 use std::time::Duration;
 
@@ -13,64 +14,73 @@ use crate::types::version::Generation;
 use crate::wire::message::JoinStatus;
 use crate::wire::transport::StreamId;
 
-/// How many seeds a newcomer asks in each round of its search for an informed node.
+/// The number of seeds that a new node contacts in each round of its search for a joined node.
 pub(crate) const SEEDS_PER_ROUND: usize = 8;
-/// How often the search asks each seed before it takes the seed for down.
+/// The number of times that the search contacts each seed before it considers the seed down.
 const TRIES_PER_SEED: usize = 3;
-/// How many rounds the search takes at most. With more seeds than that covers, each newcomer asks a part of them.
+/// The maximum number of search rounds spent on trying all seeds. With more seeds than that covers, each new
+/// node contacts only some of them.
 const MAX_SEARCH_ROUNDS: usize = 16;
-/// How long the search takes at least, however short the interval is.
+/// The minimum duration of the search for a joined node, regardless of the gossip interval.
 const MIN_SEARCH_DURATION: Duration = Duration::from_secs(2);
-/// For how many intervals the answer of an informed node keeps newcomers from founding a cluster.
+/// The number of gossip intervals for which a response from a joined node prevents new nodes from founding a
+/// cluster.
 const JOINED_CONTACT_TTL_INTERVALS: u32 = 60;
-/// After how many intervals without an answer of an informed node the seeds are asked again.
+/// The number of gossip intervals without a response from a joined node after which the seeds are contacted
+/// again.
 const SEED_RETRY_INTERVALS: u32 = 5;
-/// After how many intervals a newcomer stops relying on datagrams, and fetches everything by stream.
+/// The number of gossip intervals after which a joining node stops relying on datagrams, and fetches the
+/// whole state on a stream.
 const STREAM_FALLBACK_INTERVALS: u32 = 3;
 
-/// A node in one incarnation.
+/// The id and generation of a peer from which a joining node fetches the cluster state.
 pub(crate) type JoinSource = (NodeId, Generation);
 
-/// How far this node has come in joining its cluster.
+/// This node's progress in joining its cluster.
 #[derive(Debug, Default)]
 pub(crate) struct JoinProgress {
     has_joined: bool,
-    /// Whether this node founds a cluster by itself, if the driver has said so.
+    /// Whether this node founds a cluster by itself. `None` unless the driver has specified this.
     pub(crate) is_founder: Option<bool>,
-    /// When an informed node last answered this node or, by hearsay, another newcomer.
+    /// The last time at which a joined node is known to have responded to this node or to another new node.
+    /// `None` if none has.
     joined_peer_seen_at: Option<Moment>,
-    /// When an informed node last answered this node itself.
+    /// The last time at which a joined node responded directly to this node. `None` if none has.
     joined_peer_answered_at: Option<Moment>,
     search: JoinedPeerSearch,
     initial_sync: Option<InitialSync>,
 }
 
-/// The search for an informed node, while only newcomers answer.
+/// The state of the search for a joined node, which runs while only other new nodes respond.
 #[derive(Debug, Default)]
 struct JoinedPeerSearch {
     started_at: Option<Moment>,
-    /// The rounds in which a newcomer answered. Others do not count, since this node may have been cut off.
+    /// The number of rounds in which another new node responded. Rounds without a response do not count,
+    /// because this node may have been cut off.
     answered_rounds: usize,
     was_answered_this_round: bool,
 }
 
-/// The ways in which this node may complete its state. Any one of them is enough.
+/// The state of the initial fetch of the cluster state. The node has joined as soon as the stream completes
+/// or either target is reached.
 #[derive(Debug)]
 struct InitialSync {
     started_at: Moment,
-    /// Whether the sources are newcomers, because the search found no informed node.
+    /// Whether the state comes from other new nodes, because the search found no joined node.
     is_founding: bool,
-    /// The source that answered last.
+    /// The source peer that responded most recently.
     source: JoinSource,
-    /// The stream that brings everything that a source holds.
+    /// The stream that is fetching a source's whole state, with that source. `None` if no such stream was
+    /// opened.
     full_state_stream: Option<(StreamId, JoinSource)>,
-    /// The first target stays fixed, so that constant writes cannot outrun this node. The latest one takes over if the
-    /// first cannot be reached.
+    /// The first target that was recorded. It stays fixed, because this node might never reach a target that
+    /// moves with every write.
     first_target: Option<SyncTarget>,
+    /// The most recent target, as a fallback in case the first one cannot be reached.
     latest_target: Option<SyncTarget>,
 }
 
-/// The digest entries of a source that this node has not reached yet.
+/// The digest entries of a source peer that this node still has to reach in order to join.
 type SyncTarget = Vec<DigestEntry>;
 
 impl JoinProgress {
@@ -82,67 +92,70 @@ impl JoinProgress {
         *self = Self { has_joined: true, ..Self::default() };
     }
 
-    /// Whether this node knows of an informed node, and has not fetched its state yet.
+    /// Returns whether this node knows that a joined node exists, and has not finished fetching the cluster
+    /// state.
     pub(crate) fn is_fetching(&self) -> bool {
         self.joined_peer_seen_at.is_some()
     }
 
-    /// What this node tells others in its answers. `None` once it has joined.
+    /// Returns the status to include in this node's ACKs, or `None` once it has joined.
     pub(crate) fn join_status(&self, now: Moment, config: &Config) -> Option<JoinStatus> {
         (!self.has_joined).then(|| JoinStatus { informed_ago: self.time_since_joined_peer(now, config) })
     }
 
     fn time_since_joined_peer(&self, now: Moment, config: &Config) -> Option<Duration> {
         self.joined_peer_seen_at
-            .map(|at| now.since(at))
-            .filter(|ago| *ago < JOINED_CONTACT_TTL_INTERVALS * config.interval)
+            .map(|seen_at| now.since(seen_at))
+            .filter(|elapsed| *elapsed < JOINED_CONTACT_TTL_INTERVALS * config.interval)
     }
 
-    /// Records the answer of an informed node.
+    /// Records a response from a joined node, which becomes the source of the initial fetch.
     pub(crate) fn on_joined_peer_answer(&mut self, source: JoinSource, now: Moment) {
         self.joined_peer_answered_at = Some(now);
         self.record_joined_peer_contact(now);
         self.set_sync_source(source, now, false);
     }
 
-    /// Records the answer of a newcomer to a SYN that was sent at `sent`. Returns whether its state is enough to join,
-    /// because the search among `seeds` addresses is over.
+    /// Records a response from a peer that has not joined either. Returns whether the search among
+    /// `seed_count` addresses has ended without finding a joined node, so that this peer's state is enough to
+    /// join.
     pub(crate) fn on_unjoined_peer_answer(
         &mut self,
         source: JoinSource,
-        newcomer: JoinStatus,
-        sent: Moment,
+        peer_status: JoinStatus,
+        syn_sent_at: Moment,
         now: Moment,
-        seeds: usize,
+        seed_count: usize,
         config: &Config,
     ) -> bool {
-        // Counting from the SYN keeps hearsay from growing younger with each hop.
-        if let Some(ago) =
-            newcomer.informed_ago.filter(|ago| *ago < JOINED_CONTACT_TTL_INTERVALS * config.interval)
+        // Measuring from when the SYN was sent keeps the reported time from looking younger after each hop.
+        if let Some(elapsed) = peer_status
+            .informed_ago
+            .filter(|elapsed| *elapsed < JOINED_CONTACT_TTL_INTERVALS * config.interval)
         {
-            self.record_joined_peer_contact(sent - ago);
+            self.record_joined_peer_contact(syn_sent_at - elapsed);
         }
         self.search.was_answered_this_round = true;
-        let started = *self.search.started_at.get_or_insert(now);
-        // An informed node may pause for as long as the patience.
-        let rounds = (TRIES_PER_SEED * seeds).div_ceil(SEEDS_PER_ROUND).min(MAX_SEARCH_ROUNDS);
-        let rounds = rounds.max(config.patience as usize + TRIES_PER_SEED);
-        let is_over = self.search.answered_rounds >= rounds
-            && now.since(started) >= MIN_SEARCH_DURATION
+        let search_started_at = *self.search.started_at.get_or_insert(now);
+        // The search must outlast the patience, because a joined node may be paused for that long.
+        let rounds_for_seeds = (TRIES_PER_SEED * seed_count).div_ceil(SEEDS_PER_ROUND).min(MAX_SEARCH_ROUNDS);
+        let required_rounds = rounds_for_seeds.max(config.patience as usize + TRIES_PER_SEED);
+        let is_search_over = self.search.answered_rounds >= required_rounds
+            && now.since(search_started_at) >= MIN_SEARCH_DURATION
             && self.time_since_joined_peer(now, config).is_none();
-        if is_over {
+        if is_search_over {
             self.set_sync_source(source, now, true);
         }
-        is_over
+        is_search_over
     }
 
-    fn record_joined_peer_contact(&mut self, at: Moment) {
-        self.joined_peer_seen_at = self.joined_peer_seen_at.max(Some(at));
-        self.initial_sync.take_if(|fetch| fetch.is_founding);
+    fn record_joined_peer_contact(&mut self, contact_at: Moment) {
+        self.joined_peer_seen_at = self.joined_peer_seen_at.max(Some(contact_at));
+        self.initial_sync.take_if(|sync| sync.is_founding);
     }
 
     fn set_sync_source(&mut self, source: JoinSource, now: Moment, is_founding: bool) {
-        let new = InitialSync {
+        let new_sync = InitialSync {
             started_at: now,
             is_founding,
             source,
@@ -150,17 +163,18 @@ impl JoinProgress {
             first_target: None,
             latest_target: None,
         };
-        let fetch = self.initial_sync.get_or_insert(new);
-        fetch.source = source;
-        fetch.is_founding = is_founding;
+        let sync = self.initial_sync.get_or_insert(new_sync);
+        sync.source = source;
+        sync.is_founding = is_founding;
     }
 
-    /// Begins a round. If seeds are to be asked in it, returns how many rounds of the search came before.
+    /// Begins a gossip round. If this round should search among the seeds for a joined node, returns the
+    /// number of earlier search rounds.
     pub(crate) fn begin_round(&mut self, now: Moment, config: &Config) -> Option<usize> {
         let was_answered = std::mem::take(&mut self.search.was_answered_this_round);
         let has_source = self
             .joined_peer_answered_at
-            .is_some_and(|at| now.since(at) < SEED_RETRY_INTERVALS * config.interval);
+            .is_some_and(|answered_at| now.since(answered_at) < SEED_RETRY_INTERVALS * config.interval);
         if !was_answered || has_source {
             return None;
         }
@@ -168,45 +182,48 @@ impl JoinProgress {
         Some(self.search.answered_rounds - 1)
     }
 
-    /// Whether exchanges have had their time to complete this node's state.
+    /// Returns whether the initial fetch has taken so long by datagram that a stream should be used.
     pub(crate) fn is_sync_overdue(&self, now: Moment, config: &Config) -> bool {
         self.initial_sync
             .as_ref()
-            .is_some_and(|fetch| now.since(fetch.started_at) >= STREAM_FALLBACK_INTERVALS * config.interval)
+            .is_some_and(|sync| now.since(sync.started_at) >= STREAM_FALLBACK_INTERVALS * config.interval)
     }
 
-    /// Records all digest entries in which a source is ahead of this node.
+    /// Records a goal for the initial fetch: all digest entries in which a source is ahead of this node.
     pub(crate) fn add_sync_target(&mut self, target: SyncTarget) {
-        if let Some(fetch) = &mut self.initial_sync {
+        if let Some(sync) = &mut self.initial_sync {
             let slot =
-                if fetch.first_target.is_none() { &mut fetch.first_target } else { &mut fetch.latest_target };
+                if sync.first_target.is_none() { &mut sync.first_target } else { &mut sync.latest_target };
             *slot = Some(target);
         }
     }
 
-    /// Drops the digest entries that are `done` from the targets. This node has joined once a target is empty.
-    pub(crate) fn prune_reached_targets(&mut self, done: impl Fn(&DigestEntry) -> bool) {
-        let Some(fetch) = &mut self.initial_sync else { return };
-        let mut is_reached = false;
-        for target in [&mut fetch.first_target, &mut fetch.latest_target].into_iter().flatten() {
-            target.retain(|entry| !done(entry));
-            is_reached |= target.is_empty();
+    /// Removes the digest entries that have been reached from both targets, and marks this node as joined if
+    /// a target becomes empty.
+    pub(crate) fn prune_reached_targets(&mut self, is_entry_reached: impl Fn(&DigestEntry) -> bool) {
+        let Some(sync) = &mut self.initial_sync else { return };
+        let mut is_any_target_reached = false;
+        for target in [&mut sync.first_target, &mut sync.latest_target].into_iter().flatten() {
+            target.retain(|digest_entry| !is_entry_reached(digest_entry));
+            is_any_target_reached |= target.is_empty();
         }
-        if is_reached {
+        if is_any_target_reached {
             self.mark_joined();
         }
     }
 
-    /// Records that `stream` asks the node `id` for everything.
+    /// Records that `stream` fetches the whole state of the node `id`, if that node is the source of the
+    /// initial fetch.
     pub(crate) fn on_full_fetch(&mut self, stream: StreamId, id: NodeId) {
-        if let Some(fetch) = self.initial_sync.as_mut().filter(|fetch| fetch.source.0 == id) {
-            fetch.full_state_stream = Some((stream, fetch.source));
+        if let Some(sync) = self.initial_sync.as_mut().filter(|sync| sync.source.0 == id) {
+            sync.full_state_stream = Some((stream, sync.source));
         }
     }
 
-    /// Records that `sender` has sent all that `stream` asked for.
+    /// Records that `sender` has finished sending on `stream`. Marks this node as joined if that stream was
+    /// the initial full fetch.
     pub(crate) fn on_stream_complete(&mut self, stream: StreamId, sender: JoinSource) {
-        if self.initial_sync.as_ref().is_some_and(|fetch| fetch.full_state_stream == Some((stream, sender))) {
+        if self.initial_sync.as_ref().is_some_and(|sync| sync.full_state_stream == Some((stream, sender))) {
             self.mark_joined();
         }
     }

@@ -1,6 +1,9 @@
-//! One name, one process: whom this node asks for others that use its name, and which of two processes stays.
+//! Detects two processes that use the same node name, and decides which one keeps the name (rule G4 in
+//! PROTOCOL.md).
 //!
-//! This is a program on its own data and on this node's head. It returns the questions to send, and never sends.
+//! Before it starts to gossip, a process asks its seeds which process holds its name, and follows up on any
+//! address that they report. While running, it sends such a name query whenever it sees signs of a duplicate.
+//! This module only returns the queries to send, and never sends anything itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,46 +15,47 @@ use crate::types::time::Moment;
 use crate::types::version::{Generation, Heartbeat, HeartbeatState};
 use crate::wire::message::{NameHolder, ProcessId};
 
-/// Another process uses this node's name, and this one gives way.
+/// A conflict in which another process uses this node's name, and this process has given up the name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NameConflict {
     /// The address of this process.
     pub here: SocketAddr,
-    /// The address of the other process.
+    /// The address of the other process, which keeps the name.
     pub there: SocketAddr,
-    /// Whether the conflict was found before this process took part.
+    /// Whether the conflict was found at startup, before this process began to gossip.
     pub at_start: bool,
 }
 
-/// Whether another process uses this node's name.
+/// The state machine that checks whether another process uses this node's name.
 #[derive(Debug)]
 pub(crate) struct NameCheck {
     process_id: ProcessId,
     interval: Duration,
     stage: NameCheckStage,
     has_seen_duplicate: bool,
-    /// Whether the process that had the name until then was gone for a node that was asked before this one began.
+    /// Whether a peer reported at startup that the previous holder of the name was unreachable or forgotten.
     was_predecessor_gone: bool,
     pending_queries: BTreeMap<u32, PendingNameQuery>,
-    /// The addresses that were asked before the start.
+    /// The addresses that were queried during the search at startup.
     queried_addresses: BTreeSet<SocketAddr>,
     next_query_at: Moment,
-    /// When open questions are asked again.
+    /// The time at which to resend the unanswered queries of the search at startup.
     resend_at: Moment,
-    /// Since when claims have been waiting for answers.
+    /// The time since which claims (reports of a newer state of this node) have been waiting for pending
+    /// queries. `None` if none are waiting.
     claims_deferred_since: Option<Moment>,
 }
 
-/// How far the search before the start has come.
+/// The progress of this process in acquiring its node name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NameCheckStage {
-    /// No address was asked yet.
+    /// No name query has been sent yet.
     NotStarted,
-    /// Answers are awaited, until this moment at most.
+    /// The search at startup is waiting for responses, until this deadline at the latest.
     Searching(Moment),
-    /// This node takes part.
+    /// This process holds the name and takes part in gossip.
     NameAcquired,
-    /// Another process has the name.
+    /// Another process holds the name, and this process has given it up.
     NameLost(NameConflict),
 }
 
@@ -61,28 +65,29 @@ struct PendingNameQuery {
     expires_at: Moment,
 }
 
-/// A question who uses this node's name: its number, and the address that it goes to.
+/// A name query to send, as its exchange id and destination address.
 pub(crate) type NameQuery = (u32, SocketAddr);
 
-/// The sender of an answer.
+/// The sender of a response to a name query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NameResponder {
-    /// Whether it has this node's name.
+    /// Whether the responder uses the same node name as this process.
     pub has_same_name: bool,
     pub heartbeat_state: HeartbeatState,
     pub address: SocketAddr,
 }
 
-/// How many addresses are asked before the start.
+/// The maximum number of seeds and remembered addresses that are queried first at startup.
 const INITIAL_QUERY_ADDRESSES: usize = 4;
-/// How often each of them is asked if it does not answer.
+/// The number of times that a name query is sent to an address that does not respond at startup.
 const ATTEMPTS_PER_ADDRESS: u32 = 4;
-/// How many questions may be open.
+/// The maximum number of name queries that may be waiting for a response.
 const MAX_PENDING_QUERIES: usize = 8;
-/// For how many rounds a process gives way to one that has had its name for longer.
+/// The heartbeat count below which a process counts as new, and gives up its name to a process that has been
+/// running for longer.
 const NEW_PROCESS_MAX_HEARTBEAT: Heartbeat = Heartbeat(60);
 
-/// This process, as it compares with another one of the same name.
+/// The heartbeat and address of this process, for resolving a conflict with another process of the same name.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OwnProcess {
     pub heartbeat_state: HeartbeatState,
@@ -105,12 +110,12 @@ impl NameCheck {
         }
     }
 
-    /// The random number of this process.
+    /// Returns the random id that distinguishes this process from others with the same node name.
     pub(crate) fn process_id(&self) -> ProcessId {
         self.process_id
     }
 
-    /// The other process that has the name, if this one gave way to it.
+    /// Returns the name conflict that this process has lost, if there is one.
     pub(crate) fn conflict(&self) -> Option<NameConflict> {
         match self.stage {
             NameCheckStage::NameLost(conflict) => Some(conflict),
@@ -118,13 +123,13 @@ impl NameCheck {
         }
     }
 
-    /// Whether another process of this name ever sent a message. Messages of this one do not count, and may come back,
-    /// too.
+    /// Returns whether a different process with this node's name has ever sent a name query or response. This
+    /// process's own messages, which can be echoed back, do not count.
     pub(crate) fn has_seen_duplicate(&self) -> bool {
         self.has_seen_duplicate
     }
 
-    /// Whether the search before the start is over, and this process has the name.
+    /// Returns whether the search at startup is over and this process holds the name.
     pub(crate) fn has_acquired_name(&self) -> bool {
         self.stage == NameCheckStage::NameAcquired
     }
@@ -133,54 +138,58 @@ impl NameCheck {
         matches!(self.stage, NameCheckStage::Searching(_))
     }
 
-    /// For how long an address may be silent before it counts as one without a node.
+    /// Returns how long to wait for a response before assuming that no node runs at an address: one gossip
+    /// interval, clamped to between one and two seconds.
     fn query_timeout(&self) -> Duration {
         self.interval.clamp(Duration::from_secs(1), Duration::from_secs(2))
     }
 
-    /// When the next step of the search is due.
+    /// Returns when [`advance_search`](Self::advance_search) must be called next, or `Moment::NEVER` once the
+    /// search is over.
     pub(crate) fn next_deadline(&self, now: Moment) -> Moment {
         match self.stage {
             NameCheckStage::NotStarted => now,
-            NameCheckStage::Searching(until) => until.min(self.resend_at),
+            NameCheckStage::Searching(deadline) => deadline.min(self.resend_at),
             NameCheckStage::NameAcquired | NameCheckStage::NameLost(_) => Moment::NEVER,
         }
     }
 
-    /// Goes on with the search before the start, and returns what to ask now. A node that knows no address to ask begins
-    /// at once.
+    /// Advances the search at startup, and returns the name queries to send now. A node that has no address
+    /// to query acquires its name at once.
     pub(crate) fn advance_search(
         &mut self,
-        contacts: &AddressBook,
+        address_book: &AddressBook,
         rng: &mut Rng,
         now: Moment,
     ) -> Vec<NameQuery> {
-        let turn = self.query_timeout() / ATTEMPTS_PER_ADDRESS;
+        let resend_interval = self.query_timeout() / ATTEMPTS_PER_ADDRESS;
         match self.stage {
             NameCheckStage::NotStarted => {
-                let known = contacts
+                let known_addresses = address_book
                     .usable_seeds()
                     .iter()
-                    .chain(contacts.remembered_addresses())
+                    .chain(address_book.remembered_addresses())
                     .take(INITIAL_QUERY_ADDRESSES);
-                let asked: Vec<_> =
-                    known.filter_map(|&address| self.query_untried_address(rng, address, now)).collect();
-                self.stage = if asked.is_empty() {
+                let queries: Vec<_> = known_addresses
+                    .filter_map(|&address| self.query_untried_address(rng, address, now))
+                    .collect();
+                self.stage = if queries.is_empty() {
                     NameCheckStage::NameAcquired
                 } else {
                     NameCheckStage::Searching(now + self.query_timeout())
                 };
-                self.resend_at = now + turn;
-                asked
+                self.resend_at = now + resend_interval;
+                queries
             }
-            NameCheckStage::Searching(until) if now >= until => {
+            NameCheckStage::Searching(deadline) if now >= deadline => {
                 self.stage = NameCheckStage::NameAcquired;
                 Vec::new()
             }
             NameCheckStage::Searching(_) if now >= self.resend_at => {
-                self.resend_at = now + turn;
-                let open = self.pending_queries.iter().filter(|(_, asked)| asked.expires_at > now);
-                open.map(|(&number, asked)| (number, asked.to)).collect()
+                self.resend_at = now + resend_interval;
+                let unexpired_queries =
+                    self.pending_queries.iter().filter(|(_, query)| query.expires_at > now);
+                unexpired_queries.map(|(&exchange_id, query)| (exchange_id, query.to)).collect()
             }
             NameCheckStage::Searching(_) | NameCheckStage::NameAcquired | NameCheckStage::NameLost(_) => {
                 Vec::new()
@@ -188,44 +197,53 @@ impl NameCheck {
         }
     }
 
-    /// Asks `to` in the search, which asks each address once.
-    fn query_untried_address(&mut self, rng: &mut Rng, to: SocketAddr, now: Moment) -> Option<NameQuery> {
+    /// Starts a name query to `address` during the search at startup. Returns `None` if the address was
+    /// already queried, or if a limit on queries is reached.
+    fn query_untried_address(
+        &mut self,
+        rng: &mut Rng,
+        address: SocketAddr,
+        now: Moment,
+    ) -> Option<NameQuery> {
         let may_try =
-            self.queried_addresses.len() < 2 * MAX_PENDING_QUERIES && self.queried_addresses.insert(to);
-        if may_try { self.start_query(rng, to, now) } else { None }
+            self.queried_addresses.len() < 2 * MAX_PENDING_QUERIES && self.queried_addresses.insert(address);
+        if may_try { self.start_query(rng, address, now) } else { None }
     }
 
-    /// Notes a question to `to`. `None` if there are enough questions.
-    fn start_query(&mut self, rng: &mut Rng, to: SocketAddr, now: Moment) -> Option<NameQuery> {
-        self.pending_queries.retain(|_, asked| asked.expires_at > now);
+    /// Registers a name query to `address` under a random exchange id. Returns `None` if a query to that
+    /// address is already pending, or if too many are.
+    fn start_query(&mut self, rng: &mut Rng, address: SocketAddr, now: Moment) -> Option<NameQuery> {
+        self.pending_queries.retain(|_, query| query.expires_at > now);
         if self.pending_queries.len() >= MAX_PENDING_QUERIES
-            || self.pending_queries.values().any(|asked| asked.to == to)
+            || self.pending_queries.values().any(|query| query.to == address)
         {
             return None;
         }
-        #[allow(clippy::cast_possible_truncation)] // The low half of a random word is as random.
-        let number = rng.next_u64() as u32;
-        self.pending_queries.insert(number, PendingNameQuery { to, expires_at: now + self.query_timeout() });
-        Some((number, to))
+        #[allow(clippy::cast_possible_truncation)] // Any 32 bits of a random number are random.
+        let exchange_id = rng.next_u64() as u32;
+        self.pending_queries
+            .insert(exchange_id, PendingNameQuery { to: address, expires_at: now + self.query_timeout() });
+        Some((exchange_id, address))
     }
 
-    /// Asks `to` in passing, once in half an interval at most. Another process may use the name there, or a node may know
-    /// where one is.
+    /// Starts a name query to `address` while this node is running, at most once per half interval. The
+    /// address may belong to a duplicate of this node, or to a peer that knows of one.
     pub(crate) fn query_rate_limited(
         &mut self,
         rng: &mut Rng,
-        to: SocketAddr,
+        address: SocketAddr,
         now: Moment,
     ) -> Option<NameQuery> {
         if !self.has_acquired_name() || now < self.next_query_at {
             return None;
         }
         self.next_query_at = now + self.interval / 2;
-        self.start_query(rng, to, now)
+        self.start_query(rng, address, now)
     }
 
-    /// Whether claims of this node's name can wait for open questions. They wait for as long as one address may be
-    /// silent, however often a question is asked.
+    /// Returns whether refuting a claim (a report of a newer state of this node) should wait for pending name
+    /// queries, which may reveal a duplicate process. The wait lasts at most one query timeout, even if more
+    /// queries are started.
     pub(crate) fn should_defer_claims(&mut self, now: Moment) -> bool {
         if !self.has_pending_queries(now) {
             self.claims_deferred_since = None;
@@ -235,31 +253,34 @@ impl NameCheck {
     }
 
     fn has_pending_queries(&self, now: Moment) -> bool {
-        self.pending_queries.values().any(|asked| asked.expires_at > now)
+        self.pending_queries.values().any(|query| query.expires_at > now)
     }
 
-    /// This process's own question came back. Returns the address that it went to, which leads here.
-    pub(crate) fn on_own_query_echoed(&mut self, number: u32, now: Moment) -> Option<SocketAddr> {
-        let asked = self.pending_queries.remove(&number)?;
+    /// Handles a name query that this process has received from itself. Returns the address that the query
+    /// was sent to, which therefore leads back to this process.
+    pub(crate) fn on_own_query_echoed(&mut self, exchange_id: u32, now: Moment) -> Option<SocketAddr> {
+        let query = self.pending_queries.remove(&exchange_id)?;
         self.end_search_if_answered(now);
-        Some(asked.to)
+        Some(query.to)
     }
 
-    /// Another process of this name asks who has it. Returns the answer.
+    /// Returns the response to a name query from another process that uses the same node name.
     pub(crate) fn answer_query(
         &mut self,
-        own: HeartbeatState,
-        other: (HeartbeatState, ProcessId),
+        own_heartbeat: HeartbeatState,
+        other_process: (HeartbeatState, ProcessId),
     ) -> NameHolder {
         self.has_seen_duplicate = true;
-        let (head, process) = other;
+        let (other_heartbeat, other_process_id) = other_process;
         match self.stage {
-            NameCheckStage::NameAcquired if self.is_newer_process(own, other) => NameHolder::Nobody,
+            NameCheckStage::NameAcquired if self.is_newer_process(own_heartbeat, other_process) => {
+                NameHolder::Nobody
+            }
             NameCheckStage::NameAcquired if self.is_replacement() => NameHolder::Replacement(self.process_id),
             NameCheckStage::NameAcquired => NameHolder::Me(self.process_id),
-            // Of two newcomers, the higher one takes the name.
+            // If both processes are still starting, the one with the higher tiebreak key takes the name.
             NameCheckStage::NotStarted | NameCheckStage::Searching(_)
-                if self.tiebreak_key(own) > (head.generation, process) =>
+                if self.tiebreak_key(own_heartbeat) > (other_heartbeat.generation, other_process_id) =>
             {
                 NameHolder::Me(self.process_id)
             }
@@ -269,92 +290,114 @@ impl NameCheck {
         }
     }
 
-    /// Takes the answer to question `number`. Returns what to ask next. `None` if there was no such question.
+    /// Handles the response to the name query with `exchange_id`. Returns `None` if no such query is pending,
+    /// and otherwise the follow-up query to send, if any.
     ///
-    /// A node with several addresses may answer from another one than was asked, so only the number tells.
+    /// Responses are matched by exchange id alone, because a node with several addresses may respond from a
+    /// different one than was queried.
     pub(crate) fn on_response(
         &mut self,
         rng: &mut Rng,
-        number: u32,
-        own: OwnProcess,
-        from: NameResponder,
-        answer: NameHolder,
+        exchange_id: u32,
+        own_process: OwnProcess,
+        responder: NameResponder,
+        holder: NameHolder,
         now: Moment,
     ) -> Option<Option<NameQuery>> {
-        let OwnProcess { heartbeat_state: own, address: here } = own;
-        self.pending_queries.remove(&number)?;
-        // A process does not answer its own questions. So this answer shows that there is another one.
-        self.has_seen_duplicate |= from.has_same_name;
-        let elsewhere = match answer {
-            NameHolder::Me(process) | NameHolder::Replacement(process) => {
-                let is_replacement = matches!(answer, NameHolder::Replacement(_));
-                let is_other = from.has_same_name && process != self.process_id;
-                if is_other && self.should_yield_name(own, (from.heartbeat_state, process), is_replacement) {
-                    let conflict = NameConflict { here, there: from.address, at_start: self.is_searching() };
+        let OwnProcess { heartbeat_state: own_heartbeat, address: own_address } = own_process;
+        self.pending_queries.remove(&exchange_id)?;
+        // A process never responds to its own queries, so a response under the same name comes from a
+        // duplicate.
+        self.has_seen_duplicate |= responder.has_same_name;
+        let holder_address = match holder {
+            NameHolder::Me(other_process_id) | NameHolder::Replacement(other_process_id) => {
+                let is_replacement = matches!(holder, NameHolder::Replacement(_));
+                let is_other_process = responder.has_same_name && other_process_id != self.process_id;
+                if is_other_process
+                    && self.should_yield_name(
+                        own_heartbeat,
+                        (responder.heartbeat_state, other_process_id),
+                        is_replacement,
+                    )
+                {
+                    let conflict = NameConflict {
+                        here: own_address,
+                        there: responder.address,
+                        at_start: self.is_searching(),
+                    };
                     self.stage = NameCheckStage::NameLost(conflict);
                 }
                 return Some(None);
             }
             NameHolder::At(address) | NameHolder::Gone(Some(address)) => {
-                Some(address).filter(|at| *at != here)
+                Some(address).filter(|address| *address != own_address)
             }
             NameHolder::Gone(None) | NameHolder::Nobody => None,
         };
         if !self.is_searching() {
-            return Some(elsewhere.and_then(|address| self.start_query(rng, address, now)));
+            return Some(holder_address.and_then(|address| self.start_query(rng, address, now)));
         }
-        self.was_predecessor_gone |= matches!(answer, NameHolder::Gone(_));
-        let question = elsewhere.and_then(|address| self.query_untried_address(rng, address, now));
-        if question.is_some() {
+        self.was_predecessor_gone |= matches!(holder, NameHolder::Gone(_));
+        let next_query = holder_address.and_then(|address| self.query_untried_address(rng, address, now));
+        if next_query.is_some() {
             self.stage = NameCheckStage::Searching(now + self.query_timeout());
         } else {
             self.end_search_if_answered(now);
         }
-        Some(question)
+        Some(next_query)
     }
 
-    /// Ends the search once all that were asked have answered.
+    /// Acquires the name if the search at startup has no unanswered queries left.
     fn end_search_if_answered(&mut self, now: Moment) {
         if self.is_searching() && !self.has_pending_queries(now) {
             self.stage = NameCheckStage::NameAcquired;
         }
     }
 
-    /// Whether this process began where another one of its name had been, and a node that was asked took that one for gone.
+    /// Returns whether this process replaces an earlier one with the same name, which a peer reported as
+    /// unreachable or forgotten at startup.
     fn is_replacement(&self) -> bool {
         self.was_predecessor_gone
     }
 
-    /// Whether this process gives way to `other`, which says that it has the name, and perhaps that it replaced one that
-    /// was gone.
+    /// Returns whether this process must give up its name to `other_process`, which claims the name.
+    /// `is_other_replacement` says whether that process replaced a holder that was gone.
     fn should_yield_name(
         &self,
-        own: HeartbeatState,
-        other: (HeartbeatState, ProcessId),
-        is_replacement: bool,
+        own_heartbeat: HeartbeatState,
+        other_process: (HeartbeatState, ProcessId),
+        is_other_replacement: bool,
     ) -> bool {
-        let (head, process) = other;
-        let are_both_young = own.heartbeat.max(head.heartbeat) < NEW_PROCESS_MAX_HEARTBEAT;
-        let is_lower = self.tiebreak_key(own) < (head.generation, process);
-        let gives_way = self.is_searching()
-            || self.is_newer_process(own, other)
-            || is_lower && (is_replacement || !are_both_young);
-        gives_way && self.conflict().is_none()
+        let (other_heartbeat, other_process_id) = other_process;
+        let are_both_young =
+            own_heartbeat.heartbeat.max(other_heartbeat.heartbeat) < NEW_PROCESS_MAX_HEARTBEAT;
+        let loses_tiebreak =
+            self.tiebreak_key(own_heartbeat) < (other_heartbeat.generation, other_process_id);
+        let should_yield = self.is_searching()
+            || self.is_newer_process(own_heartbeat, other_process)
+            || loses_tiebreak && (is_other_replacement || !are_both_young);
+        should_yield && self.conflict().is_none()
     }
 
-    /// Whether this process has just begun, and the `other` one of its name began before. Then the other one has the
-    /// name, unless this one replaced it. Of two that began in the same round, the higher one has it.
-    fn is_newer_process(&self, own: HeartbeatState, (other, process): (HeartbeatState, ProcessId)) -> bool {
-        let rank = self.tiebreak_key(own);
-        let others = (other.generation, process);
-        let replaced_it = rank > others && self.is_replacement() && !planted!(YieldsNameToReplacedProcess);
-        own.heartbeat < NEW_PROCESS_MAX_HEARTBEAT
-            && !replaced_it
-            && (other.heartbeat, others) > (own.heartbeat, rank)
+    /// Returns whether this process is new and has run for fewer rounds than the other process, which
+    /// therefore keeps the name. The tiebreak key decides between equal round counts. Returns `false` if this
+    /// process replaced the other one.
+    fn is_newer_process(
+        &self,
+        own_heartbeat: HeartbeatState,
+        (other_heartbeat, other_process_id): (HeartbeatState, ProcessId),
+    ) -> bool {
+        let own_key = self.tiebreak_key(own_heartbeat);
+        let other_key = (other_heartbeat.generation, other_process_id);
+        let has_replaced_other =
+            own_key > other_key && self.is_replacement() && !planted!(YieldsNameToReplacedProcess);
+        own_heartbeat.heartbeat < NEW_PROCESS_MAX_HEARTBEAT
+            && !has_replaced_other
+            && (other_heartbeat.heartbeat, other_key) > (own_heartbeat.heartbeat, own_key)
     }
 
-    /// What two processes of one name are compared by, to decide which one stays.
-    fn tiebreak_key(&self, own: HeartbeatState) -> (Generation, ProcessId) {
-        (own.generation, self.process_id)
+    /// Returns the key that decides a tie between two processes with the same name. The higher key wins.
+    fn tiebreak_key(&self, own_heartbeat: HeartbeatState) -> (Generation, ProcessId) {
+        (own_heartbeat.generation, self.process_id)
     }
 }

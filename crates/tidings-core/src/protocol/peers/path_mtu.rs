@@ -1,5 +1,8 @@
-//! How large the datagrams are that get through to a node. News that was lost for its size must not be sent again in
-//! the same size.
+//! Detects paths that drop large datagrams (MTU black holes), and lowers the datagram size for those peers.
+//!
+//! Unlike path MTU discovery, this sends no probes. If a peer repeatedly turns out to still lack the same
+//! delta or piece, the datagram is assumed to be too large, and the size falls back to 1,200 and then to 512
+//! bytes for ten minutes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,39 +15,43 @@ use crate::types::version::Version;
 use crate::wire::message::FetchPieces;
 use crate::wire::size;
 
-/// The sizes that are tried if larger datagrams are lost: what every network carries that IPv6 runs on, and the
-/// smallest size allowed.
+/// The datagram sizes to fall back to, in bytes: one that every IPv6 network carries, and the smallest that
+/// can be configured.
 const FALLBACK_MTUS: [usize; 2] = [1_200, 512];
-/// How often in a row the same news has to be lost before each of these sizes is tried.
+/// The number of consecutive losses of the same data that triggers each of the [`FALLBACK_MTUS`].
 const LOSSES_PER_FALLBACK: [u8; 2] = [2, 5];
-/// How many nodes are remembered, and how long a path is taken for narrow.
+/// The maximum number of peers whose paths are tracked.
 const MAX_TRACKED_PATHS: usize = 1_024;
+/// The time after which a reduced datagram size expires, so that the full size is tried again.
 const REDUCED_MTU_LIFETIME: Duration = Duration::from_secs(600);
-/// How many of the deltas that were sent are remembered.
+/// The maximum number of deltas remembered from the last message to a peer.
 const MAX_TRACKED_DELTAS: usize = 8;
-/// Of how many owners the last request for pieces is remembered: as many as a node assembles at a time.
+/// The maximum number of piece requests remembered per peer, which equals the number of deltas that a node
+/// reassembles at a time.
 const MAX_TRACKED_PIECE_REQUESTS: usize = 4;
 
-/// The paths to nodes that were lately told something.
+/// The loss history and reduced datagram size for each peer that was sent deltas or pieces.
 #[derive(Debug, Default)]
 pub(crate) struct PathMtus(BTreeMap<NodeId, PathState>);
 
 #[derive(Debug, Default)]
 struct PathState {
-    /// What the node was last told: the owners, and the versions that the deltas built upon. Also when that was, and in
-    /// how many bytes.
+    /// The owner and base version of each delta in the last tracked message to the peer.
     last_sent_deltas: Vec<(NodeId, Version)>,
+    /// The time at which the last tracked message was sent.
     last_sent_at: Moment,
+    /// The estimated size of the last tracked message, in bytes.
     last_sent_len: usize,
-    /// How often in a row the node still lacked that when it was next told something.
+    /// The number of consecutive times that the same delta had to be sent to the peer again.
     consecutive_losses: u8,
-    /// The size that gets through, if larger ones do not, and until when that is believed.
+    /// The reduced datagram size in bytes, and the time at which it expires. `None` if the size was never
+    /// reduced.
     reduced_mtu: Option<(usize, Moment)>,
-    /// The node's last requests for pieces, oldest first.
+    /// The peer's most recent piece request for each owner, oldest first.
     piece_requests: Vec<TrackedPieceRequest>,
 }
 
-/// A request for pieces, and how often in a row it was repeated.
+/// A peer's request for pieces, and the number of consecutive times that the peer has repeated it.
 #[derive(Debug)]
 struct TrackedPieceRequest {
     digest_entry: DigestEntry,
@@ -53,80 +60,106 @@ struct TrackedPieceRequest {
 }
 
 impl PathState {
-    /// Lowers the size if datagrams of `len` bytes were lost `strikes` times in a row. Returns whether it did.
-    fn reduce_mtu_if_lossy(&mut self, len: usize, strikes: u8, now: Moment) -> bool {
-        let room = self.reduced_mtu.filter(|(_, until)| *until > now).map_or(usize::MAX, |(size, _)| size);
-        let mut sizes = FALLBACK_MTUS.into_iter().zip(LOSSES_PER_FALLBACK);
-        let Some((size, _)) = sizes.find(|&(size, enough)| size < len.min(room) && strikes >= enough) else {
+    /// Falls back to a smaller datagram size if `consecutive_losses` of datagrams with `datagram_len` bytes
+    /// justify that. Returns whether the size was reduced.
+    fn reduce_mtu_if_lossy(&mut self, datagram_len: usize, consecutive_losses: u8, now: Moment) -> bool {
+        let current_mtu =
+            self.reduced_mtu.filter(|(_, expires_at)| *expires_at > now).map_or(usize::MAX, |(mtu, _)| mtu);
+        let mut fallbacks = FALLBACK_MTUS.into_iter().zip(LOSSES_PER_FALLBACK);
+        let Some((mtu, _)) = fallbacks.find(|&(mtu, required_losses)| {
+            mtu < datagram_len.min(current_mtu) && consecutive_losses >= required_losses
+        }) else {
             return false;
         };
-        self.reduced_mtu = Some((size, now + REDUCED_MTU_LIFETIME));
+        self.reduced_mtu = Some((mtu, now + REDUCED_MTU_LIFETIME));
         true
     }
 }
 
 impl PathMtus {
-    /// How many bytes a datagram to `id` may have.
+    /// Returns the reduced datagram size for the node `id` in bytes, or `usize::MAX` if its path has no known
+    /// limit.
     pub(crate) fn max_datagram_size(&self, id: NodeId, now: Moment) -> usize {
-        let narrow = self.0.get(&id).and_then(|path| path.reduced_mtu);
-        narrow.filter(|(_, until)| *until > now).map_or(usize::MAX, |(size, _)| size)
+        let reduced_mtu = self.0.get(&id).and_then(|path| path.reduced_mtu);
+        reduced_mtu.filter(|(_, expires_at)| *expires_at > now).map_or(usize::MAX, |(mtu, _)| mtu)
     }
 
-    /// `id` is told `deltas`. That counts only if it is at least `apart` from the last time. If the node still lacks
-    /// what it was told then, it did not get that.
-    pub(crate) fn on_deltas_sent(&mut self, id: NodeId, deltas: &[Delta], now: Moment, apart: Duration) {
+    /// Records that `deltas` are being sent to the node `id`. If one of them repeats a delta of the previous
+    /// message, that message counts as lost. Calls within `min_spacing` of the previous one are ignored,
+    /// because that message may still be in transit.
+    pub(crate) fn on_deltas_sent(
+        &mut self,
+        id: NodeId,
+        deltas: &[Delta],
+        now: Moment,
+        min_spacing: Duration,
+    ) {
         if deltas.is_empty() || self.0.len() >= MAX_TRACKED_PATHS && !self.0.contains_key(&id) {
             return;
         }
         let path = self.0.entry(id).or_default();
-        if now.since(path.last_sent_at) < apart && !path.last_sent_deltas.is_empty() {
+        if now.since(path.last_sent_at) < min_spacing && !path.last_sent_deltas.is_empty() {
             return;
         }
-        let told = || deltas.iter().map(|delta| (delta.owner, delta.base_version()));
-        let is_lost = told().any(|one| path.last_sent_deltas.contains(&one));
+        let delta_starts = || deltas.iter().map(|delta| (delta.owner, delta.base_version()));
+        let is_lost = delta_starts().any(|delta_start| path.last_sent_deltas.contains(&delta_start));
         path.consecutive_losses = if is_lost { path.consecutive_losses.saturating_add(1) } else { 0 };
         if path.reduce_mtu_if_lossy(path.last_sent_len, path.consecutive_losses, now) {
             path.consecutive_losses = 0;
         }
-        path.last_sent_deltas = told().take(MAX_TRACKED_DELTAS).collect();
+        path.last_sent_deltas = delta_starts().take(MAX_TRACKED_DELTAS).collect();
         path.last_sent_len = size::MESSAGE_OVERHEAD + deltas.iter().map(size::delta_len).sum::<usize>();
         path.last_sent_at = now;
     }
 
-    /// Records that `id` asks for pieces, which go in datagrams of `len` bytes. If it asks for the same offset again,
-    /// the piece there was lost.
-    pub(crate) fn on_piece_request(&mut self, id: NodeId, fetch: &FetchPieces, len: usize, now: Moment) {
+    /// Records a request for pieces from the node `id`, to be answered in datagrams of `datagram_len` bytes.
+    /// A repeated request for the same offset counts as a loss of that piece.
+    pub(crate) fn on_piece_request(
+        &mut self,
+        id: NodeId,
+        new_request: &FetchPieces,
+        datagram_len: usize,
+        now: Moment,
+    ) {
         if self.0.len() >= MAX_TRACKED_PATHS && !self.0.contains_key(&id) {
             return;
         }
         let path = self.0.entry(id).or_default();
-        let earlier =
-            path.piece_requests.extract_if(.., |request| request.digest_entry.id == fetch.line.id).next();
-        let same =
-            earlier.filter(|request| (request.digest_entry, request.offset) == (fetch.line, fetch.offset));
-        let mut repeats = same.map_or(0, |request| request.repeat_count.saturating_add(1));
-        if path.reduce_mtu_if_lossy(len, repeats, now) {
-            repeats = 0;
+        let previous_request = path
+            .piece_requests
+            .extract_if(.., |request| request.digest_entry.id == new_request.line.id)
+            .next();
+        let repeated_request = previous_request.filter(|request| {
+            (request.digest_entry, request.offset) == (new_request.line, new_request.offset)
+        });
+        let mut repeat_count = repeated_request.map_or(0, |request| request.repeat_count.saturating_add(1));
+        if path.reduce_mtu_if_lossy(datagram_len, repeat_count, now) {
+            repeat_count = 0;
         }
         if path.piece_requests.len() == MAX_TRACKED_PIECE_REQUESTS {
             path.piece_requests.remove(0);
         }
         path.piece_requests.push(TrackedPieceRequest {
-            digest_entry: fetch.line,
-            offset: fetch.offset,
-            repeat_count: repeats,
+            digest_entry: new_request.line,
+            offset: new_request.offset,
+            repeat_count,
         });
     }
 
-    /// The nodes that only smaller datagrams than `datagram` reach, and the size that does.
-    pub(crate) fn reduced_mtus(&self, datagram: usize, now: Moment) -> impl Iterator<Item = (NodeId, usize)> {
-        let narrow = move |(id, path): (&NodeId, &PathState)| {
-            Some((*id, path.reduced_mtu.filter(|(_, until)| *until > now)?.0))
+    /// Returns the nodes whose datagram size is currently reduced below `configured_size`, each with its
+    /// reduced size.
+    pub(crate) fn reduced_mtus(
+        &self,
+        configured_size: usize,
+        now: Moment,
+    ) -> impl Iterator<Item = (NodeId, usize)> {
+        let active_mtu = move |(id, path): (&NodeId, &PathState)| {
+            Some((*id, path.reduced_mtu.filter(|(_, expires_at)| *expires_at > now)?.0))
         };
-        self.0.iter().filter_map(narrow).filter(move |(_, size)| *size < datagram)
+        self.0.iter().filter_map(active_mtu).filter(move |(_, mtu)| *mtu < configured_size)
     }
 
-    /// `id` is not known any more.
+    /// Removes the path state of the forgotten node `id`.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.0.remove(&id);
     }

@@ -1,4 +1,7 @@
-//! The exchanges that this node began and that are not over. An ACK or a refusal has to match one of them.
+//! Tracks the gossip exchanges that this node has started and that still await a response.
+//!
+//! An ACK or a refusal is accepted only if it matches one of them. Each exchange also serves as a probe for
+//! failure detection, which fails if the exchange times out.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,109 +12,113 @@ use crate::types::summary::Summary;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Version};
 
-/// Exchanges under way, by their number. An ACK or a refusal that matches none is dropped.
+/// The exchanges that await a response, by exchange id.
 ///
-/// Mostly there is one or none, so that a list costs less than a tree. Invariant: the numbers rise.
+/// There is usually at most one, so a vector is cheaper than a tree. Invariant: the vector is sorted by id.
 #[derive(Debug, Default)]
 pub(crate) struct PendingExchanges(Vec<(u32, PendingExchange)>);
 
-/// One exchange under way.
+/// A SYN that this node has sent, with what is needed to interpret the response.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingExchange {
-    /// Where the SYN went.
+    /// The address to which the SYN was sent.
     pub peer_address: SocketAddr,
-    /// The node that was expected there. `None` if only the address was known.
+    /// The node that is expected to respond. `None` if only the address was known, or if sending failed
+    /// locally.
     pub expected_peer: Option<NodeId>,
-    /// When it was sent.
+    /// The time at which the SYN was sent.
     pub sent_at: Moment,
-    /// When it counts as a failed attempt. `None` once it does.
+    /// The time at which the exchange counts as a failed probe. `None` once it has timed out.
     pub times_out_at: Option<Moment>,
-    /// The life in which it was begun.
+    /// This node's generation when the SYN was sent.
     pub own_generation: Generation,
-    /// This node's newest version that the SYN told.
+    /// This node's newest version, as stated in the SYN.
     pub own_max_version: Version,
-    /// The summary that the SYN told.
+    /// The digest summary that the SYN carried.
     pub summary: Summary,
-    /// The last owner that the SYN listed, of those that changed lately.
+    /// The last of the recently changed owners that the SYN listed. `None` if it listed none.
     pub last_listed_owner: Option<NodeId>,
-    /// Whether this node leaves, and the SYN told of all others that departed lately.
+    /// Whether this node is leaving, and the SYN listed all other nodes that departed recently.
     pub includes_departures: bool,
 }
 
 impl PendingExchanges {
-    /// How many may be under way; the oldest make room.
+    /// The maximum number of pending exchanges. Beyond that, the oldest is evicted.
     const MAX_PENDING: usize = 256;
 
-    /// Enters `exchange`, under a number that no other node can guess.
+    /// Stores `exchange` under a new random id, which other nodes cannot guess, and returns that id.
     pub(crate) fn insert(&mut self, rng: &mut Rng, exchange: PendingExchange) -> u32 {
         if self.0.len() >= Self::MAX_PENDING && !planted!(LeaksExchanges) {
-            let oldest =
-                self.0.iter().min_by_key(|(_, exchange)| exchange.sent_at).map(|(number, _)| *number);
-            oldest.and_then(|number| self.remove(number));
+            let oldest = self.0.iter().min_by_key(|(_, exchange)| exchange.sent_at);
+            if let Some(&(oldest_id, _)) = oldest {
+                self.remove(oldest_id);
+            }
         }
         loop {
-            #[allow(clippy::cast_possible_truncation)] // The low half of a random word is as random.
-            let number = rng.next_u64() as u32;
-            if let Err(place) = self.find_index(number) {
-                self.0.insert(place, (number, exchange));
-                return number;
+            #[allow(clippy::cast_possible_truncation)] // Any 32 bits of a random number are random.
+            let exchange_id = rng.next_u64() as u32;
+            if let Err(index) = self.find_index(exchange_id) {
+                self.0.insert(index, (exchange_id, exchange));
+                return exchange_id;
             }
         }
     }
 
-    /// The exchange of this number.
-    pub(crate) fn get(&self, number: u32) -> Option<&PendingExchange> {
-        Some(&self.0[self.find_index(number).ok()?].1)
+    /// Returns the pending exchange with the given id, if there is one.
+    pub(crate) fn get(&self, exchange_id: u32) -> Option<&PendingExchange> {
+        Some(&self.0[self.find_index(exchange_id).ok()?].1)
     }
 
-    /// Ends the exchange of this number, and returns it.
-    pub(crate) fn remove(&mut self, number: u32) -> Option<PendingExchange> {
-        let place = self.find_index(number).ok()?;
-        Some(self.0.remove(place).1)
+    /// Removes and returns the pending exchange with the given id, if there is one.
+    pub(crate) fn remove(&mut self, exchange_id: u32) -> Option<PendingExchange> {
+        let index = self.find_index(exchange_id).ok()?;
+        Some(self.0.remove(index).1)
     }
 
-    /// Where the exchange of this number is, or would be.
-    fn find_index(&self, number: u32) -> Result<usize, usize> {
-        self.0.binary_search_by_key(&number, |(number, _)| *number)
+    /// Returns the index of the exchange with the given id, or as the error the index at which to insert it.
+    fn find_index(&self, exchange_id: u32) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&exchange_id, |(exchange_id, _)| *exchange_id)
     }
 
-    /// Marks exchanges whose time has run out by `now` as failed, and returns them. A late answer still finds them.
+    /// Marks the exchanges whose timeout has passed at `now` as timed out, and returns them. They stay
+    /// pending, so that a late response is still accepted.
     pub(crate) fn mark_timed_out(&mut self, now: Moment) -> Vec<PendingExchange> {
-        let mut failed = Vec::new();
+        let mut timed_out = Vec::new();
         for (_, exchange) in &mut self.0 {
-            if exchange.times_out_at.is_some_and(|fails| fails <= now) {
+            if exchange.times_out_at.is_some_and(|times_out_at| times_out_at <= now) {
                 exchange.times_out_at = None;
-                failed.push(*exchange);
+                timed_out.push(*exchange);
             }
         }
-        failed
+        timed_out
     }
 
-    /// Datagrams `to` this address were not sent. The answers that will not come count against no node.
-    pub(crate) fn on_send_failure(&mut self, to: SocketAddr) {
-        for (_, exchange) in self.0.iter_mut().filter(|(_, exchange)| exchange.peer_address == to) {
+    /// Handles a local failure to send to `address`. The resulting timeouts will not count as failed probes
+    /// of any node.
+    pub(crate) fn on_send_failure(&mut self, address: SocketAddr) {
+        for (_, exchange) in self.0.iter_mut().filter(|(_, exchange)| exchange.peer_address == address) {
             exchange.expected_peer = None;
         }
     }
 
-    /// Drops exchanges that began longer than `age` before `now`.
-    pub(crate) fn expire(&mut self, now: Moment, age: Duration) {
+    /// Drops the exchanges that were started at least `max_age` before `now`.
+    pub(crate) fn expire(&mut self, now: Moment, max_age: Duration) {
         if !planted!(LeaksExchanges) {
-            self.0.retain(|(_, exchange)| now.since(exchange.sent_at) < age);
+            self.0.retain(|(_, exchange)| now.since(exchange.sent_at) < max_age);
         }
     }
 
-    /// How many there are.
+    /// Returns the number of pending exchanges.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// When the oldest of them began.
+    /// Returns the time at which the oldest pending exchange was started, if there is one.
     pub(crate) fn oldest_sent_at(&self) -> Option<Moment> {
         self.0.iter().map(|(_, exchange)| exchange.sent_at).min()
     }
 
-    /// When the next one fails.
+    /// Returns the earliest time at which a pending exchange times out, if any has not timed out yet.
     pub(crate) fn next_timeout(&self) -> Option<Moment> {
         self.0.iter().filter_map(|(_, exchange)| exchange.times_out_at).min()
     }

@@ -1,4 +1,7 @@
-//! How long answers take, and how long this node waits for them.
+//! Estimates round-trip times, and derives from them the timeout after which a probe has failed.
+//!
+//! One smoothed estimate, with TCP's weight of 1/8 per sample, covers all peers. Only peers that are much
+//! slower than that get an estimate of their own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,52 +9,59 @@ use std::time::Duration;
 use crate::state::phi::MIN_PROBE_SPACING;
 use crate::types::name::NodeId;
 
-/// The times of exchanges from SYN to ACK.
+/// The estimated round-trip times of gossip exchanges, measured from SYN to ACK.
 #[derive(Debug, Default)]
 pub(crate) struct RttEstimator {
-    /// Smoothed over all nodes.
+    /// The smoothed round-trip time over all peers. `None` until the first response.
     smoothed_rtt: Option<Duration>,
-    /// The same for far nodes, whose answers take longer than this node waits for those of others.
+    /// The smoothed round-trip times of the individual peers whose responses take more than two thirds of the
+    /// default timeout.
     slow_peer_rtts: BTreeMap<NodeId, Duration>,
 }
 
 impl RttEstimator {
-    /// The smoothed time of all, once there was an answer.
+    /// Returns the smoothed round-trip time over all peers, or `None` before the first response.
     pub(crate) fn smoothed_rtt(&self) -> Option<Duration> {
         self.smoothed_rtt
     }
 
-    /// `id` answered, and that took this long. It counts even if this node no longer waited for the answer.
-    pub(crate) fn record_sample(&mut self, id: NodeId, took: Duration, interval: Duration) {
-        // A node that stood still for long must not make this one wait for as long.
-        let took = took.min(interval.max(Duration::from_secs(1)));
-        // Nor does one late answer say that messages take longer now. Many do.
-        let counted = took.min(self.response_timeout(None, interval));
-        self.smoothed_rtt = Some(self.smoothed_rtt.map_or(took, |old| old - old / 8 + counted / 8));
-        let usual = self.response_timeout(None, interval);
-        let is_far = 3 * took > 2 * usual;
-        if !is_far && !self.slow_peer_rtts.contains_key(&id) {
-            return; // As mostly.
+    /// Records that the node `id` responded after `rtt`. Responses that arrive after their timeout count too.
+    pub(crate) fn record_sample(&mut self, id: NodeId, rtt: Duration, interval: Duration) {
+        // Cap the sample, so that a peer that was paused for a long time does not cause an equally long
+        // timeout.
+        let rtt = rtt.min(interval.max(Duration::from_secs(1)));
+        // A single late response should barely move the shared estimate. Many late responses still do.
+        let capped_rtt = rtt.min(self.response_timeout(None, interval));
+        self.smoothed_rtt = Some(
+            self.smoothed_rtt.map_or(rtt, |previous_rtt| previous_rtt - previous_rtt / 8 + capped_rtt / 8),
+        );
+        let default_timeout = self.response_timeout(None, interval);
+        let is_slow = 3 * rtt > 2 * default_timeout;
+        if !is_slow && !self.slow_peer_rtts.contains_key(&id) {
+            return; // This is the common case.
         }
-        let smoothed = (self.slow_peer_rtts.get(&id).copied().unwrap_or(usual) + took) / 2;
-        if 3 * smoothed > 2 * usual {
-            self.slow_peer_rtts.insert(id, smoothed);
+        let peer_rtt = (self.slow_peer_rtts.get(&id).copied().unwrap_or(default_timeout) + rtt) / 2;
+        if 3 * peer_rtt > 2 * default_timeout {
+            self.slow_peer_rtts.insert(id, peer_rtt);
         } else {
             self.slow_peer_rtts.remove(&id);
         }
     }
 
-    /// How long an answer of `id` may take before the attempt counts as failed.
+    /// Returns how long to wait for a response from the node `id` before the probe counts as failed. For
+    /// `None`, returns the default timeout: four round trips, at most half an interval, and at least
+    /// [`MIN_PROBE_SPACING`].
     pub(crate) fn response_timeout(&self, id: Option<NodeId>, interval: Duration) -> Duration {
-        let short = (interval / 2).max(MIN_PROBE_SPACING);
-        let usual =
-            self.smoothed_rtt.map_or(short, |smoothed| (4 * smoothed).clamp(MIN_PROBE_SPACING, short));
-        let far =
+        let max_default_timeout = (interval / 2).max(MIN_PROBE_SPACING);
+        let default_timeout = self.smoothed_rtt.map_or(max_default_timeout, |smoothed_rtt| {
+            (4 * smoothed_rtt).clamp(MIN_PROBE_SPACING, max_default_timeout)
+        });
+        let slow_peer_rtt =
             id.and_then(|id| self.slow_peer_rtts.get(&id)).filter(|_| !planted!(ProbeTimeoutIgnoresRtt));
-        far.map_or(usual, |far| usual.max(*far * 3 / 2))
+        slow_peer_rtt.map_or(default_timeout, |peer_rtt| default_timeout.max(*peer_rtt * 3 / 2))
     }
 
-    /// `id` is not known any more.
+    /// Removes the individual estimate of the forgotten node `id`.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.slow_peer_rtts.remove(&id);
     }
@@ -67,40 +77,44 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// A node stands still now and then, and all that ask it hear from it late.
+    /// One peer pauses periodically, so that several of its responses in a row arrive very late.
     #[test]
-    fn late_answers_of_a_node_that_stood_still_do_not_make_all_links_long() {
-        let mut trips = RttEstimator::default();
+    fn late_answers_from_a_paused_peer_barely_raise_the_smoothed_rtt() {
+        let mut estimator = RttEstimator::default();
         for _ in 0..10 {
-            (0..10).for_each(|_| trips.record_sample(NodeId(1), millis(1), 5 * INTERVAL));
-            (0..3).for_each(|_| trips.record_sample(NodeId(2), millis(1_900), 5 * INTERVAL));
+            for _ in 0..10 {
+                estimator.record_sample(NodeId(1), millis(1), 5 * INTERVAL);
+            }
+            for _ in 0..3 {
+                estimator.record_sample(NodeId(2), millis(1_900), 5 * INTERVAL);
+            }
         }
-        assert!(trips.smoothed_rtt() < Some(millis(50)), "{:?}", trips.smoothed_rtt());
+        assert!(estimator.smoothed_rtt() < Some(millis(50)), "{:?}", estimator.smoothed_rtt());
     }
 
     #[test]
-    fn who_is_farther_than_others_is_awaited_for_longer() {
-        let mut trips = RttEstimator::default();
+    fn a_slow_peer_gets_a_longer_timeout_than_other_peers() {
+        let mut estimator = RttEstimator::default();
         for _ in 0..100 {
-            trips.record_sample(NodeId(1), millis(1), INTERVAL);
+            estimator.record_sample(NodeId(1), millis(1), INTERVAL);
         }
-        assert_eq!(trips.response_timeout(Some(NodeId(2)), INTERVAL), millis(50));
+        assert_eq!(estimator.response_timeout(Some(NodeId(2)), INTERVAL), millis(50));
         for _ in 0..5 {
-            trips.record_sample(NodeId(2), millis(120), INTERVAL);
+            estimator.record_sample(NodeId(2), millis(120), INTERVAL);
         }
-        assert!(trips.response_timeout(Some(NodeId(2)), INTERVAL) > millis(150));
-        assert!(trips.response_timeout(Some(NodeId(1)), INTERVAL) <= millis(100));
+        assert!(estimator.response_timeout(Some(NodeId(2)), INTERVAL) > millis(150));
+        assert!(estimator.response_timeout(Some(NodeId(1)), INTERVAL) <= millis(100));
         for _ in 0..100 {
-            trips.record_sample(NodeId(2), millis(1), INTERVAL);
+            estimator.record_sample(NodeId(2), millis(1), INTERVAL);
         }
-        assert_eq!(trips.response_timeout(Some(NodeId(2)), INTERVAL), millis(50));
+        assert_eq!(estimator.response_timeout(Some(NodeId(2)), INTERVAL), millis(50));
     }
 
     #[test]
-    fn a_link_longer_than_half_an_interval_is_awaited() {
-        let mut trips = RttEstimator::default();
-        trips.record_sample(NodeId(1), millis(120), INTERVAL);
-        trips.record_sample(NodeId(1), millis(120), INTERVAL);
-        assert!(trips.response_timeout(Some(NodeId(1)), INTERVAL) > millis(150));
+    fn timeout_exceeds_half_an_interval_for_a_slow_link() {
+        let mut estimator = RttEstimator::default();
+        estimator.record_sample(NodeId(1), millis(120), INTERVAL);
+        estimator.record_sample(NodeId(1), millis(120), INTERVAL);
+        assert!(estimator.response_timeout(Some(NodeId(1)), INTERVAL) > millis(150));
     }
 }

@@ -1,4 +1,8 @@
-//! Which nodes to gossip with: Cassandra's three rules, adapted so that dead members don't crowd out the others.
+//! Chooses the partners of a gossip round by the three rules of Cassandra's Gossiper: a live node, sometimes
+//! an unreachable node, and sometimes a seed.
+//!
+//! Unlike in Cassandra, unreachable nodes do not lower the chance of contacting a seed, and recently lost
+//! nodes are favoured. So a partition heals quickly even among hundreds of dead members.
 
 use std::cmp::Reverse;
 
@@ -7,20 +11,21 @@ use crate::types::name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
 
-/// What the rules look at. None of the three counts includes this node.
+/// The inputs for choosing gossip partners. None of the counts includes this node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerCounts {
-    /// How many nodes are believed to run.
+    /// The number of live nodes.
     pub live: usize,
-    /// How many nodes are believed not to run, and how many addresses are remembered from an earlier life.
+    /// The number of unreachable nodes, plus the number of addresses remembered from before a restart.
     pub unreachable: usize,
-    /// How many seeds there are.
+    /// The number of seed addresses.
     pub seeds: usize,
-    /// When a round adds an exchange with a seed.
+    /// The condition under which a round may also contact a seed.
     pub seed_rule: SeedRule,
 }
 
-/// The partners of one round, by their places among the live, the unreachable and the seeds.
+/// The partners chosen for one round, as indices into the lists of live nodes, unreachable nodes and seeds.
+/// `None` means no partner of that kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct PartnerIndices {
     pub live: Option<usize>,
@@ -28,19 +33,22 @@ pub(crate) struct PartnerIndices {
     pub seed: Option<usize>,
 }
 
-/// Chooses the partners of a round:
+/// Chooses up to three partners for a gossip round:
 ///
 /// - a random live node;
 /// - a random unreachable node, with probability unreachable / (live + 1);
-/// - a seed, if the live node is none, or if fewer nodes are live than there are seeds. It is always chosen if no node
-///   is live, and otherwise with probability seeds / live. Cassandra also counts unreachable nodes here, which would
-///   make seeds useless for healing a partition once hundreds of members are dead.
+/// - a seed, if the chosen live node is not a seed, or if there are fewer live nodes than seeds. The seed is
+///   always chosen if no node is live, and otherwise with probability seeds / live. Cassandra also counts
+///   unreachable nodes here, which would make seeds useless for healing a partition once hundreds of members
+///   are dead.
+///
+/// `is_seed` says whether the live node at an index is a seed.
 pub(crate) fn choose_partners(
     rng: &mut Rng,
-    among: PeerCounts,
+    counts: PeerCounts,
     is_seed: impl Fn(usize) -> bool,
 ) -> PartnerIndices {
-    let PeerCounts { live, unreachable, seeds, seed_rule: rule } = among;
+    let PeerCounts { live, unreachable, seeds, seed_rule } = counts;
     let mut partners = PartnerIndices::default();
     if live > 0 {
         partners.live = Some(rng.random_below(live));
@@ -48,47 +56,51 @@ pub(crate) fn choose_partners(
     if unreachable > 0 && rng.random_ratio(unreachable, live + 1) {
         partners.unreachable = Some(rng.random_below(unreachable));
     }
-    let few_live = match rule {
+    let has_fewer_live_than_seeds = match seed_rule {
         SeedRule::NoSeedOrFewLive => live < seeds,
         SeedRule::NoSeed => false,
     };
-    let due = seeds > 0 && (few_live || !partners.live.is_some_and(is_seed));
-    if due && (live == 0 || rng.random_ratio(seeds, live)) {
+    let should_consider_seed =
+        seeds > 0 && (has_fewer_live_than_seeds || !partners.live.is_some_and(is_seed));
+    if should_consider_seed && (live == 0 || rng.random_ratio(seeds, live)) {
         partners.seed = Some(rng.random_below(seeds));
     }
     partners
 }
 
-/// How many unreachable nodes count as recently lost.
+/// The number of unreachable nodes, those with the most recent contact, that count as recently lost.
 const RECENTLY_LOST_COUNT: usize = 8;
 
-/// Returns the unreachable node to try: half of the time the one at `drawn`, and otherwise one of the few that were
-/// heard of last. Those are the most likely to be behind a partition rather than gone for good.
+/// Returns the unreachable node to contact: half of the time the one at `random_index`, and otherwise one of
+/// the few with the most recent contact. Those are the most likely to be behind a partition rather than gone
+/// for good.
 pub(crate) fn choose_unreachable_favouring_recent(
     rng: &mut Rng,
     unreachable: &[NodeId],
-    drawn: usize,
-    last_heard: impl Fn(NodeId) -> Option<Moment>,
+    random_index: usize,
+    last_contact_at: impl Fn(NodeId) -> Option<Moment>,
 ) -> NodeId {
     if unreachable.len() <= RECENTLY_LOST_COUNT || rng.random_ratio(1, 2) {
-        return unreachable[drawn];
+        return unreachable[random_index];
     }
-    let mut by_recency: Vec<_> = unreachable.iter().map(|&id| (Reverse(last_heard(id)), id)).collect();
+    let mut by_recency: Vec<_> = unreachable.iter().map(|&id| (Reverse(last_contact_at(id)), id)).collect();
     let (_, &mut (_, id), _) = by_recency.select_nth_unstable(rng.random_below(RECENTLY_LOST_COUNT));
     id
 }
 
-/// How many gossip rounds a node has run, and how often it chose each target. One round can have all three.
+/// Counters for the gossip rounds that a node has run, and for the kinds of partner that it chose. One round
+/// can contact all three kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct RoundTargets {
-    /// All rounds.
+    /// The total number of gossip rounds.
     pub rounds: u64,
-    /// Rounds that contacted a random live node, which may happen to be a seed.
+    /// The number of rounds that contacted a random live node, which may happen to be a seed.
     pub live: u64,
-    /// Rounds that contacted an unreachable node, or an address remembered from before a restart.
+    /// The number of rounds that contacted an unreachable node, or an address remembered from before a
+    /// restart.
     pub unreachable: u64,
-    /// Rounds that added an exchange with a seed.
+    /// The number of rounds that added an exchange with a seed.
     pub seed: u64,
 }
 
@@ -96,53 +108,61 @@ pub struct RoundTargets {
 mod tests {
     use super::*;
 
-    const RUNS: u32 = 20_000;
+    const ROUND_COUNT: u32 = 20_000;
 
-    /// How often each of the three partners is chosen, in parts of one. The first `met` live nodes are seeds.
-    fn shares(live: usize, unreachable: usize, seeds: usize, rule: SeedRule, met: usize) -> [f64; 3] {
+    /// Returns the fractions of rounds that choose a live node, an unreachable node and a seed. The first
+    /// `live_seed_count` live nodes are seeds.
+    fn selection_rates(
+        live: usize,
+        unreachable: usize,
+        seeds: usize,
+        seed_rule: SeedRule,
+        live_seed_count: usize,
+    ) -> [f64; 3] {
         let mut rng = Rng::new(1);
-        let mut hits = [0_u32; 3];
-        for _ in 0..RUNS {
-            let among = PeerCounts { live, unreachable, seeds, seed_rule: rule };
+        let mut selection_counts = [0_u32; 3];
+        for _ in 0..ROUND_COUNT {
+            let counts = PeerCounts { live, unreachable, seeds, seed_rule };
             let PartnerIndices { live, unreachable, seed } =
-                choose_partners(&mut rng, among, |place| place < met);
-            for (hit, place) in hits.iter_mut().zip([live, unreachable, seed]) {
-                *hit += u32::from(place.is_some());
+                choose_partners(&mut rng, counts, |index| index < live_seed_count);
+            for (count, index) in selection_counts.iter_mut().zip([live, unreachable, seed]) {
+                *count += u32::from(index.is_some());
             }
         }
-        hits.map(|hit| f64::from(hit) / f64::from(RUNS))
+        selection_counts.map(|count| f64::from(count) / f64::from(ROUND_COUNT))
     }
 
-    fn near(share: f64, expected: f64) {
-        assert!((share - expected).abs() < 0.015, "{share} instead of {expected}");
+    fn assert_near(actual: f64, expected: f64) {
+        assert!((actual - expected).abs() < 0.015, "{actual} instead of {expected}");
     }
 
-    const RULE: SeedRule = SeedRule::NoSeedOrFewLive;
+    const DEFAULT_SEED_RULE: SeedRule = SeedRule::NoSeedOrFewLive;
 
     #[test]
-    fn alone_a_node_turns_to_a_seed_and_with_nobody_to_nobody() {
-        assert_eq!(shares(0, 0, 2, RULE, 0), [0.0, 0.0, 1.0]);
-        assert_eq!(shares(0, 0, 0, RULE, 0), [0.0, 0.0, 0.0]);
-        assert_eq!(shares(0, 1, 0, RULE, 0), [0.0, 1.0, 0.0]);
-    }
-
-    #[test]
-    fn the_unreachable_are_tried_in_their_proportion() {
-        near(shares(3, 1, 0, RULE, 0)[1], 0.25);
-        near(shares(3, 2, 0, RULE, 0)[1], 0.5);
+    fn without_live_nodes_always_picks_any_seed_or_unreachable_node() {
+        assert_eq!(selection_rates(0, 0, 2, DEFAULT_SEED_RULE, 0), [0.0, 0.0, 1.0]);
+        assert_eq!(selection_rates(0, 0, 0, DEFAULT_SEED_RULE, 0), [0.0, 0.0, 0.0]);
+        assert_eq!(selection_rates(0, 1, 0, DEFAULT_SEED_RULE, 0), [0.0, 1.0, 0.0]);
     }
 
     #[test]
-    fn a_seed_is_added_unless_one_was_met() {
-        // Met with probability 1/4; else added with probability 1/4, however many nodes are unreachable.
-        near(shares(4, 1, 1, RULE, 1)[2], 0.75 * 0.25);
-        near(shares(4, 600, 1, RULE, 1)[2], 0.75 * 0.25);
+    fn picks_unreachable_nodes_in_proportion_to_their_number() {
+        assert_near(selection_rates(3, 1, 0, DEFAULT_SEED_RULE, 0)[1], 0.25);
+        assert_near(selection_rates(3, 2, 0, DEFAULT_SEED_RULE, 0)[1], 0.5);
     }
 
     #[test]
-    fn while_fewer_are_live_than_there_are_seeds_a_seed_is_added() {
-        // Three seeds, of which only one is live: without the clause, the other two are never met.
-        assert_eq!(shares(1, 0, 3, RULE, 1)[2], 1.0);
-        assert_eq!(shares(1, 0, 3, SeedRule::NoSeed, 1)[2], 0.0);
+    fn may_add_a_seed_if_the_live_partner_is_not_one() {
+        // The live partner is not the seed with probability 3/4. The seed is then added with probability 1/4,
+        // regardless of the number of unreachable nodes.
+        assert_near(selection_rates(4, 1, 1, DEFAULT_SEED_RULE, 1)[2], 0.75 * 0.25);
+        assert_near(selection_rates(4, 600, 1, DEFAULT_SEED_RULE, 1)[2], 0.75 * 0.25);
+    }
+
+    #[test]
+    fn always_adds_a_seed_while_live_nodes_are_fewer_than_seeds() {
+        // Only one of three seeds is live. Without this rule, the other two would never be contacted.
+        assert_eq!(selection_rates(1, 0, 3, DEFAULT_SEED_RULE, 1)[2], 1.0);
+        assert_eq!(selection_rates(1, 0, 3, SeedRule::NoSeed, 1)[2], 0.0);
     }
 }

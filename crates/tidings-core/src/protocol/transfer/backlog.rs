@@ -1,25 +1,26 @@
-//! Joins the deltas of an owner on a stream, after one of them was rejected as too large.
+//! Merges consecutive deltas of one owner on a stream, after the first was rejected for exceeding the size
+//! limits.
 //!
-//! Deltas come in the order of their versions. If an owner wrote too much and then deleted old keys, the new values come
-//! before the tombstones that make room for them. Applied as one delta, they fit.
+//! Deltas arrive in version order. If an owner wrote too much and then deleted old keys, the new values
+//! arrive before the tombstones that free the space for them. Applied as one merged delta, they fit.
 
 use std::collections::BTreeSet;
 
 use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::state_size::{StateSize, key_value_bytes};
 
-/// A rejected delta, and those that followed it.
+/// A delta that was rejected as too large, merged with the deltas that followed it on the same stream.
 #[derive(Debug)]
 pub(crate) struct DeltaBacklog {
     merged_delta: Delta,
     bytes: usize,
 }
 
-/// What a backlog has come to after another delta.
+/// The result of appending a delta to a [`DeltaBacklog`].
 pub(crate) enum AppendOutcome {
-    /// More deltas of the owner are to come.
+    /// The backlog has not reached the owner's newest version, so more deltas will follow.
     Partial(DeltaBacklog),
-    /// The backlog reaches the owner's newest version.
+    /// The backlog has reached the owner's newest version, and can be applied as this single delta.
     Complete(Delta),
     /// The backlog alone exceeds the limits, so it was dropped.
     TooLarge,
@@ -30,27 +31,34 @@ impl DeltaBacklog {
         Self { bytes: delta_payload_bytes(&delta), merged_delta: delta }
     }
 
-    /// Whether `next` begins where this backlog ends.
-    pub(crate) fn is_continued_by(&self, next: &Delta) -> bool {
-        (next.owner, next.generation) == (self.merged_delta.owner, self.merged_delta.generation)
-            && next.span == DeltaSpan::After(self.merged_delta.through)
+    /// Returns whether `next_delta` belongs to the same incarnation of the same owner, and starts where this
+    /// backlog ends.
+    pub(crate) fn is_continued_by(&self, next_delta: &Delta) -> bool {
+        (next_delta.owner, next_delta.generation) == (self.merged_delta.owner, self.merged_delta.generation)
+            && next_delta.span == DeltaSpan::After(self.merged_delta.through)
     }
 
-    /// Appends `next`, which [continues](Self::is_continued_by) this backlog.
-    pub(crate) fn append(mut self, next: &Delta, limits: StateSize) -> AppendOutcome {
-        self.bytes += delta_payload_bytes(next);
-        self.merged_delta.entries.extend_from_slice(&next.entries);
+    /// Merges `next_delta` into this backlog. The caller must have checked
+    /// [`is_continued_by`](Self::is_continued_by).
+    pub(crate) fn append(mut self, next_delta: &Delta, limits: StateSize) -> AppendOutcome {
+        self.bytes += delta_payload_bytes(next_delta);
+        self.merged_delta.entries.extend_from_slice(&next_delta.entries);
         if !(StateSize { keys: self.merged_delta.entries.len(), bytes: self.bytes }).is_within(limits) {
             return AppendOutcome::TooLarge;
         }
-        let mut delta = Delta { through: next.through, gc: next.gc, max: next.max, ..self.merged_delta };
+        let mut delta = Delta {
+            through: next_delta.through,
+            gc: next_delta.gc,
+            max: next_delta.max,
+            ..self.merged_delta
+        };
         if delta.through < delta.max {
             return AppendOutcome::Partial(Self { merged_delta: delta, bytes: self.bytes });
         }
-        // A key that was written again during the stream is there twice. The later write counts.
-        let mut seen = BTreeSet::new();
+        // A key that was rewritten during the stream appears twice, so keep only its last write.
+        let mut seen_keys = BTreeSet::new();
         delta.entries.reverse();
-        delta.entries.retain(|(key, _)| seen.insert(key.clone()));
+        delta.entries.retain(|(key, _)| seen_keys.insert(key.clone()));
         delta.entries.reverse();
         AppendOutcome::Complete(delta)
     }

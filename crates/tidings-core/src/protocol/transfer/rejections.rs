@@ -1,4 +1,8 @@
-//! Owners whose updates this node rejects. Its copies of them are out of date, although the owners may be live.
+//! Tracks the owners whose updates this node rejects because they exceed its limits (PROTOCOL.md, "Rejected
+//! owners").
+//!
+//! The local replicas of these owners are out of date although the owners may be live. The node therefore
+//! reports them to its user and its peers until it has caught up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,38 +13,43 @@ use crate::types::name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// How many rejected owners are remembered that are no members here.
+/// The number of tracked rejections from which no further ones are added for owners that are not known
+/// members.
 const MAX_UNKNOWN_OWNERS: usize = 64;
-/// How long such an owner is remembered after its last rejection. That is longer than the wait between two fetches.
+/// The time for which an unknown owner is remembered after its last rejection. This is longer than the
+/// maximum backoff between two fetches.
 const UNKNOWN_OWNER_RETENTION: Duration = Duration::from_secs(15 * 60);
-/// How long after a fetch a rejected owner is fetched again if it has written since. It may have shrunk.
+/// The time after a fetch at which a rejected owner may be fetched again if it has written since, because its
+/// state may have shrunk.
 const REFETCH_AFTER: Duration = Duration::from_secs(30);
 
-/// An owner whose updates a node rejects. [`Gossiper::rejected_owners`](crate::Gossiper::rejected_owners) returns it.
+/// An owner whose updates this node rejects, as returned by
+/// [`Gossiper::rejected_owners`](crate::Gossiper::rejected_owners).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RejectedOwner {
-    /// The owner's name.
+    /// The node name of the rejected owner.
     pub name: NodeName,
-    /// Why its updates are rejected.
+    /// The reason why the owner's updates are rejected.
     pub cause: RejectionCause,
 }
 
-/// Why the updates of an owner are rejected.
+/// The reason why a node rejects the updates of an owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RejectionCause {
-    /// The owner has more than twice this node's [`max_bytes`](crate::Config::max_bytes).
+    /// The owner's keys and values take more than twice this node's [`max_bytes`](crate::Config::max_bytes).
     Bytes,
-    /// The owner has more than twice this node's [`max_keys`](crate::Config::max_keys).
+    /// The owner has more keys than twice this node's [`max_keys`](crate::Config::max_keys).
     Keys,
-    /// This node already knows [`max_nodes`](crate::Config::max_nodes) nodes.
+    /// The owner is new, and this node already knows [`max_nodes`](crate::Config::max_nodes) nodes.
     Nodes,
-    /// Other nodes reject the updates, and this node has not received them from anywhere else.
+    /// Peers reject the owner's updates and therefore do not relay them, and this node has not received them
+    /// any other way.
     Peers,
 }
 
-/// The rejected owners.
+/// The owners whose updates this node or its peers have rejected, by id.
 ///
 /// Invariant: at most [`MAX_UNKNOWN_OWNERS`] of them were unknown when they were added.
 #[derive(Debug, Default)]
@@ -49,11 +58,13 @@ pub(crate) struct RejectedOwners(BTreeMap<NodeId, Rejection>);
 #[derive(Debug)]
 struct Rejection {
     owner: RejectedOwner,
-    /// The rejection is over once this node has reached this digest entry.
+    /// The digest entry that the local replica must reach to end the rejection.
     missing_entry: DigestEntry,
-    /// From when on it counts. For this node's own rejections, that is the time of the last one.
+    /// The time from which the rejection is reported. For a local rejection, this is the time of the most
+    /// recent one.
     effective_since: Moment,
-    /// What was on offer when the owner was last fetched, and when that was.
+    /// The version that was offered when the owner was last fetched, and the time of that fetch. `None`
+    /// before the first fetch.
     last_fetch: Option<(DigestEntry, Moment)>,
 }
 
@@ -62,73 +73,83 @@ impl RejectedOwners {
         self.0.is_empty()
     }
 
-    /// Whether this node itself has rejected an update of `id`, and has not caught up since.
+    /// Returns whether this node itself has rejected an update of the owner `id`, and has not caught up
+    /// since.
     pub(crate) fn is_rejected_locally(&self, id: NodeId) -> bool {
         self.missing_entry(id).is_some()
     }
 
-    /// The digest entry of `id` that this node failed to reach because of its own limits.
+    /// Returns the digest entry of the owner `id` that this node could not reach because of its own limits,
+    /// if there is one.
     pub(crate) fn missing_entry(&self, id: NodeId) -> Option<DigestEntry> {
-        let own = self.0.get(&id).filter(|rejection| rejection.owner.cause != RejectionCause::Peers);
-        own.map(|rejection| rejection.missing_entry)
+        let local_rejection =
+            self.0.get(&id).filter(|rejection| rejection.owner.cause != RejectionCause::Peers);
+        local_rejection.map(|rejection| rejection.missing_entry)
     }
 
-    /// Records that this node rejected an update on the way to `missing`.
+    /// Records that this node rejected an update of `owner`, and therefore cannot reach the version in
+    /// `missing_entry`.
     pub(crate) fn record_local_rejection(
         &mut self,
         cluster: &Cluster,
         owner: RejectedOwner,
-        missing: DigestEntry,
+        missing_entry: DigestEntry,
         now: Moment,
     ) {
-        if let Some(rejection) = self.0.get_mut(&missing.id) {
-            if missing.known_revision() > rejection.missing_entry.known_revision() {
-                rejection.missing_entry = missing;
+        if let Some(rejection) = self.0.get_mut(&missing_entry.id) {
+            if missing_entry.known_revision() > rejection.missing_entry.known_revision() {
+                rejection.missing_entry = missing_entry;
             }
             rejection.owner = owner;
             rejection.effective_since = now;
-        } else if cluster.endpoint(missing.id).is_some() || self.0.len() < MAX_UNKNOWN_OWNERS {
+        } else if cluster.endpoint(missing_entry.id).is_some() || self.0.len() < MAX_UNKNOWN_OWNERS {
             self.0.insert(
-                missing.id,
-                Rejection { owner, missing_entry: missing, effective_since: now, last_fetch: None },
+                missing_entry.id,
+                Rejection { owner, missing_entry, effective_since: now, last_fetch: None },
             );
         }
     }
 
-    /// Records that a peer cannot reach `missing`. That counts from `since` on, unless this node gets there first.
-    pub(crate) fn record_peer_rejection(&mut self, name: NodeName, missing: DigestEntry, since: Moment) {
+    /// Records a peer's report that it rejected the version in `missing_entry`. This node reports the owner
+    /// too from `effective_since` on, unless it receives that version first.
+    pub(crate) fn record_peer_rejection(
+        &mut self,
+        name: NodeName,
+        missing_entry: DigestEntry,
+        effective_since: Moment,
+    ) {
         let owner = RejectedOwner { name, cause: RejectionCause::Peers };
-        self.0.entry(missing.id).or_insert(Rejection {
+        self.0.entry(missing_entry.id).or_insert(Rejection {
             owner,
-            missing_entry: missing,
-            effective_since: since,
+            missing_entry,
+            effective_since,
             last_fetch: None,
         });
     }
 
-    /// Ends the rejection of `id` if an accepted update has made up for it.
+    /// Ends the rejection of the owner `id` if an accepted update has brought its replica up to the missing
+    /// version.
     pub(crate) fn on_update(&mut self, cluster: &Cluster, id: NodeId) {
-        if self
-            .0
-            .get(&id)
-            .is_some_and(|rejection| cluster.compare_digest_entry(&rejection.missing_entry).is_ge())
-        {
+        let Some(rejection) = self.0.get(&id) else { return };
+        if cluster.compare_digest_entry(&rejection.missing_entry).is_ge() {
             self.0.remove(&id);
         }
     }
 
-    /// Drops a peer's report of a version that the owner, which is at `entry`, never wrote.
-    pub(crate) fn on_owner_answer(&mut self, entry: &DigestEntry) {
-        let is_ahead = self
+    /// Handles a response from the owner itself, which states its own `owner_entry`. Drops a peer's report
+    /// about a higher version, because the owner never wrote that version.
+    pub(crate) fn on_owner_answer(&mut self, owner_entry: &DigestEntry) {
+        let is_report_ahead = self
             .0
-            .get(&entry.id)
-            .is_some_and(|rejection| rejection.missing_entry.known_revision() > entry.known_revision());
-        if is_ahead && !self.is_rejected_locally(entry.id) {
-            self.0.remove(&entry.id);
+            .get(&owner_entry.id)
+            .is_some_and(|rejection| rejection.missing_entry.known_revision() > owner_entry.known_revision());
+        if is_report_ahead && !self.is_rejected_locally(owner_entry.id) {
+            self.0.remove(&owner_entry.id);
         }
     }
 
-    /// Drops the owners that were forgotten, and unknown ones that are no longer offered.
+    /// Drops the rejections that have been resolved or whose owners were forgotten, and those of unknown
+    /// owners that have not been rejected recently.
     pub(crate) fn expire(&mut self, cluster: &Cluster, now: Moment) {
         self.0.retain(|&id, rejection| {
             cluster.compare_digest_entry(&rejection.missing_entry).is_lt()
@@ -137,35 +158,39 @@ impl RejectedOwners {
         });
     }
 
-    /// Records that the owner of `offered` is being fetched.
-    pub(crate) fn on_fetch(&mut self, offered: &DigestEntry, now: Moment) {
-        if let Some(rejection) = self.0.get_mut(&offered.id) {
-            rejection.last_fetch = Some((*offered, now));
+    /// Records that this node has started to fetch an owner up to the version in `offered_entry`.
+    pub(crate) fn on_fetch(&mut self, offered_entry: &DigestEntry, now: Moment) {
+        if let Some(rejection) = self.0.get_mut(&offered_entry.id) {
+            rejection.last_fetch = Some((*offered_entry, now));
         }
     }
 
-    /// Whether the owner of `offered` has written since it was last fetched in vain, and that was long enough ago.
-    pub(crate) fn is_worth_refetching(&self, offered: &DigestEntry, now: Moment) -> bool {
-        let fetched = self.0.get(&offered.id).and_then(|rejection| rejection.last_fetch);
-        fetched.is_some_and(|(entry, at)| {
-            offered.known_revision() > entry.known_revision() && now.since(at) >= REFETCH_AFTER
+    /// Returns whether a rejected owner should be fetched again, because `offered_entry` is newer than at the
+    /// last fetch and [`REFETCH_AFTER`] has passed.
+    pub(crate) fn is_worth_refetching(&self, offered_entry: &DigestEntry, now: Moment) -> bool {
+        let last_fetch = self.0.get(&offered_entry.id).and_then(|rejection| rejection.last_fetch);
+        last_fetch.is_some_and(|(fetched_entry, fetched_at)| {
+            offered_entry.known_revision() > fetched_entry.known_revision()
+                && now.since(fetched_at) >= REFETCH_AFTER
         })
     }
 
-    /// The rejections that count at `now`, with the digest entries that are missing. Owners that are gone are left out.
-    /// An owner whose new incarnation is rejected only seems to be gone, so it stays in.
+    /// Returns the rejected owners to report at `now`, each with its missing digest entry.
+    ///
+    /// Owners that are not live are omitted. The exception is an owner whose new incarnation is rejected,
+    /// because that owner only appears to be down.
     pub(crate) fn active_rejections(
         &self,
         cluster: &Cluster,
         now: Moment,
     ) -> impl Iterator<Item = (&RejectedOwner, DigestEntry)> {
-        let counts = move |rejection: &&Rejection| {
+        let is_active = move |rejection: &&Rejection| {
             let DigestEntry { id, generation, .. } = rejection.missing_entry;
             let is_restarted = generation > cluster.digest_entry(id).generation
                 && now.since(rejection.effective_since) < UNKNOWN_OWNER_RETENTION;
             rejection.effective_since <= now
                 && (is_restarted || cluster.member_state(id) == Some(MemberState::Live))
         };
-        self.0.values().filter(counts).map(|rejection| (&rejection.owner, rejection.missing_entry))
+        self.0.values().filter(is_active).map(|rejection| (&rejection.owner, rejection.missing_entry))
     }
 }

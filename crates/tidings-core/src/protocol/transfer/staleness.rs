@@ -1,7 +1,7 @@
 //! Tracks live owners whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
 //!
-//! Heartbeats are relayed without the state that goes with them. A node can therefore know that an owner runs, while its
-//! copy still shows an instance that the owner took out of service during a partition.
+//! Heartbeats are relayed without the state that goes with them. A node can therefore know that an owner is
+//! running, while its replica still shows an instance that the owner took out of service during a partition.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +11,27 @@ use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// Reports of nodes that are not known here are ignored while this many owners are tracked.
+/// The number of tracked owners from which peers' reports about unknown owners are ignored.
 const MAX_TRACKED_WITH_UNKNOWN_OWNERS: usize = 64;
 
-/// The owners whose copies may be out of date. Apart from a few reports, only known nodes are tracked.
+/// The owners whose local replicas may be out of date. Only known nodes are tracked, apart from a bounded
+/// number that peers have reported.
 #[derive(Debug, Default)]
 pub(crate) struct StaleOwners(BTreeMap<NodeId, ReplicaLag>);
 
+/// The reason why the local replica of an owner is, or may be, out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplicaLag {
-    /// Contact with the owner has resumed, and it is not known yet whether the owner wrote in the meantime.
+    /// Contact with the owner has resumed, and the owner may have written in the meantime. The doubt expires
+    /// at `until`.
     Unconfirmed { until: Moment },
-    /// Contact with the owner has resumed, and this node has yet to reach `missing`.
+    /// Contact with the owner has resumed, and the local replica has not reached the version in `missing`
+    /// yet.
     CatchingUp { missing: DigestEntry },
-    /// A peer that does not answer this node has shown `missing`, so this node may be unable to request it.
+    /// The version in `missing` has been known since `since`, but from a peer that does not respond to this
+    /// node, so requesting the update may be impossible.
     Unrequested { missing: DigestEntry, since: Moment },
-    /// A peer has reported that it can't get `missing`, which this node lacks too.
+    /// A peer has reported that it cannot fetch the version in `missing`, which this node lacks too.
     Reported { missing: DigestEntry },
 }
 
@@ -39,40 +44,48 @@ impl StaleOwners {
         self.0.contains_key(&id)
     }
 
-    /// Records that contact with `id` has resumed. Its copy is in doubt until `until`, unless the owner confirms it sooner.
-    pub(crate) fn on_contact_resumed(&mut self, id: NodeId, until: Moment) {
-        self.0.insert(id, ReplicaLag::Unconfirmed { until });
+    /// Records that contact with the owner `id` has resumed. Its replica is in doubt until `deadline`, unless
+    /// the owner confirms its version sooner.
+    pub(crate) fn on_contact_resumed(&mut self, id: NodeId, deadline: Moment) {
+        self.0.insert(id, ReplicaLag::Unconfirmed { until: deadline });
     }
 
-    /// Records that a peer has reached `missing`, which this node lacks.
-    pub(crate) fn on_missing_version(&mut self, missing: DigestEntry, now: Moment) {
-        let lag = match self.0.get(&missing.id) {
-            Some(&ReplicaLag::Unconfirmed { until }) if now < until => ReplicaLag::CatchingUp { missing },
-            Some(ReplicaLag::Unconfirmed { .. }) | None => ReplicaLag::Unrequested { missing, since: now },
-            // The target stays fixed, so that constant writes can't outrun this node.
+    /// Records that a peer has `missing_entry`, a version of an owner that this node lacks.
+    pub(crate) fn on_missing_version(&mut self, missing_entry: DigestEntry, now: Moment) {
+        let lag = match self.0.get(&missing_entry.id) {
+            Some(&ReplicaLag::Unconfirmed { until }) if now < until => {
+                ReplicaLag::CatchingUp { missing: missing_entry }
+            }
+            Some(ReplicaLag::Unconfirmed { .. }) | None => {
+                ReplicaLag::Unrequested { missing: missing_entry, since: now }
+            }
+            // Keep the first target, because this node might never catch up with a target that moves with
+            // every write.
             Some(
                 ReplicaLag::CatchingUp { .. } | ReplicaLag::Unrequested { .. } | ReplicaLag::Reported { .. },
             ) => return,
         };
-        self.0.insert(missing.id, lag);
+        self.0.insert(missing_entry.id, lag);
     }
 
-    /// Records a peer's report. A newcomer may get it before it knows the owner.
-    pub(crate) fn on_peer_report(&mut self, cluster: &Cluster, missing: DigestEntry) {
-        let has_room =
-            cluster.endpoint(missing.id).is_some() || self.0.len() < MAX_TRACKED_WITH_UNKNOWN_OWNERS;
-        if has_room && !matches!(self.0.get(&missing.id), Some(ReplicaLag::CatchingUp { .. })) {
-            self.0.insert(missing.id, ReplicaLag::Reported { missing });
+    /// Records a peer's report that it cannot fetch `missing_entry`. The owner may still be unknown here if
+    /// this node is joining.
+    pub(crate) fn on_peer_report(&mut self, cluster: &Cluster, missing_entry: DigestEntry) {
+        let has_capacity =
+            cluster.endpoint(missing_entry.id).is_some() || self.0.len() < MAX_TRACKED_WITH_UNKNOWN_OWNERS;
+        if has_capacity && !matches!(self.0.get(&missing_entry.id), Some(ReplicaLag::CatchingUp { .. })) {
+            self.0.insert(missing_entry.id, ReplicaLag::Reported { missing: missing_entry });
         }
     }
 
-    /// Records that the owner itself has named a version that this node holds.
+    /// Stops tracking the owner `id`, because the owner itself has stated a version that this node already
+    /// has.
     pub(crate) fn confirm_up_to_date(&mut self, id: NodeId) {
         self.0.remove(&id);
     }
 
-    /// Records that `id` has answered, so that its updates can be requested. If it `is_outdated` already, it stays so until
-    /// they have arrived.
+    /// Records that the owner `id` has responded, so its updates can be requested. If the owner already
+    /// counts as outdated, it remains so until those updates have arrived.
     pub(crate) fn on_owner_answer(&mut self, id: NodeId, is_outdated: bool) {
         if let Some(&(ReplicaLag::Unrequested { missing, .. } | ReplicaLag::Reported { missing })) =
             self.0.get(&id)
@@ -84,21 +97,23 @@ impl StaleOwners {
         }
     }
 
-    /// Drops the owners that are up to date. Once this node has joined, it also drops those that it does not know.
+    /// Stops tracking the owners whose replicas are up to date. Once this node has joined, also drops unknown
+    /// owners.
     pub(crate) fn expire(&mut self, cluster: &Cluster, has_joined: bool, now: Moment) {
         self.0.retain(|&id, lag| {
             (!has_joined || cluster.endpoint(id).is_some()) && !lag.is_resolved(cluster, now)
         });
     }
 
-    /// Returns the live owners behind which this node is, or may be, at `now`.
+    /// Returns the live owners whose local replicas are, or may be, out of date at `now`, each with the
+    /// reason.
     pub(crate) fn lagging_owners(
         &self,
         cluster: &Cluster,
         now: Moment,
     ) -> impl Iterator<Item = (NodeId, ReplicaLag)> {
-        let all = self.0.iter().map(|(&id, &lag)| (id, lag));
-        all.filter(move |(id, lag)| {
+        let tracked_owners = self.0.iter().map(|(&id, &lag)| (id, lag));
+        tracked_owners.filter(move |(id, lag)| {
             cluster.member_state(*id) == Some(MemberState::Live) && !lag.is_resolved(cluster, now)
         })
     }

@@ -1,4 +1,8 @@
-//! The streams of a node: those on which it fetches, those on which it serves, and addresses where none works.
+//! The bookkeeping for TCP streams, which carry state that is too large for datagrams.
+//!
+//! A node fetches on outbound streams and serves on inbound ones. This module enforces their limits and
+//! deadlines, blocks addresses at which streams fail, and backs off fetches that bring nothing. The driver
+//! does the actual I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -12,63 +16,70 @@ use crate::types::name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::transport::{StreamEnd, StreamId};
 
-/// All open streams, and what replaces them where none works.
+/// The open streams of a node, their failure history, and the transfers in pieces that replace streams where
+/// those fail.
 ///
-/// Invariant: there are at most [`Self::MAX_OUTBOUND_STREAMS`] and [`Self::MAX_INBOUND_STREAMS`] of them.
+/// Invariant: at most [`Self::MAX_OUTBOUND_STREAMS`] outbound and [`Self::MAX_INBOUND_STREAMS`] inbound
+/// streams are open.
 #[derive(Debug)]
 pub(crate) struct Streams {
     last_stream_id: u64,
     pub(crate) outbound: BTreeMap<StreamId, OutboundStream>,
     pub(crate) inbound: BTreeMap<StreamId, InboundStream>,
     failures_by_address: BTreeMap<SocketAddr, StreamFailures>,
-    /// What was fetched in vain, until when it is not fetched again, and how long that wait is.
+    /// The fetches that brought nothing usable, each with the end and the length of its current backoff.
     fetch_backoffs: BTreeMap<(NodeId, FetchScope), (Moment, Duration)>,
     pub(crate) reassembler: DeltaReassembler,
     pub(crate) encoded_deltas: EncodedDeltaCache,
     block_duration: Duration,
 }
 
-/// A stream that this node opened.
+/// A stream that this node opened to fetch state from a peer.
 #[derive(Debug)]
 pub(crate) struct OutboundStream {
     pub peer_address: SocketAddr,
     pub peer_id: NodeId,
-    /// The owners that it was opened for, and whether it was opened for all others, too.
+    /// The owners whose state was explicitly requested on this stream.
     pub requested_owners: BTreeSet<NodeId>,
+    /// Whether the stream also requests the state of all other owners.
     pub is_full_fetch: bool,
-    /// The owners of which news came.
+    /// The owners for which updates have arrived since the stream was opened.
     pub updated_owners: BTreeSet<NodeId>,
     pub bytes_received: usize,
-    /// The deltas of an owner that do not fit one by one.
+    /// The merged deltas of an owner that exceed the limits if applied one by one. `None` if no delta is held
+    /// back.
     pub backlog: Option<DeltaBacklog>,
     opened_at: Moment,
-    /// When the last whole message arrived, or the stream was opened.
+    /// The time at which the last complete message arrived or, before the first one, at which the stream was
+    /// opened.
     last_message_at: Moment,
-    /// When it counts as stalled, unless more bytes arrive before that.
+    /// The time at which the stream counts as stalled, unless more bytes arrive first.
     deadline: Moment,
 }
 
-/// What a fetch is for.
+/// The amount of state that a fetch requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FetchScope {
     /// The state of one owner.
     Owner,
-    /// Everything that a node knows.
+    /// The state of all owners that one peer knows.
     Everything,
 }
 
-/// A stream that another node opened.
+/// A stream that a peer opened to fetch state from this node.
 #[derive(Debug)]
 pub(crate) struct InboundStream {
-    /// What the other node lacks, as its digest entries. `None` until it asked.
+    /// The peer's digest entries for the owners that still have to be sent. `None` until the peer's request
+    /// arrives.
     pub peer_lacks: Option<VecDeque<DigestEntry>>,
-    /// When the first answer was sent on it.
+    /// The time at which the first response was sent. `None` before that.
     pub first_response_at: Option<Moment>,
-    /// When it is closed. Each answer adds the time that it takes on the slowest link.
+    /// The time at which the stream is closed. Each response extends this by its transfer time at
+    /// [`MIN_BYTES_PER_SECOND`].
     deadline: Moment,
 }
 
-/// An address to which streams failed.
+/// The recent failures of streams to one address.
 #[derive(Debug)]
 struct StreamFailures {
     blocked_until: Moment,
@@ -76,22 +87,26 @@ struct StreamFailures {
     last_failure: StreamEnd,
 }
 
-/// How long a stream may be silent.
+/// The time without incoming data after which a stream counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this time, a stream ends with the next whole message. The rest is fetched anew, perhaps from a faster node.
+/// The time after which an outbound stream is closed at the next message boundary. The rest is fetched on a
+/// new stream, perhaps from a faster peer.
 const MAX_STREAM_DURATION: Duration = Duration::from_secs(60);
-/// The slowest reader that is served, in bytes per second.
+/// The lowest read rate at which a peer is still served, in bytes per second.
 const MIN_BYTES_PER_SECOND: u64 = 1 << 10;
 
 impl OutboundStream {
-    /// Records that a whole message arrived. Returns how long it was on its way, if that is too long to ignore.
+    /// Records that a complete message has arrived. Returns the time since the previous message if that
+    /// exceeds [`STALL_TIMEOUT`], because the heartbeats in so slow a message are older than they claim.
     pub(crate) fn on_message(&mut self, now: Moment) -> Option<Duration> {
         self.deadline = now + STALL_TIMEOUT;
-        Some(now.since(std::mem::replace(&mut self.last_message_at, now)))
-            .filter(|delay| *delay > STALL_TIMEOUT)
+        let transfer_time = now.since(self.last_message_at);
+        self.last_message_at = now;
+        (transfer_time > STALL_TIMEOUT).then_some(transfer_time)
     }
 
-    /// Whether the stream has had its share of time or bytes. A backlog gets the time that it needs.
+    /// Returns whether the stream has exceeded its byte limit or its time limit. The time limit does not
+    /// apply while a backlog is being merged.
     pub(crate) fn is_budget_exhausted(&self, now: Moment) -> bool {
         self.bytes_received > Streams::MAX_BYTES_PER_STREAM
             || self.backlog.is_none() && now.since(self.opened_at) >= MAX_STREAM_DURATION
@@ -99,7 +114,7 @@ impl OutboundStream {
 }
 
 impl InboundStream {
-    /// Records that an answer of `len` bytes is being sent.
+    /// Records that a response of `len` bytes is being sent, and extends the stream's deadline accordingly.
     pub(crate) fn on_response_sent(&mut self, len: usize, now: Moment) {
         if self.first_response_at.is_none() {
             self.first_response_at = Some(now);
@@ -110,14 +125,18 @@ impl InboundStream {
 }
 
 impl Streams {
-    /// How many streams a node opens at a time, and how many it lets others open.
+    /// The maximum number of concurrent streams that this node opens.
     const MAX_OUTBOUND_STREAMS: usize = 4;
+    /// The maximum number of concurrent streams that this node accepts.
     const MAX_INBOUND_STREAMS: usize = 16;
-    /// How many bytes one stream brings at most: what is left is fetched by the next one.
+    /// The number of received bytes after which an outbound stream is closed. The next stream fetches the
+    /// rest.
     pub(crate) const MAX_BYTES_PER_STREAM: usize = 64 << 20;
-    /// How many addresses to which streams failed are kept.
+    /// The maximum number of addresses whose stream failures are remembered. It also limits the number of
+    /// fetch backoffs.
     const MAX_BLOCKED_ADDRESSES: usize = 1_024;
-    /// After how many broken streams no stream is tried at an address.
+    /// The failure score at which an address is blocked for streams. A broken stream scores 1, and a refused
+    /// or stalled stream blocks the address at once.
     const FAILURE_SCORE_TO_BLOCK: u32 = 3;
 
     pub(crate) fn new(config: &Config) -> Self {
@@ -133,24 +152,25 @@ impl Streams {
         }
     }
 
-    /// Notes a stream to be opened to `with` at `to`. `None` if there are enough.
+    /// Registers a new outbound stream to a peer, and returns its id. Returns `None` if too many outbound
+    /// streams are open.
     pub(crate) fn open(
         &mut self,
-        to: SocketAddr,
-        with: NodeId,
-        owners: BTreeSet<NodeId>,
-        has_much: bool,
+        peer_address: SocketAddr,
+        peer_id: NodeId,
+        requested_owners: BTreeSet<NodeId>,
+        is_full_fetch: bool,
         now: Moment,
     ) -> Option<StreamId> {
         if self.outbound.len() >= Self::MAX_OUTBOUND_STREAMS {
             return None;
         }
         let id = self.allocate_stream_id();
-        let fetching = OutboundStream {
-            peer_address: to,
-            peer_id: with,
-            requested_owners: owners,
-            is_full_fetch: has_much,
+        let outbound_stream = OutboundStream {
+            peer_address,
+            peer_id,
+            requested_owners,
+            is_full_fetch,
             updated_owners: BTreeSet::new(),
             bytes_received: 0,
             backlog: None,
@@ -158,11 +178,12 @@ impl Streams {
             last_message_at: now,
             deadline: now + STALL_TIMEOUT,
         };
-        self.outbound.insert(id, fetching);
+        self.outbound.insert(id, outbound_stream);
         Some(id)
     }
 
-    /// Notes a stream that another node opened. `None` if there are enough.
+    /// Registers a stream that a peer has opened, and returns its id. Returns `None` if too many inbound
+    /// streams are open.
     pub(crate) fn accept(&mut self, now: Moment) -> Option<StreamId> {
         if self.inbound.len() >= Self::MAX_INBOUND_STREAMS {
             return None;
@@ -180,125 +201,135 @@ impl Streams {
         StreamId(self.last_stream_id)
     }
 
-    /// Bytes went over `stream`. If this node opened it, it has not stalled.
+    /// Records that bytes were transferred on `stream`, which postpones the stall deadline of an outbound
+    /// stream.
     pub(crate) fn record_progress(&mut self, stream: StreamId, now: Moment) {
-        if let Some(fetching) = self.outbound.get_mut(&stream) {
-            fetching.deadline = now + STALL_TIMEOUT;
+        if let Some(outbound_stream) = self.outbound.get_mut(&stream) {
+            outbound_stream.deadline = now + STALL_TIMEOUT;
         }
     }
 
-    /// Fetching `what` brought nothing, or what is refused here. It is not tried for a while, which is longer each
-    /// time.
-    pub(crate) fn back_off_fetch(&mut self, what: (NodeId, FetchScope), now: Moment) {
+    /// Records that a fetch brought nothing, or only state that this node rejects. `fetch_target` is not
+    /// fetched again for ten seconds, and each further failure doubles that, up to ten minutes.
+    pub(crate) fn back_off_fetch(&mut self, fetch_target: (NodeId, FetchScope), now: Moment) {
         const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
         const MAX_BACKOFF: Duration = Duration::from_secs(600);
         if self.fetch_backoffs.len() >= Self::MAX_BLOCKED_ADDRESSES
-            && !self.fetch_backoffs.contains_key(&what)
+            && !self.fetch_backoffs.contains_key(&fetch_target)
         {
             self.fetch_backoffs.pop_first();
         }
-        if self.is_fetch_backed_off(what, now) {
-            return; // Several were under way at once.
+        if self.is_fetch_backed_off(fetch_target, now) {
+            return; // Concurrent fetches count as one failure.
         }
-        let wait =
-            self.fetch_backoffs.get(&what).map_or(INITIAL_BACKOFF, |(_, wait)| (2 * *wait).min(MAX_BACKOFF));
-        self.fetch_backoffs.insert(what, (now + wait, wait));
+        let backoff = self
+            .fetch_backoffs
+            .get(&fetch_target)
+            .map_or(INITIAL_BACKOFF, |(_, backoff)| (2 * *backoff).min(MAX_BACKOFF));
+        self.fetch_backoffs.insert(fetch_target, (now + backoff, backoff));
     }
 
-    /// News of `owner` came, so that it is worth a try again.
+    /// Records that an update of `owner` has arrived, which clears the fetch backoffs for that node.
     pub(crate) fn on_owner_updated(&mut self, owner: NodeId) {
         if !self.fetch_backoffs.is_empty() {
             self.fetch_backoffs.remove(&(owner, FetchScope::Owner));
             self.fetch_backoffs.remove(&(owner, FetchScope::Everything));
         }
-        // The news that a stream was opened for may come another way first.
-        for fetching in
-            self.outbound.values_mut().filter(|fetching| fetching.requested_owners.contains(&owner))
+        // The update that a stream was opened for may arrive another way first, and that must not count as a
+        // fruitless fetch.
+        for outbound_stream in self
+            .outbound
+            .values_mut()
+            .filter(|outbound_stream| outbound_stream.requested_owners.contains(&owner))
         {
-            fetching.updated_owners.insert(owner);
+            outbound_stream.updated_owners.insert(owner);
         }
     }
 
-    /// Whether `what` is not to be fetched for now.
-    pub(crate) fn is_fetch_backed_off(&self, what: (NodeId, FetchScope), now: Moment) -> bool {
-        self.fetch_backoffs.get(&what).is_some_and(|(until, _)| *until > now)
+    /// Returns whether `fetch_target` must not be fetched at `now`, because an earlier fetch brought nothing.
+    pub(crate) fn is_fetch_backed_off(&self, fetch_target: (NodeId, FetchScope), now: Moment) -> bool {
+        self.fetch_backoffs.get(&fetch_target).is_some_and(|(backoff_end, _)| *backoff_end > now)
     }
 
-    /// Whether `owner` is being fetched by itself, by stream or in pieces.
+    /// Returns whether the state of `owner` was explicitly requested in a running transfer, on a stream or in
+    /// pieces.
     pub(crate) fn is_fetching(&self, owner: NodeId) -> bool {
         self.reassembler.is_fetching(owner)
-            || self.outbound.values().any(|fetching| fetching.requested_owners.contains(&owner))
+            || self.outbound.values().any(|outbound_stream| outbound_stream.requested_owners.contains(&owner))
     }
 
-    /// Whether nothing is being fetched, by stream or in pieces.
+    /// Returns whether no fetch is in progress, on a stream or in pieces.
     pub(crate) fn is_idle(&self) -> bool {
         self.outbound.is_empty() && self.reassembler.is_empty()
     }
 
-    /// Whether everything is being fetched.
+    /// Returns whether an outbound stream is fetching the state of all owners.
     pub(crate) fn has_full_fetch(&self) -> bool {
-        self.outbound.values().any(|fetching| fetching.is_full_fetch)
+        self.outbound.values().any(|outbound_stream| outbound_stream.is_full_fetch)
     }
 
-    /// The streams whose time has run out by `now`.
+    /// Returns the outbound and inbound streams whose deadlines have passed at `now`.
     pub(crate) fn timed_out_streams(&self, now: Moment) -> Vec<StreamId> {
-        let fetching = self.outbound.iter().map(|(&id, fetching)| (id, fetching.deadline));
-        let serving = self.inbound.iter().map(|(&id, serving)| (id, serving.deadline));
-        fetching.chain(serving).filter(|(_, deadline)| *deadline <= now).map(|(id, _)| id).collect()
+        let outbound = self.outbound.iter().map(|(&id, stream)| (id, stream.deadline));
+        let inbound = self.inbound.iter().map(|(&id, stream)| (id, stream.deadline));
+        outbound.chain(inbound).filter(|(_, deadline)| *deadline <= now).map(|(id, _)| id).collect()
     }
 
-    /// When the next one runs out of time, or something is to be asked for again.
+    /// Returns the earliest time at which a stream times out or a request for pieces must be repeated.
     pub(crate) fn next_deadline(&self) -> Option<Moment> {
-        let fetching = self.outbound.values().map(|fetching| fetching.deadline);
-        let serving = self.inbound.values().map(|serving| serving.deadline);
-        fetching.chain(serving).chain(self.reassembler.next_retry_at()).min()
+        let outbound = self.outbound.values().map(|stream| stream.deadline);
+        let inbound = self.inbound.values().map(|stream| stream.deadline);
+        outbound.chain(inbound).chain(self.reassembler.next_retry_at()).min()
     }
 
-    /// A stream to `address` failed. Returns whether no stream is tried there for a while.
-    pub(crate) fn record_failure(&mut self, address: SocketAddr, end: StreamEnd, now: Moment) -> bool {
-        let until = now + self.block_duration;
-        self.failures_by_address.retain(|_, blocked| blocked.blocked_until > now);
+    /// Records that a stream to `address` has failed. Returns whether the address is now blocked for streams.
+    pub(crate) fn record_failure(&mut self, address: SocketAddr, failure: StreamEnd, now: Moment) -> bool {
+        let blocked_until = now + self.block_duration;
+        self.failures_by_address.retain(|_, failures| failures.blocked_until > now);
         if self.failures_by_address.len() >= Self::MAX_BLOCKED_ADDRESSES
             && !self.failures_by_address.contains_key(&address)
         {
             self.failures_by_address.pop_first();
         }
-        let blocked = self.failures_by_address.entry(address).or_insert(StreamFailures {
-            blocked_until: until,
+        let failures = self.failures_by_address.entry(address).or_insert(StreamFailures {
+            blocked_until,
             failure_score: 0,
-            last_failure: end,
+            last_failure: failure,
         });
-        blocked.blocked_until = until;
-        blocked.last_failure = end;
-        blocked.failure_score += match end {
+        failures.blocked_until = blocked_until;
+        failures.last_failure = failure;
+        failures.failure_score += match failure {
             StreamEnd::Refused | StreamEnd::Stalled => Self::FAILURE_SCORE_TO_BLOCK,
             StreamEnd::Broken => 1,
         };
-        blocked.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
+        failures.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
     }
 
-    /// A stream to `address` brought what it was opened for.
+    /// Records that a stream to `address` has succeeded, which clears the failures of that address.
     pub(crate) fn record_success(&mut self, address: SocketAddr) {
         self.failures_by_address.remove(&address);
     }
 
-    /// Whether no stream is tried at `address`.
+    /// Returns whether `address` is blocked for new streams because of recent failures.
     pub(crate) fn is_blocked(&self, address: SocketAddr, now: Moment) -> bool {
-        self.failures_by_address.get(&address).is_some_and(|blocked| {
-            blocked.blocked_until > now && blocked.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
+        self.failures_by_address.get(&address).is_some_and(|failures| {
+            failures.blocked_until > now && failures.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
         })
     }
 
-    /// The addresses where no stream works, and why. An address where streams stall stays in the list while the next
-    /// stream is tried there, since that takes a while to fail.
+    /// Returns the addresses at which streams fail, each with its last failure. An address where streams
+    /// stall stays listed a little beyond its block, because the next attempt takes a while to fail.
     pub(crate) fn blocked_addresses(&self, now: Moment) -> impl Iterator<Item = (SocketAddr, StreamEnd)> {
-        let is_listed = move |blocked: &StreamFailures| {
-            let retry =
-                if blocked.last_failure == StreamEnd::Stalled { 2 * STALL_TIMEOUT } else { Duration::ZERO };
-            blocked.failure_score >= Self::FAILURE_SCORE_TO_BLOCK && blocked.blocked_until + retry > now
+        let is_listed = move |failures: &StreamFailures| {
+            let retry_grace =
+                if failures.last_failure == StreamEnd::Stalled { 2 * STALL_TIMEOUT } else { Duration::ZERO };
+            failures.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
+                && failures.blocked_until + retry_grace > now
         };
-        let blocked = self.failures_by_address.iter().filter(move |(_, blocked)| is_listed(blocked));
-        blocked.map(|(&address, blocked)| (address, blocked.last_failure))
+        self.failures_by_address
+            .iter()
+            .filter(move |(_, failures)| is_listed(failures))
+            .map(|(&address, failures)| (address, failures.last_failure))
     }
 }
 
@@ -306,20 +337,27 @@ impl Streams {
 mod tests {
     use super::*;
 
-    /// T3: if several streams at once bring nothing, that counts as one try.
+    /// Checks rule T3 (backoff after fruitless fetches), including that several concurrent failures count as
+    /// one.
     #[test]
-    fn what_is_fetched_in_vain_is_left_alone_for_ten_seconds_and_then_for_twenty() {
-        let at = |seconds: i64| Moment::from_micros(seconds * 1_000_000);
+    fn fruitless_fetches_back_off_for_ten_then_twenty_seconds() {
+        let at_seconds = |seconds: i64| Moment::from_micros(seconds * 1_000_000);
         let mut streams = Streams::new(&Config::new("test"));
-        let what = (NodeId(1), FetchScope::Owner);
+        let fetch_target = (NodeId(1), FetchScope::Owner);
         for _ in 0..4 {
-            streams.back_off_fetch(what, at(0));
+            streams.back_off_fetch(fetch_target, at_seconds(0));
         }
-        assert!(streams.is_fetch_backed_off(what, at(9)) && !streams.is_fetch_backed_off(what, at(10)));
-        streams.back_off_fetch(what, at(10));
-        assert!(streams.is_fetch_backed_off(what, at(29)) && !streams.is_fetch_backed_off(what, at(30)));
-        streams.back_off_fetch(what, at(30));
+        assert!(
+            streams.is_fetch_backed_off(fetch_target, at_seconds(9))
+                && !streams.is_fetch_backed_off(fetch_target, at_seconds(10))
+        );
+        streams.back_off_fetch(fetch_target, at_seconds(10));
+        assert!(
+            streams.is_fetch_backed_off(fetch_target, at_seconds(29))
+                && !streams.is_fetch_backed_off(fetch_target, at_seconds(30))
+        );
+        streams.back_off_fetch(fetch_target, at_seconds(30));
         streams.on_owner_updated(NodeId(1));
-        assert!(!streams.is_fetch_backed_off(what, at(31)), "news of it came");
+        assert!(!streams.is_fetch_backed_off(fetch_target, at_seconds(31)), "news of it came");
     }
 }

@@ -1,4 +1,8 @@
-//! What a node holds: its own keys, its copies of other nodes, and what it has yet to send or report.
+//! The data that a node holds: its own keys, its replicas of other nodes, and its pending output.
+//!
+//! `cluster` is the table of all known nodes, each with a `replica` of its keys. `owner` handles the local
+//! node's writes, `phi` and `evidence` hold the failure detector's data, and `outbox` queues messages and
+//! events for the driver.
 
 pub(crate) mod cluster;
 pub(crate) mod event;

@@ -1,4 +1,6 @@
-//! Plain values and settings. This is the lowest layer, and imports no other.
+//! Plain values, such as names, versions, entries and deltas, and the node's configuration.
+//!
+//! This is the lowest layer of the core. Every other layer may import it, and it imports none of them.
 
 pub(crate) mod config;
 pub(crate) mod death_certificate;

@@ -1,4 +1,8 @@
-//! What this node knows of every node, itself included, with the sums and lists that follow from it.
+//! The cluster table: everything that this node knows about every node, including itself.
+//!
+//! This corresponds to the endpoint state map of Cassandra's Gossiper. [`Cluster`] applies Scuttlebutt deltas
+//! to the replicas, and keeps the derived data up to date: the summary, the sketch, the member lists, the
+//! recent changes and the expiry schedule.
 
 mod deltas;
 pub(crate) mod endpoint;
@@ -35,15 +39,16 @@ use crate::types::summary::Summary;
 use crate::types::time::Moment;
 use crate::types::version::{HeartbeatState, Version};
 
-/// All that this node knows of all nodes.
+/// This node's view of the cluster: the state of every known node, and the indexes derived from those states.
 ///
 /// Invariants:
-/// - `summary` is the sum over `endpoints` and over the death certificates that are told. So is `sketch`, once there is
-///   one.
-/// - `endpoints` has this node, and no node that there is a death certificate of.
-/// - `equals` are the last nodes that held the same as this one in an exchange. Since then nothing changed here, and no
-///   exchange found a difference.
-/// - `expiries` has each node with a value that expires, and when the first of its values does.
+/// - `summary` is the sum over `endpoints` and the gossiped death certificates. So is `sketch`, if it is
+///   enabled.
+/// - `endpoints` contains the local node, and no node that has a death certificate.
+/// - `in_sync_peers` lists the most recent peers whose summary matched this node's in an exchange. The list
+///   is cleared whenever the summary changes or an exchange finds a difference.
+/// - `expiries` contains every node that has a value with a time to live, with that node's earliest expiry
+///   time.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     local_id: NodeId,
@@ -59,82 +64,87 @@ pub(crate) struct Cluster {
     round: u64,
     owner_limits: StateSize,
     max_nodes: usize,
-    /// See [`content_hash`](Self::content_hash). It is empty from each change on, until somebody asks.
+    /// The cached result of [`content_hash`](Self::content_hash). Every change clears it.
     content_hash: OnceLock<u64>,
-    /// The nodes whose addresses were corrected, until the user is told.
+    /// The nodes whose address has changed, until the change is reported to the application.
     pub(crate) unreported_address_changes: BTreeSet<NodeId>,
 }
 
-/// How many equal nodes are remembered: twice as many as it takes to say that all hold the same, since some of them may
-/// crash.
+/// The maximum number of in-sync peers to remember. This is twice the number needed to conclude that the
+/// cluster has converged, because some of the peers may crash.
 const MAX_IN_SYNC_PEERS: usize = 16;
 
-/// What a delta brought.
+/// The result of merging a received delta into the [`Cluster`].
 #[derive(Debug)]
 pub(crate) enum MergeResult {
-    /// Nothing that was not known.
+    /// The delta changed no node's keys, for example because all its versions were already applied.
     Unchanged,
-    /// It builds upon versions that are missing here.
+    /// The delta could not be applied, because it builds on versions that this node lacks.
     VersionGap,
-    /// It was refused: it would take more room than is allowed, or it contradicts itself. This is the reason under
-    /// which it is counted.
+    /// The delta was rejected, for example because it exceeds a limit or contradicts itself. The string is
+    /// the reason under which the rejection is counted.
     Rejected(&'static str),
-    /// A node that was not known.
+    /// The delta introduced a previously unknown node, with these keys.
     NewNode(Vec<KeyChange>),
-    /// A new life of a known node.
+    /// The delta started a new incarnation of a known node, and changed these keys.
     Restarted(Vec<KeyChange>),
-    /// More of a known life.
+    /// The delta updated the current incarnation of a known node, and changed these keys.
     Updated(Vec<KeyChange>),
-    /// A known node is to be forgotten. Nothing has changed yet.
+    /// The delta carried a death certificate for a known node. Nothing has changed yet: the caller has to
+    /// forget the node.
     ShouldForget(DeathCertificate),
 }
 
 impl Cluster {
-    /// A cluster of this node alone.
-    pub(crate) fn new(me: NodeId, own: EndpointState, limits: StateSize, max_nodes: usize) -> Self {
-        let summary = own.summary_term(me);
-        let endpoints = Endpoints::new(me, own);
-        let recent = RecentChanges::default();
-        let equals = Vec::new();
-        let liveness = MemberLists::default();
-        let interner = None;
+    /// Creates a cluster that contains only the local node.
+    pub(crate) fn new(
+        local_id: NodeId,
+        own_endpoint: EndpointState,
+        owner_limits: StateSize,
+        max_nodes: usize,
+    ) -> Self {
+        let summary = own_endpoint.summary_term(local_id);
+        let endpoints = Endpoints::new(local_id, own_endpoint);
         let mut cluster = Self {
-            local_id: me,
+            local_id,
             endpoints,
-            liveness,
-            interner,
+            liveness: MemberLists::default(),
+            interner: None,
             summary,
             sketch: None,
             certificates: DeathCertificates::default(),
-            recent_changes: recent,
-            in_sync_peers: equals,
+            recent_changes: RecentChanges::default(),
+            in_sync_peers: Vec::new(),
             expiries: BTreeSet::new(),
             round: 0,
-            owner_limits: limits,
+            owner_limits,
             max_nodes,
             content_hash: OnceLock::new(),
             unreported_address_changes: BTreeSet::new(),
         };
-        cluster.mark_changed(me, Version(0));
-        cluster.reschedule_expiry(me, Moment::NEVER, cluster.own_endpoint().replica().next_expiry());
+        cluster.mark_changed(local_id, Version(0));
+        cluster.reschedule_expiry(local_id, Moment::NEVER, cluster.own_endpoint().replica().next_expiry());
         cluster
     }
 
-    /// Sets the address of `id`.
+    /// Sets the address of the node `id`. If the address differs from the old one, the change is queued for
+    /// reporting.
     pub(crate) fn set_address(&mut self, id: NodeId, address: SocketAddr) {
-        let elsewhere = self.endpoints.get_mut(id).filter(|endpoint| endpoint.address() != address);
-        if let Some(endpoint) = elsewhere {
+        let moved_endpoint = self.endpoints.get_mut(id).filter(|endpoint| endpoint.address() != address);
+        if let Some(endpoint) = moved_endpoint {
             Arc::make_mut(&mut endpoint.record).address = address;
             self.intern_record(id);
             self.unreported_address_changes.insert(id);
         }
     }
 
-    /// Shares equal records with all clusters that have this interner, from now on.
+    /// Starts sharing equal node records with all other clusters that use `interner`.
     pub(crate) fn set_interner(&mut self, interner: Interner) {
         self.interner = Some(interner);
         let ids: Vec<_> = self.endpoints.ids().to_vec();
-        ids.into_iter().for_each(|id| self.intern_record(id));
+        for id in ids {
+            self.intern_record(id);
+        }
     }
 
     fn intern_record(&mut self, id: NodeId) {
@@ -144,220 +154,251 @@ impl Cluster {
         }
     }
 
-    /// This node's id.
+    /// Returns the id of the local node.
     pub(crate) fn local_id(&self) -> NodeId {
         self.local_id
     }
 
-    /// What is known of this node.
+    /// Returns the state of the local node.
     pub(crate) fn own_endpoint(&self) -> &EndpointState {
         self.endpoints.own()
     }
 
-    /// All nodes, by id.
+    /// Returns the states of all known nodes, including the local node.
     pub(crate) fn endpoints(&self) -> &Endpoints {
         &self.endpoints
     }
 
-    /// What is known of `id`.
+    /// Returns the state of the node `id`, or `None` if that node is unknown.
     pub(crate) fn endpoint(&self, id: NodeId) -> Option<&EndpointState> {
         self.endpoints.get(id)
     }
 
-    /// What is known of this node, to be changed. What the summary covers must stay as it is.
+    /// Returns the state of the local node for modification. The caller must not change the generation or
+    /// version, because the summary would not be updated.
     pub(crate) fn own_endpoint_mut(&mut self) -> &mut EndpointState {
         self.endpoints.own_mut()
     }
 
-    /// What is known of `id`, to be changed. What the summary covers must stay as it is.
+    /// Returns the state of the node `id` for modification. The caller must not change the generation or
+    /// version, because the summary would not be updated.
     pub(crate) fn endpoint_mut(&mut self, id: NodeId) -> Option<&mut EndpointState> {
         self.endpoints.get_mut(id)
     }
 
-    /// What is believed of `id`. `None` if nothing was entered yet.
+    /// Returns whether the node `id` is live, unreachable or departed. Returns `None` if the node is unknown
+    /// or has no member state yet.
     pub(crate) fn member_state(&self, id: NodeId) -> Option<MemberState> {
         self.endpoints.get(id)?.list_position.member_state()
     }
 
-    /// The nodes with this standing. This node itself is in none of the lists.
-    pub(crate) fn members_in(&self, standing: MemberState) -> &[NodeId] {
-        self.liveness.members_in(standing)
+    /// Returns the ids of the nodes in `member_state`. The local node is never included.
+    pub(crate) fn members_in(&self, member_state: MemberState) -> &[NodeId] {
+        self.liveness.members_in(member_state)
     }
 
-    /// The nodes believed to run.
+    /// Returns the ids of the other nodes that are considered live.
     pub(crate) fn live_members(&self) -> &[NodeId] {
         self.members_in(MemberState::Live)
     }
 
-    /// Sets what is believed of a known node. Returns whether that changed anything.
-    pub(crate) fn set_member_state(&mut self, id: NodeId, standing: MemberState) -> bool {
+    /// Sets the member state of the known node `id`. Returns whether the state changed.
+    pub(crate) fn set_member_state(&mut self, id: NodeId, member_state: MemberState) -> bool {
         self.content_hash.take();
-        self.liveness.set_member_state(&mut self.endpoints, id, standing)
+        self.liveness.set_member_state(&mut self.endpoints, id, member_state)
     }
 
-    /// The hash of all state of live nodes that `hash` makes. Nothing is hashed if nothing changed since the last time.
-    pub(crate) fn content_hash(&self, hash: impl Fn() -> u64) -> u64 {
+    /// Returns the hash of all live nodes' state. The result of `compute_hash` is cached until the cluster
+    /// changes.
+    pub(crate) fn content_hash(&self, compute_hash: impl Fn() -> u64) -> u64 {
         debug_assert!(
-            self.content_hash.get().is_none_or(|cached| *cached == hash()),
+            self.content_hash.get().is_none_or(|cached| *cached == compute_hash()),
             "a change was not noticed"
         );
-        *self.content_hash.get_or_init(hash)
+        *self.content_hash.get_or_init(compute_hash)
     }
 
-    /// Plans the next look at a known node, for the time that `at` makes of its heartbeat history, and none before.
-    /// With [`Moment::NEVER`], there is none.
-    pub(crate) fn schedule_check(&mut self, id: NodeId, at: impl FnOnce(&HeartbeatHistory) -> Moment) {
-        self.liveness.schedule_check(&mut self.endpoints, id, at);
+    /// Schedules the next liveness check of the known node `id`, replacing any check that is already
+    /// scheduled. `check_time` computes the time from the node's heartbeat history, and can return
+    /// [`Moment::NEVER`] to cancel the check.
+    pub(crate) fn schedule_check(
+        &mut self,
+        id: NodeId,
+        check_time: impl FnOnce(&HeartbeatHistory) -> Moment,
+    ) {
+        self.liveness.schedule_check(&mut self.endpoints, id, check_time);
     }
 
-    /// The node that has waited longest for a look, if one is due by `now`. No other look at it is planned then.
+    /// Returns the node whose liveness check is most overdue at `now`, if any, and removes that check from
+    /// the schedule.
     pub(crate) fn pop_due_check(&mut self, now: Moment) -> Option<NodeId> {
         self.liveness.pop_due_check(&mut self.endpoints, now)
     }
 
-    /// A hash of all that is known.
+    /// Returns the summary: a hash of all of this node's digest entries.
     pub(crate) fn summary(&self) -> Summary {
         self.summary
     }
 
-    /// The same as sums that tell in what other nodes differ, if they were ever needed.
+    /// Returns the sketch of this node's digest entries, or `None` if no sketch has been needed yet.
     pub(crate) fn sketch(&self) -> Option<&Sketch> {
         self.sketch.as_ref()
     }
 
-    /// Keeps a sketch of this many cells from now on. Most nodes never need one. The first time takes a look at every
-    /// node.
-    pub(crate) fn enable_sketch(&mut self, cells: usize) {
+    /// Builds a sketch with `cell_count` cells, unless there is one already, and keeps it up to date from now
+    /// on. The sketch is created on demand, because building it visits every node and most nodes never need
+    /// one.
+    pub(crate) fn enable_sketch(&mut self, cell_count: usize) {
         if self.sketch.is_none() {
-            let lines: Vec<_> = self.digest_entries_from(NodeId(0)).collect();
-            let mut sketch = Sketch::new(cells);
-            for line in &lines {
-                sketch.add(line, Summary::from_digest_entry(line).unwrap_or_default());
+            let digest_entries: Vec<_> = self.digest_entries_from(NodeId(0)).collect();
+            let mut sketch = Sketch::new(cell_count);
+            for digest_entry in &digest_entries {
+                sketch.add(digest_entry, Summary::from_digest_entry(digest_entry).unwrap_or_default());
             }
             self.sketch = Some(sketch);
         }
     }
 
-    /// The owners that changed lately, newest first.
+    /// Returns the list of owners whose state changed recently.
     pub(crate) fn recent_changes(&self) -> &RecentChanges {
         &self.recent_changes
     }
 
-    /// The number of the round, by which it is counted how recent changes are.
+    /// Returns the number of the current gossip round. The age of recent changes is measured in rounds.
     pub(crate) fn round(&self) -> u64 {
         self.round
     }
 
-    /// Begins another round: what changed long ago is no longer recent.
+    /// Advances the round counter, and drops the changes that are no longer recent.
     pub(crate) fn begin_round(&mut self) {
         self.round += 1;
         self.recent_changes.expire(self.round, recent_changes::retention_rounds(self.endpoints.len()));
     }
 
-    /// The digest entry of `id`, known or not.
+    /// Returns this node's digest entry for the node `id`. The entry describes a replica or a gossiped death
+    /// certificate, or else says that the node is unknown.
     pub(crate) fn digest_entry(&self, id: NodeId) -> DigestEntry {
-        let known = self.endpoint(id).map(|endpoint| endpoint.digest_entry(id));
-        let line = known.or_else(|| self.certificates.get(id)?.digest_entry(id));
-        line.unwrap_or_else(|| DigestEntry::unknown(id))
+        let known_entry = self.endpoint(id).map(|endpoint| endpoint.digest_entry(id));
+        let digest_entry = known_entry.or_else(|| self.certificates.get(id)?.digest_entry(id));
+        digest_entry.unwrap_or_else(|| DigestEntry::unknown(id))
     }
 
-    /// Lists `id` as changed, so that the next exchanges ask for it or pass it on.
-    pub(crate) fn mark_changed(&mut self, id: NodeId, since: Version) {
-        let young = recent_changes::propagation_rounds(self.endpoints.len());
-        self.recent_changes.record_change(id, self.round, since, young);
+    /// Adds the node `id` to the recent changes, so that the next exchanges request its state or pass it on.
+    /// `base_version` is the node's version before the change.
+    pub(crate) fn mark_changed(&mut self, id: NodeId, base_version: Version) {
+        let propagation_rounds = recent_changes::propagation_rounds(self.endpoints.len());
+        self.recent_changes.record_change(id, self.round, base_version, propagation_rounds);
     }
 
-    /// Changes this node's own state by `change`.
-    pub(crate) fn update_own_replica<T>(&mut self, change: impl FnOnce(&mut Replica) -> T) -> T {
+    /// Runs `update` on the local node's own replica, then updates the summary, the recent changes and the
+    /// expiry schedule.
+    pub(crate) fn update_own_replica<T>(&mut self, update: impl FnOnce(&mut Replica) -> T) -> T {
         self.content_hash.take();
-        let own = self.endpoints.own_mut();
-        let before = own.digest_entry(self.local_id);
-        let expiry = own.replica().next_expiry();
-        let result = change(&mut Arc::make_mut(&mut own.record).replica);
-        let next = own.replica().next_expiry();
-        self.reschedule_expiry(self.local_id, expiry, next);
-        self.on_owner_changed(&before, before.max);
+        let own_endpoint = self.endpoints.own_mut();
+        let old_entry = own_endpoint.digest_entry(self.local_id);
+        let old_expiry = own_endpoint.replica().next_expiry();
+        let result = update(&mut Arc::make_mut(&mut own_endpoint.record).replica);
+        let new_expiry = own_endpoint.replica().next_expiry();
+        self.reschedule_expiry(self.local_id, old_expiry, new_expiry);
+        self.on_owner_changed(&old_entry, old_entry.max);
         result
     }
 
-    /// Takes what `delta` says of another node. If it is not taken, nothing has changed.
-    pub(crate) fn apply_delta(&mut self, delta: &Delta, now: Moment, mean: Duration) -> MergeResult {
-        debug_assert!(delta.owner != self.local_id, "only I change what is mine");
+    /// Merges a received `delta` about another node. A rejected delta changes nothing. If the delta
+    /// introduces a node, `expected_interval` is the initial estimate of the time between that node's
+    /// heartbeats.
+    pub(crate) fn apply_delta(
+        &mut self,
+        delta: &Delta,
+        now: Moment,
+        expected_interval: Duration,
+    ) -> MergeResult {
+        debug_assert!(delta.owner != self.local_id, "a delta must not change the local node's own state");
         if let DeltaSpan::Forgotten(certificate) = &delta.span {
             if certificate.name.id() != delta.owner {
                 return MergeResult::Rejected("forged");
             }
             return self.merge_certificate(delta.owner, certificate, now);
         }
-        let known = self.endpoints.get(delta.owner);
-        let is_forged = |who: &Introduction| {
-            who.name.id() != delta.owner || known.is_some_and(|known| *known.name() != who.name)
+        let known_endpoint = self.endpoints.get(delta.owner);
+        let is_forged = |introduction: &Introduction| {
+            introduction.name.id() != delta.owner
+                || known_endpoint.is_some_and(|known_endpoint| *known_endpoint.name() != introduction.name)
         };
         if delta.introduction.as_ref().is_some_and(is_forged) {
             return MergeResult::Rejected("forged");
         }
-        match (known, &delta.introduction) {
+        match (known_endpoint, &delta.introduction) {
             (None, None) => MergeResult::VersionGap,
-            (None, Some(who)) => self.add_new_node(delta, who, now, mean),
+            (None, Some(introduction)) => self.add_new_node(delta, introduction, now, expected_interval),
             (Some(_), _) => self.update_known_node(delta, now),
         }
     }
 
-    /// Makes all nodes in `with` known from now on, as far as there is room. They count as live, and their heartbeat
-    /// history is `pulse`. None of this counts as a change.
-    pub(crate) fn preload_members(&mut self, with: &PreloadedMembers, now: Moment, pulse: &HeartbeatHistory) {
-        let room = self.max_nodes.saturating_sub(self.endpoints.len());
+    /// Adds the unknown nodes in `preloaded` as live members, up to the node limit, each with a copy of
+    /// `heartbeat_history`. The nodes are not added to the recent changes.
+    pub(crate) fn preload_members(
+        &mut self,
+        preloaded: &PreloadedMembers,
+        now: Moment,
+        heartbeat_history: &HeartbeatHistory,
+    ) {
+        let free_slots = self.max_nodes.saturating_sub(self.endpoints.len());
         let Self { endpoints, liveness, summary, expiries, certificates, .. } = self;
-        let strangers = with
+        let new_members = preloaded
             .members()
             .iter()
-            .filter(|other| !endpoints.contains(other.id) && certificates.get(other.id).is_none());
-        let strangers: Vec<_> = strangers.take(room).collect();
-        liveness.reserve(strangers.len());
-        let met = strangers.into_iter().map(|other| {
-            *summary = summary.plus(other.summary_term);
-            let expiry = other.record.replica.next_expiry();
-            expiries.extend((expiry != Moment::NEVER).then_some((expiry, other.id)));
-            let seat = liveness.push_live_member(other.id, pulse.next_check_at);
-            let record = Arc::clone(&other.record);
-            let heartbeat = other.heartbeat;
+            .filter(|member| !endpoints.contains(member.id) && certificates.get(member.id).is_none());
+        let new_members: Vec<_> = new_members.take(free_slots).collect();
+        liveness.reserve(new_members.len());
+        let new_endpoints = new_members.into_iter().map(|member| {
+            *summary = summary.plus(member.summary_term);
+            let expiry = member.record.replica.next_expiry();
+            if expiry != Moment::NEVER {
+                expiries.insert((expiry, member.id));
+            }
+            let list_position = liveness.push_live_member(member.id, heartbeat_history.next_check_at);
+            let record = Arc::clone(&member.record);
+            let heartbeat = member.heartbeat;
             (
-                other.id,
+                member.id,
                 EndpointState {
                     record,
                     heartbeat,
                     heartbeat_authored_at: now,
-                    heartbeat_history: pulse.clone(),
-                    list_position: seat,
+                    heartbeat_history: heartbeat_history.clone(),
+                    list_position,
                 },
             )
         });
-        endpoints.extend(met);
+        endpoints.extend(new_endpoints);
         self.content_hash.take();
-        // With that many new nodes, the sketch is added up anew when it is needed.
+        // Updating the sketch for so many nodes is not worth it, so it is rebuilt when it is next needed.
         self.sketch = None;
         self.in_sync_peers.clear();
     }
 
-    /// Learns of a node that was not known.
+    /// Adds the previously unknown node that `delta` introduces, unless a limit or a death certificate
+    /// forbids it.
     fn add_new_node(
         &mut self,
         delta: &Delta,
-        who: &Introduction,
+        introduction: &Introduction,
         now: Moment,
-        mean: Duration,
+        expected_interval: Duration,
     ) -> MergeResult {
         if self.endpoints.len() >= self.max_nodes && !planted!(IgnoresNodeLimit) {
             return MergeResult::Rejected("full");
         }
-        let authored = now - who.age;
-        let head = HeartbeatState { generation: delta.generation, heartbeat: who.heartbeat };
-        if self.is_forgotten(delta.owner, head, authored) {
+        let authored_at = now - introduction.age;
+        let heartbeat_state =
+            HeartbeatState { generation: delta.generation, heartbeat: introduction.heartbeat };
+        if self.is_forgotten(delta.owner, heartbeat_state, authored_at) {
             return MergeResult::Rejected("forgotten");
         }
         let mut replica = Replica::new(delta.generation);
-        // A node without a single write is known through version zero. No delta can be above that, so this one is
-        // ignored.
+        // A node that has never written is at version zero, so the replica ignores its delta as stale. The
+        // node must be added anyway.
         let changes = match replica.apply(delta, now, self.owner_limits) {
             ApplyOutcome::Taken(changes) => changes,
             ApplyOutcome::Ignored => Vec::new(),
@@ -365,79 +406,93 @@ impl Cluster {
             ApplyOutcome::TooLarge => return MergeResult::Rejected("too_large"),
         };
         let expiry = replica.next_expiry();
-        let record = NodeRecord { replica, address: who.address, name: who.name.clone() };
-        let endpoint =
-            EndpointState::new(record, who.heartbeat, authored, HeartbeatHistory::new(authored, mean));
-        let before = self.digest_entry(delta.owner);
+        let record = NodeRecord { replica, address: introduction.address, name: introduction.name.clone() };
+        let endpoint = EndpointState::new(
+            record,
+            introduction.heartbeat,
+            authored_at,
+            HeartbeatHistory::new(authored_at, expected_interval),
+        );
+        let old_entry = self.digest_entry(delta.owner);
         self.certificates.remove(delta.owner);
         self.endpoints.insert(delta.owner, endpoint);
         self.intern_record(delta.owner);
         self.reschedule_expiry(delta.owner, Moment::NEVER, expiry);
-        self.on_owner_changed(&before, Version(0));
+        self.on_owner_changed(&old_entry, Version(0));
         MergeResult::NewNode(changes)
     }
 
-    /// Learns more of a known node.
+    /// Applies `delta` to the replica of a node that is already known.
     fn update_known_node(&mut self, delta: &Delta, now: Moment) -> MergeResult {
         let id = delta.owner;
-        let endpoint = self.endpoints.get_mut(id).expect("it is known");
-        // This comes first. Others may have the same record, and it has to be copied before it is changed.
+        let endpoint = self.endpoints.get_mut(id).expect("the caller checked that the node is known");
+        // Classify the delta first, because the record may be shared and changing it requires a copy.
         let fit = match endpoint.replica().classify_delta(delta) {
             DeltaFit::Stale => return MergeResult::Unchanged,
             DeltaFit::VersionGap => return MergeResult::VersionGap,
             fit @ (DeltaFit::Replaces | DeltaFit::Extends) => fit,
         };
         self.content_hash.take();
-        let before = endpoint.digest_entry(id);
-        let expiry = endpoint.replica().next_expiry();
-        let restart = delta.generation > endpoint.generation();
+        let old_entry = endpoint.digest_entry(id);
+        let old_expiry = endpoint.replica().next_expiry();
+        let is_restart = delta.generation > endpoint.generation();
         let record = Arc::make_mut(&mut endpoint.record);
-        // A delta that fits is taken, if there is room for it.
+        // The delta is known to fit the replica, so only the size limits can still reject it.
         let ApplyOutcome::Taken(changes) =
             record.replica.apply_classified(delta, fit, now, self.owner_limits)
         else {
             return MergeResult::Rejected("too_large");
         };
-        let next = record.replica.next_expiry();
-        if let Some(who) = delta.introduction.as_ref().filter(|_| restart) {
-            record.address = who.address;
-            endpoint.heartbeat = who.heartbeat;
-            endpoint.heartbeat_authored_at = now - who.age;
+        let new_expiry = record.replica.next_expiry();
+        if is_restart && let Some(introduction) = &delta.introduction {
+            record.address = introduction.address;
+            endpoint.heartbeat = introduction.heartbeat;
+            endpoint.heartbeat_authored_at = now - introduction.age;
         }
         self.intern_record(id);
-        self.reschedule_expiry(id, expiry, next);
-        self.on_owner_changed(&before, if restart { Version(0) } else { before.max });
-        if restart { MergeResult::Restarted(changes) } else { MergeResult::Updated(changes) }
+        self.reschedule_expiry(id, old_expiry, new_expiry);
+        self.on_owner_changed(&old_entry, if is_restart { Version(0) } else { old_entry.max });
+        if is_restart { MergeResult::Restarted(changes) } else { MergeResult::Updated(changes) }
     }
 
-    /// An owner may have changed, whose digest entry was `before`. Other nodes were told of it up to version `since`.
-    fn on_owner_changed(&mut self, before: &DigestEntry, since: Version) {
-        if self.update_summary_and_sketch(before) {
-            self.mark_changed(before.id, since);
+    /// Updates the summary, the sketch and the recent changes after a possible change to an owner whose
+    /// digest entry was `old_entry`. `base_version` is the version up to which the owner's updates were
+    /// already passed on.
+    fn on_owner_changed(&mut self, old_entry: &DigestEntry, base_version: Version) {
+        if self.update_summary_and_sketch(old_entry) {
+            self.mark_changed(old_entry.id, base_version);
         }
     }
 
-    /// Updates the sums for an owner whose digest entry was `before`. Returns whether it has another one now.
-    fn update_summary_and_sketch(&mut self, before: &DigestEntry) -> bool {
-        let after = self.digest_entry(before.id);
-        if *before == after {
+    /// Replaces `old_entry` with the owner's current digest entry in the summary and the sketch. Returns
+    /// whether the digest entry has changed.
+    fn update_summary_and_sketch(&mut self, old_entry: &DigestEntry) -> bool {
+        let new_entry = self.digest_entry(old_entry.id);
+        if *old_entry == new_entry {
             return false;
         }
-        let taken = Summary::from_digest_entry(before);
-        let added = Summary::from_digest_entry(&after);
-        let or_none = Option::unwrap_or_default;
-        self.summary = self.summary.minus(or_none(taken)).plus(or_none(added));
-        if let Some(sketch) = self.sketch.as_mut().filter(|_| !planted!(ReliesOnStaleSketch)) {
-            taken.into_iter().for_each(|summand| sketch.remove(before, summand));
-            added.into_iter().for_each(|summand| sketch.add(&after, summand));
+        let removed_term = Summary::from_digest_entry(old_entry);
+        let added_term = Summary::from_digest_entry(&new_entry);
+        self.summary =
+            self.summary.minus(removed_term.unwrap_or_default()).plus(added_term.unwrap_or_default());
+        if let Some(sketch) = &mut self.sketch
+            && !planted!(ReliesOnStaleSketch)
+        {
+            if let Some(term) = removed_term {
+                sketch.remove(old_entry, term);
+            }
+            if let Some(term) = added_term {
+                sketch.add(&new_entry, term);
+            }
         }
         self.in_sync_peers.clear();
         true
     }
 
-    /// Notes whether an exchange with `id` found that both hold the same.
-    pub(crate) fn record_summary_comparison(&mut self, id: NodeId, equal: bool) {
-        if !equal {
+    /// Records whether an exchange with the peer `id` found the two summaries equal. A difference clears the
+    /// list of in-sync peers.
+    pub(crate) fn record_summary_comparison(&mut self, id: NodeId, is_equal: bool) {
+        if !is_equal {
             self.in_sync_peers.clear();
         } else if !self.in_sync_peers.contains(&id) && self.endpoints.contains(id) {
             if self.in_sync_peers.len() == MAX_IN_SYNC_PEERS {
@@ -447,7 +502,8 @@ impl Cluster {
         }
     }
 
-    /// The last nodes that held the same as this one in an exchange, if nothing changed here since.
+    /// Returns the most recent peers whose summary matched this node's. Any change to this node's summary
+    /// empties the list.
     pub(crate) fn in_sync_peers(&self) -> &[NodeId] {
         &self.in_sync_peers
     }

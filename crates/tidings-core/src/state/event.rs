@@ -1,4 +1,6 @@
-//! Events: what a node tells its user, with the cause.
+//! The events with which a node notifies the application of changes to members and keys.
+//!
+//! The core queues events in its outbox, and the driver polls them from there.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,85 +12,88 @@ use crate::types::time::WallClock;
 use crate::types::version::{Generation, Version};
 use crate::wire::transport::StreamEnd;
 
-/// Something that changed in this node's view of the cluster.
+/// A change in the local node's view of the cluster.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Event {
-    /// When this node noticed, by its own wall clock.
+    /// When the local node noticed the change, by its own wall clock.
     pub at: WallClock,
-    /// The node that it is about.
+    /// The name of the node that the event is about.
     pub node: NodeName,
-    /// The incarnation of that node.
+    /// The generation of the node that the event is about.
     pub generation: Generation,
-    /// What happened.
+    /// The kind of change, with its details.
     pub kind: EventKind,
 }
 
 impl Event {
-    /// Events that the queue keeps room for while it is empty. A newcomer has thousands of events at once, and never
-    /// again.
+    /// The capacity that the event queue shrinks to when it is empty. A joining node queues thousands of
+    /// events at once, but never needs that much memory again.
     pub(crate) const IDLE_QUEUE_CAPACITY: usize = 16;
 }
 
-/// What happened to a node, or to one of its keys.
+/// The kind of change that an [`Event`] reports about a node or one of its keys.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum EventKind {
-    /// A node that was not known before.
+    /// The local node has learned about this node for the first time.
     Joined,
-    /// Other nodes have contact with the node.
+    /// The node is now considered live, because other nodes have contact with it.
     Live,
-    /// The node is believed to have crashed, or to be cut off.
+    /// The node was marked as unreachable: it has probably crashed, or is cut off by the network.
     Unreachable {
-        /// The suspicion when the node was marked as unreachable: see [`Member::phi`](crate::Member).
+        /// The node's suspicion level when it was marked as unreachable. See [`Member::phi`](crate::Member).
         phi: f64,
-        /// The evidence that decided it.
+        /// The kind of evidence that led to the verdict.
         cause: UnreachableCause,
     },
-    /// The node announced that it leaves.
+    /// The node announced that it is leaving the cluster.
     Departed,
-    /// The node was gone for long, or was removed. Nothing of it is shown any more.
+    /// The node and its keys were dropped from the member list, because the node was gone for too long or an
+    /// operator removed it.
     Forgotten {
-        /// How long its death certificate is kept from now on.
+        /// How much longer the node's death certificate will be kept.
         remembered_for: Duration,
     },
-    /// The node runs in a new incarnation.
+    /// The node has restarted, and is running in a new incarnation.
     Restarted,
-    /// No stream to the node works. State that is too large for a datagram comes from it in pieces.
+    /// Stream connections to the node fail. State that is too large for one datagram is fetched from the node
+    /// in datagram-sized pieces instead.
     StreamFailed {
-        /// The address that was tried.
+        /// The address that the stream was opened to.
         address: SocketAddr,
         /// How the stream ended.
         end: StreamEnd,
     },
-    /// The key shows a value, new or changed.
+    /// One of the node's keys was created or updated.
     Set {
-        /// The key.
+        /// The key that was set.
         key: Key,
-        /// Its value.
+        /// The key's new value.
         value: Value,
         /// The version of the write.
         version: Version,
     },
-    /// The key is no longer there.
+    /// One of the node's keys was deleted or has expired.
     Deleted {
-        /// The key.
+        /// The key that no longer exists.
         key: Key,
-        /// The version of the delete. If this node did not see the delete itself, the version of the owner's state.
+        /// The version of the deletion. If the local node never received the tombstone, this is the version
+        /// of the owner's state instead.
         version: Version,
     },
 }
 
-/// Which evidence declared a node unreachable.
+/// The kind of evidence for which a node was marked as unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename = "Cause"))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum UnreachableCause {
-    /// No newer heartbeat of it came for too long.
+    /// No new heartbeat of the node arrived for too long.
     Silence,
-    /// It did not answer probes of this node or of others.
+    /// The node did not respond to probes from the local node or from other nodes.
     Attempts,
 }
 

@@ -1,7 +1,9 @@
-//! Evidence against a node: probes that it did not answer, of this node and of others.
+//! The evidence against a suspected node: how many probes of it have failed, here and at other nodes.
 //!
-//! It is soft state. It has no versions, and of two numbers the larger one wins. It goes when the node shows signs of
-//! life, or when nothing was added for ten rounds.
+//! As in Lifeguard, independent reports strengthen a suspicion, but here they add to phi instead of
+//! shortening a timeout. Evidence is unversioned soft state: of two counts from one reporter, the larger
+//! wins. A suspicion is dropped when the node turns out to be alive, or when no evidence was added for ten
+//! rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -10,69 +12,80 @@ use std::time::Duration;
 use crate::types::name::NodeId;
 use crate::types::time::Moment;
 
-/// The evidence against one node since it was last heard of.
+/// The evidence collected against one node since the last contact with that node.
 #[derive(Debug, Clone)]
 pub(crate) struct Suspicion {
-    /// When the first failed probe was sent, by any node. Only a sign of life after that ends the suspicion.
+    /// When the first failed probe was sent, by any node. Only proof that the node was alive after this time
+    /// ends the suspicion.
     pub first_failure_at: Moment,
     /// When the latest failed probe was sent, by any node.
     pub latest_failure_at: Moment,
     /// When evidence was last added.
     pub updated_at: Moment,
-    /// How many probes of this node failed, of those far enough apart; and when the last of these was sent.
+    /// The number of this node's own probes that failed, counting only probes that were sent far enough
+    /// apart.
     pub own_failed_probes: u32,
+    /// When the last probe counted in `own_failed_probes` was sent.
     pub last_own_failure_at: Moment,
-    /// When to probe the node again, and how long to wait after that. The wait grows with each probe.
+    /// When to probe the suspected node again. `None` if no probe is scheduled.
     pub next_probe_at: Option<Moment>,
+    /// The delay between the next probe and the one after it. The delay grows with each probe.
     pub retry_delay: Duration,
-    /// How many probes of each other node failed.
+    /// The number of failed probes that each other node has reported.
     failures_by_reporter: BTreeMap<NodeId, u32>,
-    /// The nodes that were asked for help, and those of them that have not reported yet.
+    /// The helpers that this node has asked to probe the suspected node.
     pub asked_helpers: BTreeSet<NodeId>,
+    /// The helpers in `asked_helpers` that have not reported yet.
     pub pending_helpers: BTreeSet<NodeId>,
-    /// The nodes that asked this one for help.
+    /// The nodes that asked this node to probe the suspected node for them.
     pub requesters: BTreeSet<NodeId>,
-    /// The nodes that all others ask for help. They are looked for once in a round, when it first matters who they are.
+    /// The helpers that every node asks to probe the suspected node, chosen by their position on the ring of
+    /// ids. They are computed lazily, at most once per round.
     pub ring_helpers: OnceLock<Vec<NodeId>>,
-    /// When this node is to probe the suspected one because of what others say, or when it did.
+    /// When this node will probe, or has probed, the suspected node to confirm other nodes' reports.
     pub confirmation_probe_at: Option<Moment>,
-    /// Whether the evidence would be enough to mark the node as unreachable. It waits because the node had come back
-    /// shortly before.
+    /// Whether the evidence suffices to mark the node as unreachable, but the verdict is delayed because the
+    /// node recently came back from being unreachable.
     pub is_verdict_deferred: bool,
-    /// Whether probes have failed for three intervals beyond the patience, although there is no verdict yet.
+    /// Whether probes have kept failing for three intervals longer than the `patience` setting without
+    /// leading to a verdict.
     pub is_persistent: bool,
-    /// What all nodes were told of the suspicion so far.
+    /// How much of this suspicion has been broadcast to all nodes.
     pub broadcast_stage: BroadcastStage,
 }
 
-/// How much all nodes were told of a suspicion.
+/// How much of a suspicion has been broadcast to all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BroadcastStage {
     NotBroadcast,
-    /// That the evidence is strong. A node that hears from the suspected one can say so in time.
+    /// All nodes were notified that the evidence is strong, so that any node in contact with the suspected
+    /// node can refute the suspicion in time.
     StrongEvidence,
-    /// That the patience is over, and the evidence is enough to mark the node as unreachable.
+    /// All nodes were notified that the `patience` has elapsed and that the evidence suffices to mark the
+    /// node as unreachable.
     Verdict,
 }
 
-/// After this many failed probes, a reporting node has all the weight that it may have. Where losses begin suddenly, one
-/// failed probe says little.
+/// The number of failed probes that one reporting node needs to contribute its maximum phi. A single failed
+/// probe proves little, because packet loss can start suddenly.
 pub(crate) const FAILURES_FOR_FULL_WEIGHT: u32 = 4;
 
-/// How many reporting nodes are remembered. Half of the places are for helpers, since mostly only their evidence counts.
+/// The maximum number of reporting nodes stored per suspicion. Half of the slots are reserved for helpers,
+/// because usually only their evidence counts.
 pub(crate) const MAX_REPORTERS: usize = 64;
 
 impl Suspicion {
-    /// A suspicion that rests on a probe sent at `first`. Probes begin `wait` apart.
-    pub(crate) fn new(first: Moment, wait: Duration) -> Self {
+    /// Creates a suspicion from a failed probe that was sent at `first_failure_at`. `retry_delay` is the
+    /// initial delay between further probes.
+    pub(crate) fn new(first_failure_at: Moment, retry_delay: Duration) -> Self {
         Self {
-            first_failure_at: first,
-            latest_failure_at: first,
-            updated_at: first,
+            first_failure_at,
+            latest_failure_at: first_failure_at,
+            updated_at: first_failure_at,
             own_failed_probes: 0,
-            last_own_failure_at: first,
+            last_own_failure_at: first_failure_at,
             next_probe_at: None,
-            retry_delay: wait,
+            retry_delay,
             failures_by_reporter: BTreeMap::new(),
             asked_helpers: BTreeSet::new(),
             pending_helpers: BTreeSet::new(),
@@ -85,47 +98,65 @@ impl Suspicion {
         }
     }
 
-    /// `reporter` says that this many probes of its own failed. `is_helper` finds out whether all nodes ask it for help,
-    /// which takes a while.
+    /// Records that `reporter` has had `failed_probes` failed probes of the suspected node. `is_helper`
+    /// returns whether the reporter is one of the ring helpers, and is a closure because that is expensive to
+    /// compute.
     pub(crate) fn record_report(
         &mut self,
         reporter: NodeId,
-        failed: u32,
+        failed_probes: u32,
         is_helper: impl FnOnce() -> bool,
         now: Moment,
     ) {
-        let known = self.failures_by_reporter.get(&reporter).copied();
-        let count = self.failures_by_reporter.len();
-        let has_room = known.is_some() || count < MAX_REPORTERS / 2 || (count < MAX_REPORTERS && is_helper());
-        if known.unwrap_or(0) < failed && has_room {
-            self.failures_by_reporter.insert(reporter, failed);
+        let previous_failures = self.failures_by_reporter.get(&reporter).copied();
+        let reporter_count = self.failures_by_reporter.len();
+        let has_capacity = previous_failures.is_some()
+            || reporter_count < MAX_REPORTERS / 2
+            || (reporter_count < MAX_REPORTERS && is_helper());
+        if previous_failures.unwrap_or(0) < failed_probes && has_capacity {
+            self.failures_by_reporter.insert(reporter, failed_probes);
             self.updated_at = now;
         }
     }
 
-    /// Whether the probes are spread over at least the `patience`. A shorter stall cannot fail both the first and the
-    /// latest of them.
+    /// Returns whether the first and the latest failed probe are at least `patience` apart. If so, a shorter
+    /// stall cannot explain both failures.
     pub(crate) fn has_failures_spanning(&self, patience: Duration) -> bool {
         self.latest_failure_at.since(self.first_failure_at) >= patience
     }
 
-    /// What the evidence amounts to. One failure adds `weight`. No node counts for more than `cap`, and for that much
-    /// only after four probes. This node's own probes count, and those of the reporting nodes that `count` accepts.
-    pub(crate) fn total_phi(&self, weight: f64, cap: f64, count: impl Fn(NodeId) -> bool) -> f64 {
-        let weight = weight.min(cap / f64::from(FAILURES_FOR_FULL_WEIGHT));
-        let others = self
+    /// Returns the phi that the failed probes add up to, over this node and the reporting nodes that
+    /// `should_count` accepts.
+    ///
+    /// Each failure adds `phi_per_failure`. No node contributes more than `max_phi_per_node`, and a node
+    /// needs at least four failures to contribute that much.
+    pub(crate) fn total_phi(
+        &self,
+        phi_per_failure: f64,
+        max_phi_per_node: f64,
+        should_count: impl Fn(NodeId) -> bool,
+    ) -> f64 {
+        let phi_per_failure = phi_per_failure.min(max_phi_per_node / f64::from(FAILURES_FOR_FULL_WEIGHT));
+        let reported_failures = self
             .failures_by_reporter
             .iter()
-            .filter(|(reporter, _)| count(**reporter))
-            .map(|(_, failed)| failed);
-        others.chain([&self.own_failed_probes]).map(|&failed| (f64::from(failed) * weight).min(cap)).sum()
+            .filter(|(reporter, _)| should_count(**reporter))
+            .map(|(_, failed_probes)| failed_probes);
+        reported_failures
+            .chain([&self.own_failed_probes])
+            .map(|&failed_probes| (f64::from(failed_probes) * phi_per_failure).min(max_phi_per_node))
+            .sum()
     }
 
-    /// The reporting nodes, and how many probes of each failed. This node is among them as `me`, if any of its own did.
-    pub(crate) fn failure_reports(&self, me: NodeId) -> Vec<(NodeId, u32)> {
-        let own = (self.own_failed_probes > 0).then_some((me, self.own_failed_probes));
-        own.into_iter()
-            .chain(self.failures_by_reporter.iter().map(|(&reporter, &failed)| (reporter, failed)))
+    /// Returns each reporting node with its number of failed probes. The list includes this node, as
+    /// `local_id`, if any of its own probes failed.
+    pub(crate) fn failure_reports(&self, local_id: NodeId) -> Vec<(NodeId, u32)> {
+        let own_report = (self.own_failed_probes > 0).then_some((local_id, self.own_failed_probes));
+        own_report
+            .into_iter()
+            .chain(
+                self.failures_by_reporter.iter().map(|(&reporter, &failed_probes)| (reporter, failed_probes)),
+            )
             .collect()
     }
 }
@@ -135,11 +166,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_larger_number_of_each_reporter_counts_up_to_the_cap() {
+    fn counts_the_highest_report_of_each_node_up_to_the_cap() {
         let mut suspicion = Suspicion::new(Moment::default(), Duration::ZERO);
         suspicion.own_failed_probes = 1;
-        for (reporter, failed) in [(1, 2), (2, 1), (1, 1), (2, 9)] {
-            suspicion.record_report(NodeId(reporter), failed, || false, Moment::default());
+        for (reporter, failed_probes) in [(1, 2), (2, 1), (1, 1), (2, 9)] {
+            suspicion.record_report(NodeId(reporter), failed_probes, || false, Moment::default());
         }
         assert_eq!(suspicion.failure_reports(NodeId(7)), [(NodeId(7), 1), (NodeId(1), 2), (NodeId(2), 9)]);
         assert!((suspicion.total_phi(0.5, 2.0, |_| true) - (0.5 + 1.0 + 2.0)).abs() < 1e-9);
@@ -148,17 +179,16 @@ mod tests {
     }
 
     #[test]
-    fn reporters_are_bounded() {
+    fn limits_reporters_and_reserves_half_the_slots_for_helpers() {
         let mut suspicion = Suspicion::new(Moment::default(), Duration::ZERO);
-        let mut report = |from: u64, is_helper| {
-            let ids = from..from + 1_000;
-            ids.for_each(|reporter| {
+        let mut add_reporters = |first_id: u64, is_helper| {
+            for reporter in first_id..first_id + 1_000 {
                 suspicion.record_report(NodeId(reporter), 1, || is_helper, Moment::default());
-            });
+            }
             suspicion.failure_reports(NodeId(7)).len()
         };
         assert_eq!(
-            (report(0, false), report(1_000, true)),
+            (add_reporters(0, false), add_reporters(1_000, true)),
             (MAX_REPORTERS / 2, MAX_REPORTERS),
             "helpers have room"
         );

@@ -1,4 +1,7 @@
-//! What a call wants sent and told. The driver polls it afterwards.
+//! The queue of messages and events that the core has produced.
+//!
+//! The core does no I/O. Its handlers add their output to the [`Outbox`], and the driver polls it after each
+//! call.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -10,26 +13,27 @@ use crate::types::time::{Moment, WallClock};
 use crate::wire::message::{Body, Message, Sender};
 use crate::wire::transport::Transmit;
 
-/// What waits to be polled, and what is left to do at the end of the present call.
+/// The output that waits for the driver to poll it, and the follow-up work to do at the end of the current
+/// call into the core.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// What to send, in order.
+    /// The messages to send, in order.
     pub transmits: VecDeque<Transmit>,
-    /// What users are to be told, in order.
+    /// The events to deliver to the application, in order.
     pub events: VecDeque<Event>,
-    /// How many messages, or parts of them, were refused, by the reason.
+    /// The number of rejected messages, or parts of messages, for each reason.
     pub drop_counts: BTreeMap<&'static str, u64>,
-    /// Reports to other nodes.
+    /// The reports to send to other nodes that a third node is alive.
     pub alive_reports: Vec<AliveReport>,
-    /// Nodes to ask whether they run.
+    /// The nodes to probe at the end of the current call.
     pub probe_targets: Vec<NodeId>,
-    /// Nodes with which contact has resumed, so that their updates may have been missed.
+    /// The nodes with which contact has resumed, and whose updates this node may therefore have missed.
     pub reconnected_nodes: Vec<NodeId>,
-    /// Nodes that wait for what this one wrote.
+    /// The nodes that are waiting for this node's latest writes.
     pub nodes_awaiting_writes: BTreeSet<NodeId>,
 }
 
-/// Tells the node `to` that the node `of` ran at `at`.
+/// A pending report to `recipient` that the node `subject` was alive at `alive_at`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AliveReport {
     pub recipient: NodeId,
@@ -38,20 +42,32 @@ pub(crate) struct AliveReport {
 }
 
 impl Outbox {
-    /// Sends `body` to the address `to`, as part of an exchange.
-    pub(crate) fn send_datagram(&mut self, cluster: &Cluster, to: SocketAddr, exchange: u32, body: Body) {
-        let message = build_message(cluster, exchange, body);
-        self.transmits.push_back(Transmit::Datagram { to, message });
+    /// Queues a datagram with `body` for `destination`, as part of the exchange `exchange_id`.
+    pub(crate) fn send_datagram(
+        &mut self,
+        cluster: &Cluster,
+        destination: SocketAddr,
+        exchange_id: u32,
+        body: Body,
+    ) {
+        let message = build_message(cluster, exchange_id, body);
+        self.transmits.push_back(Transmit::Datagram { to: destination, message });
     }
 
-    /// Tells users what happened to `id`, if that is known.
-    pub(crate) fn emit_event(&mut self, cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) {
-        if let Some(event) = build_event(cluster, at, id, kind) {
+    /// Queues an event about the node `id` for the application. Does nothing if that node is unknown.
+    pub(crate) fn emit_event(
+        &mut self,
+        cluster: &Cluster,
+        noticed_at: WallClock,
+        id: NodeId,
+        kind: EventKind,
+    ) {
+        if let Some(event) = build_event(cluster, noticed_at, id, kind) {
             self.events.push_back(event);
         }
     }
 
-    /// The next event for the user.
+    /// Removes and returns the oldest queued event. Shrinks the queue once it is empty.
     pub(crate) fn pop_event(&mut self) -> Option<Event> {
         if self.events.is_empty() {
             self.events.shrink_to(Event::IDLE_QUEUE_CAPACITY);
@@ -59,23 +75,32 @@ impl Outbox {
         self.events.pop_front()
     }
 
-    /// Counts something that was dropped, by the `reason`.
+    /// Increments the number of messages, or parts of messages, that were dropped for `reason`.
     pub(crate) fn count_drop(&mut self, reason: &'static str) {
         *self.drop_counts.entry(reason).or_default() += 1;
     }
 }
 
-/// `body` in a message from this node.
-pub(crate) fn build_message(cluster: &Cluster, exchange: u32, body: Body) -> Message {
-    let own = cluster.own_endpoint();
-    let sender = Sender { id: cluster.local_id(), head: own.heartbeat_state(), max: own.max_version() };
-    Message { sender, exchange, body }
+/// Wraps `body` in a message that has the local node as its sender.
+pub(crate) fn build_message(cluster: &Cluster, exchange_id: u32, body: Body) -> Message {
+    let own_endpoint = cluster.own_endpoint();
+    let sender = Sender {
+        id: cluster.local_id(),
+        head: own_endpoint.heartbeat_state(),
+        max: own_endpoint.max_version(),
+    };
+    Message { sender, exchange: exchange_id, body }
 }
 
-/// What users are told of `id`. `None` if it is not known.
-pub(crate) fn build_event(cluster: &Cluster, at: WallClock, id: NodeId, kind: EventKind) -> Option<Event> {
+/// Creates an event about the node `id`, or returns `None` if that node is unknown.
+pub(crate) fn build_event(
+    cluster: &Cluster,
+    noticed_at: WallClock,
+    id: NodeId,
+    kind: EventKind,
+) -> Option<Event> {
     let endpoint = cluster.endpoint(id)?;
     let node = endpoint.name().clone();
     let generation = endpoint.generation();
-    Some(Event { at, node, generation, kind })
+    Some(Event { at: noticed_at, node, generation, kind })
 }

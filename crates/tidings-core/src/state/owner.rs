@@ -1,4 +1,8 @@
-//! This node's own state: the bounds of its writes, its generation, and what it does if others know a later one.
+//! The local node as the owner of its keys: write validation, persistence and generations.
+//!
+//! In Scuttlebutt, only an owner changes its own state. [`Owner`] checks each write against the limits,
+//! queues it for the disk, and picks a new generation when peers know a later one or refuse the current one.
+//! The keys themselves are in the [`Cluster`], like those of every other node.
 
 mod changes;
 pub(crate) mod flow_control;
@@ -24,26 +28,28 @@ use persist::PersistQueue;
 pub use changes::{SavePayload, SaveRequest, SavedChanges};
 pub(crate) use persist::StateChange;
 
-/// What an owner saves for its next incarnation.
+/// The state that a node saves to disk, and restores in its next incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedState {
-    /// The highest generation ever taken.
+    /// The highest generation that the node has ever used.
     pub generation: Generation,
-    /// The highest generation that a peer is known to have accepted.
+    /// The highest generation of this node that a peer is known to have accepted.
     pub accepted: Generation,
-    /// The version of the newest write.
+    /// The version of the node's newest write.
     pub max: Version,
-    /// The version up to which tombstones were dropped.
+    /// The version up to which tombstones have been garbage-collected.
     pub gc: Version,
-    /// The entries, by key. The deadline of a value gives the time to live that it had left when it was saved.
+    /// The node's entries, sorted by key. Each expiry time is relative: it is the time to live that remained
+    /// when the state was saved.
     pub entries: Vec<(Key, Entry)>,
-    /// When the state was saved, by the wall clock.
+    /// The wall-clock time at which the state was saved.
     pub wall: WallClock,
 }
 
 impl SavedState {
-    /// The entries as they are held at `now`. A value has the time to live that it had left when it was saved, less the
-    /// time that passed since by the wall clock. It never has more than it had, wherever that clock went meanwhile.
+    /// Returns the saved entries with their expiry times converted to the local clock. The wall-clock time
+    /// since the save is subtracted from each time to live. A time to live never grows, even if the wall
+    /// clock went backwards.
     pub(crate) fn restored_entries(&self, now: Time) -> impl Iterator<Item = (Key, Entry)> {
         self.entries.iter().filter(|(key, _)| key.as_str() != Key::PAST_GENERATIONS_KEY).map(
             move |(key, entry)| {
@@ -53,66 +59,73 @@ impl SavedState {
     }
 }
 
-/// State to save on disk. What depends on it can happen only afterwards.
+/// A request to the driver to save the node's whole state to disk. The writes and the generation in that
+/// state take effect only after the driver confirms the save.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PersistRequest {
-    /// The mark to report once the state is saved.
+    /// The identifier that the driver reports back once the state is saved.
     pub mark: PersistMark,
-    /// The state to save, in the place of all that was saved before.
+    /// The state to save, which replaces everything saved before.
     pub saved: SavedState,
 }
 
-/// Names one [`PersistRequest`].
+/// The sequence number that identifies a [`PersistRequest`] or a [`SaveRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PersistMark(pub u64);
 
-/// A write: keys and their new entries. A tombstone deletes its key. The write gets its version when it shows.
+/// The keys and new entries of one atomic write. A tombstone deletes its key. The entries get their version
+/// when the write takes effect.
 pub(crate) type WriteBatch = Vec<(Key, Entry)>;
 
-/// How much room a write has beside what a user's lasting keys may take.
+/// How far a write may exceed the limits that apply to the application's durable keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Headroom {
-    /// None.
+    /// The write gets no extra capacity.
     None,
-    /// A sixteenth more: for what ends with this life of the node.
+    /// One sixteenth extra, for ephemeral values, which end with the incarnation.
     Ephemeral,
-    /// An eighth more: for what the node says of its present.
+    /// One eighth extra, for volatile writes, which announce the node's current condition, such as the health
+    /// of its services.
     Volatile,
 }
 
 impl Headroom {
-    /// The reserve where `most` is allowed.
-    fn extra_capacity(self, most: usize) -> usize {
+    /// Returns how many keys or bytes a write may use beyond `limit`.
+    fn extra_capacity(self, limit: usize) -> usize {
         match self {
             Self::None => 0,
-            Self::Ephemeral => most / 16,
-            Self::Volatile => most / 8,
+            Self::Ephemeral => limit / 16,
+            Self::Volatile => limit / 8,
         }
     }
 }
 
-/// What a node keeps on its own state. The state itself stands in the cluster, with those of all nodes.
+/// The local node's bookkeeping for its own state: pending saves and the status of its generation. The keys
+/// themselves are stored in the [`Cluster`].
 #[derive(Debug)]
 pub(crate) struct Owner {
-    /// What is on its way to the disk.
+    /// The changes that are waiting to be saved to disk.
     pub persistence: PersistQueue,
-    /// Whether the present generation may be told: it is on disk, or there is no disk.
+    /// Whether the current generation may be sent to peers, because it has been saved or the node has no
+    /// disk.
     pub is_generation_durable: bool,
-    /// The highest generation that a peer is known to have accepted.
+    /// The highest generation of this node that a peer is known to have accepted.
     pub accepted_generation: Generation,
-    /// The lives before this one whose state this one goes on with.
+    /// The earlier incarnations whose state the current one inherited.
     past_generations: PastGenerations,
     refutation: GenerationRefutation,
-    /// The nodes that refused the present generation, and their clocks; and how many refusals came.
+    /// The peers that have refused the current generation, each with the wall-clock time that it reported.
     refusal_clocks: BTreeMap<SocketAddr, WallClock>,
+    /// The total number of refusals of the current generation, including repeats from one peer.
     refusal_count: u32,
 }
 
-/// This many refusals by one node are enough if no other one answers. The others that this node could ask may not run
-/// any more.
+/// The number of refusals after which the node gives up its generation even if they all came from one peer,
+/// because the other peers that it could ask may be down.
 const MAX_REFUSALS_FROM_ONE_PEER: u32 = 8;
 
-/// The highest generation that others claim of this node, and when this node may answer that.
+/// The highest generation that peers claim this node has had, and the backoff that limits how often this node
+/// refutes such claims with a new generation.
 #[derive(Debug, Default)]
 struct GenerationRefutation {
     claimed_generation: Option<Generation>,
@@ -125,27 +138,28 @@ impl GenerationRefutation {
     const MAX_BACKOFF: Duration = Duration::from_secs(600);
 }
 
-/// What this node's state holds before a write.
+/// The local node's state before a write, against which the write's limits are checked.
 pub(crate) struct OwnUsage<'a> {
     pub replica: &'a Replica,
-    /// The part of it that topics take, which has a budget of its own.
+    /// The keys and bytes of `replica` that topics use. Topics have a separate budget.
     pub topic_usage: StateSize,
 }
 
 impl Owner {
-    /// The generation of a life that begins at `wall`, after the one that was saved.
-    pub(crate) fn initial_generation(saved: &SavedState, wall: WallClock) -> Generation {
+    /// Returns the generation for an incarnation that starts at `wall_clock`: that time in milliseconds, or
+    /// one more than the saved generation if that is higher.
+    pub(crate) fn initial_generation(saved: &SavedState, wall_clock: WallClock) -> Generation {
         if planted!(ReusesGeneration) && saved.generation > Generation(0) {
             return saved.generation;
         }
-        Generation(wall.0.max(saved.generation.0.saturating_add(1)))
+        Generation(wall_clock.0.max(saved.generation.0.saturating_add(1)))
     }
 
-    /// The owner of a life that begins with what was `saved`.
-    pub(crate) fn new(durable: bool, saved: &SavedState) -> Self {
+    /// Creates the bookkeeping for an incarnation that starts from the `saved` state.
+    pub(crate) fn new(is_durable: bool, saved: &SavedState) -> Self {
         Self {
-            persistence: PersistQueue::new(durable),
-            is_generation_durable: !durable,
+            persistence: PersistQueue::new(is_durable),
+            is_generation_durable: !is_durable,
             accepted_generation: saved.accepted,
             past_generations: PastGenerations::from_saved(saved),
             refutation: GenerationRefutation::default(),
@@ -154,121 +168,149 @@ impl Owner {
         }
     }
 
-    /// Checks `write` against all its bounds, on top of the steps under way. If `collects`, a collection of tombstones
-    /// comes first. `topics` is what this node published, which takes nothing from its user's keys. A write that takes no
-    /// more room than there was before always has enough.
+    /// Checks `write` against all limits, assuming that the changes waiting for the disk have been applied.
+    ///
+    /// If `collects_tombstones` is set, the check assumes that tombstones are collected first. Topic keys do
+    /// not count against the application's limits. A write that does not grow the state always passes the
+    /// size checks.
     pub(crate) fn validate_write(
         &self,
         config: &Config,
-        OwnUsage { replica: own, topic_usage: topics }: OwnUsage<'_>,
+        OwnUsage { replica, topic_usage }: OwnUsage<'_>,
         write: &WriteBatch,
-        reserve: Headroom,
-        collects: bool,
-        wall: WallClock,
+        headroom: Headroom,
+        collects_tombstones: bool,
+        wall_clock: WallClock,
     ) -> Result<(), WriteError> {
-        let version = Version(self.persistence.next_version(own).0.saturating_add(u64::from(collects)));
-        let own = self.persistence.staged_state(own);
-        validate_entries(config, own, write)?;
-        if version > plausibility::max_plausible_version(wall) {
+        let version =
+            Version(self.persistence.next_version(replica).0.saturating_add(u64::from(collects_tombstones)));
+        let replica = self.persistence.staged_state(replica);
+        validate_entries(config, replica, write)?;
+        if version > plausibility::max_plausible_version(wall_clock) {
             return Err(WriteError::TooManyWrites);
         }
-        let news = write.iter().map(|(key, entry)| (key, entry.value.as_ref()));
-        let size = if collects { own.size_after_gc_and_writes(news) } else { own.size_after_writes(news) };
-        let before = own.size_after_writes(std::iter::empty());
-        // The protocol's answers have room where a user's writes have none. Holders allow twice as much.
-        let is_of_protocol = write.iter().all(|(key, _)| key.is_reserved());
-        let (asked_keys, asked_bytes) = query_keys_and_bytes(own, write, is_of_protocol, collects);
-        let room = |most: usize, asked: usize| {
-            let more =
-                reserve.extra_capacity(most) + asked.min(most / 2 - Headroom::Volatile.extra_capacity(most));
-            most + if is_of_protocol { most / 2 } else { more }
+        let new_values = write.iter().map(|(key, entry)| (key, entry.value.as_ref()));
+        let new_size = if collects_tombstones {
+            replica.size_after_gc_and_writes(new_values)
+        } else {
+            replica.size_after_writes(new_values)
         };
-        // What a node says of itself takes nothing from its user.
-        let about = own.entry(Key::DESCRIPTION_KEY).and_then(|entry| entry.value.as_ref());
-        let about_bytes = about.map_or(0, |value| Key::DESCRIPTION_KEY.len() + value.as_bytes().len());
-        let most_keys = room(config.max_keys, asked_keys) + usize::from(about.is_some()) + topics.keys;
-        if size.keys > most_keys.max(before.keys) {
+        let old_size = replica.size_after_writes(std::iter::empty());
+        // Writes of reserved keys get extra capacity, so that the protocol can still respond when the
+        // application has used up its limit. Other nodes accept replicas of up to twice the limit.
+        let is_protocol_write = write.iter().all(|(key, _)| key.is_reserved());
+        let (query_keys, query_bytes) =
+            query_keys_and_bytes(replica, write, is_protocol_write, collects_tombstones);
+        let effective_limit = |limit: usize, query_usage: usize| {
+            if is_protocol_write {
+                return limit + limit / 2;
+            }
+            let max_query_usage = limit / 2 - Headroom::Volatile.extra_capacity(limit);
+            limit + headroom.extra_capacity(limit) + query_usage.min(max_query_usage)
+        };
+        // The node's description does not count against the application's limits.
+        let description = replica.entry(Key::DESCRIPTION_KEY).and_then(|entry| entry.value.as_ref());
+        let description_bytes =
+            description.map_or(0, |value| Key::DESCRIPTION_KEY.len() + value.as_bytes().len());
+        let max_keys = effective_limit(config.max_keys, query_keys)
+            + usize::from(description.is_some())
+            + topic_usage.keys;
+        if new_size.keys > max_keys.max(old_size.keys) {
             return Err(WriteError::TooManyKeys { most: config.max_keys });
         }
-        let most_bytes = room(config.max_bytes, asked_bytes) + about_bytes + topics.bytes;
-        if size.bytes > most_bytes.max(before.bytes) && !planted!(IgnoresByteLimit) {
+        let max_bytes =
+            effective_limit(config.max_bytes, query_bytes) + description_bytes + topic_usage.bytes;
+        if new_size.bytes > max_bytes.max(old_size.bytes) && !planted!(IgnoresByteLimit) {
             return Err(WriteError::TooManyBytes { most: config.max_bytes });
         }
         Ok(())
     }
 
-    /// What to save, if something changed and nothing is being saved. Changes take at most `room` bytes.
-    pub(crate) fn poll_save(&mut self, cluster: &Cluster, now: Time, room: usize) -> Option<SaveRequest> {
-        let mut save = self.persistence.poll_save(cluster, self.accepted_generation, now, room)?;
-        if let SavePayload::Whole(saved) = &mut save.what {
+    /// Returns the next save request, if something has changed and no save is in flight. The request carries
+    /// only the changes if they fit in `max_change_bytes`, and otherwise the whole state.
+    pub(crate) fn poll_save(
+        &mut self,
+        cluster: &Cluster,
+        now: Time,
+        max_change_bytes: usize,
+    ) -> Option<SaveRequest> {
+        let mut request =
+            self.persistence.poll_save(cluster, self.accepted_generation, now, max_change_bytes)?;
+        if let SavePayload::Whole(saved) = &mut request.what {
             self.past_generations.store_in(cluster.own_endpoint().generation(), saved);
         }
-        Some(save)
+        Some(request)
     }
 
-    /// The [`PersistRequest`] named `mark` is on disk. Returns what takes effect: a generation, and steps in their order.
+    /// Handles the completion of the save identified by `mark`. Returns what now takes effect: the new
+    /// generation, if any, and the saved changes in version order.
     pub(crate) fn on_persisted(
         &mut self,
         mark: PersistMark,
     ) -> (Option<Generation>, Vec<(Version, StateChange)>) {
-        let done = self.persistence.on_save_completed(mark);
-        self.is_generation_durable |= done.is_some();
-        done.unwrap_or_default()
+        let committed = self.persistence.on_save_completed(mark);
+        self.is_generation_durable |= committed.is_some();
+        committed.unwrap_or_default()
     }
 
-    /// Goes on in the life of `generation`, after one whose newest write that shows is `last`.
-    pub(crate) fn begin_incarnation(&mut self, generation: Generation, last: Revision) {
+    /// Switches to the incarnation `generation`. `final_revision` identifies the newest visible write of the
+    /// previous incarnation.
+    pub(crate) fn begin_incarnation(&mut self, generation: Generation, final_revision: Revision) {
         self.clear_refusals();
-        self.past_generations.record_final_revision(last);
+        self.past_generations.record_final_revision(final_revision);
         self.persistence.begin_incarnation(generation);
     }
 
-    /// Whether this life began with the state after `write`, which was made in an earlier one. A key that still has its
-    /// version shows it.
-    pub(crate) fn has_inherited_revision(&self, write: Revision) -> bool {
-        self.past_generations.contains_revision(write)
+    /// Returns whether `revision` was written by an earlier incarnation whose state the current one
+    /// inherited. If so, a key that still has that version still holds that write.
+    pub(crate) fn has_inherited_revision(&self, revision: Revision) -> bool {
+        self.past_generations.contains_revision(revision)
     }
 
-    /// Another node claims a life of this node at `generation`, which is not its present one. Claims are answered once
-    /// in ten seconds at most, and ever more rarely while they go on.
+    /// Records that a peer knows this node under `generation`, in an incarnation other than the current one.
+    /// Such claims are refuted at most once in ten seconds, with exponential backoff while they continue.
     pub(crate) fn record_generation_claim(&mut self, generation: Generation) {
         self.refutation.claimed_generation = self.refutation.claimed_generation.max(Some(generation));
     }
 
-    /// Whether there are claims, and it is time to answer them.
-    pub(crate) fn should_refute_claim(&self, own: Generation, now: Moment) -> bool {
-        self.has_unrefuted_claim(own) && self.refutation.next_allowed_at.is_none_or(|next| now >= next)
+    /// Returns whether there is an unrefuted claim and the backoff has elapsed.
+    pub(crate) fn should_refute_claim(&self, own_generation: Generation, now: Moment) -> bool {
+        self.has_unrefuted_claim(own_generation)
+            && self.refutation.next_allowed_at.is_none_or(|allowed_at| now >= allowed_at)
     }
 
-    /// The generation with which to answer the claims, if there are any and it is time.
-    pub(crate) fn refute_claim(&mut self, own: Generation, now: Time) -> Option<Generation> {
-        let GenerationRefutation { claimed_generation: claim, next_allowed_at: next, backoff: wait } =
-            &mut self.refutation;
-        if next.is_some_and(|next| now.moment < next) {
+    /// Returns a new generation above the claimed one, and restarts the backoff. Returns `None` if there is
+    /// no claim to refute or the backoff has not elapsed.
+    pub(crate) fn refute_claim(&mut self, own_generation: Generation, now: Time) -> Option<Generation> {
+        let GenerationRefutation { claimed_generation, next_allowed_at, backoff } = &mut self.refutation;
+        if next_allowed_at.is_some_and(|allowed_at| now.moment < allowed_at) {
             return None;
         }
-        // A claim may be older than the generation that is on its way to the disk.
-        let own = own.max(self.persistence.pending_generation().unwrap_or(own));
-        let claim = claim.take().filter(|claim| *claim >= own)?;
-        let calm = next.is_none_or(|next| now.moment.since(next) > 2 * *wait);
-        *wait = if calm {
+        // A generation that is already waiting to be saved may supersede the claim.
+        let own_generation =
+            own_generation.max(self.persistence.pending_generation().unwrap_or(own_generation));
+        let claim = claimed_generation.take().filter(|claim| *claim >= own_generation)?;
+        let is_first_in_a_while =
+            next_allowed_at.is_none_or(|allowed_at| now.moment.since(allowed_at) > 2 * *backoff);
+        *backoff = if is_first_in_a_while {
             GenerationRefutation::INITIAL_BACKOFF
         } else {
-            (*wait * 2).min(GenerationRefutation::MAX_BACKOFF)
+            (*backoff * 2).min(GenerationRefutation::MAX_BACKOFF)
         };
-        *next = Some(now.moment + *wait);
+        *next_allowed_at = Some(now.moment + *backoff);
         Some(Generation(claim.0.saturating_add(1).max(now.wall.0)))
     }
 
-    /// Whether others know another life of this node that it has not answered yet.
-    pub(crate) fn has_unrefuted_claim(&self, own: Generation) -> bool {
-        self.refutation.claimed_generation.is_some_and(|claim| claim >= own)
+    /// Returns whether peers know another incarnation of this node whose generation is at least
+    /// `own_generation`.
+    pub(crate) fn has_unrefuted_claim(&self, own_generation: Generation) -> bool {
+        self.refutation.claimed_generation.is_some_and(|claim| claim >= own_generation)
     }
 
-    /// A peer answered, so it believes the present generation.
-    pub(crate) fn on_generation_accepted(&mut self, own: Generation) {
-        if self.accepted_generation < own {
-            self.accepted_generation = own;
+    /// Records that a peer has accepted the current generation, which any normal response proves.
+    pub(crate) fn on_generation_accepted(&mut self, own_generation: Generation) {
+        if self.accepted_generation < own_generation {
+            self.accepted_generation = own_generation;
             self.persistence.mark_dirty();
         }
         self.clear_refusals();
@@ -279,108 +321,124 @@ impl Owner {
         self.refusal_count = 0;
     }
 
-    /// The node that was asked at `from` does not believe the present generation, by its `clock`. If `enough` nodes
-    /// agree on that, or no other node answers for long, and none ever believed it, this node's clock was wrong at the
-    /// start. Then a believable generation is returned.
+    /// Handles a refusal from `peer`, which considers this node's generation implausibly far ahead of
+    /// `peer_clock`.
+    ///
+    /// The local clock must have been wrong at startup if no peer has ever accepted the generation, and
+    /// either `required_peers` peers have refused it or there were eight refusals in total. In that case,
+    /// returns a lower generation to fall back to.
     pub(crate) fn on_generation_refused(
         &mut self,
-        from: SocketAddr,
-        clock: WallClock,
-        enough: usize,
-        own: Generation,
+        peer: SocketAddr,
+        peer_clock: WallClock,
+        required_peers: usize,
+        own_generation: Generation,
         now: Time,
     ) -> Option<Generation> {
-        // If another generation is on its way to the disk, that answers earlier refusals.
-        if self.accepted_generation >= own || self.persistence.pending_generation().is_some() {
+        // A new generation that is waiting to be saved already deals with refusals of the current one.
+        if self.accepted_generation >= own_generation || self.persistence.pending_generation().is_some() {
             return None;
         }
-        self.refusal_clocks.insert(from, clock);
+        self.refusal_clocks.insert(peer, peer_clock);
         self.refusal_count += 1;
-        if self.refusal_clocks.len() < enough && self.refusal_count < MAX_REFUSALS_FROM_ONE_PEER {
+        if self.refusal_clocks.len() < required_peers && self.refusal_count < MAX_REFUSALS_FROM_ONE_PEER {
             return None;
         }
-        let latest = self.refusal_clocks.values().copied().max().unwrap_or(now.wall).min(now.wall);
+        let reference_clock = self.refusal_clocks.values().copied().max().unwrap_or(now.wall).min(now.wall);
         self.clear_refusals();
-        let believable = Generation(latest.0.max(self.accepted_generation.0.saturating_add(1)));
-        (believable < own).then_some(believable)
+        let fallback_generation =
+            Generation(reference_clock.0.max(self.accepted_generation.0.saturating_add(1)));
+        (fallback_generation < own_generation).then_some(fallback_generation)
     }
 
-    /// Whether a peer refused the present generation, and none has accepted it since.
+    /// Returns whether a peer has refused the current generation, and no peer has accepted it since.
     pub(crate) fn is_generation_refused(&self) -> bool {
         !self.refusal_clocks.is_empty()
     }
 }
 
-/// How many keys and bytes of questions to all nodes there are with `write`. They stand for a while only, and take nothing
-/// from the user meanwhile.
+/// Returns the number of keys and bytes that queries would occupy after `write`. Query keys are temporary, so
+/// they do not count against the application's limits.
 fn query_keys_and_bytes(
-    own: &Replica,
+    replica: &Replica,
     write: &WriteBatch,
-    is_of_protocol: bool,
-    collects: bool,
+    is_protocol_write: bool,
+    collects_tombstones: bool,
 ) -> (usize, usize) {
-    let counts = |entry: &Entry| !is_of_protocol && (entry.value.is_some() || !collects);
-    let is_new = |key: &Key| write.iter().any(|(new, _)| new == key);
-    let before = own.entries_with_prefix(Key::QUERY_PREFIX).filter(|(key, _)| !is_new(key));
-    let traces = write
+    let is_counted = |entry: &Entry| !is_protocol_write && (entry.value.is_some() || !collects_tombstones);
+    let is_overwritten = |key: &Key| write.iter().any(|(written_key, _)| written_key == key);
+    let existing = replica.entries_with_prefix(Key::QUERY_PREFIX).filter(|(key, _)| !is_overwritten(key));
+    let written = write
         .iter()
         .map(|(key, entry)| (key, entry))
         .filter(|(key, _)| key.as_str().starts_with(Key::QUERY_PREFIX));
-    let asked = before.chain(traces).filter(|(_, entry)| counts(entry));
-    let asked = asked.map(|(key, entry)| (1, key_value_bytes(key, entry.value.as_ref())));
-    asked.fold((0, 0), |sum, next| (sum.0 + next.0, sum.1 + next.1))
+    let mut key_count = 0;
+    let mut byte_count = 0;
+    for (key, entry) in existing.chain(written).filter(|(_, entry)| is_counted(entry)) {
+        key_count += 1;
+        byte_count += key_value_bytes(key, entry.value.as_ref());
+    }
+    (key_count, byte_count)
 }
 
-/// Checks each entry of `write` by itself.
-fn validate_entries(config: &Config, own: &Replica, write: &WriteBatch) -> Result<(), WriteError> {
+/// Checks that `write` is not empty and has no duplicate keys, no oversized values and no deletions of absent
+/// keys.
+fn validate_entries(config: &Config, replica: &Replica, write: &WriteBatch) -> Result<(), WriteError> {
     if write.is_empty() {
         return Err(WriteError::Empty);
     }
-    let mut keys = BTreeSet::new();
+    let mut seen_keys = BTreeSet::new();
     for (key, entry) in write {
-        if !keys.insert(key) {
+        if !seen_keys.insert(key) {
             return Err(WriteError::Repeated { key: key.clone() });
         }
         let value_len = entry.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        // An entry of the protocol can hold a user's value, and more beside it.
-        let most = if key.is_reserved() { Value::MAX_LEN } else { config.max_value };
-        if value_len > most {
-            return Err(WriteError::ValueTooLong { key: key.clone(), len: value_len, most });
+        // A reserved key may wrap an application's value with extra data, so the configured limit does not
+        // apply.
+        let max_len = if key.is_reserved() { Value::MAX_LEN } else { config.max_value };
+        if value_len > max_len {
+            return Err(WriteError::ValueTooLong { key: key.clone(), len: value_len, most: max_len });
         }
-        if entry.value.is_none() && !own.has_value(key) {
+        if entry.value.is_none() && !replica.has_value(key) {
             return Err(WriteError::Absent { key: key.clone() });
         }
     }
     Ok(())
 }
 
-// Earlier names, which programs may still use.
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// G3: two nodes have to refuse the generation, or one has to do it eight times in a row, in a life that no node
-    /// accepts.
+    /// G3 (a clock that is ahead): a node gives up its generation when two peers refuse it, or when one peer
+    /// refuses it eight times in one incarnation, unless some peer has accepted it.
     #[test]
-    fn a_generation_is_given_up_if_two_refuse_it_or_one_does_eight_times() {
-        let own = Generation(900);
+    fn falls_back_after_refusals_from_two_peers_or_eight_from_one() {
+        let own_generation = Generation(900);
         let now = Time { moment: Moment::default(), wall: WallClock(1_000) };
-        let peer = |last| SocketAddr::from(([10, 0, 0, last], 1));
-        let hear = |owner: &mut Owner, last, count| {
-            (0..count).find_map(|_| owner.on_generation_refused(peer(last), WallClock(500), 2, own, now))
+        let peer_address = |host| SocketAddr::from(([10, 0, 0, host], 1));
+        let refuse = |owner: &mut Owner, host, count| {
+            (0..count).find_map(|_| {
+                owner.on_generation_refused(peer_address(host), WallClock(500), 2, own_generation, now)
+            })
         };
-        let new = || Owner::new(false, &SavedState::default());
-        let mut two = new();
-        assert_eq!((hear(&mut two, 1, 1), hear(&mut two, 2, 1)), (None, Some(Generation(500))));
-        let mut one = new();
-        assert_eq!((hear(&mut one, 1, 7), hear(&mut one, 1, 1)), (None, Some(Generation(500))));
-        let mut another_life = new();
-        assert_eq!(hear(&mut another_life, 1, 7), None);
-        another_life.begin_incarnation(own, (own, Version(0)));
-        assert_eq!(hear(&mut another_life, 1, 7), None);
-        let mut accepted = new();
-        accepted.on_generation_accepted(own);
-        assert_eq!(hear(&mut accepted, 1, 8), None);
+        let new_owner = || Owner::new(false, &SavedState::default());
+        let mut refused_by_two = new_owner();
+        assert_eq!(
+            (refuse(&mut refused_by_two, 1, 1), refuse(&mut refused_by_two, 2, 1)),
+            (None, Some(Generation(500)))
+        );
+        let mut refused_by_one = new_owner();
+        assert_eq!(
+            (refuse(&mut refused_by_one, 1, 7), refuse(&mut refused_by_one, 1, 1)),
+            (None, Some(Generation(500)))
+        );
+        let mut restarted = new_owner();
+        assert_eq!(refuse(&mut restarted, 1, 7), None);
+        restarted.begin_incarnation(own_generation, (own_generation, Version(0)));
+        assert_eq!(refuse(&mut restarted, 1, 7), None);
+        let mut accepted = new_owner();
+        accepted.on_generation_accepted(own_generation);
+        assert_eq!(refuse(&mut accepted, 1, 8), None);
     }
 }

@@ -1,13 +1,15 @@
-//! Phi as evidence: how improbable it is that a node runs, given what was heard of it, and what was not.
+//! The statistics of the phi accrual failure detector (Hayashibara et al. 2004), where phi is -log10 of a
+//! probability.
 //!
-//! `phi = max(S, A)`, in the unit of Hayashibara et al. (2004): -log10 of a probability.
+//! Unlike in the paper, `phi = max(S, A)` also counts failed probes:
 //!
-//! * Silence, `S = 0.434 x (quiet - lag) / mean`: heartbeats come in like a Poisson stream, `mean` apart and `lag` old.
-//! * Probes, `A = failures x -log10(q)`: a failure is an exchange without an answer, of this node or of another one
-//!   that reports it. q is how often that happens with nodes that turn out to be well. See
+//! * Silence, `S = 0.434 x (silence - lag) / mean`, models heartbeats as a Poisson process. They are `mean`
+//!   apart, and `lag` old on arrival.
+//! * Failed probes, `A = failures x -log10(q)`, counts unanswered exchanges of this node and of reporting
+//!   nodes. `q` is the failure rate of probes to nodes that turn out to be healthy. See
 //!   [`crate::state::evidence`].
 //!
-//! All of it is sums, products and quotients, so that every machine gets the same results.
+//! Only basic arithmetic is used, so that every machine computes the same results.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -15,159 +17,173 @@ use std::time::Duration;
 use crate::state::evidence::Suspicion;
 use crate::types::time::Moment;
 
-/// log10(e): what a mean interval of silence adds to S.
+/// log10(e): the phi that each mean heartbeat interval of silence adds.
 const LOG10_E: f64 = std::f64::consts::LOG10_E;
 
-/// How much a new interval counts in the mean.
+/// The inverse weight of a new sample in a moving average: each sample contributes one eighth.
 const SMOOTHING_DIVISOR: u64 = 8;
 
-/// An interval counts as at most this many means, so that one outage does not blind the detector for long.
+/// The cap on a sampled heartbeat interval, as a multiple of the mean interval. Without it, one outage would
+/// inflate the mean and blind the detector for a long time.
 const MAX_INTERVAL_TO_MEAN_RATIO: u64 = 10;
 
-/// The same for ages. Over many links, heartbeats are on their way for long.
+/// The cap on a sampled heartbeat age, as a multiple of the mean interval. This cap is higher than the one on
+/// intervals, because a heartbeat that is relayed over many hops can be old on arrival.
 const MAX_AGE_TO_MEAN_RATIO: u64 = 100;
 
-/// A time span, in half the room of a [`Duration`]. It has five centuries at most, and longer spans count as that.
+/// A duration in nanoseconds, which takes half the memory of a [`Duration`]. It saturates at about five
+/// centuries.
 type Nanos = u64;
 
-/// No span is known.
+/// The sentinel for a duration that has not been measured yet.
 const UNKNOWN_NANOS: Nanos = Nanos::MAX;
 
-/// Probes that are closer together than this count as one.
+/// The minimum time between two probes for them to count as separate failures.
 pub(crate) const MIN_PROBE_SPACING: Duration = Duration::from_millis(50);
 
-/// What is kept of a node's heartbeats.
+/// The failure detector's state for one node: statistics on its heartbeats, and any current suspicion.
 #[derive(Debug, Clone)]
 pub(crate) struct HeartbeatHistory {
-    /// Since when nothing newer was heard. This is when the newest heartbeat was authored, or later by the time that
-    /// this node itself slept.
+    /// The start of the node's current silence. This is when its newest heartbeat was produced, moved later
+    /// by any time for which the local process was paused.
     pub last_contact_at: Moment,
-    /// When to look at the node again. Silence cannot mark it as unreachable before. [`Moment::NEVER`] while no look is
-    /// planned.
+    /// When to check the node's liveness next. Silence alone cannot make the node unreachable before then.
+    /// [`Moment::NEVER`] if no check is scheduled.
     pub next_check_at: Moment,
-    /// The smoothed interval between its heartbeats, as authored.
+    /// The moving average of the time between the node's received heartbeats, measured by when they were
+    /// produced.
     mean_interval: Nanos,
-    /// The smoothed age of its heartbeats on arrival, and by how much they differ from that. [`UNKNOWN_NANOS`] before the
-    /// first one. If no heartbeat came since the node was met, the lag is how old the news of it was.
+    /// The moving average of the age of the node's heartbeats on arrival. Until the first sample, this is the
+    /// age of the heartbeat that introduced the node, or [`UNKNOWN_NANOS`].
     mean_lag: Nanos,
+    /// The mean deviation of heartbeat ages from `mean_lag`, or [`UNKNOWN_NANOS`] until the first sample.
     lag_deviation: Nanos,
-    /// The evidence against it since it was last heard of.
+    /// The failed probes since the last contact with the node. `None` if the node is not suspected.
     pub suspicion: Option<Box<Suspicion>>,
 }
 
 impl HeartbeatHistory {
-    /// The history of a node whose first heartbeat was authored at `authored`. Heartbeats are expected `mean` apart.
-    pub(crate) fn new(authored: Moment, mean: Duration) -> Self {
-        let mean = saturating_nanos(mean);
-        let look_at = Moment::NEVER;
+    /// Creates the history of a node whose first heartbeat was produced at `authored_at`. `expected_interval`
+    /// is the initial estimate of the time between heartbeats.
+    pub(crate) fn new(authored_at: Moment, expected_interval: Duration) -> Self {
+        let mean_interval = saturating_nanos(expected_interval);
+        let next_check_at = Moment::NEVER;
         Self {
-            last_contact_at: authored,
-            next_check_at: look_at,
-            mean_interval: mean,
+            last_contact_at: authored_at,
+            next_check_at,
+            mean_interval,
             mean_lag: UNKNOWN_NANOS,
             lag_deviation: UNKNOWN_NANOS,
             suspicion: None,
         }
     }
 
-    /// The node was met when its heartbeat was `age` old. The node that told of it may not hear of it more often.
+    /// Sets the initial lag to the `age` of the heartbeat that introduced the node. Later heartbeats may be
+    /// just as old, because the introducing peer may not get them any sooner.
     pub(crate) fn set_initial_lag(&mut self, age: Duration) {
         self.mean_lag = saturating_nanos(age);
     }
 
-    /// The node is in a new life, whose first heartbeat was authored at `authored`.
-    pub(crate) fn begin_incarnation(&mut self, authored: Moment) {
-        self.last_contact_at = authored;
+    /// Resets the silence and the suspicion for a new incarnation, whose first heartbeat was produced at
+    /// `authored_at`.
+    pub(crate) fn begin_incarnation(&mut self, authored_at: Moment) {
+        self.last_contact_at = authored_at;
         self.suspicion = None;
     }
 
-    /// A newer heartbeat came in. It was authored `interval` after the one before, and was `age` old on arrival.
+    /// Updates the averages with a new heartbeat, which was produced `interval` after the previous one and
+    /// was `age` old on arrival.
     pub(crate) fn record_heartbeat(&mut self, interval: Duration, age: Duration) {
         let interval =
             saturating_nanos(interval).min(self.mean_interval.saturating_mul(MAX_INTERVAL_TO_MEAN_RATIO));
         let age = saturating_nanos(age).min(self.mean_interval.saturating_mul(MAX_AGE_TO_MEAN_RATIO));
         self.mean_interval = moving_average(self.mean_interval, interval);
-        (self.mean_lag, self.lag_deviation) = if self.lag_deviation == UNKNOWN_NANOS {
-            // It is not known yet how often heartbeats come. The first interval says more than what was expected.
+        if self.lag_deviation == UNKNOWN_NANOS {
+            // This is the first sample, and a measured interval is better evidence than the initial estimate.
             self.mean_interval = self.mean_interval.max(interval);
-            (age, age / 2)
+            self.mean_lag = age;
+            self.lag_deviation = age / 2;
         } else {
-            (
-                moving_average(self.mean_lag, age),
-                moving_average(self.lag_deviation, self.mean_lag.abs_diff(age)),
-            )
-        };
+            // The deviation is measured against the previous mean, so it is updated first.
+            self.lag_deviation = moving_average(self.lag_deviation, self.mean_lag.abs_diff(age));
+            self.mean_lag = moving_average(self.mean_lag, age);
+        }
     }
 
-    /// The node ran at `at`. Returns the suspicion that this refutes.
-    pub(crate) fn record_contact(&mut self, at: Moment) -> Option<Box<Suspicion>> {
-        self.last_contact_at = self.last_contact_at.max(at);
-        self.suspicion.take_if(|suspicion| suspicion.first_failure_at <= at)
+    /// Records that the node was alive at `contact_at`. If that refutes the current suspicion, removes the
+    /// suspicion and returns it.
+    pub(crate) fn record_contact(&mut self, contact_at: Moment) -> Option<Box<Suspicion>> {
+        self.last_contact_at = self.last_contact_at.max(contact_at);
+        self.suspicion.take_if(|suspicion| suspicion.first_failure_at <= contact_at)
     }
 
-    /// The mean interval, not below `floor`.
-    pub(crate) fn mean_interval(&self, floor: Duration) -> Duration {
-        Duration::from_nanos(self.mean_interval).max(floor)
+    /// Returns the mean time between the node's heartbeats, but at least `min_interval`.
+    pub(crate) fn mean_interval(&self, min_interval: Duration) -> Duration {
+        Duration::from_nanos(self.mean_interval).max(min_interval)
     }
 
-    /// How long its heartbeats are on their way, with the margin that Jacobson (1988) gives a round trip: four times
-    /// the mean deviation.
+    /// Returns the mean age of heartbeats on arrival plus four mean deviations, the margin that Jacobson
+    /// (1988) uses for TCP's retransmission timeout.
     fn lag_with_margin(&self) -> Duration {
-        let known = |nanos: Nanos| if nanos == UNKNOWN_NANOS { 0 } else { nanos };
-        Duration::from_nanos(known(self.mean_lag).saturating_add(known(self.lag_deviation).saturating_mul(4)))
+        let or_zero = |nanos: Nanos| if nanos == UNKNOWN_NANOS { 0 } else { nanos };
+        Duration::from_nanos(
+            or_zero(self.mean_lag).saturating_add(or_zero(self.lag_deviation).saturating_mul(4)),
+        )
     }
 
-    /// S: the phi that the silence gives at `now`.
-    pub(crate) fn silence_phi(&self, now: Moment, floor: Duration) -> f64 {
-        let quiet = now.since(self.last_contact_at).saturating_sub(self.lag_with_margin());
-        LOG10_E * quiet.as_secs_f64() / self.mean_interval(floor).as_secs_f64()
+    /// Returns the phi that results from the node's silence at `now` (`S` in the module comment).
+    pub(crate) fn silence_phi(&self, now: Moment, min_interval: Duration) -> f64 {
+        let silence = now.since(self.last_contact_at).saturating_sub(self.lag_with_margin());
+        LOG10_E * silence.as_secs_f64() / self.mean_interval(min_interval).as_secs_f64()
     }
 
-    /// When silence alone will have reached `phi`.
-    pub(crate) fn silence_deadline(&self, phi: f64, floor: Duration) -> Moment {
-        let millis = self.mean_interval(floor).as_secs_f64() * phi / LOG10_E * 1_000.0;
-        // The cast limits the float to the range of the integer, so that no mean and no threshold is too large.
+    /// Returns when the node's silence alone will reach `phi`, if there is no contact before then.
+    pub(crate) fn silence_deadline(&self, phi: f64, min_interval: Duration) -> Moment {
+        let millis = self.mean_interval(min_interval).as_secs_f64() * phi / LOG10_E * 1_000.0;
+        // The cast saturates, so even a huge mean or threshold cannot overflow.
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let millis = millis as u64;
         self.last_contact_at + self.lag_with_margin() + Duration::from_millis(millis.saturating_add(1))
     }
 }
 
-fn saturating_nanos(span: Duration) -> Nanos {
-    span.as_secs()
+fn saturating_nanos(duration: Duration) -> Nanos {
+    duration
+        .as_secs()
         .saturating_mul(1_000_000_000)
-        .saturating_add(span.subsec_nanos().into())
+        .saturating_add(duration.subsec_nanos().into())
         .min(UNKNOWN_NANOS - 1)
 }
 
-/// The smoothed value that `old` becomes with `new`.
-fn moving_average(old: Nanos, new: Nanos) -> Nanos {
-    old - old / SMOOTHING_DIVISOR + new / SMOOTHING_DIVISOR
+/// Returns the exponentially weighted moving `average`, updated with `sample`.
+fn moving_average(average: Nanos, sample: Nanos) -> Nanos {
+    average - average / SMOOTHING_DIVISOR + sample / SMOOTHING_DIVISOR
 }
 
-/// How often probes fail on nodes that turn out to be well. Old observations fade.
+/// An estimate of how often probes of healthy nodes fail, which measures the network's packet loss. Old
+/// observations decay exponentially.
 #[derive(Debug, Clone)]
 pub(crate) struct ProbeLoss {
     answered_count: f64,
     failed_count: f64,
-    /// The weight, once it was asked for. Each suspected node asks for it several times.
+    /// The cached result of `phi_per_failure`, which is needed several times for each suspected node.
     cached_phi_per_failure: OnceLock<f64>,
 }
 
 impl ProbeLoss {
-    /// The values before the first probe: two failures in five, so that a bad network is not taken for a crash at
-    /// first.
+    /// Creates an estimate that starts pessimistically at two failures in five probes, so that a lossy
+    /// network is not mistaken for a crash before there are measurements.
     pub(crate) fn new() -> Self {
         Self { answered_count: 3.0, failed_count: 2.0, cached_phi_per_failure: OnceLock::new() }
     }
 
-    /// A probe was answered.
+    /// Records that a probe was answered.
     pub(crate) fn record_answer(&mut self) {
         self.decay();
         self.answered_count += 1.0;
     }
 
-    /// This many probes failed on a node that turns out to be well.
+    /// Records `count` failed probes of a node that turned out to be healthy.
     pub(crate) fn record_failures(&mut self, count: u32) {
         for _ in 0..count {
             self.decay();
@@ -182,44 +198,45 @@ impl ProbeLoss {
         self.cached_phi_per_failure.take();
     }
 
-    /// q: the share of probes that fail on nodes which turn out to be well.
+    /// Returns the fraction of probes of healthy nodes that fail (`q` in the module comment).
     fn loss_rate(&self) -> f64 {
         self.failed_count / (self.answered_count + self.failed_count)
     }
 
-    /// What one failed probe adds to A.
+    /// Returns the phi that one failed probe adds. The more packets the network loses, the smaller this is.
     pub(crate) fn phi_per_failure(&self) -> f64 {
         *self.cached_phi_per_failure.get_or_init(|| -log10(self.loss_rate().clamp(0.01, 0.6)))
     }
 
-    /// Whether so many messages are lost that it pays to say things twice: every sixth one or more.
+    /// Returns whether the network loses enough messages that sending twice pays off. The threshold is 30 %
+    /// of probes, or about one message in six.
     pub(crate) fn is_lossy(&self) -> bool {
         self.loss_rate() > 0.3
     }
 }
 
-/// The logarithm of `x` to base ten, for 0.001 < x < 1,000. It uses the series of the area tangent, and no function of
-/// the platform.
+/// Returns the base-10 logarithm of `x`, for 0.001 < x < 1,000. Uses the series of the inverse hyperbolic
+/// tangent instead of the platform's function, whose results may differ between machines.
 fn log10(x: f64) -> f64 {
     let mut x = x;
-    let mut ln = 0.0;
+    let mut natural_log = 0.0;
     while x < 0.75 {
         x *= 2.0;
-        ln -= std::f64::consts::LN_2;
+        natural_log -= std::f64::consts::LN_2;
     }
     while x > 1.5 {
         x /= 2.0;
-        ln += std::f64::consts::LN_2;
+        natural_log += std::f64::consts::LN_2;
     }
-    let t = (x - 1.0) / (x + 1.0);
-    let mut power = t;
-    let mut k = 1.0;
-    while k < 30.0 {
-        ln += 2.0 * power / k;
-        power *= t * t;
-        k += 2.0;
+    let ratio = (x - 1.0) / (x + 1.0);
+    let mut power = ratio;
+    let mut exponent = 1.0;
+    while exponent < 30.0 {
+        natural_log += 2.0 * power / exponent;
+        power *= ratio * ratio;
+        exponent += 2.0;
     }
-    ln * LOG10_E
+    natural_log * LOG10_E
 }
 
 #[cfg(test)]
@@ -229,58 +246,64 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn silence_of_eighteen_means_is_a_phi_of_eight() {
-        let pulse = HeartbeatHistory::new(Moment::default(), SECOND);
-        let at = pulse.silence_deadline(8.0, SECOND);
-        assert_eq!(at.as_micros() / 1_000, 18_421);
-        assert!((pulse.silence_phi(at, SECOND) - 8.0).abs() < 0.01);
+    fn silence_of_eighteen_mean_intervals_reaches_phi_eight() {
+        let history = HeartbeatHistory::new(Moment::default(), SECOND);
+        let deadline = history.silence_deadline(8.0, SECOND);
+        assert_eq!(deadline.as_micros() / 1_000, 18_421);
+        assert!((history.silence_phi(deadline, SECOND) - 8.0).abs() < 0.01);
     }
 
-    /// R49: the mean neither drifts nor sticks, over years of heartbeats.
+    /// R49: the mean interval neither drifts over ten million heartbeats nor stays high after an outlier.
     #[test]
-    fn r49_the_mean_stays_the_mean() {
-        let mut pulse = HeartbeatHistory::new(Moment::default(), SECOND);
+    fn r49_mean_interval_does_not_drift_and_recovers_from_an_outlier() {
+        let mut history = HeartbeatHistory::new(Moment::default(), SECOND);
         for _ in 0..10_000_000 {
-            pulse.record_heartbeat(SECOND, Duration::ZERO);
+            history.record_heartbeat(SECOND, Duration::ZERO);
         }
-        assert!(pulse.mean_interval(Duration::ZERO).abs_diff(SECOND) < Duration::from_micros(1));
-        pulse.record_heartbeat(Duration::from_secs(1_000_000), Duration::ZERO);
-        assert!(pulse.mean_interval(Duration::ZERO) < Duration::from_millis(2_126));
+        assert!(history.mean_interval(Duration::ZERO).abs_diff(SECOND) < Duration::from_micros(1));
+        history.record_heartbeat(Duration::from_secs(1_000_000), Duration::ZERO);
+        assert!(history.mean_interval(Duration::ZERO) < Duration::from_millis(2_126));
         for _ in 0..100 {
-            pulse.record_heartbeat(SECOND, Duration::ZERO);
+            history.record_heartbeat(SECOND, Duration::ZERO);
         }
-        assert!(pulse.mean_interval(Duration::ZERO).abs_diff(SECOND) < Duration::from_millis(1));
+        assert!(history.mean_interval(Duration::ZERO).abs_diff(SECOND) < Duration::from_millis(1));
     }
 
-    /// After a long partition, the first news of a node may be old.
+    /// After a long partition, the first heartbeat that arrives from a node may be very old.
     #[test]
     fn one_old_heartbeat_does_not_hide_a_crash_for_long() {
-        let mut pulse = HeartbeatHistory::new(Moment::default(), SECOND);
-        (0..20).for_each(|_| pulse.record_heartbeat(SECOND, SECOND / 100));
-        pulse.record_heartbeat(SECOND, Duration::from_secs(86_400));
-        (0..20).for_each(|_| pulse.record_heartbeat(SECOND, SECOND / 100));
-        assert!(pulse.silence_deadline(8.0, SECOND) < Moment::default() + 60 * SECOND);
+        let mut history = HeartbeatHistory::new(Moment::default(), SECOND);
+        for _ in 0..20 {
+            history.record_heartbeat(SECOND, SECOND / 100);
+        }
+        history.record_heartbeat(SECOND, Duration::from_secs(86_400));
+        for _ in 0..20 {
+            history.record_heartbeat(SECOND, SECOND / 100);
+        }
+        assert!(history.silence_deadline(8.0, SECOND) < Moment::default() + 60 * SECOND);
     }
 
     #[test]
     fn a_failure_weighs_less_where_failures_are_common() {
-        let mut odds = ProbeLoss::new();
-        assert!((odds.phi_per_failure() - 0.398).abs() < 0.01);
-        (0..10_000).for_each(|_| odds.record_answer());
-        assert!((odds.phi_per_failure() - 2.0).abs() < 0.001);
+        let mut probe_loss = ProbeLoss::new();
+        assert!((probe_loss.phi_per_failure() - 0.398).abs() < 0.01);
         for _ in 0..10_000 {
-            odds.record_answer();
-            odds.record_failures(1);
+            probe_loss.record_answer();
         }
-        assert!((odds.phi_per_failure() - 0.301).abs() < 0.01);
+        assert!((probe_loss.phi_per_failure() - 2.0).abs() < 0.001);
+        for _ in 0..10_000 {
+            probe_loss.record_answer();
+            probe_loss.record_failures(1);
+        }
+        assert!((probe_loss.phi_per_failure() - 0.301).abs() < 0.01);
     }
 
     #[test]
-    fn the_logarithm_is_one() {
-        for (x, log) in
+    fn log10_matches_known_values() {
+        for (x, expected) in
             [(0.01, -2.0), (0.1, -1.0), (0.5, -std::f64::consts::LOG10_2), (1.0, 0.0), (100.0, 2.0)]
         {
-            assert!((log10(x) - log).abs() < 1e-12, "{x}");
+            assert!((log10(x) - expected).abs() < 1e-12, "{x}");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! A replica is a copy of one owner's state. Here are the rules by which copies grow.
+//! A node's copy of one owner's keys, and the Scuttlebutt rules for building and applying deltas.
 //!
-//! A replica is (generation, `max_version`, `gc_version`, entries). An overwritten version leaves no entry. So a
-//! replica that was cut is no past state of its owner. What holds is the **replica's promise**: if the newest write of
-//! a key is at or below the replica's `max_version`, the replica shows exactly that write. The rules of
-//! [`Replica::build_delta`] and [`Replica::apply`] keep it, for any order, loss and repetition of deltas (PROTOCOL.md,
-//! "Deltas").
+//! A replica consists of a generation, a `max_version`, a `gc_version` and the entries. Overwritten versions
+//! are not kept, so a replica that received a truncated delta need not equal any past state of its owner.
+//! Instead it keeps the **replica's promise**: if a key's newest write is at or below `max_version`, the
+//! replica has exactly that write. [`Replica::build_delta`] and [`Replica::apply`] preserve this even if
+//! deltas are lost, reordered or duplicated (PROTOCOL.md, "Deltas").
 
 mod entries;
 mod expiry;
@@ -18,9 +18,10 @@ use crate::types::time::Moment;
 use crate::types::version::{Generation, Version};
 use crate::wire::size;
 
-/// One owner's state as one node knows it.
+/// One node's copy of one owner's key-value state.
 ///
-/// Invariants: no entry is above `max`; no tombstone is at or below `gc`; `bytes` is the length of all keys and values.
+/// Invariants: no entry is above `max_version`; no tombstone is at or below `gc_version`; `bytes` is the
+/// total length of all keys and values.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replica {
     generation: Generation,
@@ -30,52 +31,54 @@ pub struct Replica {
     bytes: usize,
 }
 
-/// A key whose value changed, and the version. `None` means that the value is gone.
+/// A change to one key: the key, its new value (`None` if it was deleted or has expired), and the version.
 pub(crate) type KeyChange = (Key, Option<Value>, Version);
 
-/// What became of a delta.
+/// The result of applying a delta to a [`Replica`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApplyOutcome {
-    /// It was older than what is known. Nothing has changed.
+    /// The delta was stale, and the replica is unchanged.
     Ignored,
-    /// It builds upon versions that are missing here. Nothing has changed. The node has to ask for the rest.
+    /// The delta builds on versions that the replica lacks, and the replica is unchanged. The node has to
+    /// request the missing versions.
     Gap,
-    /// It would make the owner larger than is allowed. Nothing has changed.
+    /// The delta would make the replica exceed its size limits, and the replica is unchanged.
     TooLarge,
-    /// It was taken. These keys changed, in the order of their versions.
+    /// The delta was applied. Holds each changed key with its new value (`None` if deleted) and version. The
+    /// keys are in version order, except that a reset lists its deletions first.
     Taken(Vec<(Key, Option<Value>, Version)>),
 }
 
-/// What a delta can do to a replica.
+/// How a delta relates to a replica, which determines whether and how it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeltaFit {
-    /// It has nothing that is not known.
+    /// All of the delta's versions are already applied, or belong to an older incarnation.
     Stale,
-    /// It builds upon versions that are missing here.
+    /// The delta builds on versions that the replica lacks.
     VersionGap,
-    /// It replaces all that is known.
+    /// The delta replaces the replica's whole contents.
     Replaces,
-    /// It goes on where the replica ends.
+    /// The delta continues from the replica's `max_version`.
     Extends,
 }
 
 impl Replica {
-    /// An empty replica, of an incarnation of which nothing is known yet.
+    /// Creates an empty replica of the incarnation `generation`.
     #[must_use]
     pub fn new(generation: Generation) -> Self {
         Self { generation, ..Self::default() }
     }
 
-    /// A replica with what its owner saved in an earlier incarnation: `entries` in versions up to `max`. Their
-    /// deadlines are on the owner's clock.
+    /// Creates a replica from the state that its owner saved in an earlier incarnation. The expiry times of
+    /// `entries` must already be on the local monotonic clock.
     #[must_use]
     pub fn restored(
         generation: Generation,
-        max: Version,
-        gc: Version,
+        max_version: Version,
+        gc_version: Version,
         entries: impl IntoIterator<Item = (Key, Entry)>,
     ) -> Self {
-        let mut replica = Self { generation, max_version: max, gc_version: gc, ..Self::default() };
+        let mut replica = Self { generation, max_version, gc_version, ..Self::default() };
         for (key, entry) in entries {
             replica.max_version = replica.max_version.max(entry.version);
             replica.insert_entry(key, entry);
@@ -84,30 +87,30 @@ impl Replica {
         replica
     }
 
-    /// The incarnation that this is a replica of.
+    /// Returns the generation of the owner's incarnation that this replica belongs to.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.generation
     }
 
-    /// The version up to which this owner is known.
+    /// Returns the version up to which this replica has the owner's writes.
     #[must_use]
     pub fn max_version(&self) -> Version {
         self.max_version
     }
 
-    /// The version up to which tombstones have been dropped.
+    /// Returns the version up to which tombstones have been garbage-collected.
     #[must_use]
     pub fn gc_version(&self) -> Version {
         self.gc_version
     }
 
-    /// All entries, tombstones included.
+    /// Iterates over all entries in key order, including tombstones.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = (&Key, &Entry)> {
         self.entries.iter()
     }
 
-    /// All entries whose keys begin with `prefix`, tombstones included.
+    /// Iterates over the entries whose keys start with `prefix`, including tombstones.
     pub(crate) fn entries_with_prefix<'a>(
         &'a self,
         prefix: &'a str,
@@ -115,45 +118,55 @@ impl Replica {
         self.entries.with_prefix(prefix)
     }
 
-    /// The entries above `version`, by version.
+    /// Iterates over the entries with a version above `version`, in version order.
     pub(crate) fn entries_after(&self, version: Version) -> impl Iterator<Item = (&Key, &Entry)> {
         self.entries.after_version(version)
     }
 
-    /// The entries above `version`, in any order.
+    /// Iterates over the entries with a version above `version`, in unspecified order.
     pub(crate) fn unordered_entries_after(&self, version: Version) -> impl Iterator<Item = (&Key, &Entry)> {
         self.entries.unordered_after_version(version)
     }
 
-    /// What is known of `key`.
+    /// Returns the entry for `key`, which may be a tombstone, or `None` if there is no entry.
     #[must_use]
     pub fn entry(&self, key: &str) -> Option<&Entry> {
         self.entries.get(key)
     }
 
-    /// How many keys of users have a value. It does not look through all of many entries.
+    /// Returns the number of non-reserved keys that have a value. This does not scan all entries of a large
+    /// replica.
     pub(crate) fn user_key_count(&self) -> usize {
-        let reserved =
+        let reserved_entries =
             self.entries_with_prefix(Key::RESERVED_PREFIX).filter(|(_, entry)| entry.value.is_some());
-        self.entries.len() - self.entries.tombstone_count() - reserved.count()
+        self.entries.len() - self.entries.tombstone_count() - reserved_entries.count()
     }
 
-    /// The length of all keys and values, in bytes.
+    /// Returns the total length of all keys and values, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether this is the same state as `other`, which went through the same changes. That shows in its numbers.
+    /// Returns whether this replica and `other` have the same generation, versions and size. For two replicas
+    /// that were given the same sequence of changes, this is a cheap test for equality.
     pub(crate) fn has_same_counters(&self, other: &Self) -> bool {
-        let numbers = |of: &Self| (of.generation, of.max_version, of.gc_version, of.entries.len(), of.bytes);
-        let is_like = numbers(self) == numbers(other);
-        debug_assert!(!is_like || self == other, "{self:?} is not {other:?}");
-        is_like
+        let counters = |replica: &Self| {
+            (
+                replica.generation,
+                replica.max_version,
+                replica.gc_version,
+                replica.entries.len(),
+                replica.bytes,
+            )
+        };
+        let is_same = counters(self) == counters(other);
+        debug_assert!(!is_same || self == other, "{self:?} is not {other:?}");
+        is_same
     }
 
-    /// Moves the replica into another life of its owner, with all that it shows. Only the owner itself does this. No
-    /// other node has anything of that life yet. So there is nothing for the tombstones to delete, and they go.
+    /// Moves the replica and its values into the owner's new incarnation `generation`. Only the owner calls
+    /// this. Tombstones are dropped, because no peer has any state of the new incarnation for them to delete.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         self.generation = generation;
         self.gc_version = self.max_version;
@@ -161,13 +174,14 @@ impl Replica {
         self.gc_version = Version(0);
     }
 
-    /// The version after the newest one.
+    /// Returns the version that follows `max_version`.
     pub(crate) fn next_version(&self) -> Version {
         Version(self.max_version.0.checked_add(1).expect("the bound on versions is below their maximum"))
     }
 
-    /// Writes all of `writes` as `version`, whatever versions they have. Only the owner itself does this. Where this is
-    /// the state that writes on their way to the disk will lead to, `version` may be below some of them.
+    /// Stores all `writes` under `version`, ignoring the versions in their entries. Only the owner calls
+    /// this. On the staged replica, which includes writes that wait for the disk, `version` may be below
+    /// `max_version`.
     pub(crate) fn write(&mut self, version: Version, writes: impl IntoIterator<Item = (Key, Entry)>) {
         let is_reused =
             planted!(ReusesVersion) && self.max_version.0 % 4 == 3 && version == self.next_version();
@@ -178,22 +192,24 @@ impl Replica {
         self.max_version = self.max_version.max(version);
     }
 
-    /// The delta for a node that is at `theirs`: (generation, `max_version`), or `None` if it does not know `owner`.
-    /// The delta takes at most `room` bytes on the wire. There is none if the node lacks nothing, or if not even one
-    /// version fits. A reset is never cut. The time that values have left to live counts from `now`.
+    /// Builds the delta that a peer needs, using at most `max_bytes` on the wire. `peer_revision` is the
+    /// peer's generation and `max_version` of `owner`, or `None` if the peer does not know the owner.
+    ///
+    /// Returns `None` if the peer lacks nothing, or if not even one version fits. A reset is never truncated:
+    /// it is returned whole or not at all. Times to live in the delta are relative to `now`.
     #[must_use]
     pub fn build_delta(
         &self,
         owner: NodeId,
         introduction: &Introduction,
-        theirs: Option<(Generation, Version)>,
+        peer_revision: Option<(Generation, Version)>,
         now: Moment,
-        room: usize,
+        max_bytes: usize,
     ) -> Option<Delta> {
-        let (span, known) = self.delta_span_for(theirs)?;
-        let after = span.base_version();
+        let (span, peer_knows_incarnation) = self.delta_span_for(peer_revision)?;
+        let base_version = span.base_version();
         let is_reset = span == DeltaSpan::Reset;
-        let introduction = (after == Version(0)).then(|| introduction.clone());
+        let introduction = (base_version == Version(0)).then(|| introduction.clone());
         let mut delta = Delta {
             owner,
             generation: self.generation,
@@ -204,109 +220,122 @@ impl Replica {
             max: self.max_version,
             entries: Vec::new(),
         };
-        let room = room.checked_sub(size::delta_header_len(&delta))?;
-        self.fill_delta(&mut delta, after, now, room);
-        let progress = delta.through > after || !known;
-        let whole = delta.through == self.max_version;
-        (progress && (whole || !is_reset || planted!(TruncatesReset))).then_some(delta)
+        let max_entry_bytes = max_bytes.checked_sub(size::delta_header_len(&delta))?;
+        self.fill_delta(&mut delta, base_version, now, max_entry_bytes);
+        let makes_progress = delta.through > base_version || !peer_knows_incarnation;
+        let is_complete = delta.through == self.max_version;
+        let is_sendable = makes_progress && (is_complete || !is_reset || planted!(TruncatesReset));
+        is_sendable.then_some(delta)
     }
 
-    /// From which version on to tell a node that is at `theirs`, and whether it knows this life. `None` if it knows as
-    /// much as this one.
-    fn delta_span_for(&self, theirs: Option<(Generation, Version)>) -> Option<(DeltaSpan, bool)> {
-        if let Some((generation, max)) = theirs
-            && (planted!(MixesGenerations) && generation < self.generation && max < self.max_version)
+    /// Returns the range of versions to send to a peer at `peer_revision`, and whether that peer already
+    /// knows this incarnation. Returns `None` if the peer is not behind this replica.
+    fn delta_span_for(&self, peer_revision: Option<(Generation, Version)>) -> Option<(DeltaSpan, bool)> {
+        if let Some((generation, peer_version)) = peer_revision
+            && (planted!(MixesGenerations) && generation < self.generation && peer_version < self.max_version)
         {
-            return Some((DeltaSpan::After(max), true));
+            return Some((DeltaSpan::After(peer_version), true));
         }
-        let known = theirs.filter(|&(generation, _)| generation >= self.generation);
-        match known {
+        let current_revision = peer_revision.filter(|&(generation, _)| generation >= self.generation);
+        match current_revision {
             None if self.gc_version == Version(0) => Some((DeltaSpan::After(Version(0)), false)),
             None => Some((DeltaSpan::Reset, false)),
-            Some((generation, max)) if generation > self.generation || max >= self.max_version => None,
-            Some((_, max)) if max < self.gc_version && !planted!(SkipsResetBelowGcVersion) => {
+            Some((generation, peer_version))
+                if generation > self.generation || peer_version >= self.max_version =>
+            {
+                None
+            }
+            Some((_, peer_version))
+                if peer_version < self.gc_version && !planted!(SkipsResetBelowGcVersion) =>
+            {
                 Some((DeltaSpan::Reset, true))
             }
-            Some((_, max)) => Some((DeltaSpan::After(max), true)),
+            Some((_, peer_version)) => Some((DeltaSpan::After(peer_version), true)),
         }
     }
 
-    /// The bytes of the next version's entries for a node at `theirs`. If it needs a reset, the bytes of all entries.
-    pub(crate) fn next_version_len(&self, theirs: Option<(Generation, Version)>) -> usize {
-        let Some((span, _)) = self.delta_span_for(theirs) else { return 0 };
+    /// Returns the encoded size in bytes of the next version that a peer at `peer_revision` lacks, or of all
+    /// entries if the peer needs a reset.
+    pub(crate) fn next_version_len(&self, peer_revision: Option<(Generation, Version)>) -> usize {
+        let Some((span, _)) = self.delta_span_for(peer_revision) else { return 0 };
         if span == DeltaSpan::Reset {
             return encoded_entries_len(self.entries.iter());
         }
-        let mut later = self.entries.after_version(span.base_version()).peekable();
-        let next = later.peek().map(|(_, entry)| entry.version);
-        encoded_entries_len(later.take_while(|(_, entry)| Some(entry.version) == next))
+        let mut missing_entries = self.entries.after_version(span.base_version()).peekable();
+        let next_version = missing_entries.peek().map(|(_, entry)| entry.version);
+        encoded_entries_len(missing_entries.take_while(|(_, entry)| Some(entry.version) == next_version))
     }
 
-    /// About how many bytes are left to tell a node at `theirs`. The count ends a little above `enough`.
+    /// Estimates how many bytes a peer at `peer_revision` lacks. Counting stops soon after the total exceeds
+    /// `stop_after_bytes`.
     pub(crate) fn estimate_missing_bytes(
         &self,
-        theirs: Option<(Generation, Version)>,
-        enough: usize,
+        peer_revision: Option<(Generation, Version)>,
+        stop_after_bytes: usize,
     ) -> usize {
         const TYPICAL_DELTA_HEADER_LEN: usize = 24;
         const TYPICAL_INTRODUCTION_LEN: usize = 40;
-        let Some((span, _)) = self.delta_span_for(theirs) else { return 0 };
-        let after = span.base_version();
-        let mut sum = if after == Version(0) {
+        let Some((span, _)) = self.delta_span_for(peer_revision) else { return 0 };
+        let base_version = span.base_version();
+        let mut total_bytes = if base_version == Version(0) {
             TYPICAL_DELTA_HEADER_LEN + TYPICAL_INTRODUCTION_LEN
         } else {
             TYPICAL_DELTA_HEADER_LEN
         };
-        for (key, entry) in self.entries.unordered_after_version(after) {
-            if sum > enough {
+        for (key, entry) in self.entries.unordered_after_version(base_version) {
+            if total_bytes > stop_after_bytes {
                 break;
             }
-            sum += size::entry_len(Version(0), key, entry);
+            total_bytes += size::entry_len(Version(0), key, entry);
         }
-        sum
+        total_bytes
     }
 
-    /// Puts the entries above `after` into `delta`, one whole version after the other, while they fit in `room`.
-    fn fill_delta(&self, delta: &mut Delta, after: Version, now: Moment, mut room: usize) {
-        let mut before = after;
-        let mut entries = self.entries.after_version(after).peekable();
+    /// Adds the entries above `base_version` to `delta`, one whole version at a time, for as long as they fit
+    /// in `remaining_bytes`. Lowers `delta.through` if some do not fit.
+    fn fill_delta(&self, delta: &mut Delta, base_version: Version, now: Moment, mut remaining_bytes: usize) {
+        let mut previous_version = base_version;
+        let mut entries = self.entries.after_version(base_version).peekable();
         delta.entries.reserve(entries.size_hint().0);
         while let Some(version) = entries.peek().map(|(_, entry)| entry.version) {
-            let start = delta.entries.len();
-            let mut cost = 0;
+            let version_start_index = delta.entries.len();
+            let mut version_bytes = 0;
             while let Some((key, entry)) = entries.next_if(|(_, entry)| entry.version == version) {
                 if planted!(OmitsTombstones) && entry.value.is_none() {
                     continue;
                 }
-                cost += size::entry_len(before, key, entry);
-                before = version;
-                if cost > room && planted!(SplitsVersionAcrossDeltas) && delta.entries.len() > start {
+                version_bytes += size::entry_len(previous_version, key, entry);
+                previous_version = version;
+                if version_bytes > remaining_bytes
+                    && planted!(SplitsVersionAcrossDeltas)
+                    && delta.entries.len() > version_start_index
+                {
                     delta.through = version;
                     return;
                 }
-                if cost > room {
-                    delta.entries.truncate(start);
+                if version_bytes > remaining_bytes {
+                    delta.entries.truncate(version_start_index);
                     delta.through = Version(version.0 - 1);
                     return;
                 }
                 let version = if planted!(RelayRewritesVersions) { self.max_version } else { version };
-                let mut told = Entry { version, ..entry.to_relative_time(now) };
+                let mut sent_entry = Entry { version, ..entry.to_relative_time(now) };
                 if planted!(OmitsTtl) {
-                    told.expires = Moment::NEVER;
+                    sent_entry.expires = Moment::NEVER;
                 }
-                delta.entries.push((key.clone(), told));
+                delta.entries.push((key.clone(), sent_entry));
             }
-            room -= cost;
+            remaining_bytes -= version_bytes;
         }
     }
 
-    /// Takes `delta` of this replica's owner, which came in at `now`, by the rules of PROTOCOL.md. If it isn't taken,
-    /// nothing has changed.
+    /// Applies a `delta` of this replica's owner that was received at `now`. The replica is unchanged unless
+    /// the result is [`ApplyOutcome::Taken`].
     pub fn apply(&mut self, delta: &Delta, now: Moment, limits: StateSize) -> ApplyOutcome {
         self.apply_classified(delta, self.classify_delta(delta), now, limits)
     }
 
-    /// Takes `delta`, if it is known how it fits.
+    /// Applies `delta` like [`apply`](Self::apply), given the `fit` that `classify_delta` returned for it.
     pub(crate) fn apply_classified(
         &mut self,
         delta: &Delta,
@@ -322,36 +351,39 @@ impl Replica {
         }
     }
 
-    /// How `delta` fits this replica.
+    /// Determines whether `delta` is stale, leaves a gap, replaces this replica or extends it.
     pub(crate) fn classify_delta(&self, delta: &Delta) -> DeltaFit {
-        let is_new_life = delta.generation > self.generation;
-        let is_old = delta.through <= self.max_version && !planted!(AppliesStaleDelta);
-        if delta.generation < self.generation || (!is_new_life && is_old) {
+        let is_new_incarnation = delta.generation > self.generation;
+        let is_already_applied = delta.through <= self.max_version && !planted!(AppliesStaleDelta);
+        if delta.generation < self.generation || (!is_new_incarnation && is_already_applied) {
             return DeltaFit::Stale;
         }
         match delta.span {
             DeltaSpan::Forgotten(_) => DeltaFit::Stale,
-            DeltaSpan::Reset if is_new_life || self.max_version < delta.gc || planted!(AppliesStaleReset) => {
-                DeltaFit::Replaces
-            }
-            // The reset was made for a node that knew less. This one needs only what is above its `max`. The rest may
-            // lack keys that are shown here, and were written again since.
-            DeltaSpan::Reset => DeltaFit::Extends,
-            // A delta of a later life is of use only if it builds upon nothing.
-            DeltaSpan::After(Version(0))
-                if is_new_life && (delta.gc == Version(0) || planted!(MixesGenerations)) =>
+            DeltaSpan::Reset
+                if is_new_incarnation || self.max_version < delta.gc || planted!(AppliesStaleReset) =>
             {
                 DeltaFit::Replaces
             }
-            DeltaSpan::After(_) if is_new_life => {
+            // The reset was built for a peer that was further behind, so only its versions above
+            // `max_version` are needed. Replacing the replica could drop keys that it has and that were
+            // overwritten since.
+            DeltaSpan::Reset => DeltaFit::Extends,
+            // A delta of a later incarnation is usable only if it starts from version zero.
+            DeltaSpan::After(Version(0))
+                if is_new_incarnation && (delta.gc == Version(0) || planted!(MixesGenerations)) =>
+            {
+                DeltaFit::Replaces
+            }
+            DeltaSpan::After(_) if is_new_incarnation => {
                 if planted!(MixesGenerations) {
                     DeltaFit::Replaces
                 } else {
                     DeltaFit::VersionGap
                 }
             }
-            DeltaSpan::After(after)
-                if after <= self.max_version
+            DeltaSpan::After(base_version)
+                if base_version <= self.max_version
                     && (self.max_version >= delta.gc || planted!(SkipsResetBelowGcVersion)) =>
             {
                 DeltaFit::Extends
@@ -362,58 +394,62 @@ impl Replica {
     }
 
     fn replace_from_delta(&mut self, delta: &Delta, now: Moment, limits: StateSize) -> ApplyOutcome {
-        let mut fresh = Self { gc_version: delta.gc, ..Self::new(delta.generation) };
-        fresh.entries.reserve(delta.entries.len());
+        let mut replacement = Self { gc_version: delta.gc, ..Self::new(delta.generation) };
+        replacement.entries.reserve(delta.entries.len());
         for (key, entry) in &delta.entries {
-            fresh.insert_entry(
+            replacement.insert_entry(
                 key.clone(),
                 self.with_earliest_expiry(key, entry.to_local_time(now), delta.generation),
             );
         }
-        fresh.max_version = delta.through;
-        fresh.drop_collected_tombstones();
-        if !fresh.size_after_writes(std::iter::empty()).is_within(limits) {
+        replacement.max_version = delta.through;
+        replacement.drop_collected_tombstones();
+        if !replacement.size_after_writes(std::iter::empty()).is_within(limits) {
             return ApplyOutcome::TooLarge;
         }
         let mut changes = Vec::new();
-        for (key, old) in self.entries.iter() {
-            let stays = fresh.entries.get(key.as_str()).is_some_and(|new| new.value.is_some());
-            if old.value.is_some() && !stays {
-                let version =
-                    fresh.entries.get(key.as_str()).map_or(fresh.max_version, |tombstone| tombstone.version);
+        for (key, old_entry) in self.entries.iter() {
+            let still_has_value =
+                replacement.entries.get(key.as_str()).is_some_and(|new_entry| new_entry.value.is_some());
+            if old_entry.value.is_some() && !still_has_value {
+                let version = replacement
+                    .entries
+                    .get(key.as_str())
+                    .map_or(replacement.max_version, |tombstone| tombstone.version);
                 changes.push((key.clone(), None, version));
                 if planted!(ResetForgesTombstones) {
-                    fresh.insert_entry(key.clone(), Entry::new(None, version));
+                    replacement.insert_entry(key.clone(), Entry::new(None, version));
                 }
             }
         }
-        for (key, entry) in fresh.entries.after_version(Version(0)) {
-            let is_shown = self.entries.get(key.as_str()).is_some_and(|old| {
-                (old.version, &old.value) == (entry.version, &entry.value) && !planted!(DuplicatesResetEvents)
+        for (key, entry) in replacement.entries.after_version(Version(0)) {
+            let is_unchanged = self.entries.get(key.as_str()).is_some_and(|old_entry| {
+                (old_entry.version, &old_entry.value) == (entry.version, &entry.value)
+                    && !planted!(DuplicatesResetEvents)
             });
-            if entry.value.is_some() && !is_shown {
+            if entry.value.is_some() && !is_unchanged {
                 changes.push((key.clone(), entry.value.clone(), entry.version));
             }
         }
         if planted!(OmitsResetEvents) {
             changes.clear();
         }
-        *self = fresh;
+        *self = replacement;
         ApplyOutcome::Taken(changes)
     }
 
     fn extend_from_delta(&mut self, delta: &Delta, now: Moment, limits: StateSize) -> ApplyOutcome {
-        let known = self.max_version;
-        let news = || delta.entries.iter().filter(move |(_, entry)| entry.version > known);
-        let size = self.size_after_writes(news().map(|(key, entry)| (key, entry.value.as_ref())));
+        let old_max_version = self.max_version;
+        let new_entries = || delta.entries.iter().filter(move |(_, entry)| entry.version > old_max_version);
+        let size = self.size_after_writes(new_entries().map(|(key, entry)| (key, entry.value.as_ref())));
         if !size.is_within(limits) {
             return ApplyOutcome::TooLarge;
         }
         self.entries.reserve(size.keys - self.entries.len());
         let mut changes = Vec::with_capacity(delta.entries.len());
-        for (key, entry) in news() {
-            let was_shown = self.insert_entry(key.clone(), entry.to_local_time(now));
-            if was_shown || entry.value.is_some() {
+        for (key, entry) in new_entries() {
+            let had_value = self.insert_entry(key.clone(), entry.to_local_time(now));
+            if had_value || entry.value.is_some() {
                 changes.push((key.clone(), entry.value.clone(), entry.version));
             }
         }
@@ -423,27 +459,29 @@ impl Replica {
         ApplyOutcome::Taken(changes)
     }
 
-    /// How many keys and bytes there would be with `news` in place.
+    /// Returns the number of keys and bytes that the replica would have after `writes`.
     pub(crate) fn size_after_writes<'a>(
         &self,
-        news: impl Iterator<Item = (&'a Key, Option<&'a Value>)>,
+        writes: impl Iterator<Item = (&'a Key, Option<&'a Value>)>,
     ) -> StateSize {
         let size = StateSize { keys: self.entries.len(), bytes: self.bytes };
-        size.after_writes(news, |key| self.entries.get(key.as_str()))
+        size.after_writes(writes, |key| self.entries.get(key.as_str()))
     }
 
-    /// The same, if all present tombstones were collected first.
+    /// Returns the number of keys and bytes that the replica would have after collecting all tombstones and
+    /// then applying `writes`.
     pub(crate) fn size_after_gc_and_writes<'a>(
         &self,
-        news: impl Iterator<Item = (&'a Key, Option<&'a Value>)>,
+        writes: impl Iterator<Item = (&'a Key, Option<&'a Value>)>,
     ) -> StateSize {
-        let collected: usize = self.entries.tombstones().map(|(key, _)| key_value_bytes(key, None)).sum();
+        let tombstone_bytes: usize =
+            self.entries.tombstones().map(|(key, _)| key_value_bytes(key, None)).sum();
         let keys = self.entries.len() - self.entries.tombstone_count();
-        let size = StateSize { keys, bytes: self.bytes - collected };
-        size.after_writes(news, |key| self.entries.get(key.as_str()).filter(|entry| entry.value.is_some()))
+        let size = StateSize { keys, bytes: self.bytes - tombstone_bytes };
+        size.after_writes(writes, |key| self.entries.get(key.as_str()).filter(|entry| entry.value.is_some()))
     }
 
-    /// Whether `key` has a value.
+    /// Returns whether `key` has a value, as opposed to a tombstone or no entry.
     pub(crate) fn has_value(&self, key: &Key) -> bool {
         self.entries.get(key.as_str()).is_some_and(|entry| entry.value.is_some())
     }

@@ -1,4 +1,6 @@
-//! The settings of a node, with a reason for each default.
+//! The protocol settings of a node, with their defaults and allowed ranges.
+//!
+//! [`Config::new`] returns the defaults, and [`Config::check`] validates a modified configuration.
 
 pub(crate) mod rumors;
 
@@ -16,102 +18,129 @@ use crate::types::state_size::StateSize;
 const HOUR: Duration = Duration::from_secs(3_600);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
 
-/// How a node gossips. All nodes of a cluster need the same [`cluster`](Self::cluster) name, and should have the same
-/// [`interval`](Self::interval). Other settings may differ.
+/// The settings of the gossip protocol for one node.
+///
+/// All nodes of a cluster need the same [`cluster`](Self::cluster) name, and should have the same
+/// [`interval`](Self::interval). Other settings may differ between nodes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// The cluster's name. Every message is bound to it, and messages of other clusters are refused.
+    /// The name of the cluster. Every message is bound to this name, and a node rejects messages from other
+    /// clusters.
     pub cluster: String,
-    /// Whether this node's rounds push, pull, or do both. Nodes of one cluster may have different modes.
+    /// Whether the gossip rounds that this node starts push updates, pull them, or do both. Nodes of one
+    /// cluster may use different modes.
     pub mode: Mode,
-    /// The time from the start of one round to the next. A shorter interval spreads updates faster and costs more. One
-    /// second is what Cassandra and Serf use.
+    /// The time from the start of one gossip round to the start of the next. A shorter interval spreads
+    /// updates faster and causes more traffic. The default is one second, as in Cassandra and Serf.
     pub interval: Duration,
-    /// Live nodes that a node gossips with in each interval, evenly spread over it. One is enough to spread everything.
-    /// Three halve the time and triple the cost.
+    /// The number of live nodes that this node gossips with in each interval. The exchanges are spread evenly
+    /// over the interval. The default of 1 is enough to spread every update; 3 halves the time that takes and
+    /// triples the traffic.
     pub fanout: usize,
-    /// How updates are sent at once, beside the rounds.
+    /// The rumor mongering strategy: how this node forwards a new update immediately, without waiting for the
+    /// next gossip round.
     pub mongering: RumorSpread,
-    /// How long this node collects its own writes before it sends them as a rumor. Updates of other nodes wait for five
-    /// milliseconds at most, or for as long as this where rumors go to random nodes.
+    /// How long this node batches its own writes before it sends them as a rumor. Updates from other nodes
+    /// are forwarded after at most five milliseconds, except with [`RumorSpread::Random`], where this delay
+    /// applies to them too.
     pub hold: Duration,
-    /// Datagrams that rumors may take in a second. Requests for offered updates and their answers may take as many
-    /// again. Updates beyond that wait. Those that wait for long are left to the rounds.
+    /// The maximum number of rumor datagrams that this node sends per second. Requests for offered updates,
+    /// and the responses to them, have a separate budget of the same size. Updates over the budget are
+    /// delayed, and those delayed for long are left to the gossip rounds.
     pub rumor_datagrams: u32,
-    /// Bytes that rumors may take in a second. Otherwise as [`rumor_datagrams`](Self::rumor_datagrams).
+    /// The maximum number of bytes of rumors that this node sends per second. This budget works like
+    /// [`rumor_datagrams`](Self::rumor_datagrams).
     pub rumor_bytes: u32,
-    /// Datagrams that rumors of publications may take in a second, beside those of other updates. Requests and answers
-    /// may take as many again.
+    /// The maximum number of datagrams per second for rumors about topic publications, in addition to
+    /// [`rumor_datagrams`](Self::rumor_datagrams). Requests for offered publications, and the responses to
+    /// them, have a separate budget of the same size.
     pub topic_datagrams: u32,
-    /// Bytes that rumors of publications may take in a second. Otherwise as
+    /// The maximum number of bytes per second for rumors about topic publications. This budget works like
     /// [`topic_datagrams`](Self::topic_datagrams).
     pub topic_rate: u32,
-    /// Largest datagram in bytes, without the headers of UDP and IP. Datagrams of 1,200 bytes pass every network that
-    /// IPv6 runs on, which is why QUIC chose them too.
+    /// The maximum size of a datagram in bytes, excluding the UDP and IP headers. The default of 1,200 bytes
+    /// fits every network that carries IPv6, which is also why QUIC chose that size.
     pub datagram: usize,
-    /// Heartbeats of other nodes that each SYN and ACK relays. If two nodes hold the same and all nodes are believed to
-    /// run, only the ACK relays them, in three bytes each. The heartbeat of one node comes round every N / (heads x
-    /// fan-out) intervals. So in a large cluster, more of them find a silent node sooner where no probe does.
+    /// The number of other nodes' heartbeats that each SYN and ACK relays.
+    ///
+    /// If two peers have the same state and consider all nodes live, only the ACK relays heartbeats, at three
+    /// bytes each. In a cluster of N nodes, a given node's heartbeat is relayed once every N / (`heads` x
+    /// `fanout`) intervals. In a large cluster, a higher value therefore detects a silent node sooner in
+    /// cases where no probe detects it.
     pub heads: usize,
-    /// The phi at which a node is marked as unreachable. At 8, a running node looks like this once in a hundred million
-    /// times.
+    /// The suspicion level (phi, as in the phi accrual failure detector) at which a node is marked as
+    /// unreachable. At the default of 8, the estimated probability that a running node looks this suspicious
+    /// is one in a hundred million.
     pub threshold: f64,
-    /// For how many intervals probes have to fail before a node is marked as unreachable. A shorter stall makes no node
-    /// unreachable. A crash is found about one interval and this time after it happens, at any number of nodes.
+    /// The number of intervals for which probes of a node must keep failing before that node is marked as
+    /// unreachable. A shorter stall never makes a node unreachable. A crash is detected after about
+    /// `patience` + 1 intervals, regardless of the size of the cluster.
     pub patience: u32,
-    /// Longest value in bytes. A value that does not fit a datagram travels by stream.
+    /// The maximum length of a value, in bytes. A value that does not fit in a datagram is sent over a
+    /// stream.
     pub max_value: usize,
-    /// Most keys that one owner may have, tombstones included.
+    /// The maximum number of keys that one node may own, including tombstones.
     pub max_keys: usize,
-    /// Most bytes of keys and values that one owner may have.
+    /// The maximum total size of one node's keys and values, in bytes.
     pub max_bytes: usize,
-    /// How old a tombstone of this node becomes before it is collected, together with all others that the node has
-    /// then. A node that was away for longer gets this node's whole state again, so that no deleted key comes back. A
-    /// shorter grace saves memory, and makes that happen more often.
+    /// The grace period for this node's tombstones, like Cassandra's `gc_grace_seconds`.
+    ///
+    /// When the oldest tombstone reaches this age, the node garbage-collects all tombstones that it has at
+    /// that time. A peer that was away for longer receives this node's whole state again, so that no deleted
+    /// key reappears. A shorter grace period saves memory, but makes these full transfers more frequent.
     pub grace: Duration,
-    /// How long an unreachable or departed node stays known. After that it is forgotten, here and everywhere. Its death
-    /// certificate is kept for twice as long, so that no stale peer brings the node back. Less than sixty intervals
-    /// counts as sixty. A shorter time saves memory where nodes come and go. What a node wrote is lost when the node is
-    /// forgotten, unless it has a disk.
+    /// How long an unreachable or departed node stays in the member list before the whole cluster forgets it.
+    /// Values below sixty intervals are treated as sixty intervals.
+    ///
+    /// A forgotten node's death certificate is kept for twice this time, so that no stale peer brings the
+    /// node back. A shorter time saves memory in clusters where nodes come and go. A forgotten node's keys
+    /// are lost, unless that node has saved them to disk.
     pub forget_after: Duration,
-    /// Most nodes that this node remembers. This limits what forged messages can make it store.
+    /// The maximum number of nodes that this node keeps state for. This limits the memory that forged
+    /// messages can consume.
     pub max_nodes: usize,
-    /// How long what this node publishes is kept at least, so that nodes that were away for less get it.
+    /// The minimum time for which this node keeps the messages that it publishes. A node that was
+    /// disconnected for a shorter time still receives them.
     pub retention: Duration,
-    /// Most keys that all topics of this node may have. There is a key for each publication that is kept, and one for
-    /// each topic. They do not count as [`max_keys`](Self::max_keys). More than half of that counts as half.
+    /// The maximum number of keys that this node's topics may use in total. Each retained publication uses
+    /// one key, and so does each topic. These keys do not count towards [`max_keys`](Self::max_keys), but the
+    /// limit is capped at half of `max_keys`.
     pub topic_keys: usize,
-    /// Most bytes that all topics of this node may have, beside [`max_bytes`](Self::max_bytes). More than half of that
-    /// counts as half.
+    /// The maximum number of bytes that this node's topics may use in total. These bytes do not count towards
+    /// [`max_bytes`](Self::max_bytes), but the limit is capped at half of `max_bytes`.
     pub topic_bytes: usize,
-    /// Whether the driver keeps state on disk. If so, [`poll_persist`](crate::Gossiper::poll_persist) hands out new
-    /// generations and writes, and they take effect once they are saved.
+    /// Whether the driver saves this node's state to disk. If so,
+    /// [`poll_persist`](crate::Gossiper::poll_persist) returns each new generation and write for saving, and
+    /// they take effect only once they are saved.
     pub durable: bool,
-    /// Whether this node writes less while the cluster gets more updates than it can spread. Without that, copies of
-    /// all nodes' state grow ever staler for as long as it lasts.
+    /// Whether this node throttles its own writes while the cluster produces more updates than gossip can
+    /// spread. Without flow control, all replicas fall further and further behind for as long as the overload
+    /// lasts.
     pub flow_control: bool,
-    /// Keys of this node that other nodes may ask it to change. The default is none: the user has to allow it.
+    /// Which of this node's keys other nodes may change by sending a request. By default, all requests are
+    /// refused.
     pub requests: RequestPolicy,
-    /// When a round adds an exchange with a seed.
+    /// The rule that decides when a gossip round includes an extra exchange with a seed.
     pub seed_rule: SeedRule,
-    /// Addresses that this node's socket can send to. This node knows nodes at other addresses through third nodes.
+    /// The address family that this node's socket can send to. This node learns about nodes in the other
+    /// address family only indirectly, through its peers.
     pub reach: AddressFamily,
 }
 
-/// Addresses that a socket can send to.
+/// The IP address family that a socket can send to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AddressFamily {
-    /// All addresses.
+    /// Both IPv4 and IPv6 addresses.
     #[default]
     All,
-    /// IPv4 addresses.
+    /// Only IPv4 addresses.
     V4,
-    /// IPv6 addresses.
+    /// Only IPv6 addresses.
     V6,
 }
 
 impl AddressFamily {
-    /// Whether a datagram can be sent to `address`.
+    /// Returns whether a socket of this family can send a datagram to `address`.
     #[must_use]
     pub fn covers(self, address: SocketAddr) -> bool {
         match self {
@@ -122,18 +151,18 @@ impl AddressFamily {
     }
 }
 
-/// In which direction updates go in the exchanges that a node begins. In every mode, a node answers the requests of
-/// others.
+/// The direction in which updates flow in the gossip exchanges that a node starts. In every mode, a node
+/// responds to exchanges that other nodes start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// Both ways, in three messages. This is the fastest mode, and the only one in which an exchange leaves both nodes
-    /// equal.
+    /// Updates flow in both directions, in three messages. This is the fastest mode, and the only one in
+    /// which an exchange leaves both nodes with the same state.
     #[default]
     PushPull,
-    /// To the other node, in one message. If that shows the receiver that it lacks something else, the receiver pulls
-    /// it.
+    /// Updates flow to the peer, in one message. If that message shows the peer that it lacks other updates,
+    /// the peer pulls them.
     Push,
-    /// From the other node, in two messages.
+    /// Updates flow from the peer, in two messages.
     Pull,
 }
 
@@ -151,75 +180,80 @@ impl FromStr for Mode {
     type Err = ParseModeError;
 
     fn from_str(text: &str) -> Result<Self, ParseModeError> {
-        let named = |mode: &Self| mode.to_string().eq_ignore_ascii_case(text);
-        [Self::PushPull, Self::Push, Self::Pull].into_iter().find(named).ok_or(ParseModeError)
+        let matches_text = |mode: &Self| mode.to_string().eq_ignore_ascii_case(text);
+        [Self::PushPull, Self::Push, Self::Pull].into_iter().find(matches_text).ok_or(ParseModeError)
     }
 }
 
-/// A text that names no [`Mode`].
+/// The error returned when a string is not the name of a [`Mode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("give push, pull or push-pull")]
 pub struct ParseModeError;
 
-/// When a round adds an exchange with a seed.
+/// The rule that decides when a gossip round includes an extra exchange with a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SeedRule {
-    /// If the live partner of the round is no seed, **or fewer nodes are live than there are seeds**. Without the
-    /// second condition, seeds that find each other in pairs never look for the other pairs (CASSANDRA-150).
+    /// Contact a seed if the round's live peer is not a seed, **or if there are fewer live nodes than
+    /// seeds**. Without the second condition, seeds that find each other in pairs never look for the other
+    /// pairs (CASSANDRA-150).
     NoSeedOrFewLive,
-    /// If the live partner of the round is no seed. This rule exists to show the islands that it leaves.
+    /// Contact a seed only if the round's live peer is not a seed. This rule can leave the cluster split, and
+    /// exists only to demonstrate that.
     NoSeed,
 }
 
-/// Why a configuration is refused.
+/// The error returned when a [`Config`] is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ConfigError {
-    /// The cluster's name is empty, long, or has control characters.
+    /// The cluster name is empty, is longer than 64 bytes, or contains control characters.
     #[error("the cluster name {0:?} is not 1 to 64 bytes of text without control characters")]
     Cluster(String),
-    /// A setting is out of its range.
+    /// A setting is outside its allowed range.
     #[error("{what} is {given}: it must be from {least} to {most}")]
     Range {
-        /// The setting.
+        /// A description of the setting, for example "the interval".
         what: &'static str,
-        /// The value that was given.
+        /// The rejected value, as text.
         given: String,
-        /// The lowest value that works.
+        /// The minimum allowed value, as text.
         least: String,
-        /// The highest value that works.
+        /// The maximum allowed value, as text.
         most: String,
     },
 }
 
 impl Config {
-    /// The shortest interval. It limits how fast a heartbeat can grow, and so gives the bound on believable heartbeats.
+    /// The shortest allowed gossip interval. This limits how fast a heartbeat can grow, so it also determines
+    /// the highest heartbeat that a node accepts as plausible.
     pub const MIN_INTERVAL: Duration = Duration::from_millis(10);
-    /// How long an [`interval`](Self::interval) may be.
+    /// The allowed range of [`interval`](Self::interval).
     pub const INTERVAL_RANGE: RangeInclusive<Duration> = Self::MIN_INTERVAL..=HOUR;
-    /// How long updates may be [held](Self::hold).
+    /// The allowed range of [`hold`](Self::hold), the batching delay of rumors.
     pub const HOLD_RANGE: RangeInclusive<Duration> = Duration::ZERO..=HOUR;
-    /// How long the [`grace`](Self::grace) of tombstones may be.
+    /// The allowed range of [`grace`](Self::grace), the grace period of tombstones.
     pub const GRACE_RANGE: RangeInclusive<Duration> = Self::MIN_INTERVAL..=YEAR;
-    /// After how long a node may be [forgotten](Self::forget_after).
+    /// The allowed range of [`forget_after`](Self::forget_after).
     pub const FORGET_AFTER_RANGE: RangeInclusive<Duration> = Self::MIN_INTERVAL..=YEAR.saturating_mul(10);
-    /// How large the [`fanout`](Self::fanout) may be.
+    /// The allowed range of [`fanout`](Self::fanout).
     pub const FANOUT_RANGE: RangeInclusive<usize> = 1..=32;
-    /// How large a [`datagram`](Self::datagram) may be.
+    /// The allowed range of the [`datagram`](Self::datagram) size, in bytes.
     pub const DATAGRAM_SIZE_RANGE: RangeInclusive<usize> = 512..=65_507;
-    /// How much [`patience`](field@Self::patience) there may be.
+    /// The allowed range of [`patience`](field@Self::patience), in intervals.
     pub const PATIENCE_RANGE: RangeInclusive<u32> = 0..=1_000;
-    /// How many [keys](Self::max_keys) an owner may be allowed.
+    /// The allowed range of [`max_keys`](Self::max_keys).
     pub const MAX_KEYS_RANGE: RangeInclusive<usize> = 1..=1 << 24;
-    /// How many [bytes](Self::max_bytes) an owner may be allowed.
+    /// The allowed range of [`max_bytes`](Self::max_bytes).
     pub const MAX_BYTES_RANGE: RangeInclusive<usize> = 1..=1 << 32;
-    /// How long publications may be [kept](Self::retention).
+    /// The allowed range of the [`retention`](Self::retention) of published messages.
     pub const RETENTION_RANGE: RangeInclusive<Duration> = Duration::from_millis(100)..=HOUR;
-    /// How many [datagrams](Self::rumor_datagrams) rumors may be allowed in a second.
+    /// The allowed range of [`rumor_datagrams`](Self::rumor_datagrams) and
+    /// [`topic_datagrams`](Self::topic_datagrams), in datagrams per second.
     pub const RUMOR_DATAGRAMS_RANGE: RangeInclusive<u32> = 1..=100_000;
-    /// How many [bytes](Self::rumor_bytes) rumors may be allowed in a second.
+    /// The allowed range of [`rumor_bytes`](Self::rumor_bytes) and [`topic_rate`](Self::topic_rate), in bytes
+    /// per second.
     pub const RUMOR_BYTES_RANGE: RangeInclusive<u32> = 1 << 10..=1 << 24;
 
-    /// The recommended configuration for the cluster named `cluster`.
+    /// Returns the default configuration for the cluster named `cluster`.
     #[must_use]
     pub fn new(cluster: impl Into<String>) -> Self {
         Self {
@@ -254,43 +288,43 @@ impl Config {
         }
     }
 
-    /// The most keys and bytes that all topics of this node may have.
+    /// Returns the maximum number of keys and bytes that this node's topics may use in total.
     pub(crate) fn topic_limits(&self) -> StateSize {
         let keys = self.topic_keys.min(self.max_keys / 2);
         StateSize { keys, bytes: self.topic_bytes.min(self.max_bytes / 2) }
     }
 
-    /// How long publications are kept if there is room. That is more than is promised, since a node that comes back needs
-    /// some rounds to learn of them.
+    /// Returns how long publications are kept if the topic limits allow. This is a quarter longer than the
+    /// configured retention, because a node that reconnects needs a few rounds to learn about them.
     pub(crate) fn retention_with_margin(&self) -> Duration {
         self.retention + self.retention / 4
     }
 
-    /// The patience as a time.
+    /// Returns the `patience` setting, which counts intervals, as a duration.
     pub(crate) fn patience_duration(&self) -> Duration {
         self.interval * self.patience
     }
 
-    /// How late a round has to be for the node to conclude that its process was paused.
+    /// Returns how overdue a gossip round must be for the node to conclude that its process was paused.
     pub(crate) fn pause_threshold(&self) -> Duration {
         (self.interval / 2).max(Duration::from_millis(100))
     }
 
-    /// How long an unanswered exchange is remembered, so that a late answer can still be used.
+    /// Returns how long an unanswered exchange is remembered, so that a late response can still be used.
     pub(crate) fn exchange_lifetime(&self) -> Duration {
         10 * self.interval.max(Duration::from_millis(100))
     }
 
-    /// How long a node that is gone stays known. Sixty intervals at least make sure that it is declared unreachable
-    /// before it is forgotten.
+    /// Returns `forget_after`, raised to at least sixty intervals so that a node is always marked as
+    /// unreachable before it is forgotten.
     pub(crate) fn effective_forget_after(&self) -> Duration {
         self.forget_after.max(60 * self.interval)
     }
 
-    /// Refuses a configuration that cannot work.
+    /// Checks that every setting is valid.
     ///
     /// # Errors
-    /// The error names the setting, and what would work.
+    /// Returns an error that names the first invalid setting and its allowed values.
     pub fn check(&self) -> Result<(), ConfigError> {
         let cluster = &self.cluster;
         if cluster.is_empty() || cluster.len() > 64 || cluster.chars().any(char::is_control) {
@@ -339,17 +373,22 @@ impl Config {
     }
 }
 
-/// Refuses a setting outside its range.
+/// Returns a [`ConfigError::Range`] that names `setting` if `value` is outside `range`.
 fn check_in_range<T: fmt::Debug + PartialOrd>(
-    what: &'static str,
-    given: &T,
+    setting: &'static str,
+    value: &T,
     range: &RangeInclusive<T>,
 ) -> Result<(), ConfigError> {
-    if range.contains(given) {
+    if range.contains(value) {
         return Ok(());
     }
-    let text = |number: &T| format!("{number:?}");
-    Err(ConfigError::Range { what, given: text(given), least: text(range.start()), most: text(range.end()) })
+    let format_value = |value: &T| format!("{value:?}");
+    Err(ConfigError::Range {
+        what: setting,
+        given: format_value(value),
+        least: format_value(range.start()),
+        most: format_value(range.end()),
+    })
 }
 
 #[cfg(test)]
@@ -357,12 +396,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_recommended_configuration_is_accepted() {
+    fn default_config_is_valid() {
         assert_eq!(Config::new("test").check(), Ok(()));
     }
 
     #[test]
-    fn a_refusal_names_the_range() {
+    fn rejects_invalid_settings_and_reports_the_allowed_range() {
         let config = Config { interval: Duration::from_millis(1), ..Config::new("test") };
         assert_eq!(
             config.check().unwrap_err().to_string(),

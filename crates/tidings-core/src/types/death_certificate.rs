@@ -1,4 +1,9 @@
-//! Death certificates: what is kept of forgotten nodes, so that stale peers do not bring them back.
+//! Death certificates: the record that is kept of a forgotten node, so that stale peers do not bring the node
+//! back.
+//!
+//! The idea comes from Demers et al. (1987), where certificates stand for deleted items; here they stand for
+//! whole nodes. A certificate is gossiped during the first half of its lifetime and then lies dormant until
+//! it expires.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,42 +15,46 @@ use crate::types::name::{NodeId, NodeName};
 use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 
-/// Says that a node was forgotten, and up to which heartbeat.
+/// A record that a node was forgotten, and up to which of its heartbeats.
 ///
-/// It covers that heartbeat and all before it. It also covers what was authored in the same incarnation before the
-/// certificate was entered. None of these brings the node back, and anything else does. In the first half of its time,
-/// the certificate is sent to all nodes. After that, it is sent only to nodes that show that they still hold what it
-/// covers.
+/// The certificate *covers* that heartbeat, all earlier ones, and any heartbeat of the same incarnation that
+/// was produced before the certificate was issued. Only a heartbeat that is not covered brings the node back.
+///
+/// During the first half of its lifetime, the certificate is gossiped to all nodes. After that, it is sent
+/// only to nodes that turn out to still hold state that it covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeathCertificate {
-    /// The node's name.
+    /// The name of the forgotten node.
     pub name: NodeName,
-    /// The newest heartbeat of the node that was known where the certificate was entered.
+    /// The forgotten node's newest heartbeat, as known to the node that issued the certificate.
     pub head: HeartbeatState,
-    /// When the certificate was entered. On the wire, how many milliseconds ago that was.
+    /// When the certificate was issued. On the wire, this is an age in milliseconds.
     pub entered: Moment,
-    /// When the certificate ends. On the wire, in how many milliseconds that is.
+    /// When the certificate expires. On the wire, this is the remaining lifetime in milliseconds.
     pub until: Moment,
 }
 
 impl DeathCertificate {
-    /// How long a certificate can last.
+    /// The maximum lifetime of a certificate: twenty years.
     pub const MAX_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
 
-    /// Whether a heartbeat that was authored at `authored` is no sign that the node is back.
-    pub(crate) fn covers_heartbeat(&self, head: HeartbeatState, authored: Moment) -> bool {
-        let is_of_its_life = head.generation <= self.head.generation;
-        head <= self.head || is_of_its_life && authored <= self.entered
+    /// Returns whether the certificate covers `heartbeat`, which the node produced at `authored_at`. A
+    /// covered heartbeat is no evidence that the node is back.
+    pub(crate) fn covers_heartbeat(&self, heartbeat: HeartbeatState, authored_at: Moment) -> bool {
+        let is_same_or_older_incarnation = heartbeat.generation <= self.head.generation;
+        heartbeat <= self.head || is_same_or_older_incarnation && authored_at <= self.entered
     }
 
-    /// Whether the node departed in the life of `generation`, and so ended it itself.
+    /// Returns whether the certificate records that the node left voluntarily in the incarnation
+    /// `generation`.
     pub(crate) fn is_departure_in_generation(&self, generation: Generation) -> bool {
         self.head == HeartbeatState { generation, heartbeat: DigestEntry::DEPARTED_HEARTBEAT }
     }
 
-    /// One certificate for both. The result is the same in any order, and however often they are merged. It covers what
-    /// either of them covers. It ends with the one that has the greater heartbeat. If the heartbeats are equal, it ends
-    /// with the one that ends first.
+    /// Merges two certificates of the same node into one that covers everything that either of them covers.
+    ///
+    /// The result expires when the certificate with the higher heartbeat does, or at the earlier expiry time
+    /// if the heartbeats are equal. Merging is commutative, associative and idempotent.
     #[must_use]
     pub fn merged(&self, other: &Self) -> Self {
         let until = match self.head.cmp(&other.head) {
@@ -53,85 +62,94 @@ impl DeathCertificate {
             Ordering::Equal => self.until.min(other.until),
             Ordering::Greater => self.until,
         };
-        let head = self.head.max(other.head);
+        let newest_heartbeat = self.head.max(other.head);
         let entered = self.entered.max(other.entered);
-        Self { head, entered, until, ..self.clone() }
+        Self { head: newest_heartbeat, entered, until, ..self.clone() }
     }
 
-    /// Whether the certificate is told to all nodes at `now`: in the first half of its life.
+    /// Returns whether the certificate should still be gossiped to all nodes, which is the case during the
+    /// first half of its lifetime.
     pub(crate) fn should_gossip(&self, now: Moment) -> bool {
         self.until.since(now) > now.since(self.entered)
     }
 
-    /// The certificate as it is sent at `now`. Its times are on a clock that begins then.
+    /// Returns a copy for sending, with its times made relative to `now` and truncated to whole milliseconds.
     pub(crate) fn to_relative_time(&self, now: Moment) -> Self {
         let origin = Moment::default();
-        let whole = |span: Duration| Duration::from_millis(saturating_millis(span));
-        let age = whole(now.since(self.entered));
-        let left = whole(self.until.since(now));
-        Self { entered: origin - age, until: origin + left, ..self.clone() }
+        let truncate_to_millis = |duration: Duration| Duration::from_millis(saturating_millis(duration));
+        let age = truncate_to_millis(now.since(self.entered));
+        let remaining = truncate_to_millis(self.until.since(now));
+        Self { entered: origin - age, until: origin + remaining, ..self.clone() }
     }
 
-    /// The certificate as this node holds it, if it came in at `now`.
+    /// Converts the relative times of a certificate that was received at `now` to this node's monotonic
+    /// clock.
     pub(crate) fn to_local_time(&self, now: Moment) -> Self {
         let origin = Moment::default();
         let age = origin.since(self.entered);
-        let left = self.until.since(origin);
-        Self { entered: now - age, until: now + left, ..self.clone() }
+        let remaining = self.until.since(origin);
+        Self { entered: now - age, until: now + remaining, ..self.clone() }
     }
 }
 
 impl DigestEntry {
-    /// This bit makes a version higher than any node believes. It says that the entry is that of a certificate, and
-    /// that the other bits are the heartbeat.
+    /// The bit of `max` that marks a digest entry as standing for a death certificate. The other bits then
+    /// hold the certificate's heartbeat. No plausible version is high enough to have this bit set.
     const CERTIFICATE_BIT: u64 = 1 << 63;
 
-    /// The highest heartbeat in the entry of a certificate. The certificate of a departed node has it, so that it
-    /// covers all of that incarnation.
+    /// The highest heartbeat that a certificate's digest entry can hold. The certificate of a departed node
+    /// uses this value, so that it covers the whole incarnation.
     pub const DEPARTED_HEARTBEAT: Heartbeat = Heartbeat(Self::CERTIFICATE_BIT - 1);
 
-    /// The entry of a forgotten node. It is above all others of that incarnation, and below those of any later one.
+    /// Creates the digest entry for a node forgotten at `last_heartbeat`. The entry compares higher than
+    /// every ordinary entry of that incarnation, and lower than entries of later incarnations.
     #[must_use]
-    pub fn for_certificate(id: NodeId, head: HeartbeatState) -> Self {
-        let max = Version(Self::CERTIFICATE_BIT | head.heartbeat.min(Self::DEPARTED_HEARTBEAT).0);
-        Self { id, generation: head.generation, max }
+    pub fn for_certificate(id: NodeId, last_heartbeat: HeartbeatState) -> Self {
+        let max = Version(Self::CERTIFICATE_BIT | last_heartbeat.heartbeat.min(Self::DEPARTED_HEARTBEAT).0);
+        Self { id, generation: last_heartbeat.generation, max }
     }
 
-    /// The heartbeat up to which the node is forgotten, if this is the entry of a certificate.
+    /// Returns the heartbeat up to which the node was forgotten, or `None` if this entry does not stand for a
+    /// death certificate.
     #[must_use]
     pub fn certificate_heartbeat(&self) -> Option<HeartbeatState> {
-        let is_certified = self.max.0 & Self::CERTIFICATE_BIT != 0 && self.generation > Generation(0);
+        let is_certificate = self.max.0 & Self::CERTIFICATE_BIT != 0 && self.generation > Generation(0);
         let heartbeat = Heartbeat(self.max.0 & !Self::CERTIFICATE_BIT);
-        is_certified.then_some(HeartbeatState { generation: self.generation, heartbeat })
+        is_certificate.then_some(HeartbeatState { generation: self.generation, heartbeat })
     }
 
-    /// How far the node's life and state have come at least, by this entry.
+    /// Returns the minimum heartbeat and version that the owner must have reached for this entry to be true.
+    /// Plausibility checks use these numbers.
     pub(crate) fn claimed_progress(&self) -> (HeartbeatState, Version) {
-        let of_state = HeartbeatState { generation: self.generation, heartbeat: Heartbeat(0) };
-        let ended =
-            |head: HeartbeatState| if head.heartbeat == Self::DEPARTED_HEARTBEAT { of_state } else { head };
-        self.certificate_heartbeat().map_or((of_state, self.max), |head| (ended(head), Version(0)))
+        let incarnation_start = HeartbeatState { generation: self.generation, heartbeat: Heartbeat(0) };
+        match self.certificate_heartbeat() {
+            None => (incarnation_start, self.max),
+            Some(state) if state.heartbeat == Self::DEPARTED_HEARTBEAT => (incarnation_start, Version(0)),
+            Some(state) => (state, Version(0)),
+        }
     }
 
-    /// The state that the entry says is known. `None` if it is the entry of a certificate.
+    /// Returns the generation and version of the replica that this entry describes. Returns `None` if the
+    /// owner is unknown, or if the entry stands for a death certificate.
     pub(crate) fn replica_revision(&self) -> Option<(Generation, Version)> {
         self.known_revision().filter(|_| self.certificate_heartbeat().is_none())
     }
 }
 
-/// A certificate that is held.
+/// A death certificate that this node stores, with its local status.
 #[derive(Debug, Clone)]
 pub(crate) struct StoredCertificate {
     pub certificate: DeathCertificate,
-    /// Whether a heartbeat came that the certificate does not cover. Then it is sent to no node.
+    /// Whether a heartbeat has arrived that the certificate does not cover. A refuted certificate is never
+    /// sent.
     pub is_refuted: bool,
-    /// Whether the summary covers it.
+    /// Whether the certificate is being gossiped, and is therefore included in this node's summary.
     pub is_gossiped: bool,
 }
 
-/// All certificates that are held.
+/// The death certificates that this node stores, by node id.
 ///
-/// Invariant: nothing is to be done with any of them before `next`.
+/// Invariant: no certificate expires or stops being gossiped before `next_deadline`.
 #[derive(Debug)]
 pub(crate) struct DeathCertificates {
     by_node: BTreeMap<NodeId, StoredCertificate>,
@@ -145,25 +163,25 @@ impl Default for DeathCertificates {
 }
 
 impl DeathCertificates {
-    /// How many there are.
+    /// Returns the number of stored certificates.
     pub(crate) fn len(&self) -> usize {
         self.by_node.len()
     }
 
-    /// The certificate of `id`.
+    /// Returns the certificate of the node `id`, if there is one.
     pub(crate) fn get(&self, id: NodeId) -> Option<&StoredCertificate> {
         if self.by_node.is_empty() {
-            return None; // As mostly.
+            return None; // Fast path for the common case.
         }
         self.by_node.get(&id)
     }
 
-    /// All of them, by id.
+    /// Iterates over all certificates, in order of node id.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &DeathCertificate> {
-        self.by_node.values().map(|held| &held.certificate)
+        self.by_node.values().map(|stored| &stored.certificate)
     }
 
-    /// Holds `certificate` of `id`, in the place of an earlier one.
+    /// Stores `certificate` for the node `id`, replacing any earlier certificate.
     pub(crate) fn insert(
         &mut self,
         id: NodeId,
@@ -171,76 +189,79 @@ impl DeathCertificates {
         is_refuted: bool,
         now: Moment,
     ) {
-        let is_told = !is_refuted && certificate.should_gossip(now);
-        let held = StoredCertificate { certificate, is_refuted, is_gossiped: is_told };
-        self.next_deadline = self.next_deadline.min(held.next_deadline(now));
-        self.by_node.insert(id, held);
+        let is_gossiped = !is_refuted && certificate.should_gossip(now);
+        let stored = StoredCertificate { certificate, is_refuted, is_gossiped };
+        self.next_deadline = self.next_deadline.min(stored.next_deadline(now));
+        self.by_node.insert(id, stored);
     }
 
-    /// Drops the certificate of `id`, which is back.
+    /// Removes the certificate of the node `id`. Called when that node has come back.
     pub(crate) fn remove(&mut self, id: NodeId) {
         self.by_node.remove(&id);
     }
 
-    /// Marks the certificate of `id` as refuted. Returns whether it was not refuted before.
+    /// Marks the certificate of the node `id` as refuted. Returns true if there is a certificate and it was
+    /// not already refuted.
     pub(crate) fn mark_refuted(&mut self, id: NodeId) -> bool {
-        let Some(held) = self.by_node.get_mut(&id) else { return false };
-        held.is_gossiped = false;
-        !std::mem::replace(&mut held.is_refuted, true)
+        let Some(stored) = self.by_node.get_mut(&id) else { return false };
+        stored.is_gossiped = false;
+        !std::mem::replace(&mut stored.is_refuted, true)
     }
 
-    /// Drops certificates that have ended by `now`, and no longer tells those in the second half of their lives.
-    /// Returns the digest entries that are no longer told.
+    /// Removes expired certificates, and stops gossiping those that have reached the second half of their
+    /// lifetime. Returns the digest entries of the certificates that have just stopped being gossiped.
     pub(crate) fn expire(&mut self, now: Moment) -> Vec<DigestEntry> {
         if self.next_deadline > now {
-            return Vec::new(); // As mostly.
+            return Vec::new(); // Fast path for the common case.
         }
-        let mut untold = Vec::new();
-        self.by_node.retain(|&id, held| {
-            let ends = held.is_gossiped && !held.certificate.should_gossip(now);
-            if ends {
-                untold.push(DigestEntry::for_certificate(id, held.certificate.head));
-                held.is_gossiped = false;
+        let mut no_longer_gossiped = Vec::new();
+        self.by_node.retain(|&id, stored| {
+            let stops_gossiping = stored.is_gossiped && !stored.certificate.should_gossip(now);
+            if stops_gossiping {
+                no_longer_gossiped.push(DigestEntry::for_certificate(id, stored.certificate.head));
+                stored.is_gossiped = false;
             }
-            held.certificate.until > now
+            stored.certificate.until > now
         });
         self.next_deadline =
-            self.by_node.values().map(|held| held.next_deadline(now)).min().unwrap_or(Moment::NEVER);
-        untold
+            self.by_node.values().map(|stored| stored.next_deadline(now)).min().unwrap_or(Moment::NEVER);
+        no_longer_gossiped
     }
 
-    /// The digest entries of certificates that are told, from `first` on, by id.
-    pub(crate) fn digest_entries_from(&self, first: NodeId) -> impl Iterator<Item = DigestEntry> {
-        self.gossiped_digest_entries(self.by_node.range((Bound::Included(first), Bound::Unbounded)))
+    /// Iterates over the digest entries of the gossiped certificates in order of node id, starting at
+    /// `first_id`.
+    pub(crate) fn digest_entries_from(&self, first_id: NodeId) -> impl Iterator<Item = DigestEntry> {
+        self.gossiped_digest_entries(self.by_node.range((Bound::Included(first_id), Bound::Unbounded)))
     }
 
-    /// The digest entries of certificates that are told, between two ids, both included.
+    /// Iterates over the digest entries of the gossiped certificates whose node ids are in `id_range`.
     pub(crate) fn digest_entries_in_range(
         &self,
-        bounds: RangeInclusive<NodeId>,
+        id_range: RangeInclusive<NodeId>,
     ) -> impl Iterator<Item = DigestEntry> {
-        self.gossiped_digest_entries(self.by_node.range(bounds))
+        self.gossiped_digest_entries(self.by_node.range(id_range))
     }
 
     fn gossiped_digest_entries<'a>(
         &self,
-        held: impl Iterator<Item = (&'a NodeId, &'a StoredCertificate)>,
+        certificates: impl Iterator<Item = (&'a NodeId, &'a StoredCertificate)>,
     ) -> impl Iterator<Item = DigestEntry> {
-        held.filter_map(|(&id, held)| held.digest_entry(id))
+        certificates.filter_map(|(&id, stored)| stored.digest_entry(id))
     }
 }
 
 impl StoredCertificate {
-    /// The digest entry of the certificate, while it is told.
+    /// Returns the certificate's digest entry, or `None` if the certificate is no longer gossiped.
     pub(crate) fn digest_entry(&self, id: NodeId) -> Option<DigestEntry> {
         self.is_gossiped.then(|| DigestEntry::for_certificate(id, self.certificate.head))
     }
 
-    /// When the next step is due: it is no longer told, or it ends.
+    /// Returns when the certificate next changes status: when gossiping stops, or else when the certificate
+    /// expires.
     fn next_deadline(&self, now: Moment) -> Moment {
         let DeathCertificate { entered, until, .. } = self.certificate;
-        let half = now + until.since(now).saturating_sub(now.since(entered)) / 2;
-        if self.is_gossiped { half } else { until }
+        let halfway_at = now + until.since(now).saturating_sub(now.since(entered)) / 2;
+        if self.is_gossiped { halfway_at } else { until }
     }
 }
 
@@ -248,82 +269,91 @@ impl StoredCertificate {
 mod tests {
     use super::*;
 
-    fn at(seconds: i64) -> Moment {
+    fn at_second(seconds: i64) -> Moment {
         Moment::from_micros(seconds * 1_000_000)
     }
 
-    fn head(generation: u64, heartbeat: u64) -> HeartbeatState {
+    fn heartbeat_state(generation: u64, heartbeat: u64) -> HeartbeatState {
         HeartbeatState { generation: Generation(generation), heartbeat: Heartbeat(heartbeat) }
     }
 
-    fn certificate(head: HeartbeatState, entered: i64, until: i64) -> DeathCertificate {
+    fn certificate(heartbeat: HeartbeatState, entered: i64, until: i64) -> DeathCertificate {
         let name = NodeName::new("ann").unwrap();
-        DeathCertificate { name, head, entered: at(entered), until: at(until) }
+        DeathCertificate { name, head: heartbeat, entered: at_second(entered), until: at_second(until) }
     }
 
-    /// R25: whatever is said of a forgotten node, in whatever order, only a greater and younger heartbeat brings it
-    /// back.
+    /// R25: a forgotten node is brought back only by a heartbeat that is higher than the certificate's, and
+    /// that is either more recent than the certificate or from a later incarnation.
     #[test]
-    fn r25_a_certificate_covers_all_but_what_is_greater_and_younger() {
-        let entered = certificate(head(5, 100), 50, 90);
-        for (told, authored, is_covered) in [
-            (head(5, 100), 60, true),
-            (head(5, 99), 60, true),
-            (head(4, 900), 60, true),
-            (head(5, 101), 60, false),
-            (head(5, 101), 50, true),
-            (head(6, 0), 40, false),
+    fn r25_only_a_higher_and_more_recent_heartbeat_escapes_a_certificate() {
+        let death_certificate = certificate(heartbeat_state(5, 100), 50, 90);
+        for (heartbeat, authored_at, is_covered) in [
+            (heartbeat_state(5, 100), 60, true),
+            (heartbeat_state(5, 99), 60, true),
+            (heartbeat_state(4, 900), 60, true),
+            (heartbeat_state(5, 101), 60, false),
+            (heartbeat_state(5, 101), 50, true),
+            (heartbeat_state(6, 0), 40, false),
         ] {
-            assert_eq!(entered.covers_heartbeat(told, at(authored)), is_covered, "{told:?} of {authored}");
+            assert_eq!(
+                death_certificate.covers_heartbeat(heartbeat, at_second(authored_at)),
+                is_covered,
+                "{heartbeat:?} of {authored_at}"
+            );
         }
     }
 
-    /// R31: in whichever order certificates of a node meet, the same comes out.
+    /// R31: merging a node's certificates gives the same result in any order.
     #[test]
     fn r31_merging_is_commutative_associative_and_idempotent() {
         let mut rng = crate::types::rng::Rng::new(31);
-        let mut some = || {
+        let mut random_certificate = || {
             let generation = 1 + rng.random_below(2) as u64;
             let heartbeat = rng.random_below(3) as u64;
             let entered = rng.random_below(5).cast_signed() as i64;
-            let left = rng.random_below(5).cast_signed() as i64;
-            certificate(head(generation, heartbeat), entered, 10 + left)
+            let remaining = rng.random_below(5).cast_signed() as i64;
+            certificate(heartbeat_state(generation, heartbeat), entered, 10 + remaining)
         };
         for _ in 0..2_000 {
-            let a = some();
-            let b = some();
-            let c = some();
-            assert_eq!(a.merged(&b), b.merged(&a));
-            assert_eq!(a.merged(&b).merged(&c), a.merged(&b.merged(&c)));
-            for (told, authored) in [(a.head, b.entered), (b.head, a.entered), (head(1, 9), a.entered)] {
-                let either = a.covers_heartbeat(told, authored) || b.covers_heartbeat(told, authored);
+            let first = random_certificate();
+            let second = random_certificate();
+            let third = random_certificate();
+            assert_eq!(first.merged(&second), second.merged(&first));
+            assert_eq!(first.merged(&second).merged(&third), first.merged(&second.merged(&third)));
+            for (heartbeat, authored_at) in [
+                (first.head, second.entered),
+                (second.head, first.entered),
+                (heartbeat_state(1, 9), first.entered),
+            ] {
+                let is_covered_by_either = first.covers_heartbeat(heartbeat, authored_at)
+                    || second.covers_heartbeat(heartbeat, authored_at);
                 assert!(
-                    !either || a.merged(&b).covers_heartbeat(told, authored),
-                    "{a:?} {b:?} {told:?} {authored:?}"
+                    !is_covered_by_either || first.merged(&second).covers_heartbeat(heartbeat, authored_at),
+                    "{first:?} {second:?} {heartbeat:?} {authored_at:?}"
                 );
             }
-            assert_eq!(a.merged(&b).merged(&b), a.merged(&b));
+            assert_eq!(first.merged(&second).merged(&second), first.merged(&second));
         }
     }
 
     #[test]
-    fn a_certificate_is_told_for_half_its_life_and_then_kept_to_its_end() {
-        let mut all = DeathCertificates::default();
+    fn certificate_is_gossiped_for_half_its_lifetime_and_kept_until_it_expires() {
+        let mut certificates = DeathCertificates::default();
         let id = NodeId(7);
-        all.insert(id, certificate(head(5, 100), 0, 40), false, at(0));
-        let line = DigestEntry::for_certificate(id, head(5, 100));
-        assert!(all.digest_entries_from(NodeId(0)).eq([line]));
-        assert_eq!(line.certificate_heartbeat(), Some(head(5, 100)));
-        assert_eq!(all.expire(at(19)), []);
-        assert_eq!(all.expire(at(20)), [line]);
-        assert_eq!(all.digest_entries_from(NodeId(0)).count(), 0);
-        assert_eq!((all.expire(at(39)), all.len()), (Vec::new(), 1));
-        assert_eq!((all.expire(at(40)), all.len()), (Vec::new(), 0));
+        certificates.insert(id, certificate(heartbeat_state(5, 100), 0, 40), false, at_second(0));
+        let digest_entry = DigestEntry::for_certificate(id, heartbeat_state(5, 100));
+        assert!(certificates.digest_entries_from(NodeId(0)).eq([digest_entry]));
+        assert_eq!(digest_entry.certificate_heartbeat(), Some(heartbeat_state(5, 100)));
+        assert_eq!(certificates.expire(at_second(19)), []);
+        assert_eq!(certificates.expire(at_second(20)), [digest_entry]);
+        assert_eq!(certificates.digest_entries_from(NodeId(0)).count(), 0);
+        assert_eq!((certificates.expire(at_second(39)), certificates.len()), (Vec::new(), 1));
+        assert_eq!((certificates.expire(at_second(40)), certificates.len()), (Vec::new(), 0));
     }
 
     #[test]
-    fn what_travels_keeps_its_age_and_what_is_left() {
-        let told = certificate(head(5, 100), 30, 90).to_relative_time(at(40));
-        assert_eq!(told.to_local_time(at(1_000)), certificate(head(5, 100), 990, 1_050));
+    fn sending_a_certificate_preserves_its_age_and_remaining_lifetime() {
+        let sent = certificate(heartbeat_state(5, 100), 30, 90).to_relative_time(at_second(40));
+        assert_eq!(sent.to_local_time(at_second(1_000)), certificate(heartbeat_state(5, 100), 990, 1_050));
     }
 }

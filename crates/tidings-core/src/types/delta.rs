@@ -1,4 +1,7 @@
-//! What one node tells another one of an owner: the entries above a version, or all entries.
+//! Deltas: the unit in which one node sends another the keys of an owner.
+//!
+//! As in Scuttlebutt, a delta normally carries the entries above a version that the receiver already has. It
+//! can also replace the receiver's whole replica, or announce that the owner was forgotten.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,57 +12,63 @@ use crate::types::entry::{Entry, Key};
 use crate::types::name::{NodeId, NodeName};
 use crate::types::version::{Generation, Heartbeat, Version};
 
-/// Updates of one owner, made by [`Replica::build_delta`](crate::state::replica::Replica::build_delta).
+/// A batch of updates to one owner's keys, as sent from node to node.
+/// [`Replica::build_delta`](crate::state::replica::Replica::build_delta) creates it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delta {
-    /// The owner.
+    /// The id of the node that owns the keys.
     pub owner: NodeId,
-    /// The incarnation that wrote them.
+    /// The generation of the owner's incarnation that the entries belong to.
     pub generation: Generation,
-    /// Who the owner is. It is there if, and only if, the delta has the owner's state from its beginning.
+    /// The owner's name, address and heartbeat. Present if and only if the delta carries the owner's state
+    /// from the beginning.
     pub introduction: Option<Introduction>,
-    /// Which versions the entries cover.
+    /// The range of versions that the entries cover.
     pub span: DeltaSpan,
-    /// The version up to which the owner is known once this delta was applied.
+    /// The version up to which the receiver knows the owner's state after applying this delta.
     pub through: Version,
-    /// The sender's `gc_version` of this owner.
+    /// The `gc_version` of the sender's replica: tombstones up to this version may have been
+    /// garbage-collected.
     pub gc: Version,
-    /// The sender's `max_version` of this owner. If it is above `through`, there is more to come.
+    /// The `max_version` of the sender's replica. If this is greater than `through`, the delta was truncated
+    /// and the sender has more entries.
     pub max: Version,
-    /// The entries, by rising version. No version is split.
+    /// The entries, in ascending order of version. Entries that share a version are never split across
+    /// deltas.
     pub entries: Vec<(Key, Entry)>,
 }
 
-/// Which versions the entries of a delta cover.
+/// The range of versions that the entries of a [`Delta`] cover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeltaSpan {
-    /// All versions above this one.
+    /// The entries cover the versions above this one.
     After(Version),
-    /// All versions. The entries replace all that the receiver has of this owner.
+    /// The entries start from the first version, and replace the receiver's whole replica of the owner.
     Reset,
-    /// No entries: the owner was forgotten, up to the heartbeat in this certificate. The delta's versions are those of
-    /// the certificate's digest entry.
+    /// The delta has no entries, and announces that the owner was forgotten up to the heartbeat in this
+    /// certificate. The delta's versions are taken from the certificate's digest entry.
     Forgotten(DeathCertificate),
 }
 
-/// Who an owner is, for a node that meets it for the first time.
+/// The details that a node needs to add an owner to its member list when it first learns about that owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Introduction {
-    /// Its name.
+    /// The owner's name.
     pub name: NodeName,
-    /// Where it gossips in this incarnation.
+    /// The owner's gossip address in this incarnation.
     pub address: SocketAddr,
-    /// The newest heartbeat that the sender knows of it.
+    /// The owner's newest heartbeat that the sender knows.
     pub heartbeat: Heartbeat,
-    /// How long ago that heartbeat was authored.
+    /// How long ago the owner produced that heartbeat.
     pub age: Duration,
-    /// Whether the sender has marked it as unreachable. Releases before 0.1.1 never say so, and neither does a delta that
-    /// arrives in pieces.
+    /// Whether the sender has marked the owner as unreachable. Always false in deltas from releases before
+    /// 0.1.1, and in deltas that arrive in pieces.
     pub is_unreachable: bool,
 }
 
 impl DeltaSpan {
-    /// The version that the entries build upon.
+    /// Returns the version that the receiver must already have to apply the entries, or zero if there is
+    /// none.
     pub(crate) fn base_version(&self) -> Version {
         match self {
             Self::After(version) => *version,
@@ -69,13 +78,13 @@ impl DeltaSpan {
 }
 
 impl Delta {
-    /// The version that this delta builds upon. Zero if it builds upon nothing.
+    /// Returns the version that the receiver must already have to apply this delta, or zero if there is none.
     #[must_use]
     pub fn base_version(&self) -> Version {
         self.span.base_version()
     }
 
-    /// A delta which says that `owner` was forgotten.
+    /// Creates a delta that announces that `owner` was forgotten.
     #[must_use]
     pub fn forgotten(owner: NodeId, certificate: DeathCertificate) -> Self {
         let DigestEntry { generation, max, .. } = DigestEntry::for_certificate(owner, certificate.head);
@@ -85,7 +94,7 @@ impl Delta {
         Self { owner, generation, introduction, span, through: max, gc, max, entries: Vec::new() }
     }
 
-    /// The digest entry of a node to which this delta was applied.
+    /// Returns the digest entry that a node has for the owner after applying this delta.
     #[must_use]
     pub fn digest_entry(&self) -> DigestEntry {
         DigestEntry { id: self.owner, generation: self.generation, max: self.through }

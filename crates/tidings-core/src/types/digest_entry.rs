@@ -1,57 +1,62 @@
-//! The entries of a digest: how far a node knows an owner, and how far the owner's life has come.
+//! The items from which digests are built.
+//!
+//! A [`DigestEntry`] says how much of an owner's state a node has, as in Scuttlebutt. Unlike in Cassandra,
+//! heartbeats are not versions, and travel separately as [`HeartbeatEntry`] values. A [`SketchCell`]
+//! summarises many digest entries.
 
 use std::time::Duration;
 
 use crate::types::name::NodeId;
 use crate::types::version::{Generation, Heartbeat, Version};
 
-/// How far a node knows an owner. A node that knows the owner so far is *at* this entry.
+/// One entry of a digest: the generation and highest version that a node has of one owner's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DigestEntry {
     /// The owner's id.
     pub id: NodeId,
-    /// The owner's incarnation that is known. Zero says that the owner is unknown.
+    /// The owner's newest known generation. Zero means that the owner is unknown.
     pub generation: Generation,
-    /// The version up to which the owner is known.
+    /// The version up to which the owner's state is known.
     pub max: Version,
 }
 
 impl DigestEntry {
-    /// The entry of a node that doesn't know `id`.
+    /// Creates the entry with which a node says that it has no state for the owner `id`.
     #[must_use]
     pub fn unknown(id: NodeId) -> Self {
         Self { id, generation: Generation(0), max: Version(0) }
     }
 
-    /// The known generation and version. `None` if the owner is unknown.
+    /// Returns the entry's generation and version, or `None` if the entry says that the owner is unknown.
     #[must_use]
     pub fn known_revision(&self) -> Option<(Generation, Version)> {
         (self.generation > Generation(0)).then_some((self.generation, self.max))
     }
 }
 
-/// A heartbeat that a node relays.
+/// A node's heartbeat, as relayed by another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeartbeatEntry {
-    /// The node that the heartbeat is of.
+    /// The id of the node that produced the heartbeat.
     pub id: NodeId,
-    /// The node's incarnation.
+    /// The generation of the incarnation that produced the heartbeat.
     pub generation: Generation,
-    /// The node's newest known round in that incarnation.
+    /// The number of the node's newest known gossip round in that incarnation.
     pub heartbeat: Heartbeat,
-    /// How long ago that round began, as far as the relay knows. In milliseconds on the wire.
+    /// How long ago that round began, as estimated by the relaying node. Sent in whole milliseconds.
     pub age: Duration,
 }
 
-/// One sum of a sketch, over some of the digest entries that a node holds.
+/// One cell of a sketch (an invertible Bloom lookup table). A cell combines the digest entries that hash to
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SketchCell {
-    /// The exclusive or of their ids.
+    /// The XOR of the node ids of the cell's digest entries.
     pub id: u64,
-    /// The exclusive or of their generations.
+    /// The XOR of the generations of the cell's digest entries.
     pub generation: u64,
-    /// The exclusive or of their versions.
+    /// The XOR of the versions of the cell's digest entries.
     pub max: u64,
-    /// The sum of the lower halves of their hashes, which are those of the summary.
+    /// A checksum: the sum of the low 32 bits of each digest entry's hash. The summary uses the same hashes.
     pub check: u32,
 }

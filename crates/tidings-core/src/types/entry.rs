@@ -1,4 +1,7 @@
-//! Keys, values, and what an owner's state holds under a key.
+//! Keys, values and entries: the contents of a node's key-value state.
+//!
+//! An [`Entry`] is a versioned value or a tombstone. This module also lists the keys that the protocol
+//! reserves for itself, and defines the errors of a write.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -11,36 +14,36 @@ use crate::types::name::impl_str_traits;
 use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::{Revision, Version};
 
-/// The name of a value in its owner's state.
+/// A key in a node's key-value state.
 ///
-/// Invariant: 1 to 256 bytes of UTF-8 without control characters.
+/// A key consists of 1 to 256 bytes of UTF-8 without control characters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<str>);
 
-/// Why a text is not a key.
+/// The error returned when a string is not a valid [`Key`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// Nothing was given.
+    /// The key is empty.
     #[error("the key is empty: give it 1 to 256 bytes")]
     Empty,
     /// The key is longer than [`Key::MAX_LEN`].
     #[error("the key has {0} bytes: the limit is 256")]
     TooLong(usize),
-    /// A control character.
+    /// The key contains this control character.
     #[error("the key has the control character {0:?}: leave it out")]
     Control(char),
 }
 
 impl Key {
-    /// How long a key may be, in bytes.
+    /// The maximum length of a key, in bytes.
     pub const MAX_LEN: usize = 256;
-    /// Prefix of the keys that belong to the protocol. Applications can't write them.
+    /// The prefix of the keys that are reserved for the protocol. Applications cannot write these keys.
     pub const RESERVED_PREFIX: &'static str = "tidings/";
 
-    /// Makes a key of the text `key`.
+    /// Validates `key` and creates a key from it.
     ///
     /// # Errors
-    /// The text is no key. The error says what is wrong with it.
+    /// Returns an error if `key` is empty, is too long, or contains a control character.
     pub fn new(key: &str) -> Result<Self, KeyError> {
         if key.is_empty() {
             return Err(KeyError::Empty);
@@ -54,41 +57,45 @@ impl Key {
         }
     }
 
-    /// The reserved key that an owner writes when it departs.
+    /// The reserved key that a node writes to announce that it is leaving the cluster.
     pub(crate) const DEPARTED_KEY: &'static str = "tidings/departed";
 
-    /// [`DEPARTED_KEY`](Self::DEPARTED_KEY) as a key.
+    /// Returns [`DEPARTED_KEY`](Self::DEPARTED_KEY) as a `Key`.
     pub(crate) fn departed_key() -> Self {
         Self(Self::DEPARTED_KEY.into())
     }
 
-    /// The reserved key under which a node saves which lives it had. No other node gets it.
+    /// The reserved key under which a node saves the generations of its past incarnations. This key is never
+    /// sent to other nodes.
     pub(crate) const PAST_GENERATIONS_KEY: &'static str = "tidings/lives";
 
-    /// The reserved key under which a node says what it is.
+    /// The reserved key under which a node publishes its description.
     pub(crate) const DESCRIPTION_KEY: &'static str = "tidings/about";
 
-    /// Prefix of the keys that hold a node's requests to others, and of the keys that hold its answers to others.
+    /// The prefix of the keys that hold a node's requests to change other nodes' keys.
     pub(crate) const REQUEST_PREFIX: &'static str = "tidings/req/";
+    /// The prefix of the keys that hold a node's responses to other nodes' requests.
     pub(crate) const ACK_PREFIX: &'static str = "tidings/ack/";
 
-    /// Prefix of the keys that hold what a node published, and of the keys that hold the numbers which it gave.
+    /// The prefix of the keys that hold the messages that a node has published.
     pub(crate) const PUBLICATION_PREFIX: &'static str = "tidings/msg/";
+    /// The prefix of the keys that hold the sequence numbers that a node has assigned in each topic.
     pub(crate) const TOPIC_PREFIX: &'static str = "tidings/topic/";
 
-    /// The key by which a node that leaves says that its messages go on in its next life. It is none of those above: others
-    /// should have what that life began with until the end.
+    /// The key with which a leaving node announces that its topics continue in its next incarnation. This is
+    /// a separate key, because other nodes should keep the topic keys that the incarnation started with until
+    /// the incarnation ends.
     pub(crate) const TOPICS_ENDED_KEY: &'static str = "tidings/ended";
 
-    /// Prefix of the keys that hold a node's questions to all nodes.
+    /// The prefix of the keys that hold the queries that a node sends to all nodes.
     pub(crate) const QUERY_PREFIX: &'static str = "tidings/query/";
 
-    /// Whether the key holds something that a node published.
+    /// Returns whether this key holds a published message.
     pub(crate) fn is_publication(&self) -> bool {
         self.0.starts_with(Self::PUBLICATION_PREFIX)
     }
 
-    /// Whether the key is of topics, or of questions to their subscribers.
+    /// Returns whether this key belongs to a topic, or to a query to a topic's subscribers.
     pub(crate) fn is_topic_or_query_key(&self) -> bool {
         self.is_publication()
             || self.0.starts_with(Self::TOPIC_PREFIX)
@@ -96,24 +103,26 @@ impl Key {
             || *self.0 == *Self::TOPICS_ENDED_KEY
     }
 
-    /// A key of the protocol's own.
+    /// Creates a key with the reserved prefix. The key is checked only in debug builds.
     pub(crate) fn new_reserved(key: &str) -> Self {
         debug_assert!(key.starts_with(Self::RESERVED_PREFIX) && key.len() <= Self::MAX_LEN);
         Self(key.into())
     }
 
-    /// A value that sorts before every key. It is no valid key itself, and takes no memory.
+    /// Returns a placeholder that sorts before every valid key, for use in range queries. The placeholder is
+    /// not a valid key, and does not allocate.
     pub(crate) fn lower_bound() -> Self {
         Self(Arc::default())
     }
 
-    /// The key as text.
+    /// Returns the key as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether the key belongs to the protocol.
+    /// Returns whether this key is reserved for the protocol, because it starts with
+    /// [`RESERVED_PREFIX`](Self::RESERVED_PREFIX).
     #[must_use]
     pub fn is_reserved(&self) -> bool {
         self.0.starts_with(Self::RESERVED_PREFIX)
@@ -148,27 +157,27 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The bytes under a key. Cloning shares them.
+/// The value of a key: an immutable byte string. Cloning is cheap, because clones share the bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Value(Arc<[u8]>);
 
 impl Value {
-    /// Longest value in bytes. [`Config`](crate::Config) can set a lower limit.
+    /// The maximum length of a value, in bytes. [`Config`](crate::Config) can set a lower limit.
     pub const MAX_LEN: usize = 64 * 1024;
 
-    /// The value's bytes.
+    /// Returns the value as a byte slice.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The value as text, if it is UTF-8.
+    /// Returns the value as a string slice, or `None` if it is not valid UTF-8.
     #[must_use]
     pub fn as_str(&self) -> Option<&str> {
         std::str::from_utf8(&self.0).ok()
     }
 
-    /// The value as a `T`, if it is the text of one.
+    /// Parses the value as a `T`. Returns `None` if the value is not valid UTF-8 or cannot be parsed.
     ///
     /// ```
     /// let value = tidings_core::Value::from("8080");
@@ -187,7 +196,7 @@ impl<T: AsRef<[u8]>> From<T> for Value {
     }
 }
 
-/// Shares the bytes.
+/// Converts without copying: the new value shares its bytes with the original.
 impl From<&Self> for Value {
     fn from(value: &Self) -> Self {
         value.clone()
@@ -235,106 +244,110 @@ impl fmt::Debug for Value {
     }
 }
 
-/// What is known of a key: its value, or that it was deleted.
+/// The state of one key: a versioned value, or a tombstone that records the key's deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The value; `None` is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<Value>,
-    /// The version of the write or the delete. A value that expired keeps the version of its write.
+    /// The version of the write or deletion. The tombstone of an expired value keeps the version of the
+    /// original write.
     pub version: Version,
-    /// When the value expires, or [`Moment::NEVER`]. In memory this is on the monotonic clock of the node that holds
-    /// the entry. In a delta and on disk it is on a clock that began when the entry was sent or saved.
+    /// When the value expires, or [`Moment::NEVER`]. In memory, this is a time on the local monotonic clock.
+    /// In a delta and on disk, it is relative to the time at which the entry was sent or saved.
     pub expires: Moment,
-    /// Whether the value ends with the incarnation that wrote it: see [`Lifetime::is_ephemeral`].
+    /// Whether the value lasts only as long as the incarnation that wrote it. See [`Lifetime::is_ephemeral`].
     pub is_ephemeral: bool,
 }
 
-/// How long a value stays. By default it stays until it is written again or deleted.
+/// How long a value lasts. By default, a value lasts until it is overwritten or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Lifetime {
-    /// Time to live: the value expires everywhere after it. `None` if the value does not expire.
+    /// The time to live, after which the value expires on every node. `None` if the value does not expire.
     pub ttl: Option<Duration>,
-    /// Whether the value ends with the incarnation of its owner. Such a value is never on disk, so that it is gone
-    /// after a restart. It is still shown while its owner is unreachable, but not after the owner has departed.
+    /// Whether the value lasts only as long as its owner's current incarnation. An ephemeral value is never
+    /// saved to disk, so it is gone after a restart. It stays visible while its owner is unreachable, but not
+    /// after the owner has left.
     pub is_ephemeral: bool,
 }
 
-/// Why a write is refused. Nothing was written.
+/// The error returned when a write is rejected. A rejected write changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// The text of the key is not valid.
+    /// The key is not valid.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The key belongs to the protocol.
+    /// The key starts with `tidings/`, which is reserved for the protocol.
     #[error("the key {key} is reserved: keys that begin with `tidings/` belong to the protocol")]
     Reserved {
-        /// The key.
+        /// The reserved key.
         key: Key,
     },
-    /// Nothing was given to write.
+    /// The write contains no keys.
     #[error("there is nothing to write")]
     Empty,
-    /// One write has the same key twice.
+    /// The write contains the same key twice.
     #[error("the key {key} is given twice in one write")]
     Repeated {
-        /// The key.
+        /// The duplicate key.
         key: Key,
     },
-    /// The value is longer than configured.
+    /// A value is longer than the configured limit.
     #[error("the value of {key} has {len} bytes: the limit is {most}")]
     ValueTooLong {
-        /// The key.
+        /// The key whose value is too long.
         key: Key,
-        /// The value's length.
+        /// The length of the value, in bytes.
         len: usize,
-        /// The longest that is allowed.
+        /// The maximum allowed length, in bytes.
         most: usize,
     },
-    /// The owner would have too many keys.
+    /// The write would exceed this node's limit on the number of keys.
     #[error("this node would have more than {most} keys, deleted ones included")]
     TooManyKeys {
-        /// The most that is allowed.
+        /// The maximum allowed number of keys, including tombstones.
         most: usize,
     },
-    /// The owner would have too many bytes.
+    /// The write would exceed this node's limit on the total size of its keys and values.
     #[error("this node's keys and values would take more than {most} bytes")]
     TooManyBytes {
-        /// The most that is allowed.
+        /// The maximum allowed size, in bytes.
         most: usize,
     },
-    /// The time to live is out of its range.
+    /// The time to live is shorter than [`Lifetime::MIN_TTL`] or longer than [`Lifetime::MAX_TTL`].
     #[error("a time to live of {ttl:?} is none: it must be from 1 ms to ten years")]
     Lifetime {
-        /// The time to live that was given.
+        /// The rejected time to live.
         ttl: Duration,
     },
     /// The key to delete does not exist.
     #[error("there is no key {key} to delete")]
     Absent {
-        /// The key.
+        /// The key that does not exist.
         key: Key,
     },
-    /// The key does not show the expected write.
+    /// A conditional write failed, because the key's current revision is not the expected one.
     #[error("the key {key} shows {}, and not the write that was expected", format_revision(*current))]
     Conflict {
-        /// The key.
+        /// The key whose revision did not match.
         key: Key,
-        /// The write that the key shows. `None` if it shows nothing.
+        /// The key's current revision, or `None` if the key has no value.
         current: Option<Revision>,
     },
-    /// The write would go beyond the bound on versions, which every node checks for all others.
+    /// The write would raise this node's version above the highest version that other nodes accept as
+    /// plausible.
     #[error(
         "this node has written more than 10,000 times a second since 2025: nobody would believe another version"
     )]
     TooManyWrites,
-    /// The cluster gets more updates than it can spread. This node may write again after a while.
+    /// Flow control is throttling this node, because the cluster produces more updates than gossip can
+    /// spread. Retry after `wait`.
     #[error("the cluster takes in less than is written: this node may write again in {} ms", wait.as_millis())]
     Busy {
-        /// How long that takes, most likely.
+        /// The estimated time until this node may write again.
         wait: Duration,
     },
-    /// The node is leaving.
+    /// The node is leaving the cluster, and accepts no more writes.
     #[error("the node is leaving: it takes no more writes")]
     Leaving,
 }
@@ -344,57 +357,64 @@ fn format_revision(current: Option<Revision>) -> String {
 }
 
 impl Lifetime {
-    /// The shortest time to live.
+    /// The minimum time to live: one millisecond.
     pub const MIN_TTL: Duration = Duration::from_millis(1);
-    /// The longest time to live: ten years. It limits the numbers that forged messages can have.
+    /// The maximum time to live: ten years. This also bounds the expiry times that a forged message can set.
     pub const MAX_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 
-    /// A value that stays until `ttl` has passed.
+    /// Returns the lifetime of a value that expires after `ttl`.
     #[must_use]
     pub fn ttl(ttl: Duration) -> Self {
         Self { ttl: Some(ttl), is_ephemeral: false }
     }
 
-    /// A value that ends with its owner's incarnation.
+    /// Returns the lifetime of a value that lasts only as long as its owner's current incarnation.
     #[must_use]
     pub fn ephemeral() -> Self {
         Self { ttl: None, is_ephemeral: true }
     }
 
-    /// Refuses a time to live that is out of its range.
+    /// Returns an error if the time to live is outside the allowed range.
     pub(crate) fn validate(self) -> Result<(), WriteError> {
-        let wrong = self.ttl.filter(|ttl| !(Self::MIN_TTL..=Self::MAX_TTL).contains(ttl));
-        wrong.map_or(Ok(()), |ttl| Err(WriteError::Lifetime { ttl }))
+        match self.ttl {
+            Some(ttl) if !(Self::MIN_TTL..=Self::MAX_TTL).contains(&ttl) => Err(WriteError::Lifetime { ttl }),
+            _ => Ok(()),
+        }
     }
 }
 
 impl Entry {
-    /// An entry that stays until it is written again or deleted.
+    /// Creates an entry that neither expires nor is ephemeral. A `value` of `None` creates a tombstone.
     #[must_use]
     pub fn new(value: Option<Value>, version: Version) -> Self {
         Self { value, version, expires: Moment::NEVER, is_ephemeral: false }
     }
 
-    /// A delete. It gets its version when it takes effect.
+    /// Creates a tombstone for a pending deletion. The version is assigned when the deletion takes effect.
     pub(crate) fn new_tombstone() -> Self {
         Self::new(None, Version(0))
     }
 
-    /// A write at `now`: a value, or a delete. It gets its version when it takes effect.
+    /// Creates the entry for a pending write at `now`, or for a deletion if `value` is `None`. The version is
+    /// assigned when the write takes effect.
     pub(crate) fn new_unversioned(value: Option<Value>, lifetime: Lifetime, now: Moment) -> Self {
-        let expires = lifetime.ttl.filter(|_| value.is_some()).map_or(Moment::NEVER, |ttl| now + ttl);
+        let expires = match lifetime.ttl {
+            Some(ttl) if value.is_some() => now + ttl,
+            _ => Moment::NEVER,
+        };
         let is_ephemeral = lifetime.is_ephemeral && value.is_some();
         Self { value, version: Version(0), expires, is_ephemeral }
     }
 
-    /// The tombstone that replaces a value that expired, or that ended with its owner's life.
+    /// Returns the tombstone, with the same version, that replaces this entry when its value expires or its
+    /// owner's incarnation ends.
     #[must_use]
     pub(crate) fn to_tombstone(&self) -> Self {
         Self::new(None, self.version)
     }
 
-    /// The entry as it is sent or saved at `now`. Its deadline is on a clock that begins then, in whole milliseconds. A
-    /// value that has expired becomes a tombstone.
+    /// Returns a copy for sending or saving, with the expiry time made relative to `now`, in whole
+    /// milliseconds. A value that has already expired becomes a tombstone.
     pub(crate) fn to_relative_time(&self, now: Moment) -> Self {
         if self.expires == Moment::NEVER {
             return self.clone();
@@ -402,26 +422,28 @@ impl Entry {
         if self.expires <= now {
             return self.to_tombstone();
         }
-        let left = saturating_millis(self.expires.since(now)).max(1);
-        Self { expires: Moment::default() + Duration::from_millis(left), ..self.clone() }
+        let remaining_ms = saturating_millis(self.expires.since(now)).max(1);
+        Self { expires: Moment::default() + Duration::from_millis(remaining_ms), ..self.clone() }
     }
 
-    /// An entry that was sent or saved, if it is sent again after `age`.
+    /// Returns a copy of an entry with a relative expiry time, with `age` subtracted from its time to live.
+    /// This is needed when an entry that was prepared for sending or saving is used again later.
     pub(crate) fn with_ttl_reduced_by(&self, age: Duration) -> Self {
         self.to_relative_time(Moment::default() + age)
     }
 
-    /// The entry as this node holds it, if it came in at `now`.
+    /// Converts the relative expiry time of an entry that was received at `now` to this node's monotonic
+    /// clock.
     pub(crate) fn to_local_time(&self, now: Moment) -> Self {
         if self.expires == Moment::NEVER {
             return self.clone();
         }
-        let left = self.expires.since(Moment::default());
-        let left = if planted!(HalvesTtl) { left / 2 } else { left };
-        Self { expires: now + left, ..self.clone() }
+        let remaining = self.expires.since(Moment::default());
+        let remaining = if planted!(HalvesTtl) { remaining / 2 } else { remaining };
+        Self { expires: now + remaining, ..self.clone() }
     }
 
-    /// How long the value stays from `now` on.
+    /// Returns the value's lifetime, with the time to live counted from `now`.
     pub(crate) fn remaining_lifetime(&self, now: Moment) -> Lifetime {
         let ttl = (self.expires != Moment::NEVER).then(|| self.expires.since(now));
         Lifetime { ttl, is_ephemeral: self.is_ephemeral }
@@ -433,7 +455,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_bounded_text() {
+    fn accepts_only_short_keys_without_control_characters() {
         assert_eq!(Key::new("service/élan").unwrap().as_str(), "service/élan");
         assert_eq!(Key::new(""), Err(KeyError::Empty));
         assert_eq!(Key::new("a\nb"), Err(KeyError::Control('\n')));

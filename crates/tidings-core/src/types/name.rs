@@ -1,4 +1,6 @@
-//! A node's name, which the operator chooses, and the id that follows from it.
+//! Node names, which operators choose, and the 64-bit node ids that are derived from them.
+//!
+//! Users see names, while messages and internal tables use the shorter ids.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -8,34 +10,36 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 
-/// A node's name. It survives restarts and changes of address.
+/// The name of a node. A node keeps its name across restarts and address changes.
 ///
-/// Invariant: 1 to 64 characters out of `A-Z a-z 0-9 . _ -`, so that it is safe in logs, paths and tables.
+/// A name consists of 1 to 64 characters from `A-Z a-z 0-9 . _ -`, so that it is safe to use in logs, paths
+/// and tables.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName(Arc<str>);
 
-/// Why a text is not a name.
+/// The error returned when a string is not a valid [`NodeName`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Nothing was given.
+    /// The name is empty.
     #[error("the name is empty: use 1 to 64 of A-Z a-z 0-9 . _ -")]
     Empty,
     /// The name is longer than [`NodeName::MAX_LEN`].
     #[error("the name has {0} bytes: use 1 to 64 of A-Z a-z 0-9 . _ -")]
     TooLong(usize),
-    /// A character that no name may have.
+    /// The name contains this character, which is not allowed.
     #[error("the name has the character {0:?}: use 1 to 64 of A-Z a-z 0-9 . _ -")]
     Character(char),
 }
 
 impl NodeName {
-    /// How long a name may be, in bytes.
+    /// The maximum length of a name, in bytes.
     pub const MAX_LEN: usize = 64;
 
-    /// Makes a node's name of the text `name`.
+    /// Validates `name` and creates a node name from it.
     ///
     /// # Errors
-    /// The text is no name. The error says what is wrong with it.
+    /// Returns an error if `name` is empty, is too long, or contains a character other than
+    /// `A-Z a-z 0-9 . _ -`.
     pub fn new(name: &str) -> Result<Self, NameError> {
         if name.is_empty() {
             return Err(NameError::Empty);
@@ -43,27 +47,27 @@ impl NodeName {
         if name.len() > Self::MAX_LEN {
             return Err(NameError::TooLong(name.len()));
         }
-        let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-        match name.chars().find(|&c| !allowed(c)) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+        match name.chars().find(|&c| !is_allowed(c)) {
             Some(c) => Err(NameError::Character(c)),
             None => Ok(Self(name.into())),
         }
     }
 
-    /// The name as text.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The id that belongs to this name: the first 64 bits of its SHA-256.
+    /// Returns the node id for this name: the first 64 bits of a SHA-256 hash of the name.
     #[must_use]
     pub fn id(&self) -> NodeId {
         NodeId(sha256_prefix_u64(&[b"tidings node ", self.0.as_bytes()]))
     }
 }
 
-/// Lets a type that holds text be used and compared as text.
+/// Implements `Deref`, `AsRef` and `PartialEq` against `str` for a type that has an `as_str` method.
 macro_rules! impl_str_traits {
     ($type:ty) => {
         impl std::ops::Deref for $type {
@@ -135,9 +139,10 @@ impl fmt::Debug for NodeName {
     }
 }
 
-/// A node's short name on the wire; [`NodeName::id`] derives it.
+/// The 64-bit identifier of a node in messages. [`NodeName::id`] derives it from the node's name.
 ///
-/// Two names share an id once in about 2^64 pairs; a node refuses a second name for an id that it knows, as `forged`.
+/// Two names have the same id with a probability of about 2^-64. A node rejects a second name for an id that
+/// it already knows, and counts the message as `forged`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -147,19 +152,20 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// Takes all ids out of `set`. Mostly there are none, and taking even an empty tree apart costs more than a look.
+/// Removes all ids from `set` and returns them. The set is usually empty, and checking for that is cheaper
+/// than consuming an empty tree.
 #[inline]
 pub(crate) fn drain_ids(set: &mut BTreeSet<NodeId>) -> Vec<NodeId> {
     if set.is_empty() { Vec::new() } else { std::mem::take(set).into_iter().collect() }
 }
 
-/// The first 64 bits of the SHA-256 over `parts`, one after the other.
+/// Returns the first 64 bits of the SHA-256 hash of the concatenated `parts`.
 pub(crate) fn sha256_prefix_u64(parts: &[&[u8]]) -> u64 {
-    let mut hash = Sha256::new();
+    let mut hasher = Sha256::new();
     for part in parts {
-        hash.update(part);
+        hasher.update(part);
     }
-    let digest: [u8; 32] = hash.finalize().into();
+    let digest: [u8; 32] = hasher.finalize().into();
     u64::from_be_bytes(*digest.first_chunk().expect("32 bytes hold 8"))
 }
 
@@ -168,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_plain() {
+    fn accepts_only_short_names_of_safe_ascii_characters() {
         assert_eq!(NodeName::new("api-1.eu_west").unwrap().as_str(), "api-1.eu_west");
         assert_eq!(NodeName::new(""), Err(NameError::Empty));
         assert_eq!(NodeName::new("a b"), Err(NameError::Character(' ')));
@@ -177,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_never_changes_between_releases() {
+    fn node_id_is_stable_across_releases() {
         assert_eq!(format!("{:?}", NodeName::new("api-1").unwrap().id()), "76cafdc3c4396d04");
     }
 }

@@ -1,5 +1,7 @@
-//! Which numbers from strangers are believable. A forged or corrupt counter near its maximum has crippled several
-//! gossip systems. Here the bound of each counter follows from the wall clock, and from nothing that was heard.
+//! Upper bounds for the generations, heartbeats and versions that other nodes report.
+//!
+//! A forged or corrupt counter near its maximum has crippled several gossip systems. To prevent that, each
+//! bound is derived from the local wall clock alone, and never from anything received.
 
 use std::time::Duration;
 
@@ -8,44 +10,55 @@ use crate::types::digest_entry::DigestEntry;
 use crate::types::time::{WallClock, saturating_millis};
 use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 
-/// How far clocks may be apart. Numbers are measured against this node's own clock, never against what is stored. So a
-/// node that restarts after a year is as welcome as any.
+/// The maximum tolerated difference between two nodes' wall clocks.
+///
+/// Counters are compared with this node's clock and never with stored values, so a node that restarts after a
+/// year is accepted like any other.
 pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3_600);
 
-/// The writes per second that an owner may average since [`VERSION_EPOCH`]. Each owner keeps to that itself.
+/// The maximum write rate of an owner, averaged since [`VERSION_EPOCH`]. Each owner also enforces this limit
+/// on its own writes.
 const MAX_WRITES_PER_SECOND: u64 = 10_000;
 
-/// 2025-01-01, in milliseconds since 1970: no Tidings cluster is older.
+/// The start of 2025, in Unix milliseconds. The bound on versions counts from here, because no Tidings
+/// cluster is older.
 const VERSION_EPOCH: WallClock = WallClock(1_735_689_600_000);
 
-/// The highest generation that is believable at `wall`.
-pub(crate) fn max_plausible_generation(wall: WallClock) -> Generation {
-    Generation((wall + MAX_CLOCK_SKEW).0)
+/// Returns the highest generation that any node can have at the time `wall_clock`.
+pub(crate) fn max_plausible_generation(wall_clock: WallClock) -> Generation {
+    Generation((wall_clock + MAX_CLOCK_SKEW).0)
 }
 
-/// The highest heartbeat that is believable at `wall` for a life that began at `generation`.
-pub(crate) fn max_plausible_heartbeat(wall: WallClock, generation: Generation) -> Heartbeat {
-    let lived = saturating_millis(MAX_CLOCK_SKEW).saturating_add(wall.0.saturating_sub(generation.0));
-    Heartbeat(lived / saturating_millis(Config::MIN_INTERVAL))
+/// Returns the highest heartbeat that an incarnation can have reached by the time `wall_clock`, taking its
+/// `generation` as its start time.
+pub(crate) fn max_plausible_heartbeat(wall_clock: WallClock, generation: Generation) -> Heartbeat {
+    let max_uptime_ms =
+        saturating_millis(MAX_CLOCK_SKEW).saturating_add(wall_clock.0.saturating_sub(generation.0));
+    Heartbeat(max_uptime_ms / saturating_millis(Config::MIN_INTERVAL))
 }
 
-/// The highest version that is believable at `wall`.
-pub(crate) fn max_plausible_version(wall: WallClock) -> Version {
-    let passed = saturating_millis(MAX_CLOCK_SKEW).saturating_add(wall.0.saturating_sub(VERSION_EPOCH.0));
-    Version((passed / 1_000).saturating_mul(MAX_WRITES_PER_SECOND))
+/// Returns the highest version that any owner can have reached by the time `wall_clock`.
+pub(crate) fn max_plausible_version(wall_clock: WallClock) -> Version {
+    let elapsed_ms =
+        saturating_millis(MAX_CLOCK_SKEW).saturating_add(wall_clock.0.saturating_sub(VERSION_EPOCH.0));
+    Version((elapsed_ms / 1_000).saturating_mul(MAX_WRITES_PER_SECOND))
 }
 
-/// Whether an owner can have come as far as `line` says by `wall`.
-pub(crate) fn is_plausible_digest_entry(wall: WallClock, line: &DigestEntry) -> bool {
-    let (head, max) = line.claimed_progress();
-    is_plausible(wall, head, max)
+/// Returns whether an owner can have reached the numbers in `digest_entry` by the time `wall_clock`.
+pub(crate) fn is_plausible_digest_entry(wall_clock: WallClock, digest_entry: &DigestEntry) -> bool {
+    let (heartbeat_state, max_version) = digest_entry.claimed_progress();
+    is_plausible(wall_clock, heartbeat_state, max_version)
 }
 
-/// Whether an owner can have come as far as this by `wall`.
-pub(crate) fn is_plausible(wall: WallClock, head: HeartbeatState, max: Version) -> bool {
-    head.generation <= max_plausible_generation(wall)
-        && head.heartbeat <= max_plausible_heartbeat(wall, head.generation)
-        && max <= max_plausible_version(wall)
+/// Returns whether an owner can have reached this generation, heartbeat and version by the time `wall_clock`.
+pub(crate) fn is_plausible(
+    wall_clock: WallClock,
+    heartbeat_state: HeartbeatState,
+    max_version: Version,
+) -> bool {
+    heartbeat_state.generation <= max_plausible_generation(wall_clock)
+        && heartbeat_state.heartbeat <= max_plausible_heartbeat(wall_clock, heartbeat_state.generation)
+        && max_version <= max_plausible_version(wall_clock)
 }
 
 #[cfg(test)]
@@ -54,25 +67,25 @@ mod tests {
 
     const NOW: WallClock = WallClock(1_795_000_000_000);
 
-    fn head(generation: u64, heartbeat: u64) -> HeartbeatState {
+    fn heartbeat_state(generation: u64, heartbeat: u64) -> HeartbeatState {
         HeartbeatState { generation: Generation(generation), heartbeat: Heartbeat(heartbeat) }
     }
 
     #[test]
-    fn a_life_of_a_year_is_believed_and_a_counter_near_its_maximum_is_not() {
-        let year = 365 * 24 * 3_600 * 1_000;
-        assert!(is_plausible(NOW, head(NOW.0 - year, year / 1_000), Version(1_000_000)));
-        assert!(is_plausible(NOW, head(NOW.0 + 3_600_000, 0), Version(0)));
-        for k in 0..4 {
-            assert!(!is_plausible(NOW, head(u64::MAX - k, 0), Version(0)));
-            assert!(!is_plausible(NOW, head(NOW.0, u64::MAX - k), Version(0)));
-            assert!(!is_plausible(NOW, head(NOW.0, 0), Version(u64::MAX - k)));
+    fn accepts_a_year_of_uptime_but_rejects_counters_near_their_maximum() {
+        let year_ms = 365 * 24 * 3_600 * 1_000;
+        assert!(is_plausible(NOW, heartbeat_state(NOW.0 - year_ms, year_ms / 1_000), Version(1_000_000)));
+        assert!(is_plausible(NOW, heartbeat_state(NOW.0 + 3_600_000, 0), Version(0)));
+        for offset in 0..4 {
+            assert!(!is_plausible(NOW, heartbeat_state(u64::MAX - offset, 0), Version(0)));
+            assert!(!is_plausible(NOW, heartbeat_state(NOW.0, u64::MAX - offset), Version(0)));
+            assert!(!is_plausible(NOW, heartbeat_state(NOW.0, 0), Version(u64::MAX - offset)));
         }
-        assert!(!is_plausible(NOW, head(NOW.0 + (1 << 30), 0), Version(0)));
+        assert!(!is_plausible(NOW, heartbeat_state(NOW.0 + (1 << 30), 0), Version(0)));
     }
 
     #[test]
-    fn a_clock_before_the_dawn_gives_a_day_of_everything() {
+    fn a_wall_clock_at_zero_still_allows_one_day_of_generations_and_versions() {
         assert_eq!(max_plausible_generation(WallClock(0)), Generation(86_400_000));
         assert_eq!(max_plausible_version(WallClock(0)), Version(864_000_000));
     }

@@ -1,19 +1,23 @@
-//! Which requests an owner grants without asking its user.
+//! The policy that decides whether other nodes may change this node's keys.
+//!
+//! Only the owner can write a key, so other nodes send the owner a request, which the owner grants or
+//! refuses.
 
 use crate::types::entry::Key;
 
-/// Which requests of other nodes an owner grants.
+/// The policy that decides whether this node grants other nodes' requests to change its keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestPolicy {
-    /// Requests for keys that match one of these patterns, in which `*` stands for any text. Without patterns, the
-    /// owner grants none.
+    /// Grant requests for keys that match one of these patterns, in which `*` matches any text. An empty list
+    /// refuses all requests.
     Keys(Vec<String>),
-    /// Requests that the owner's user grants. [`poll_incoming_request`](crate::Gossiper::poll_incoming_request) asks the user.
+    /// Let the application decide on each request, which it receives from
+    /// [`poll_incoming_request`](crate::Gossiper::poll_incoming_request).
     Decided,
 }
 
 impl RequestPolicy {
-    /// Whether a request for `key` is granted. `None` if the user decides.
+    /// Returns whether a request to change `key` is granted, or `None` if the application has to decide.
     pub(crate) fn allows_key(&self, key: &Key) -> Option<bool> {
         match self {
             Self::Keys(patterns) => Some(patterns.iter().any(|pattern| matches_glob(pattern, key.as_str()))),
@@ -22,18 +26,18 @@ impl RequestPolicy {
     }
 }
 
-/// Whether `pattern` matches all of `text`. `*` stands for any text.
+/// Returns whether `pattern` matches the whole of `text`. A `*` in the pattern matches any text.
 fn matches_glob(pattern: &str, text: &str) -> bool {
-    let Some((start, rest)) = pattern.split_once('*') else { return pattern == text };
-    let Some(mut text) = text.strip_prefix(start) else { return false };
+    let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == text };
+    let Some(mut text) = text.strip_prefix(prefix) else { return false };
     let mut parts = rest.split('*').peekable();
     while let Some(part) = parts.next() {
         if parts.peek().is_none() {
             return text.ends_with(part);
         }
-        // The first match is as good as any: it leaves the most text for the parts that follow.
-        let Some(at) = text.find(part) else { return false };
-        text = &text[at + part.len()..];
+        // No backtracking is needed, because the earliest match leaves the most text for the remaining parts.
+        let Some(match_index) = text.find(part) else { return false };
+        text = &text[match_index + part.len()..];
     }
     true
 }
@@ -43,20 +47,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_grants_what_one_of_its_patterns_fits() {
-        let grants = |policy: RequestPolicy| {
+    fn policy_allows_only_keys_that_match_a_pattern() {
+        let decisions = |policy: RequestPolicy| {
             ["config/a", "color"].map(|key| policy.allows_key(&Key::new(key).unwrap()))
         };
-        let keys =
-            |patterns: &[&str]| RequestPolicy::Keys(patterns.iter().map(|&key| key.to_owned()).collect());
-        assert_eq!(grants(keys(&[])), [Some(false); 2]);
-        assert_eq!(grants(keys(&["other", "config/*"])), [Some(true), Some(false)]);
-        assert_eq!(grants(RequestPolicy::Decided), [None; 2]);
+        let pattern_policy = |patterns: &[&str]| {
+            RequestPolicy::Keys(patterns.iter().map(|&pattern| pattern.to_owned()).collect())
+        };
+        assert_eq!(decisions(pattern_policy(&[])), [Some(false); 2]);
+        assert_eq!(decisions(pattern_policy(&["other", "config/*"])), [Some(true), Some(false)]);
+        assert_eq!(decisions(RequestPolicy::Decided), [None; 2]);
     }
 
     #[test]
-    fn a_star_stands_for_any_text() {
-        for (pattern, text, does) in [
+    fn glob_star_matches_any_text() {
+        for (pattern, text, should_match) in [
             ("*", "", true),
             ("config/*", "config/a/b", true),
             ("config/*", "config", false),
@@ -69,7 +74,7 @@ mod tests {
             ("a", "ab", false),
             ("", "", true),
         ] {
-            assert_eq!(matches_glob(pattern, text), does, "{pattern} {text}");
+            assert_eq!(matches_glob(pattern, text), should_match, "{pattern} {text}");
         }
     }
 }

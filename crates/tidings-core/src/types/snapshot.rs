@@ -1,4 +1,6 @@
-//! What users see of a cluster: all that a node knows at one moment.
+//! The read-only view of the cluster that applications get: members, their states and their keys.
+//!
+//! These types are copies taken at one moment, and do not change when the cluster does.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,120 +12,123 @@ use crate::types::name::NodeName;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Heartbeat, Version};
 
-/// All that a node knows of its cluster at one moment.
+/// A copy of one node's view of the whole cluster at one moment.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Snapshot {
-    /// All nodes, including the one that answers, sorted by name.
+    /// All known nodes, including the local node, sorted by name.
     pub nodes: Vec<NodeState>,
 }
 
-/// A node as it is seen by another node, or by itself.
+/// A member of the cluster, as seen by the local node.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Member {
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// The address at which it gossips.
+    /// The member's gossip address.
     pub address: SocketAddr,
-    /// Its present incarnation.
+    /// The generation of the member's current incarnation. It increases each time the member restarts.
     pub generation: Generation,
-    /// Its newest known heartbeat.
+    /// The member's newest known heartbeat.
     pub heartbeat: Heartbeat,
-    /// What is believed of it.
+    /// The member's state in the local node's view: live, unreachable or departed.
     pub standing: MemberState,
-    /// The suspicion against it: -log10 of the probability that a running node looks like this. At the threshold, 8 by
-    /// default, it is marked as unreachable.
+    /// The member's suspicion level in the phi accrual failure detector: -log10 of the probability that a
+    /// running node would look this suspicious. The member is marked as unreachable when this reaches the
+    /// threshold, which is 8 by default.
     pub phi: f64,
-    /// How many keys it has, tombstones not counted.
+    /// The number of keys that the member has, excluding tombstones.
     pub keys: usize,
-    /// The version up to which its state is known.
+    /// The version up to which the local node has the member's state.
     pub max_version: Version,
-    /// Whether this is the node that answers.
+    /// Whether this member is the local node.
     pub is_self: bool,
-    /// How long until it is forgotten, if it stays away. `None` for a live node.
+    /// The time until the member is forgotten, unless it comes back first. `None` for a live member.
     pub forgotten_in: Option<Duration>,
 }
 
-/// A forgotten node. All that is left of it is its death certificate.
+/// A node that was removed from the member list, and of which only a death certificate remains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename = "Forgotten"))]
 pub struct ForgottenNode {
-    /// Its name.
+    /// The forgotten node's name.
     pub name: NodeName,
-    /// The incarnation in which it was forgotten.
+    /// The generation of the incarnation in which the node was forgotten.
     pub generation: Generation,
-    /// Its newest known heartbeat. `None` if it had departed.
+    /// The node's newest known heartbeat, or `None` if the node had left voluntarily.
     pub heartbeat: Option<Heartbeat>,
-    /// How long ago it was forgotten.
+    /// How long ago the node was forgotten.
     pub forgotten_for: Duration,
-    /// How long its death certificate is kept from now on.
+    /// How much longer the node's death certificate will be kept.
     pub remembered_for: Duration,
 }
 
-/// A node and its keys.
+/// A member of the cluster together with its keys, as part of a [`Snapshot`].
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct NodeState {
-    /// The node.
+    /// The node's name, address and membership state.
     pub member: Member,
-    /// Its keys and what they show. Deleted keys are absent.
+    /// The node's keys and their current values. Deleted keys are omitted.
     pub entries: BTreeMap<Key, VersionedValue>,
-    /// What its phi is made of. `None` for the node that answers and for a departed node, since these are never
-    /// suspected.
+    /// The failure detector's details for this node. This is `Some` even if the node is healthy. It is `None`
+    /// only for the local node and for departed nodes, which are never suspected.
     pub suspected: Option<PhiBreakdown>,
 }
 
-/// The parts of phi: it is the larger one of `silence` and `attempts`.
+/// The components of a node's suspicion level (phi), which is the larger of `silence` and `attempts`.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename = "Suspected"))]
 pub struct PhiBreakdown {
-    /// The phi that its silence gives.
+    /// The phi computed from how long the node has been silent.
     pub silence: f64,
-    /// The phi that failed probes give. It is zero until they are spread over the patience.
+    /// The phi computed from failed probes. This is zero until probes have been failing for the configured
+    /// `patience`.
     pub attempts: f64,
     /// The phi at which the node is marked as unreachable, as configured.
     pub threshold: f64,
-    /// How long ago the last contact with it was.
+    /// The time since the last contact with the node.
     pub quiet: Duration,
-    /// The nodes whose probes it did not answer, each with the number of failed probes. A node is listed by name, or by
-    /// its id in hex where its name is unknown.
+    /// The number of failed probes of the node, for each node that has reported any. Reporting nodes are
+    /// listed by name, or by hexadecimal id if the name is unknown.
     pub accusers: BTreeMap<String, u32>,
 }
 
-/// The value that a key shows.
+/// The current value of a key, with its version and remaining lifetime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename = "Shown"))]
 pub struct VersionedValue {
-    /// The value.
+    /// The key's value.
     pub value: Value,
-    /// The version of the write.
+    /// The version of the write that set the value.
     pub version: Version,
-    /// How long the value stays from now on.
+    /// The value's remaining time to live, and whether the value is ephemeral.
     pub lifetime: Lifetime,
 }
 
 impl VersionedValue {
-    /// What `entry` shows at `now`. `None` for a tombstone.
+    /// Returns the value of `entry` with its lifetime counted from `now`, or `None` if the entry is a
+    /// tombstone.
     pub(crate) fn from_entry(entry: &Entry, now: Moment) -> Option<Self> {
         let value = entry.value.clone()?;
         Some(Self { value, version: entry.version, lifetime: entry.remaining_lifetime(now) })
     }
 }
 
-/// What is believed of a node.
+/// The membership state of a node, in the local node's view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum MemberState {
-    /// It runs.
+    /// The node is believed to be running.
     Live,
-    /// It crashed, or is cut off. Its keys are still known.
+    /// The node has crashed or is cut off by the network. Its keys are still readable.
     Unreachable,
-    /// It announced that it leaves. It stays departed until it is back in a new incarnation.
+    /// The node announced that it was leaving. It stays departed until it returns in a new incarnation.
     Departed,
 }
 

@@ -1,26 +1,29 @@
-//! How large the state of one owner is, or may grow.
+//! The size of one node's key-value state, in keys and bytes.
+//!
+//! The same type holds both measured sizes and the limits that they are checked against.
 
 use crate::types::entry::{Entry, Key, Value};
 
-/// How large one owner is, or may grow.
+/// The size of one node's key-value state, or a limit on that size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateSize {
-    /// Keys, tombstones included.
+    /// The number of keys, including tombstones.
     pub keys: usize,
-    /// Bytes of keys and values.
+    /// The total length of all keys and values, in bytes.
     pub bytes: usize,
 }
 
 impl StateSize {
-    /// This size, with `news` in the place of what was `there`.
+    /// Returns the size that the state would have after `writes`. `existing_entry` looks up the entry that a
+    /// write would replace.
     pub(crate) fn after_writes<'a, 'b>(
         mut self,
-        news: impl Iterator<Item = (&'a Key, Option<&'a Value>)>,
-        there: impl Fn(&Key) -> Option<&'b Entry>,
+        writes: impl Iterator<Item = (&'a Key, Option<&'a Value>)>,
+        existing_entry: impl Fn(&Key) -> Option<&'b Entry>,
     ) -> Self {
-        for (key, value) in news {
-            match there(key) {
-                Some(old) => self.bytes -= key_value_bytes(key, old.value.as_ref()),
+        for (key, value) in writes {
+            match existing_entry(key) {
+                Some(old_entry) => self.bytes -= key_value_bytes(key, old_entry.value.as_ref()),
                 None => self.keys += 1,
             }
             self.bytes += key_value_bytes(key, value);
@@ -28,13 +31,13 @@ impl StateSize {
         self
     }
 
-    /// Whether this size is allowed.
-    pub(crate) fn is_within(self, most: Self) -> bool {
-        self.keys <= most.keys && self.bytes <= most.bytes
+    /// Returns whether both the number of keys and the number of bytes are within `limits`.
+    pub(crate) fn is_within(self, limits: Self) -> bool {
+        self.keys <= limits.keys && self.bytes <= limits.bytes
     }
 }
 
-/// How many bytes a key and its value count for their owner's size.
+/// Returns the number of bytes that a key and its value add to their owner's state size.
 pub(crate) fn key_value_bytes(key: &Key, value: Option<&Value>) -> usize {
     key.as_str().len() + value.map_or(0, |value| value.as_bytes().len())
 }

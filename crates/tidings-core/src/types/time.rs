@@ -1,40 +1,44 @@
-//! Time, as the driver tells it: a monotonic moment and the wall clock. The core never reads a clock.
+//! The core's time types: a monotonic clock and a wall clock.
+//!
+//! The core never reads a clock. The driver passes in the current time, which lets the simulator run on
+//! virtual time.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// The present time, on both clocks of the node.
+/// The current time on the node's monotonic clock and on its wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Time {
-    /// The monotonic clock. All intervals, ages and deadlines are measured on it.
+    /// The time on the monotonic clock, which is used for all intervals, ages and deadlines.
     pub moment: Moment,
-    /// The wall clock. It gives new generations, and limits the generations that others can claim.
+    /// The time on the wall clock, which is used to choose new generations and to reject implausible
+    /// generations from other nodes.
     pub wall: WallClock,
 }
 
-/// A point on the monotonic clock, in microseconds since an origin of the driver's choice.
+/// A point in time on the monotonic clock, in microseconds since an origin that the driver chooses.
 ///
-/// It is signed, because a peer may report something from before this clock began.
+/// The value is signed, because a peer may report an event that happened before the origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Moment(i64);
 
 impl Moment {
-    /// A moment after all others.
+    /// The latest possible moment, used for deadlines that never arrive.
     pub const NEVER: Self = Self(i64::MAX);
 
-    /// The moment `micros` microseconds after the origin.
+    /// Creates the moment that is `micros` microseconds after the origin.
     #[must_use]
     pub const fn from_micros(micros: i64) -> Self {
         Self(micros)
     }
 
-    /// Microseconds since the origin.
+    /// Returns the number of microseconds since the origin.
     #[must_use]
     pub const fn as_micros(self) -> i64 {
         self.0
     }
 
-    /// How long after `earlier` this is; zero if it is not after it.
+    /// Returns the time elapsed from `earlier` to this moment, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
@@ -44,37 +48,37 @@ impl Moment {
 impl Add<Duration> for Moment {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(saturating_micros(span)))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(saturating_micros(duration)))
     }
 }
 
 impl Sub<Duration> for Moment {
     type Output = Self;
 
-    fn sub(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(saturating_micros(span)))
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(saturating_micros(duration)))
     }
 }
 
-/// `span` in whole milliseconds, or the highest number there is.
-pub(crate) fn saturating_millis(span: Duration) -> u64 {
-    span.as_secs().saturating_mul(1_000).saturating_add(span.subsec_millis().into())
+/// Converts `duration` to whole milliseconds, saturating at `u64::MAX`.
+pub(crate) fn saturating_millis(duration: Duration) -> u64 {
+    duration.as_secs().saturating_mul(1_000).saturating_add(duration.subsec_millis().into())
 }
 
-/// `span` in microseconds, or the highest number there is.
-fn saturating_micros(span: Duration) -> i64 {
-    let micros = span.as_secs().saturating_mul(1_000_000).saturating_add(span.subsec_micros().into());
+/// Converts `duration` to whole microseconds, saturating at `i64::MAX`.
+fn saturating_micros(duration: Duration) -> i64 {
+    let micros = duration.as_secs().saturating_mul(1_000_000).saturating_add(duration.subsec_micros().into());
     i64::try_from(micros).unwrap_or(i64::MAX)
 }
 
-/// The wall clock, in milliseconds since 1970-01-01 UTC.
+/// A wall-clock time, in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct WallClock(pub u64);
 
 impl WallClock {
-    /// How long after `earlier` this is; zero if it is not after it.
+    /// Returns the time elapsed from `earlier` to this time, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
@@ -84,8 +88,8 @@ impl WallClock {
 impl Add<Duration> for WallClock {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(saturating_millis(span)))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(saturating_millis(duration)))
     }
 }
 
@@ -94,14 +98,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happened_before_the_clock_began_keeps_its_age() {
+    fn moments_before_the_clock_origin_keep_their_age() {
         let now = Moment::from_micros(5);
-        let authored = now - Duration::from_secs(3600);
-        assert_eq!(now.since(authored), Duration::from_secs(3600));
+        let hour_ago = now - Duration::from_secs(3600);
+        assert_eq!(now.since(hour_ago), Duration::from_secs(3600));
     }
 
     #[test]
-    fn time_does_not_run_backwards_nor_over() {
+    fn time_arithmetic_saturates() {
         let now = Moment::from_micros(5);
         assert_eq!(now.since(now + Duration::from_secs(1)), Duration::ZERO);
         assert_eq!(now + Duration::MAX, Moment::from_micros(i64::MAX));

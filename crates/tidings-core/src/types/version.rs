@@ -1,37 +1,46 @@
-//! The numbers that order things: generations, heartbeats and versions.
+//! The counters that order a node's history: generations, heartbeats and versions.
+//!
+//! Generations work as in Cassandra. Unlike there, heartbeats and versions are separate counters, so an idle
+//! node's version does not change.
 
 use std::fmt;
 
-/// Which incarnation of a node this is. It grows with each start, and is mostly the wall clock in milliseconds.
+/// The number of an incarnation (one run of a node). It increases with every start, and is usually the start
+/// time in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Generation(pub u64);
 
-/// How many rounds a node has had in its present incarnation. It is not a version: see [`Version`].
+/// The number of gossip rounds that a node has run in its current incarnation. Heartbeats are counted
+/// separately from [`Version`]s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Heartbeat(pub u64);
 
-/// The counter of one owner's writes. Nothing but a write raises it. If heartbeats raised it, two peers would differ in
-/// most owners at every exchange, and could never leave out a digest entry.
+/// The sequence number of a write to one owner's keys.
+///
+/// Only writes increase the version. If heartbeats did too, two peers would differ in most owners at every
+/// exchange, and could never omit a digest entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Version(pub u64);
 
-/// The round and the incarnation of a node. Nodes relay it to each other, which shows that the node runs.
+/// A node's generation and heartbeat. Nodes relay this pair to each other as evidence that the node is
+/// running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct HeartbeatState {
-    /// The incarnation.
+    /// The generation of the node's incarnation.
     pub generation: Generation,
-    /// The number of rounds in that incarnation.
+    /// The number of gossip rounds that the node has run in that incarnation.
     pub heartbeat: Heartbeat,
 }
 
-/// The write that a key shows. It takes the generation, too, to compare writes, since versions begin anew with some
-/// incarnations.
+/// The generation and version that identify one write. The generation is needed to compare writes, because
+/// versions can restart from zero in a new incarnation.
 pub type Revision = (Generation, Version);
 
-/// What to set as [expected](crate::Request::expected) for a key that should show nothing.
+/// The revision to use as a request's [expected](crate::Request::expected) revision when the key must not
+/// exist.
 pub const ABSENT_REVISION: Revision = (Generation(0), Version(0));
 
 macro_rules! impl_display_as_number {

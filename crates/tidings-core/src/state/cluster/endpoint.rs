@@ -1,4 +1,6 @@
-//! What is known of one node: its record, its newest heartbeat, and what is believed of it.
+//! The state that this node keeps about one node: its replica, its newest heartbeat and its member state.
+//!
+//! [`EndpointState`] corresponds to the class of the same name in Cassandra's Gossiper.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,124 +16,121 @@ use crate::types::summary::Summary;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 
-/// One node, as this one knows it.
+/// Everything that the local node knows about one node.
 ///
-/// Ten thousand nodes that know each other have a hundred million of these. So what is the same for all nodes that know
-/// the node is in its record, and what few nodes have is elsewhere.
+/// This struct must stay small, because a simulation of ten thousand nodes holds a hundred million of them.
+/// Data that is the same for every observer is therefore in the shared [`NodeRecord`], and rarely needed data
+/// is stored elsewhere.
 #[derive(Debug, Clone)]
 pub(crate) struct EndpointState {
-    /// What all nodes that know it hold alike.
+    /// The node's name, address and keys, which are usually the same for every observer.
     pub record: Arc<NodeRecord>,
-    /// The newest known heartbeat, in the life that the record is of.
+    /// The node's newest known heartbeat, in the incarnation that `record` describes.
     pub heartbeat: Heartbeat,
-    /// When that heartbeat was authored. That is earlier than it arrived, by the age it came with.
+    /// When the node produced `heartbeat`: the arrival time minus the age that came with the heartbeat.
     pub heartbeat_authored_at: Moment,
-    /// How its heartbeats have been coming in.
+    /// The failure detector's statistics on the arrival of the node's heartbeats.
     pub heartbeat_history: HeartbeatHistory,
-    /// What is believed of it.
+    /// The node's member state, and its index in the list of nodes with that state.
     pub list_position: ListPosition,
 }
 
 impl EndpointState {
-    /// A node with this record, whose heartbeat was authored at `authored`.
+    /// Creates the state of a node that is not yet in any member list.
     pub(crate) fn new(
         record: NodeRecord,
         heartbeat: Heartbeat,
-        authored: Moment,
-        pulse: HeartbeatHistory,
+        heartbeat_authored_at: Moment,
+        heartbeat_history: HeartbeatHistory,
     ) -> Self {
         let record = Arc::new(record);
-        let seat = ListPosition::default();
-        Self {
-            record,
-            heartbeat,
-            heartbeat_authored_at: authored,
-            heartbeat_history: pulse,
-            list_position: seat,
-        }
+        let list_position = ListPosition::default();
+        Self { record, heartbeat, heartbeat_authored_at, heartbeat_history, list_position }
     }
 
-    /// Its newest heartbeat, for a death certificate. For a departed node, it is one beyond all of that life.
+    /// Returns the heartbeat to put in this node's death certificate. This is the newest known heartbeat or,
+    /// for a departed node, a value that covers the whole incarnation.
     pub(crate) fn certificate_heartbeat(&self) -> HeartbeatState {
-        let head = self.heartbeat_state();
+        let heartbeat_state = self.heartbeat_state();
         if self.has_departed() {
-            HeartbeatState { heartbeat: DigestEntry::DEPARTED_HEARTBEAT, ..head }
+            HeartbeatState { heartbeat: DigestEntry::DEPARTED_HEARTBEAT, ..heartbeat_state }
         } else {
-            head
+            heartbeat_state
         }
     }
 
-    /// Its name.
+    /// Returns the node's name.
     pub(crate) fn name(&self) -> &NodeName {
         &self.record.name
     }
 
-    /// Where it gossips in this life.
+    /// Returns the node's gossip address in its current incarnation.
     pub(crate) fn address(&self) -> SocketAddr {
         self.record.address
     }
 
-    /// Its state.
+    /// Returns the replica of the node's keys.
     pub(crate) fn replica(&self) -> &Replica {
         &self.record.replica
     }
 
-    /// Its known life.
+    /// Returns the node's newest known generation.
     pub(crate) fn generation(&self) -> Generation {
         self.record.replica.generation()
     }
 
-    /// The version up to which its state is known.
+    /// Returns the version up to which the node's keys are known.
     pub(crate) fn max_version(&self) -> Version {
         self.record.replica.max_version()
     }
 
-    /// Its life and its newest heartbeat.
+    /// Returns the node's generation together with its newest known heartbeat.
     pub(crate) fn heartbeat_state(&self) -> HeartbeatState {
         HeartbeatState { generation: self.generation(), heartbeat: self.heartbeat }
     }
 
-    /// Its digest entry.
+    /// Returns the digest entry for this node, whose id is `id`.
     pub(crate) fn digest_entry(&self, id: NodeId) -> DigestEntry {
         DigestEntry { id, generation: self.generation(), max: self.max_version() }
     }
 
-    /// Its newest heartbeat, as this node relays it at `now`.
+    /// Returns the node's newest heartbeat in the form in which it is relayed, with its age at `now`.
     pub(crate) fn heartbeat_entry(&self, id: NodeId, now: Moment) -> HeartbeatEntry {
         let HeartbeatState { generation, heartbeat } = self.heartbeat_state();
         HeartbeatEntry { id, generation, heartbeat, age: now.since(self.heartbeat_authored_at) }
     }
 
-    /// Its part of the summary.
+    /// Returns the hash that this node contributes to the summary.
     pub(crate) fn summary_term(&self, id: NodeId) -> Summary {
         Summary::for_owner(id, self.generation(), self.max_version())
     }
 
-    /// Its introduction, for a node that does not know it.
+    /// Returns the details with which this node is introduced to a peer that does not know it yet.
     pub(crate) fn introduction(&self, now: Moment) -> Introduction {
         let name = self.name().clone();
         let address = self.address();
         let heartbeat = self.heartbeat;
         let is_unreachable = match self.list_position.member_state() {
             Some(MemberState::Unreachable) => true,
-            // The verdict can be pending for a minute (D7), and the receiver has none of the evidence.
+            // The verdict on a node that recently came back can be deferred for a minute (rule D7), and the
+            // receiver has none of the evidence.
             Some(MemberState::Live) => self
                 .heartbeat_history
                 .suspicion
                 .as_ref()
-                .is_some_and(|known| known.is_verdict_deferred || known.is_persistent),
+                .is_some_and(|suspicion| suspicion.is_verdict_deferred || suspicion.is_persistent),
             Some(MemberState::Departed) | None => false,
         };
         Introduction { name, address, heartbeat, age: now.since(self.heartbeat_authored_at), is_unreachable }
     }
 
-    /// Whether it announced its departure in this life.
+    /// Returns whether the node has announced in its current incarnation that it is leaving.
     pub(crate) fn has_departed(&self) -> bool {
         self.replica().entry(Key::DEPARTED_KEY).is_some_and(|entry| entry.value.is_some())
     }
 }
 
-/// Where a node is entered: on which list, if any, and at which place.
+/// A node's position in the member lists: which list it is in, if any, and at which index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ListPosition {
     pub(crate) member_state: Option<MemberState>,
@@ -139,24 +138,25 @@ pub(crate) struct ListPosition {
 }
 
 impl ListPosition {
-    /// What is believed of the node; `None` if nothing was ever entered.
+    /// Returns the node's member state, or `None` if the node is not in any member list.
     pub(crate) fn member_state(self) -> Option<MemberState> {
         self.member_state
     }
 }
 
-/// What is known of a node, apart from its heartbeats.
+/// A node's name, address and keys: the part of its state that heartbeats do not change.
 ///
-/// It rarely changes, and most nodes that know a node have the same record of it. So it is kept behind an
-/// [`Arc`](std::sync::Arc), and is copied when it changes. Many cores in one process can have one record in common: see
+/// A record rarely changes, and is the same for most observers. It is therefore kept in an
+/// [`Arc`](std::sync::Arc) and copied on write, so that many cores in one process can share it. See
 /// [`Interner`](crate::Interner).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeRecord {
-    /// Its state. It is the first field, so that a comparison tells records of different versions apart at once.
+    /// The node's keys. This is the first field, so that the derived comparison finds a difference in
+    /// versions early.
     pub replica: Replica,
-    /// Where it gossips in this life.
+    /// The node's gossip address in this incarnation.
     pub address: SocketAddr,
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
 }
 
@@ -164,9 +164,10 @@ pub(crate) struct NodeRecord {
 mod tests {
     use super::*;
 
-    /// Ten thousand nodes that know each other fit a machine. They have a hundred million of these.
+    /// A simulation of ten thousand nodes holds a hundred million endpoint states, and has to fit on one
+    /// machine.
     #[test]
-    fn what_is_known_of_a_node_takes_tens_of_bytes() {
+    fn endpoint_state_takes_at_most_80_bytes() {
         assert!(size_of::<EndpointState>() <= 80, "{} bytes", size_of::<EndpointState>());
     }
 }

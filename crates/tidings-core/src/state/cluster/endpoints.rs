@@ -1,4 +1,7 @@
-//! All known nodes, found by their ids.
+//! A map from node id to [`EndpointState`], optimised for lookups.
+//!
+//! The map is a sorted vector of ids with interpolation search. It also supports the range scans that digests
+//! need.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,62 +9,68 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::state::cluster::endpoint::EndpointState;
 use crate::types::name::NodeId;
 
-/// All known nodes, this one included.
+/// The states of all known nodes, including the local node, by node id.
 ///
-/// Each heartbeat that comes in takes a look-up, and thousands of these structures do not fit any processor's cache. So
-/// the index is a sorted list rather than a tree. Ids are hashes, so that the place of an id can be guessed from the id
-/// itself. The states stay where they are, in the order in which the nodes were met, this node first.
+/// Every received heartbeat needs a lookup, and thousands of these maps in a simulation do not fit in the CPU
+/// cache. The index is therefore a sorted vector instead of a tree. Ids are hashes, so the position of an id
+/// can be estimated from its value. The states are stored separately in insertion order, so that an insertion
+/// does not shift them.
 ///
-/// Invariants: `ids` rise; `states[slots[n]]` is the state of `ids[n]`; the first state is this node's.
+/// Invariants: `ids` is sorted; `states[state_indices[n]]` is the state of `ids[n]`; `states[0]` is the local
+/// node's.
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     ids: Vec<NodeId>,
     state_indices: Vec<u32>,
     states: Vec<EndpointState>,
-    /// The place that was found last. One message leads to many look-ups of the same node.
+    /// The index in `ids` of the last successful lookup. It is cached because one message causes many lookups
+    /// of the same node.
     last_found_index: AtomicUsize,
 }
 
 impl Endpoints {
-    /// This node alone.
-    pub(crate) fn new(me: NodeId, own: EndpointState) -> Self {
+    /// Creates a map that contains only the local node.
+    pub(crate) fn new(local_id: NodeId, own_state: EndpointState) -> Self {
         Self {
-            ids: vec![me],
+            ids: vec![local_id],
             state_indices: vec![0],
-            states: vec![own],
+            states: vec![own_state],
             last_found_index: AtomicUsize::new(0),
         }
     }
 
-    /// Adds a node that is not known yet.
+    /// Adds a node that is not in the map yet.
     ///
     /// # Panics
-    /// If the node is known.
+    /// Panics if the node is already in the map.
     pub(crate) fn insert(&mut self, id: NodeId, state: EndpointState) {
-        let place = self.find_index(id).expect_err("a node is met once");
-        self.ids.insert(place, id);
-        self.state_indices.insert(place, to_state_index(self.states.len()));
+        let index = self.find_index(id).expect_err("the node must not be in the map yet");
+        self.ids.insert(index, id);
+        self.state_indices.insert(index, to_state_index(self.states.len()));
         self.states.push(state);
     }
 
-    /// Removes a node, if it is known. This node itself always is, and cannot be removed.
+    /// Removes the node `id`, if it is in the map. Panics if `id` is the local node.
     pub(crate) fn remove(&mut self, id: NodeId) {
-        let Ok(place) = self.find_index(id) else { return };
-        let slot = self.state_indices[place];
-        assert!(slot > 0, "a node does not forget itself");
-        self.ids.remove(place);
-        self.state_indices.remove(place);
-        self.states.swap_remove(slot as usize);
-        // The last state stands in its place now.
-        let last = to_state_index(self.states.len());
-        if let Some(moved) = self.state_indices.iter_mut().find(|moved| **moved == last) {
-            *moved = slot;
+        let Ok(index) = self.find_index(id) else { return };
+        let state_index = self.state_indices[index];
+        assert!(state_index > 0, "a node does not forget itself");
+        self.ids.remove(index);
+        self.state_indices.remove(index);
+        self.states.swap_remove(state_index as usize);
+        // `swap_remove` has moved the last state into the freed slot, so that state's index must be
+        // corrected.
+        let last_state_index = to_state_index(self.states.len());
+        if let Some(moved_index) =
+            self.state_indices.iter_mut().find(|moved_index| **moved_index == last_state_index)
+        {
+            *moved_index = state_index;
         }
     }
 
-    /// Adds nodes that are not known yet, many at a time.
+    /// Adds many nodes at once. None of them may be in the map yet.
     pub(crate) fn extend(&mut self, nodes: impl ExactSizeIterator<Item = (NodeId, EndpointState)>) {
-        let known = self.states.len();
+        let old_len = self.states.len();
         let count = nodes.len();
         self.ids.reserve_exact(count);
         self.states.reserve_exact(count);
@@ -69,125 +78,128 @@ impl Endpoints {
             self.ids.push(id);
             self.states.push(state);
         }
-        let new = (known..self.states.len()).map(to_state_index);
-        let slots = self.state_indices.drain(..).chain(new);
-        let mut index: Vec<_> = self.ids.drain(..).zip(slots).collect();
-        index.sort_unstable();
-        (self.ids, self.state_indices) = index.into_iter().unzip();
+        let new_state_indices = (old_len..self.states.len()).map(to_state_index);
+        let state_indices = self.state_indices.drain(..).chain(new_state_indices);
+        let mut sorted_pairs: Vec<_> = self.ids.drain(..).zip(state_indices).collect();
+        sorted_pairs.sort_unstable();
+        (self.ids, self.state_indices) = sorted_pairs.into_iter().unzip();
     }
 
-    /// How many known nodes there are.
+    /// Returns the number of known nodes, including the local node.
     pub(crate) fn len(&self) -> usize {
         self.ids.len()
     }
 
-    /// This node.
+    /// Returns the state of the local node.
     pub(crate) fn own(&self) -> &EndpointState {
         &self.states[0]
     }
 
-    /// This node, to be changed.
+    /// Returns the state of the local node for modification.
     pub(crate) fn own_mut(&mut self) -> &mut EndpointState {
         &mut self.states[0]
     }
 
-    /// Whether `id` is known.
+    /// Returns whether the node `id` is known.
     pub(crate) fn contains(&self, id: NodeId) -> bool {
         self.find_index(id).is_ok()
     }
 
-    /// What is known of `id`.
+    /// Returns the state of the node `id`, or `None` if that node is unknown.
     pub(crate) fn get(&self, id: NodeId) -> Option<&EndpointState> {
         #[cfg(test)]
-        tests::touch();
-        let place = self.find_index(id).ok()?;
-        Some(&self.states[self.state_indices[place] as usize])
+        tests::count_access();
+        let index = self.find_index(id).ok()?;
+        Some(&self.states[self.state_indices[index] as usize])
     }
 
-    /// What is known of `id`, to be changed.
+    /// Returns the state of the node `id` for modification, or `None` if that node is unknown.
     pub(crate) fn get_mut(&mut self, id: NodeId) -> Option<&mut EndpointState> {
-        let place = self.find_index(id).ok()?;
-        Some(&mut self.states[self.state_indices[place] as usize])
+        let index = self.find_index(id).ok()?;
+        Some(&mut self.states[self.state_indices[index] as usize])
     }
 
-    /// All ids, in rising order.
+    /// Returns all node ids in ascending order.
     pub(crate) fn ids(&self) -> &[NodeId] {
         &self.ids
     }
 
-    /// The ids between two, both included.
-    pub(crate) fn ids_in_range(&self, bounds: RangeInclusive<NodeId>) -> &[NodeId] {
-        let first = self.ids.partition_point(|id| id < bounds.start());
-        let rest = &self.ids[first..];
-        &rest[..rest.partition_point(|id| id <= bounds.end())]
+    /// Returns the node ids within `id_range`, in ascending order.
+    pub(crate) fn ids_in_range(&self, id_range: RangeInclusive<NodeId>) -> &[NodeId] {
+        let start_index = self.ids.partition_point(|id| id < id_range.start());
+        let rest = &self.ids[start_index..];
+        &rest[..rest.partition_point(|id| id <= id_range.end())]
     }
 
-    /// All nodes from `first` on, by id.
-    pub(crate) fn iter_from_id(&self, first: NodeId) -> impl Iterator<Item = (NodeId, &EndpointState)> {
-        self.iter_from_index(self.ids.partition_point(|id| *id < first))
+    /// Iterates over the nodes in order of id, starting at `first_id`.
+    pub(crate) fn iter_from_id(&self, first_id: NodeId) -> impl Iterator<Item = (NodeId, &EndpointState)> {
+        self.iter_from_index(self.ids.partition_point(|id| *id < first_id))
     }
 
-    /// All nodes after the first `place` of them, by id.
-    pub(crate) fn iter_from_index(&self, place: usize) -> impl Iterator<Item = (NodeId, &EndpointState)> {
-        let place = place.min(self.ids.len());
-        let state = |&slot: &u32| {
+    /// Iterates over the nodes in order of id, skipping the first `index` of them.
+    pub(crate) fn iter_from_index(&self, index: usize) -> impl Iterator<Item = (NodeId, &EndpointState)> {
+        let index = index.min(self.ids.len());
+        let state_at = |&state_index: &u32| {
             #[cfg(test)]
-            tests::touch();
-            &self.states[slot as usize]
+            tests::count_access();
+            &self.states[state_index as usize]
         };
-        let slots = self.state_indices[place..].iter().map(state);
-        self.ids[place..].iter().copied().zip(slots)
+        let states = self.state_indices[index..].iter().map(state_at);
+        self.ids[index..].iter().copied().zip(states)
     }
 
-    /// The place of `id` among all ids, or the place that it would have.
+    /// Returns the index of `id` in `ids`, or as an error the index at which it would be inserted, like
+    /// `binary_search`.
     #[inline]
     fn find_index(&self, id: NodeId) -> Result<usize, usize> {
-        let last = self.last_found_index.load(Ordering::Relaxed);
-        if self.ids.get(last) == Some(&id) {
-            return Ok(last);
+        let last_index = self.last_found_index.load(Ordering::Relaxed);
+        if self.ids.get(last_index) == Some(&id) {
+            return Ok(last_index);
         }
-        let place = self.interpolation_search(id);
-        if let Ok(found) = place {
-            self.last_found_index.store(found, Ordering::Relaxed);
+        let result = self.interpolation_search(id);
+        if let Ok(index) = result {
+            self.last_found_index.store(index, Ordering::Relaxed);
         }
-        place
+        result
     }
 
     fn interpolation_search(&self, id: NodeId) -> Result<usize, usize> {
-        /// The place is hardly ever farther from the guess, unless somebody chose names for their ids.
+        /// The number of ids to scan from the estimated index before falling back to binary search. The real
+        /// index is rarely farther away, unless someone chose node names to get particular ids.
         const MAX_LINEAR_SCAN: usize = 32;
-        let guess = self.estimate_index(id);
-        let (before, after) = self.ids.split_at(guess);
-        let place = if after[0] < id {
-            let near = &after[..after.len().min(MAX_LINEAR_SCAN)];
-            near.iter().position(|other| *other >= id).map(|steps| guess + steps)
+        let estimated_index = self.estimate_index(id);
+        let (before, after) = self.ids.split_at(estimated_index);
+        let scanned_index = if after[0] < id {
+            let nearby_ids = &after[..after.len().min(MAX_LINEAR_SCAN)];
+            nearby_ids.iter().position(|other_id| *other_id >= id).map(|steps| estimated_index + steps)
         } else {
-            let near = &before[before.len().saturating_sub(MAX_LINEAR_SCAN)..];
-            near.iter().rev().position(|other| *other < id).map(|steps| guess - steps)
+            let nearby_ids = &before[before.len().saturating_sub(MAX_LINEAR_SCAN)..];
+            nearby_ids.iter().rev().position(|other_id| *other_id < id).map(|steps| estimated_index - steps)
         };
-        match place {
-            Some(place) if self.ids[place] == id => Ok(place),
-            Some(place) => Err(place),
+        match scanned_index {
+            Some(index) if self.ids[index] == id => Ok(index),
+            Some(index) => Err(index),
             None => self.ids.binary_search(&id),
         }
     }
 
-    /// A guess at the place of `id`: where it would be if ids lay evenly, corrected by the id that is there.
+    /// Estimates the index of `id` by assuming evenly spread ids, then refines the estimate once using the id
+    /// found at that index.
     fn estimate_index(&self, id: NodeId) -> usize {
-        let most = self.ids.len() - 1;
-        let place = self.expected_ids_in_range(id.0).min(most);
-        let there = self.ids[place];
-        if there < id {
-            (place + self.expected_ids_in_range(id.0 - there.0)).min(most)
+        let max_index = self.ids.len() - 1;
+        let index = self.expected_ids_in_range(id.0).min(max_index);
+        let id_at_index = self.ids[index];
+        if id_at_index < id {
+            (index + self.expected_ids_in_range(id.0 - id_at_index.0)).min(max_index)
         } else {
-            place.saturating_sub(self.expected_ids_in_range(there.0 - id.0))
+            index.saturating_sub(self.expected_ids_in_range(id_at_index.0 - id.0))
         }
     }
 
-    /// How many ids lie in a part of this size of their range, on the mean.
-    #[allow(clippy::cast_possible_truncation)] // No more than there are.
-    fn expected_ids_in_range(&self, part: u64) -> usize {
-        ((u128::from(part) * self.ids.len() as u128) >> u64::BITS) as usize
+    /// Returns the expected number of known ids in a range that is `range_width` ids wide.
+    #[allow(clippy::cast_possible_truncation)] // The result is at most the number of ids.
+    fn expected_ids_in_range(&self, range_width: u64) -> usize {
+        ((u128::from(range_width) * self.ids.len() as u128) >> u64::BITS) as usize
     }
 }
 
@@ -210,80 +222,93 @@ pub(crate) mod tests {
     use crate::types::version::{Generation, Heartbeat};
 
     thread_local! {
-        static TOUCHED: Cell<usize> = const { Cell::new(0) };
+        static ACCESS_COUNT: Cell<usize> = const { Cell::new(0) };
     }
 
-    pub(super) fn touch() {
-        TOUCHED.set(TOUCHED.get() + 1);
+    pub(super) fn count_access() {
+        ACCESS_COUNT.set(ACCESS_COUNT.get() + 1);
     }
 
-    /// How often a node was looked at since the last call.
+    /// Returns how many endpoint states were read on this thread since the last call, and resets the counter.
     pub(crate) fn touched() -> usize {
-        TOUCHED.replace(0)
+        ACCESS_COUNT.replace(0)
     }
 
-    /// A node that is told from others by its heartbeat.
-    fn state(number: u64) -> EndpointState {
+    /// Returns an endpoint state that tests can recognise by its heartbeat.
+    fn endpoint_with_heartbeat(heartbeat: u64) -> EndpointState {
         let name = NodeName::new("ann").unwrap();
         let address = ([10, 0, 0, 1], 1).into();
         let record = NodeRecord { replica: Replica::new(Generation(1)), address, name };
-        let pulse = HeartbeatHistory::new(Moment::default(), std::time::Duration::from_secs(1));
-        EndpointState::new(record, Heartbeat(number), Moment::default(), pulse)
+        let heartbeat_history = HeartbeatHistory::new(Moment::default(), std::time::Duration::from_secs(1));
+        EndpointState::new(record, Heartbeat(heartbeat), Moment::default(), heartbeat_history)
     }
 
-    /// Compares what is found with a tree, for ids that are spread evenly, and for ids that somebody chose.
+    /// Covers both evenly spread ids and clustered ids, which someone could produce by choosing names.
     #[test]
-    fn everybody_is_found_wherever_ids_lie() {
+    fn lookups_match_a_btree_map_for_any_id_distribution() {
         let mut rng = Rng::new(1);
-        let spreads: [fn(u64) -> u64; 4] = [
-            |word| word,
-            |word| word >> 40,
-            |word| word | 0xffff << 48,
-            |word| {
-                if word & 1 == 0 { word >> 50 } else { word }
+        let distributions: [fn(u64) -> u64; 4] = [
+            |random_bits| random_bits,
+            |random_bits| random_bits >> 40,
+            |random_bits| random_bits | 0xffff << 48,
+            |random_bits| {
+                if random_bits & 1 == 0 { random_bits >> 50 } else { random_bits }
             },
         ];
-        for spread in spreads {
+        for distribution in distributions {
             for count in [1, 2, 9, 100, 3_000] {
-                let ids: Vec<_> = (0..count).map(|_| NodeId(spread(rng.next_u64()))).collect();
-                let mut tree = BTreeMap::from([(ids[0], 0)]);
-                let mut all = Endpoints::new(ids[0], state(0));
-                for (number, &id) in (0_u64..).zip(&ids) {
-                    if let std::collections::btree_map::Entry::Vacant(free) = tree.entry(id) {
-                        free.insert(number);
-                        all.insert(id, state(number));
+                let ids: Vec<_> = (0..count).map(|_| NodeId(distribution(rng.next_u64()))).collect();
+                let mut reference_map = BTreeMap::from([(ids[0], 0)]);
+                let mut endpoints = Endpoints::new(ids[0], endpoint_with_heartbeat(0));
+                for (heartbeat, &id) in (0_u64..).zip(&ids) {
+                    if let std::collections::btree_map::Entry::Vacant(vacant_entry) = reference_map.entry(id)
+                    {
+                        vacant_entry.insert(heartbeat);
+                        endpoints.insert(id, endpoint_with_heartbeat(heartbeat));
                     }
                 }
-                assert!(all.ids().iter().eq(tree.keys()));
-                assert!(tree.iter().all(|(&id, &n)| all.get(id).unwrap().heartbeat == Heartbeat(n)));
-                let stranger = NodeId(spread(rng.next_u64()));
-                assert_eq!(all.contains(stranger), tree.contains_key(&stranger));
-                let first = stranger.min(ids[0]);
-                let last = stranger.max(ids[0]);
-                assert!(all.ids_in_range(first..=last).iter().eq(tree.range(first..=last).map(|(id, _)| id)));
-                assert!(all.iter_from_id(first).map(|(id, _)| id).eq(tree.range(first..).map(|(&id, _)| id)));
+                assert!(endpoints.ids().iter().eq(reference_map.keys()));
+                assert!(reference_map.iter().all(|(&id, &heartbeat)| endpoints.get(id).unwrap().heartbeat == Heartbeat(heartbeat)));
+                let random_id = NodeId(distribution(rng.next_u64()));
+                assert_eq!(endpoints.contains(random_id), reference_map.contains_key(&random_id));
+                let first_id = random_id.min(ids[0]);
+                let last_id = random_id.max(ids[0]);
+                assert!(
+                    endpoints
+                        .ids_in_range(first_id..=last_id)
+                        .iter()
+                        .eq(reference_map.range(first_id..=last_id).map(|(id, _)| id))
+                );
+                assert!(
+                    endpoints
+                        .iter_from_id(first_id)
+                        .map(|(id, _)| id)
+                        .eq(reference_map.range(first_id..).map(|(&id, _)| id))
+                );
             }
         }
     }
 
     #[test]
-    fn whoever_is_removed_is_gone_and_nobody_else() {
-        let mut all = Endpoints::new(NodeId(50), state(50));
-        all.extend([90, 10, 60, 70].map(|id| (NodeId(id), state(id))).into_iter());
-        [60, 70, 61].into_iter().for_each(|id| all.remove(NodeId(id)));
-        assert_eq!(all.ids(), [10, 50, 90].map(NodeId));
-        assert!(all.iter_from_id(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
-        all.insert(NodeId(60), state(60));
-        assert_eq!(all.get(NodeId(60)).unwrap().heartbeat, Heartbeat(60));
+    fn removing_a_node_leaves_the_others_intact() {
+        let mut endpoints = Endpoints::new(NodeId(50), endpoint_with_heartbeat(50));
+        endpoints.extend([90, 10, 60, 70].map(|id| (NodeId(id), endpoint_with_heartbeat(id))).into_iter());
+        for id in [60, 70, 61] {
+            endpoints.remove(NodeId(id));
+        }
+        assert_eq!(endpoints.ids(), [10, 50, 90].map(NodeId));
+        assert!(endpoints.iter_from_id(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
+        endpoints.insert(NodeId(60), endpoint_with_heartbeat(60));
+        assert_eq!(endpoints.get(NodeId(60)).unwrap().heartbeat, Heartbeat(60));
     }
 
     #[test]
-    fn many_at_a_time_are_as_one_after_the_other() {
-        let mut all = Endpoints::new(NodeId(50), state(50));
-        all.insert(NodeId(70), state(70));
-        all.extend([90, 10, 60].map(|id| (NodeId(id), state(id))).into_iter());
-        assert_eq!(all.ids(), [10, 50, 60, 70, 90].map(NodeId));
-        assert!(all.iter_from_id(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
-        assert_eq!(all.own().heartbeat, Heartbeat(50));
+    fn extend_is_equivalent_to_inserting_one_by_one() {
+        let mut endpoints = Endpoints::new(NodeId(50), endpoint_with_heartbeat(50));
+        endpoints.insert(NodeId(70), endpoint_with_heartbeat(70));
+        endpoints.extend([90, 10, 60].map(|id| (NodeId(id), endpoint_with_heartbeat(id))).into_iter());
+        assert_eq!(endpoints.ids(), [10, 50, 60, 70, 90].map(NodeId));
+        assert!(endpoints.iter_from_id(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
+        assert_eq!(endpoints.own().heartbeat, Heartbeat(50));
     }
 }

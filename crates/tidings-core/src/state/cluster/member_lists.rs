@@ -1,5 +1,7 @@
-//! Which nodes are live, unreachable and departed: three lists without a common member. Also when to look at each node
-//! next.
+//! The lists of live, unreachable and departed nodes, and the schedule of liveness checks.
+//!
+//! A node is in at most one list. The schedule lets the failure detector examine only the nodes that are due,
+//! instead of all nodes in every round.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,10 +13,11 @@ use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// What is believed of all other nodes.
+/// The ids of all other nodes, grouped by member state, and the queue of their scheduled liveness checks.
 ///
-/// Invariants: a node is on the one list that its seat names, at the place that its seat names. A live node is in `due`
-/// at the time that its heartbeat history names. All other entries of `due` are void.
+/// Invariants: each node is in exactly the list, and at the index, that its `list_position` names. Each live
+/// node is in `scheduled_checks` at the `next_check_at` of its heartbeat history. All other entries of
+/// `scheduled_checks` are stale.
 #[derive(Debug, Default)]
 pub(crate) struct MemberLists {
     live: Vec<NodeId>,
@@ -23,117 +26,123 @@ pub(crate) struct MemberLists {
     scheduled_checks: BinaryHeap<Reverse<(Moment, NodeId)>>,
 }
 
-/// How many void entries are kept before they are cleared away.
+/// The number of stale checks that are tolerated, beyond two entries per live node, before the queue is
+/// purged.
 const MAX_STALE_CHECKS: usize = 64;
 
 impl MemberLists {
-    /// The nodes with this standing.
-    pub(crate) fn members_in(&self, standing: MemberState) -> &[NodeId] {
-        match standing {
+    /// Returns the ids of the nodes in `member_state`.
+    pub(crate) fn members_in(&self, member_state: MemberState) -> &[NodeId] {
+        match member_state {
             MemberState::Live => &self.live,
             MemberState::Unreachable => &self.unreachable,
             MemberState::Departed => &self.departed,
         }
     }
 
-    fn members_in_mut(&mut self, standing: MemberState) -> &mut Vec<NodeId> {
-        match standing {
+    fn members_in_mut(&mut self, member_state: MemberState) -> &mut Vec<NodeId> {
+        match member_state {
             MemberState::Live => &mut self.live,
             MemberState::Unreachable => &mut self.unreachable,
             MemberState::Departed => &mut self.departed,
         }
     }
 
-    /// Moves `id` to the list of `standing`. Returns whether that changed anything.
+    /// Moves the node `id` to the list for `member_state`. Returns false if the node is unknown or is already
+    /// in that list.
     pub(crate) fn set_member_state(
         &mut self,
         endpoints: &mut Endpoints,
         id: NodeId,
-        standing: MemberState,
+        member_state: MemberState,
     ) -> bool {
         let Some(endpoint) = endpoints.get_mut(id) else { return false };
-        let old = endpoint.list_position;
-        if old.member_state == Some(standing) {
+        let old_position = endpoint.list_position;
+        if old_position.member_state == Some(member_state) {
             return false;
         }
-        let roll = self.members_in_mut(standing);
+        let list = self.members_in_mut(member_state);
         endpoint.list_position =
-            ListPosition { member_state: Some(standing), index: to_list_index(roll.len()) };
-        roll.push(id);
-        if let Some(left) = old.member_state {
-            self.swap_remove_member(endpoints, left, old.index);
+            ListPosition { member_state: Some(member_state), index: to_list_index(list.len()) };
+        list.push(id);
+        if let Some(old_state) = old_position.member_state {
+            self.swap_remove_member(endpoints, old_state, old_position.index);
         }
         true
     }
 
-    /// Takes `id` off its list, and plans no look at it any more.
+    /// Removes the node `id` from its list, and cancels its liveness check.
     pub(crate) fn remove(&mut self, endpoints: &mut Endpoints, id: NodeId) {
-        let Some(ListPosition { member_state: Some(left), index: place }) =
+        let Some(ListPosition { member_state: Some(old_state), index }) =
             endpoints.get(id).map(|endpoint| endpoint.list_position)
         else {
             return;
         };
-        self.swap_remove_member(endpoints, left, place);
+        self.swap_remove_member(endpoints, old_state, index);
         if let Some(endpoint) = endpoints.get_mut(id) {
             endpoint.list_position = ListPosition::default();
             endpoint.heartbeat_history.next_check_at = Moment::NEVER;
         }
     }
 
-    /// Takes the node at `place` off a list. The last node of the list moves there.
-    fn swap_remove_member(&mut self, endpoints: &mut Endpoints, standing: MemberState, place: u32) {
-        let roll = self.members_in_mut(standing);
-        roll.swap_remove(place as usize);
-        if let Some(moved) = roll.get(place as usize).and_then(|moved| endpoints.get_mut(*moved)) {
-            moved.list_position.index = place;
+    /// Removes the node at `index` from the list for `member_state`. The last node of the list takes its
+    /// position.
+    fn swap_remove_member(&mut self, endpoints: &mut Endpoints, member_state: MemberState, index: u32) {
+        let list = self.members_in_mut(member_state);
+        list.swap_remove(index as usize);
+        if let Some(moved) = list.get(index as usize).and_then(|moved| endpoints.get_mut(*moved)) {
+            moved.list_position.index = index;
         }
     }
 
-    /// Makes room for this many more live nodes.
+    /// Reserves capacity for `count` more live nodes.
     pub(crate) fn reserve(&mut self, count: usize) {
         self.live.reserve(count);
         self.scheduled_checks.reserve(count);
     }
 
-    /// Enters the new node `id` as live, with its next look at `look_at`. Returns its seat.
-    pub(crate) fn push_live_member(&mut self, id: NodeId, look_at: Moment) -> ListPosition {
-        let seat =
+    /// Adds the new node `id` to the live list, and schedules its liveness check for `check_at`. Returns the
+    /// node's list position.
+    pub(crate) fn push_live_member(&mut self, id: NodeId, check_at: Moment) -> ListPosition {
+        let list_position =
             ListPosition { member_state: Some(MemberState::Live), index: to_list_index(self.live.len()) };
         self.live.push(id);
-        self.scheduled_checks.push(Reverse((look_at, id)));
-        seat
+        self.scheduled_checks.push(Reverse((check_at, id)));
+        list_position
     }
 
-    /// Plans the next look at `id`, for the time that `at` makes of its heartbeat history, and none before. With
-    /// [`Moment::NEVER`], there is none.
+    /// Schedules the next liveness check of the node `id`, replacing any check that is already scheduled.
+    /// `check_time` computes the time from the node's heartbeat history, and can return [`Moment::NEVER`] to
+    /// cancel the check.
     pub(crate) fn schedule_check(
         &mut self,
         endpoints: &mut Endpoints,
         id: NodeId,
-        at: impl FnOnce(&HeartbeatHistory) -> Moment,
+        check_time: impl FnOnce(&HeartbeatHistory) -> Moment,
     ) {
         let Some(endpoint) = endpoints.get_mut(id) else { return };
-        let at = at(&endpoint.heartbeat_history);
-        if std::mem::replace(&mut endpoint.heartbeat_history.next_check_at, at) == at {
+        let check_at = check_time(&endpoint.heartbeat_history);
+        if std::mem::replace(&mut endpoint.heartbeat_history.next_check_at, check_at) == check_at {
             return;
         }
-        if at < Moment::NEVER {
-            self.scheduled_checks.push(Reverse((at, id)));
+        if check_at < Moment::NEVER {
+            self.scheduled_checks.push(Reverse((check_at, id)));
         }
         if self.scheduled_checks.len() > 2 * self.live.len() + MAX_STALE_CHECKS {
-            let is_meant = |(at, id)| {
-                endpoints.get(id).is_some_and(|endpoint| endpoint.heartbeat_history.next_check_at == at)
+            let is_current = |(check_at, id)| {
+                endpoints.get(id).is_some_and(|endpoint| endpoint.heartbeat_history.next_check_at == check_at)
             };
-            self.scheduled_checks.retain(|&Reverse(look)| is_meant(look));
+            self.scheduled_checks.retain(|&Reverse(check)| is_current(check));
         }
     }
 
-    /// The node that has waited longest for a look, if one is due by `now`. No other look at it is planned then.
+    /// Returns the node whose liveness check is most overdue at `now`, if any, and removes that check from
+    /// the schedule.
     pub(crate) fn pop_due_check(&mut self, endpoints: &mut Endpoints, now: Moment) -> Option<NodeId> {
-        while self.scheduled_checks.peek().is_some_and(|Reverse((at, _))| *at <= now) {
-            let Reverse((at, id)) = self.scheduled_checks.pop()?;
+        while self.scheduled_checks.peek().is_some_and(|Reverse((check_at, _))| *check_at <= now) {
+            let Reverse((check_at, id)) = self.scheduled_checks.pop()?;
             if let Some(endpoint) =
-                endpoints.get_mut(id).filter(|endpoint| endpoint.heartbeat_history.next_check_at == at)
+                endpoints.get_mut(id).filter(|endpoint| endpoint.heartbeat_history.next_check_at == check_at)
             {
                 endpoint.heartbeat_history.next_check_at = Moment::NEVER;
                 return Some(id);
@@ -157,80 +166,83 @@ mod tests {
     use crate::types::name::NodeName;
     use crate::types::version::{Generation, Heartbeat};
 
-    fn endpoints(count: u64) -> Endpoints {
-        let endpoint = |id| {
+    fn endpoints_with_peers(count: u64) -> Endpoints {
+        let new_endpoint = |id| {
             let name = NodeName::new("ann").unwrap();
             let address = ([10, 0, 0, 1], 1).into();
             let record = NodeRecord { replica: Replica::new(Generation(1)), address, name };
-            let pulse = HeartbeatHistory::new(Moment::default(), Duration::from_secs(1));
-            (NodeId(id), EndpointState::new(record, Heartbeat(0), Moment::default(), pulse))
+            let heartbeat_history = HeartbeatHistory::new(Moment::default(), Duration::from_secs(1));
+            (NodeId(id), EndpointState::new(record, Heartbeat(0), Moment::default(), heartbeat_history))
         };
-        let (me, own) = endpoint(0);
-        let mut all = Endpoints::new(me, own);
-        (1..=count).map(endpoint).for_each(|(id, state)| all.insert(id, state));
-        all
-    }
-
-    #[test]
-    fn a_node_stands_in_one_place() {
-        let mut liveness = MemberLists::default();
-        let mut all = endpoints(4);
-        let mut enter = |id, standing| liveness.set_member_state(&mut all, NodeId(id), standing);
-        assert!((1..=4).all(|id| enter(id, MemberState::Live)));
-        assert!(enter(2, MemberState::Unreachable));
-        assert!(enter(1, MemberState::Departed));
-        assert!(!enter(1, MemberState::Departed));
-        assert!(!enter(9, MemberState::Live));
-        assert_eq!(liveness.members_in(MemberState::Live), [NodeId(3), NodeId(4)]);
-        assert_eq!(liveness.members_in(MemberState::Unreachable), [NodeId(2)]);
-        assert_eq!(liveness.members_in(MemberState::Departed), [NodeId(1)]);
-        assert_eq!(all.get(NodeId(3)).unwrap().list_position.member_state(), Some(MemberState::Live));
-        assert!(liveness.set_member_state(&mut all, NodeId(2), MemberState::Live));
-        assert_eq!(liveness.members_in(MemberState::Live), [NodeId(3), NodeId(4), NodeId(2)]);
-    }
-
-    #[test]
-    fn whoever_is_removed_stands_nowhere() {
-        let mut liveness = MemberLists::default();
-        let mut all = endpoints(3);
-        assert!((1..=3).all(|id| liveness.set_member_state(&mut all, NodeId(id), MemberState::Live)));
-        liveness.schedule_check(&mut all, NodeId(1), |_| Moment::from_micros(5));
-        liveness.remove(&mut all, NodeId(1));
-        assert_eq!(liveness.members_in(MemberState::Live), [NodeId(3), NodeId(2)]);
-        assert_eq!(all.get(NodeId(3)).unwrap().list_position.index, 0);
-        assert_eq!(liveness.pop_due_check(&mut all, Moment::from_micros(9)), None);
-    }
-
-    #[test]
-    fn looks_come_by_time_and_only_the_latest_of_a_node_counts() {
-        let mut liveness = MemberLists::default();
-        let mut all = endpoints(3);
-        let at = Moment::from_micros;
-        for (id, micros) in [(1, 30), (2, 20), (3, 10), (2, 40), (3, i64::MAX)] {
-            liveness.schedule_check(&mut all, NodeId(id), |_| at(micros));
+        let (local_id, own_state) = new_endpoint(0);
+        let mut endpoints = Endpoints::new(local_id, own_state);
+        for (id, state) in (1..=count).map(new_endpoint) {
+            endpoints.insert(id, state);
         }
-        assert_eq!(liveness.pop_due_check(&mut all, at(29)), None);
-        assert_eq!(liveness.pop_due_check(&mut all, at(99)), Some(NodeId(1)));
-        liveness.schedule_check(&mut all, NodeId(1), |_| at(50));
-        assert_eq!(liveness.pop_due_check(&mut all, at(99)), Some(NodeId(2)));
-        assert_eq!(liveness.pop_due_check(&mut all, at(99)), Some(NodeId(1)));
-        assert_eq!(liveness.pop_due_check(&mut all, at(99)), None);
-        liveness.schedule_check(&mut all, NodeId(1), |_| at(100));
-        liveness.schedule_check(&mut all, NodeId(1), |_| Moment::NEVER);
-        assert_eq!(liveness.pop_due_check(&mut all, Moment::NEVER), None);
+        endpoints
     }
 
     #[test]
-    fn void_looks_do_not_pile_up() {
-        let mut liveness = MemberLists::default();
-        let mut all = endpoints(3);
-        assert!((1..=3).all(|id| liveness.set_member_state(&mut all, NodeId(id), MemberState::Live)));
-        let mut kept = |micros| {
-            liveness.schedule_check(&mut all, NodeId(1), |_| Moment::from_micros(micros));
-            liveness.scheduled_checks.len()
+    fn a_node_is_in_exactly_one_list() {
+        let mut lists = MemberLists::default();
+        let mut endpoints = endpoints_with_peers(4);
+        let mut set_state =
+            |id, member_state| lists.set_member_state(&mut endpoints, NodeId(id), member_state);
+        assert!((1..=4).all(|id| set_state(id, MemberState::Live)));
+        assert!(set_state(2, MemberState::Unreachable));
+        assert!(set_state(1, MemberState::Departed));
+        assert!(!set_state(1, MemberState::Departed));
+        assert!(!set_state(9, MemberState::Live));
+        assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(4)]);
+        assert_eq!(lists.members_in(MemberState::Unreachable), [NodeId(2)]);
+        assert_eq!(lists.members_in(MemberState::Departed), [NodeId(1)]);
+        assert_eq!(endpoints.get(NodeId(3)).unwrap().list_position.member_state(), Some(MemberState::Live));
+        assert!(lists.set_member_state(&mut endpoints, NodeId(2), MemberState::Live));
+        assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(4), NodeId(2)]);
+    }
+
+    #[test]
+    fn removing_a_node_takes_it_off_its_list_and_cancels_its_check() {
+        let mut lists = MemberLists::default();
+        let mut endpoints = endpoints_with_peers(3);
+        assert!((1..=3).all(|id| lists.set_member_state(&mut endpoints, NodeId(id), MemberState::Live)));
+        lists.schedule_check(&mut endpoints, NodeId(1), |_| Moment::from_micros(5));
+        lists.remove(&mut endpoints, NodeId(1));
+        assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(2)]);
+        assert_eq!(endpoints.get(NodeId(3)).unwrap().list_position.index, 0);
+        assert_eq!(lists.pop_due_check(&mut endpoints, Moment::from_micros(9)), None);
+    }
+
+    #[test]
+    fn checks_fire_in_time_order_and_rescheduling_replaces_the_old_check() {
+        let mut lists = MemberLists::default();
+        let mut endpoints = endpoints_with_peers(3);
+        let at_micros = Moment::from_micros;
+        for (id, micros) in [(1, 30), (2, 20), (3, 10), (2, 40), (3, i64::MAX)] {
+            lists.schedule_check(&mut endpoints, NodeId(id), |_| at_micros(micros));
+        }
+        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(29)), None);
+        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(99)), Some(NodeId(1)));
+        lists.schedule_check(&mut endpoints, NodeId(1), |_| at_micros(50));
+        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(99)), Some(NodeId(2)));
+        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(99)), Some(NodeId(1)));
+        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(99)), None);
+        lists.schedule_check(&mut endpoints, NodeId(1), |_| at_micros(100));
+        lists.schedule_check(&mut endpoints, NodeId(1), |_| Moment::NEVER);
+        assert_eq!(lists.pop_due_check(&mut endpoints, Moment::NEVER), None);
+    }
+
+    #[test]
+    fn stale_checks_do_not_accumulate() {
+        let mut lists = MemberLists::default();
+        let mut endpoints = endpoints_with_peers(3);
+        assert!((1..=3).all(|id| lists.set_member_state(&mut endpoints, NodeId(id), MemberState::Live)));
+        let mut queue_len_after_scheduling = |micros| {
+            lists.schedule_check(&mut endpoints, NodeId(1), |_| Moment::from_micros(micros));
+            lists.scheduled_checks.len()
         };
-        // Void entries are cleared away only once there are many, since that takes a look at all entries.
-        assert_eq!((1..10_000).map(&mut kept).max(), Some(2 * 3 + MAX_STALE_CHECKS));
-        assert_eq!(liveness.pop_due_check(&mut all, Moment::from_micros(10_000)), Some(NodeId(1)));
+        // Stale checks are purged only once there are many, because purging scans the whole queue.
+        assert_eq!((1..10_000).map(&mut queue_len_after_scheduling).max(), Some(2 * 3 + MAX_STALE_CHECKS));
+        assert_eq!(lists.pop_due_check(&mut endpoints, Moment::from_micros(10_000)), Some(NodeId(1)));
     }
 }

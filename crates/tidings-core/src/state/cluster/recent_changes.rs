@@ -1,13 +1,16 @@
-//! The owners that changed here lately, newest first. An exchange settles these before all others.
+//! Tracks which owners' state has changed recently at this node.
+//!
+//! A gossip exchange reconciles these owners first, newest change first, because they are the most likely to
+//! differ between two nodes.
 
 use std::collections::BTreeMap;
 
 use crate::types::name::NodeId;
 use crate::types::version::Version;
 
-/// Owners by the time of their last change at this node.
+/// The owners whose state changed recently at this node, ordered by their latest change.
 ///
-/// Invariant: `places` and `items` name the same owners.
+/// Invariant: `by_sequence` and `sequence_by_owner` contain the same owners.
 #[derive(Debug, Default)]
 pub(crate) struct RecentChanges {
     by_sequence: BTreeMap<u64, RecentChange>,
@@ -15,80 +18,93 @@ pub(crate) struct RecentChanges {
     next_sequence: u64,
 }
 
-/// An owner that changed.
+/// A recent series of changes to one owner's state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecentChange {
     pub id: NodeId,
-    /// The round in which it changed last.
+    /// The round in which the owner last changed.
     pub last_change_round: u64,
-    /// Its `max_version` before the run of changes that is still young.
+    /// The owner's `max_version` before this series of changes, which may not have reached all nodes yet.
     pub base_version: Version,
-    /// The round in which that run began.
+    /// The round in which this series of changes began.
     first_change_round: u64,
 }
 
 impl RecentChange {
-    /// Whether the owner became known lately, and has not changed since.
+    /// Returns whether the owner was recently learned from version zero, and has not changed in any later
+    /// round.
     pub(crate) fn is_new_owner(&self) -> bool {
         self.base_version == Version(0) && self.first_change_round == self.last_change_round
     }
 }
 
-/// For how many rounds a change counts as young. That is about as long as it takes to reach all nodes.
-pub(crate) fn propagation_rounds(nodes: usize) -> u64 {
-    u64::from(usize::BITS - nodes.leading_zeros()) + 2
+/// Returns roughly how many rounds a change needs to reach all of `node_count` nodes.
+pub(crate) fn propagation_rounds(node_count: usize) -> u64 {
+    u64::from(usize::BITS - node_count.leading_zeros()) + 2
 }
 
-/// For how many rounds a change is listed. That is twice as long as it is young. So a node that still passes on a young
-/// change finds it listed by all nodes that have it, and does not send it to them again.
-pub(crate) fn retention_rounds(nodes: usize) -> u64 {
-    2 * propagation_rounds(nodes)
+/// Returns for how many rounds a change stays listed: twice [`propagation_rounds`]. A node that is still
+/// spreading a change therefore finds it listed by every peer that has it, and does not send it to them
+/// again.
+pub(crate) fn retention_rounds(node_count: usize) -> u64 {
+    2 * propagation_rounds(node_count)
 }
 
 impl RecentChanges {
-    /// Notes that `id` changed in `round`, from version `since`. `young` is the number that [`propagation_rounds`] gives.
-    pub(crate) fn record_change(&mut self, id: NodeId, round: u64, since: Version, young: u64) {
-        let place = self
+    /// Records that the owner `id` changed in `round`, starting from `base_version`. If the owner's current
+    /// series of changes began less than `propagation_rounds` ago, the change extends that series.
+    pub(crate) fn record_change(
+        &mut self,
+        id: NodeId,
+        round: u64,
+        base_version: Version,
+        propagation_rounds: u64,
+    ) {
+        let sequence = self
             .sequence_by_owner
             .insert(id, self.next_sequence)
             .filter(|_| !planted!(DuplicatesRecentChanges));
-        let old = place.and_then(|place| self.by_sequence.remove(&place));
-        let (since, began) = match old {
-            Some(old) if old.first_change_round + young > round && old.base_version <= since => {
-                (old.base_version, old.first_change_round)
+        let previous = sequence.and_then(|sequence| self.by_sequence.remove(&sequence));
+        let (base_version, first_change_round) = match previous {
+            Some(previous)
+                if previous.first_change_round + propagation_rounds > round
+                    && previous.base_version <= base_version =>
+            {
+                (previous.base_version, previous.first_change_round)
             }
-            Some(_) | None => (since, round),
+            Some(_) | None => (base_version, round),
         };
         self.by_sequence.insert(
             self.next_sequence,
-            RecentChange { id, last_change_round: round, base_version: since, first_change_round: began },
+            RecentChange { id, last_change_round: round, base_version, first_change_round },
         );
         self.next_sequence += 1;
     }
 
-    /// Drops owners that changed `listed` rounds before `round`, or longer ago.
-    pub(crate) fn expire(&mut self, round: u64, listed: u64) {
+    /// Removes the owners whose last change was at least `retention_rounds` before `round`.
+    pub(crate) fn expire(&mut self, round: u64, retention_rounds: u64) {
         while let Some(oldest) = self.by_sequence.first_entry() {
-            if oldest.get().last_change_round + listed > round {
+            if oldest.get().last_change_round + retention_rounds > round {
                 return;
             }
-            let item = oldest.remove();
-            self.sequence_by_owner.remove(&item.id);
+            let change = oldest.remove();
+            self.sequence_by_owner.remove(&change.id);
         }
     }
 
-    /// The owners that changed before the last change of `id`, newest first. There are none if `id` did not change.
+    /// Iterates over the changes that are older than the last change of the owner `id`, newest first. Yields
+    /// nothing if `id` is not listed.
     pub(crate) fn older_than_owner(&self, id: NodeId) -> impl Iterator<Item = &RecentChange> {
-        let place = self.sequence_by_owner.get(&id).copied().unwrap_or(0);
-        self.by_sequence.range(..place).rev().map(|(_, item)| item)
+        let sequence = self.sequence_by_owner.get(&id).copied().unwrap_or(0);
+        self.by_sequence.range(..sequence).rev().map(|(_, change)| change)
     }
 
-    /// How many owners there are.
+    /// Returns the number of owners that changed recently.
     pub(crate) fn len(&self) -> usize {
         self.by_sequence.len()
     }
 
-    /// The owners, newest change first.
+    /// Iterates over the recent changes, newest first.
     pub(crate) fn newest_first(&self) -> impl Iterator<Item = &RecentChange> {
         self.by_sequence.values().rev()
     }
@@ -99,28 +115,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_comes_first_and_the_old_go() {
-        let mut recent = RecentChanges::default();
-        let young = propagation_rounds(100);
+    fn lists_the_newest_change_first_and_expires_old_changes() {
+        let mut recent_changes = RecentChanges::default();
+        let rounds_to_propagate = propagation_rounds(100);
         for (id, round) in [(1, 0), (2, 1), (3, 2), (1, 3)] {
-            recent.record_change(NodeId(id), round, Version(round), young);
+            recent_changes.record_change(NodeId(id), round, Version(round), rounds_to_propagate);
         }
-        let order = |recent: &RecentChanges| recent.newest_first().map(|item| item.id.0).collect::<Vec<_>>();
-        assert_eq!(order(&recent), [1, 3, 2]);
-        assert_eq!(recent.older_than_owner(NodeId(3)).map(|item| item.id.0).collect::<Vec<_>>(), [2]);
-        assert_eq!(recent.older_than_owner(NodeId(4)).count(), 0);
-        recent.expire(1 + retention_rounds(100), retention_rounds(100));
-        assert_eq!(order(&recent), [1, 3]);
+        let ids_newest_first = |recent_changes: &RecentChanges| {
+            recent_changes.newest_first().map(|change| change.id.0).collect::<Vec<_>>()
+        };
+        assert_eq!(ids_newest_first(&recent_changes), [1, 3, 2]);
+        assert_eq!(
+            recent_changes.older_than_owner(NodeId(3)).map(|change| change.id.0).collect::<Vec<_>>(),
+            [2]
+        );
+        assert_eq!(recent_changes.older_than_owner(NodeId(4)).count(), 0);
+        recent_changes.expire(1 + retention_rounds(100), retention_rounds(100));
+        assert_eq!(ids_newest_first(&recent_changes), [1, 3]);
     }
 
     #[test]
-    fn a_run_begins_anew_when_it_is_no_longer_young() {
-        let mut recent = RecentChanges::default();
-        let since = |recent: &RecentChanges| recent.newest_first().next().unwrap().base_version;
-        recent.record_change(NodeId(1), 0, Version(5), 10);
-        recent.record_change(NodeId(1), 9, Version(6), 10);
-        assert_eq!(since(&recent), Version(5));
-        recent.record_change(NodeId(1), 10, Version(7), 10);
-        assert_eq!(since(&recent), Version(7));
+    fn base_version_advances_once_earlier_changes_have_propagated() {
+        let mut recent_changes = RecentChanges::default();
+        let newest_base_version =
+            |recent_changes: &RecentChanges| recent_changes.newest_first().next().unwrap().base_version;
+        recent_changes.record_change(NodeId(1), 0, Version(5), 10);
+        recent_changes.record_change(NodeId(1), 9, Version(6), 10);
+        assert_eq!(newest_base_version(&recent_changes), Version(5));
+        recent_changes.record_change(NodeId(1), 10, Version(7), 10);
+        assert_eq!(newest_base_version(&recent_changes), Version(7));
     }
 }

@@ -1,4 +1,8 @@
-//! How nodes are forgotten, and how death certificates keep them so.
+//! Removes nodes from the cluster, and keeps them removed with death certificates.
+//!
+//! These methods merge received certificates, detect that a forgotten node has come back, and make
+//! certificates take part in digests like ordinary replicas. Rules X1 to X8 of PROTOCOL.md, on forgetting
+//! nodes, specify the behaviour.
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
@@ -13,160 +17,185 @@ use crate::types::time::Moment;
 use crate::types::version::{HeartbeatState, Version};
 
 impl Cluster {
-    /// The death certificates of forgotten nodes.
+    /// Returns the death certificates of the forgotten nodes.
     pub(crate) fn certificates(&self) -> &DeathCertificates {
         &self.certificates
     }
 
-    /// Forgets the known node `id`, and holds `certificate` of it. Returns whether there was room for that.
+    /// Removes the node `id` and stores `certificate` in its place. Returns false, and changes nothing, if
+    /// the limit on certificates has been reached.
     pub(crate) fn forget_node(&mut self, id: NodeId, certificate: DeathCertificate, now: Moment) -> bool {
         if self.certificates.len() >= self.max_nodes && !planted!(IgnoresNodeLimit) {
             return false;
         }
-        let before = self.digest_entry(id);
+        let old_entry = self.digest_entry(id);
         let expiry = self.endpoint(id).map_or(Moment::NEVER, |endpoint| endpoint.replica().next_expiry());
         self.reschedule_expiry(id, expiry, Moment::NEVER);
         self.content_hash.take();
         self.liveness.remove(&mut self.endpoints, id);
         self.endpoints.remove(id);
         self.certificates.insert(id, certificate, false, now);
-        self.on_owner_changed(&before, before.max);
+        self.on_owner_changed(&old_entry, old_entry.max);
         true
     }
 
-    /// Takes a death certificate of another node, which came in at `now`.
+    /// Handles a death certificate for the node `id` that was received at `now`.
     pub(super) fn merge_certificate(
         &mut self,
         id: NodeId,
-        told: &DeathCertificate,
+        received: &DeathCertificate,
         now: Moment,
     ) -> MergeResult {
-        let told = told.to_local_time(now);
-        if let Some(held) = self.certificates.get(id) {
-            let merged = held.certificate.merged(&told);
-            let is_refuted = held.is_refuted && merged.head == held.certificate.head;
-            if merged == held.certificate {
+        let received = received.to_local_time(now);
+        if let Some(stored) = self.certificates.get(id) {
+            let merged = stored.certificate.merged(&received);
+            let is_refuted = stored.is_refuted && merged.head == stored.certificate.head;
+            if merged == stored.certificate {
                 return MergeResult::Unchanged;
             }
-            let before = self.digest_entry(id);
-            let grows = merged.head > held.certificate.head;
+            let old_entry = self.digest_entry(id);
+            let has_higher_heartbeat = merged.head > stored.certificate.head;
             self.certificates.insert(id, merged, is_refuted, now);
-            self.update_summary_and_sketch(&before);
-            if grows {
+            self.update_summary_and_sketch(&old_entry);
+            if has_higher_heartbeat {
                 self.mark_changed(id, Version(0));
             }
             return MergeResult::Unchanged;
         }
-        // A live node is not dropped because another one says so. It refutes that, or is declared unreachable first.
-        let stays = self.endpoint(id).is_some_and(|endpoint| {
+        // A certificate alone never removes a live node. The node either refutes the certificate or is marked
+        // as unreachable first.
+        let keeps_node = self.endpoint(id).is_some_and(|endpoint| {
             let is_live = endpoint.list_position.member_state() == Some(MemberState::Live)
                 && !planted!(ForgetsLiveNode);
-            is_live || !told.covers_heartbeat(endpoint.heartbeat_state(), endpoint.heartbeat_authored_at)
+            is_live || !received.covers_heartbeat(endpoint.heartbeat_state(), endpoint.heartbeat_authored_at)
         });
-        match (stays, self.endpoints.contains(id)) {
+        match (keeps_node, self.endpoints.contains(id)) {
             (true, _) => MergeResult::Unchanged,
-            // From now on, the certificate also covers what is known here. Otherwise nodes that forget and nodes that
-            // know would tell each other for ever.
+            // Extend the certificate to cover the heartbeat known here. Otherwise, nodes that have forgotten
+            // the node and nodes that still know it would keep correcting each other forever.
             (false, true) => {
-                let known = self
+                let known_heartbeat = self
                     .endpoint(id)
                     .map(EndpointState::certificate_heartbeat)
                     .filter(|_| !planted!(BackdatesDeathCertificate));
                 MergeResult::ShouldForget(DeathCertificate {
-                    head: told.head.max(known.unwrap_or_default()),
-                    ..told
+                    head: received.head.max(known_heartbeat.unwrap_or_default()),
+                    ..received
                 })
             }
-            (false, false) if self.forget_node(id, told, now) => MergeResult::Unchanged,
+            (false, false) if self.forget_node(id, received, now) => MergeResult::Unchanged,
             (false, false) => MergeResult::Rejected("full"),
         }
     }
 
-    /// Takes a heartbeat of an unknown node that was authored at `authored`. If the node's death certificate does not
-    /// cover it, the node is back, and this node asks for it. Returns whether that is news.
+    /// Handles a heartbeat of an unknown node, produced at `authored_at`. If the node has a death certificate
+    /// that does not cover the heartbeat, the certificate is refuted and the next exchanges request the
+    /// node's state. Returns whether this call refuted the certificate.
     pub(crate) fn on_forgotten_node_heartbeat(
         &mut self,
         id: NodeId,
-        head: HeartbeatState,
-        authored: Moment,
+        heartbeat: HeartbeatState,
+        authored_at: Moment,
     ) -> bool {
-        let before = self.digest_entry(id);
-        let is_back =
-            |held: &StoredCertificate| !held.is_refuted && !held.certificate.covers_heartbeat(head, authored);
-        let returns = self.certificates.get(id).is_some_and(is_back) && self.certificates.mark_refuted(id);
-        if returns {
-            self.update_summary_and_sketch(&before);
+        let old_entry = self.digest_entry(id);
+        let is_refuted_by_heartbeat = |stored: &StoredCertificate| {
+            !stored.is_refuted && !stored.certificate.covers_heartbeat(heartbeat, authored_at)
+        };
+        let has_returned = self.certificates.get(id).is_some_and(is_refuted_by_heartbeat)
+            && self.certificates.mark_refuted(id);
+        if has_returned {
+            self.update_summary_and_sketch(&old_entry);
             self.mark_changed(id, Version(0));
         }
-        returns
+        has_returned
     }
 
-    /// Whether a node that is introduced with this heartbeat was forgotten, and is not back.
-    pub(super) fn is_forgotten(&self, id: NodeId, head: HeartbeatState, authored: Moment) -> bool {
-        // The age of an introduction that comes in pieces is unknown. So once the certificate was refuted, only the
-        // heartbeat counts.
-        let covers = |held: &StoredCertificate| {
-            let StoredCertificate { certificate, is_refuted, .. } = held;
-            if *is_refuted { head <= certificate.head } else { certificate.covers_heartbeat(head, authored) }
+    /// Returns whether an introduction of the node `id` with `heartbeat` must be rejected, because the node's
+    /// death certificate covers that heartbeat.
+    pub(super) fn is_forgotten(&self, id: NodeId, heartbeat: HeartbeatState, authored_at: Moment) -> bool {
+        // The age of an introduction that arrives in pieces is unknown. Once the certificate is refuted, only
+        // the heartbeat's value is therefore compared.
+        let covers_heartbeat = |stored: &StoredCertificate| {
+            let StoredCertificate { certificate, is_refuted, .. } = stored;
+            if *is_refuted {
+                heartbeat <= certificate.head
+            } else {
+                certificate.covers_heartbeat(heartbeat, authored_at)
+            }
         };
-        self.certificates.get(id).is_some_and(covers) && !planted!(RevivesForgottenNode)
+        self.certificates.get(id).is_some_and(covers_heartbeat) && !planted!(RevivesForgottenNode)
     }
 
-    /// Ends certificates, and stops telling others, when it is time.
+    /// Removes expired certificates, and takes those that are no longer gossiped out of the summary and the
+    /// sketch.
     pub(crate) fn expire_certificates(&mut self, now: Moment) {
-        for line in self.certificates.expire(now) {
-            self.update_summary_and_sketch(&line);
+        for digest_entry in self.certificates.expire(now) {
+            self.update_summary_and_sketch(&digest_entry);
         }
     }
 
-    /// All digest entries that the summary covers, from `first` on, by id.
-    pub(crate) fn digest_entries_from(&self, first: NodeId) -> impl Iterator<Item = DigestEntry> {
-        let mut known =
-            self.endpoints.iter_from_id(first).map(|(id, endpoint)| endpoint.digest_entry(id)).peekable();
-        let mut forgotten = self.certificates.digest_entries_from(first).peekable();
-        std::iter::from_fn(move || match (known.peek(), forgotten.peek()) {
-            (Some(one), Some(other)) if other.id < one.id => forgotten.next(),
-            (Some(_), _) => known.next(),
-            (None, _) => forgotten.next(),
+    /// Iterates over the digest entries of known nodes and gossiped certificates in order of id, starting at
+    /// `first_id`.
+    pub(crate) fn digest_entries_from(&self, first_id: NodeId) -> impl Iterator<Item = DigestEntry> {
+        let mut known_entries =
+            self.endpoints.iter_from_id(first_id).map(|(id, endpoint)| endpoint.digest_entry(id)).peekable();
+        let mut certificate_entries = self.certificates.digest_entries_from(first_id).peekable();
+        std::iter::from_fn(move || match (known_entries.peek(), certificate_entries.peek()) {
+            (Some(known_entry), Some(certificate_entry)) if certificate_entry.id < known_entry.id => {
+                certificate_entries.next()
+            }
+            (Some(_), _) => known_entries.next(),
+            (None, _) => certificate_entries.next(),
         })
     }
 
-    /// The ids of all digest entries that the summary covers between two ids, both included.
-    pub(crate) fn digest_ids_in_range(&self, bounds: RangeInclusive<NodeId>) -> impl Iterator<Item = NodeId> {
-        let known = self.endpoints.ids_in_range(bounds.clone()).iter().copied();
-        known.chain(self.certificates.digest_entries_in_range(bounds).map(|line| line.id))
+    /// Iterates over the ids within `id_range` that have a digest entry: first the known nodes, then the
+    /// gossiped certificates.
+    pub(crate) fn digest_ids_in_range(
+        &self,
+        id_range: RangeInclusive<NodeId>,
+    ) -> impl Iterator<Item = NodeId> {
+        let known_ids = self.endpoints.ids_in_range(id_range.clone()).iter().copied();
+        known_ids.chain(self.certificates.digest_entries_in_range(id_range).map(|entry| entry.id))
     }
 
-    /// Compares what is known here of a node with `theirs`, if one of the two has forgotten that node. `None` if
-    /// neither has.
-    pub(super) fn compare_with_certificate(&self, theirs: &DigestEntry) -> Option<Ordering> {
-        let end = theirs.certificate_heartbeat();
-        let Some(StoredCertificate { certificate, is_refuted, is_gossiped: is_told }) =
-            self.certificates.get(theirs.id)
+    /// Compares this node's state of an owner with a peer's digest entry, for the case that at least one side
+    /// has a death certificate for that owner. `Greater` means that this node should send, and `Less` that it
+    /// should request. Returns `None` if the ordinary comparison of revisions applies.
+    pub(super) fn compare_with_certificate(&self, peer_entry: &DigestEntry) -> Option<Ordering> {
+        let peer_heartbeat = peer_entry.certificate_heartbeat();
+        let Some(StoredCertificate { certificate, is_refuted, is_gossiped }) =
+            self.certificates.get(peer_entry.id)
         else {
-            let end = end?;
-            let known = self.endpoint(theirs.id)?;
-            // A certificate of a node that is live here is not taken, and not asked for. There are two exceptions: the
-            // node departed, or the certificate is of a later life, of which the node has to hear.
-            let is_live = known.list_position.member_state() == Some(MemberState::Live)
-                && end.heartbeat != DigestEntry::DEPARTED_HEARTBEAT
+            let peer_heartbeat = peer_heartbeat?;
+            let endpoint = self.endpoint(peer_entry.id)?;
+            // A certificate for a node that is live here is neither accepted nor requested. There are two
+            // exceptions: the node has left, or the certificate is for a later incarnation, which the node
+            // needs to learn about.
+            let is_live = endpoint.list_position.member_state() == Some(MemberState::Live)
+                && peer_heartbeat.heartbeat != DigestEntry::DEPARTED_HEARTBEAT
                 && !planted!(ForgetsLiveNode);
-            return Some(match known.heartbeat_state() {
-                head if head > end => Ordering::Greater,
-                head if is_live && head.generation == end.generation => Ordering::Equal,
+            return Some(match endpoint.heartbeat_state() {
+                heartbeat if heartbeat > peer_heartbeat => Ordering::Greater,
+                heartbeat if is_live && heartbeat.generation == peer_heartbeat.generation => Ordering::Equal,
                 _ => Ordering::Less,
             });
         };
-        let ours = certificate.head;
-        Some(match (theirs.known_revision(), end) {
-            (None, _) if *is_told => Ordering::Greater,
+        let local_heartbeat = certificate.head;
+        Some(match (peer_entry.known_revision(), peer_heartbeat) {
+            (None, _) if *is_gossiped => Ordering::Greater,
             (None, _) => Ordering::Equal,
-            // The other node tells the certificate for longer than this one does. So it does not know when the
-            // certificate ends.
-            (Some(_), Some(end)) if ours == end && !is_told && !is_refuted => Ordering::Greater,
-            (Some(_), Some(end)) => ours.cmp(&end),
+            // The peer still gossips a certificate that this node has stopped gossiping, so the peer needs
+            // this node's earlier expiry time.
+            (Some(_), Some(peer_heartbeat))
+                if local_heartbeat == peer_heartbeat && !is_gossiped && !is_refuted =>
+            {
+                Ordering::Greater
+            }
+            (Some(_), Some(peer_heartbeat)) => local_heartbeat.cmp(&peer_heartbeat),
             (Some((generation, _)), None) => {
-                let is_back = generation > ours.generation || *is_refuted && generation == ours.generation;
+                let is_back = generation > local_heartbeat.generation
+                    || *is_refuted && generation == local_heartbeat.generation;
                 if is_back { Ordering::Less } else { Ordering::Greater }
             }
         })
@@ -183,25 +212,26 @@ mod tests {
     use crate::types::delta::Delta;
     use crate::types::version::Generation;
 
-    fn hear(cluster: &mut Cluster, delta: &Delta) -> MergeResult {
+    fn apply_at_time_zero(cluster: &mut Cluster, delta: &Delta) -> MergeResult {
         cluster.apply_delta(delta, at_second(0), SECOND)
     }
 
-    /// Ann, who knows bob as `standing`. His heartbeat `head(1, 1)` has just begun.
-    fn knowing_bob(standing: MemberState) -> Cluster {
+    /// Returns ann's cluster, in which bob is in `member_state`. Bob has just produced heartbeat 1 of
+    /// generation 1.
+    fn cluster_with_bob(member_state: MemberState) -> Cluster {
         let mut ann = single_node_cluster("ann", 9);
-        hear(&mut ann, &write_delta("bob", 1));
-        ann.set_member_state(node_id("bob"), standing);
+        apply_at_time_zero(&mut ann, &write_delta("bob", 1));
+        ann.set_member_state(node_id("bob"), member_state);
         ann
     }
 
-    /// Ann, who holds a death certificate of bob up to `head(2, 5)`. It was entered just now, and lasts for a hundred
-    /// seconds.
-    fn without_bob() -> Cluster {
+    /// Returns ann's cluster with a death certificate for bob at heartbeat 5 of generation 2. The certificate
+    /// was just issued, and lasts for a hundred seconds.
+    fn cluster_with_bob_forgotten() -> Cluster {
         let mut ann = single_node_cluster("ann", 9);
         ann.enable_sketch(SKETCH_CELLS);
         assert!(matches!(
-            hear(&mut ann, &certificate_delta("bob", heartbeat_state(2, 5), 0, 100)),
+            apply_at_time_zero(&mut ann, &certificate_delta("bob", heartbeat_state(2, 5), 0, 100)),
             MergeResult::Unchanged
         ));
         assert_eq!(last_changed_owner(&ann), Some(node_id("bob")));
@@ -209,60 +239,63 @@ mod tests {
         ann
     }
 
-    fn held(cluster: &Cluster) -> &StoredCertificate {
+    fn bobs_certificate(cluster: &Cluster) -> &StoredCertificate {
         cluster.certificates().get(node_id("bob")).unwrap()
     }
 
     #[test]
-    fn whoever_is_believed_to_run_is_not_forgotten_for_a_word() {
+    fn a_received_certificate_does_not_remove_a_live_node() {
         let bob = node_id("bob");
-        let word = certificate_delta("bob", heartbeat_state(1, 1), 0, 100);
-        let mut ann = knowing_bob(MemberState::Live);
-        assert!(matches!(hear(&mut ann, &word), MergeResult::Unchanged));
-        for standing in [MemberState::Unreachable, MemberState::Departed] {
-            let mut ann = knowing_bob(standing);
+        let delta = certificate_delta("bob", heartbeat_state(1, 1), 0, 100);
+        let mut ann = cluster_with_bob(MemberState::Live);
+        assert!(matches!(apply_at_time_zero(&mut ann, &delta), MergeResult::Unchanged));
+        for member_state in [MemberState::Unreachable, MemberState::Departed] {
+            let mut ann = cluster_with_bob(member_state);
             assert!(
-                matches!(hear(&mut ann, &word), MergeResult::ShouldForget(told) if told.head == heartbeat_state(1, 1))
+                matches!(apply_at_time_zero(&mut ann, &delta), MergeResult::ShouldForget(certificate) if certificate.head == heartbeat_state(1, 1))
             );
             let outdated = certificate_delta("bob", heartbeat_state(1, 0), 9, 100);
-            assert!(matches!(hear(&mut ann, &outdated), MergeResult::Unchanged), "he was heard of since");
+            assert!(
+                matches!(apply_at_time_zero(&mut ann, &outdated), MergeResult::Unchanged),
+                "bob has a newer heartbeat"
+            );
             assert_eq!(
                 (ann.endpoint(bob).is_some(), ann.certificates().len()),
                 (true, 0),
-                "nothing has moved"
+                "the cluster is unchanged"
             );
         }
     }
 
     #[test]
-    fn whoever_is_forgotten_leaves_a_certificate_while_there_is_room_for_one() {
+    fn forgets_a_node_only_if_there_is_capacity_for_its_certificate() {
         let bob = node_id("bob");
         let mut ann = single_node_cluster("ann", 2);
-        hear(&mut ann, &write_delta("bob", 1));
+        apply_at_time_zero(&mut ann, &write_delta("bob", 1));
         ann.set_member_state(bob, MemberState::Unreachable);
         for name in ["cid", "dan"] {
             assert!(matches!(
-                hear(&mut ann, &certificate_delta(name, heartbeat_state(1, 1), 0, 100)),
+                apply_at_time_zero(&mut ann, &certificate_delta(name, heartbeat_state(1, 1), 0, 100)),
                 MergeResult::Unchanged
             ));
             assert!(ann.certificates().get(node_id(name)).is_some());
         }
         assert!(matches!(
-            hear(&mut ann, &certificate_delta("eve", heartbeat_state(1, 1), 0, 100)),
+            apply_at_time_zero(&mut ann, &certificate_delta("eve", heartbeat_state(1, 1), 0, 100)),
             MergeResult::Rejected("full")
         ));
-        let MergeResult::ShouldForget(told) =
-            hear(&mut ann, &certificate_delta("bob", heartbeat_state(1, 1), 0, 100))
+        let MergeResult::ShouldForget(certificate) =
+            apply_at_time_zero(&mut ann, &certificate_delta("bob", heartbeat_state(1, 1), 0, 100))
         else {
             panic!("bob may be forgotten");
         };
-        assert!(!ann.forget_node(bob, told.clone(), at_second(0)), "there is no room");
+        assert!(!ann.forget_node(bob, certificate.clone(), at_second(0)), "the certificate limit is reached");
         assert_eq!(
             (ann.endpoint(bob).is_some(), ann.members_in(MemberState::Unreachable)),
             (true, &[bob][..])
         );
         ann.expire_certificates(at_second(100));
-        assert!(ann.forget_node(bob, told, at_second(0)));
+        assert!(ann.forget_node(bob, certificate, at_second(0)));
         assert_eq!((ann.endpoint(bob).is_some(), ann.members_in(MemberState::Unreachable)), (false, &[][..]));
         assert_eq!(
             (ann.digest_entry(bob), last_changed_owner(&ann)),
@@ -270,52 +303,53 @@ mod tests {
         );
     }
 
-    /// A greater heartbeat in a certificate is news. An earlier end is none.
+    /// A certificate with a higher heartbeat counts as a recent change, but one with only an earlier expiry
+    /// does not.
     #[test]
-    fn of_two_certificates_the_greater_head_is_passed_on() {
-        for (told, line, is_news, left) in [
+    fn merging_certificates_gossips_the_higher_heartbeat() {
+        for (delta, expected_heartbeat, is_change, expires_at_second) in [
             (certificate_delta("bob", heartbeat_state(2, 5), 0, 100), heartbeat_state(2, 5), false, 100),
             (certificate_delta("bob", heartbeat_state(2, 5), 0, 60), heartbeat_state(2, 5), false, 60),
             (certificate_delta("bob", heartbeat_state(2, 4), 0, 60), heartbeat_state(2, 5), false, 100),
             (certificate_delta("bob", heartbeat_state(2, 6), 0, 60), heartbeat_state(2, 6), true, 60),
         ] {
-            let mut ann = without_bob();
-            assert!(matches!(hear(&mut ann, &told), MergeResult::Unchanged));
+            let mut ann = cluster_with_bob_forgotten();
+            assert!(matches!(apply_at_time_zero(&mut ann, &delta), MergeResult::Unchanged));
             assert_eq!(
                 ann.digest_entry(node_id("bob")),
-                DigestEntry::for_certificate(node_id("bob"), line),
-                "{told:?}"
+                DigestEntry::for_certificate(node_id("bob"), expected_heartbeat),
+                "{delta:?}"
             );
-            assert_eq!(last_changed_owner(&ann) == Some(node_id("bob")), is_news, "{told:?}");
-            assert_eq!(held(&ann).certificate.until, at_second(left), "{told:?}");
+            assert_eq!(last_changed_owner(&ann) == Some(node_id("bob")), is_change, "{delta:?}");
+            assert_eq!(bobs_certificate(&ann).certificate.until, at_second(expires_at_second), "{delta:?}");
             assert_summary_and_sketch_match(&ann);
         }
     }
 
-    /// A heartbeat that a certificate covers does not refute it. One beyond that does, once. Then no node is told of
-    /// the certificate, until one with a greater heartbeat comes.
+    /// A covered heartbeat does not refute a certificate. An uncovered one does, once. The certificate is
+    /// then no longer gossiped until a certificate with a higher heartbeat arrives.
     #[test]
-    fn a_node_that_is_heard_of_again_refutes_its_certificate() {
-        let mut ann = without_bob();
+    fn an_uncovered_heartbeat_refutes_the_certificate() {
+        let mut ann = cluster_with_bob_forgotten();
         let bob = node_id("bob");
-        for (covered, authored) in [(heartbeat_state(2, 5), 9), (heartbeat_state(2, 6), 0)] {
-            assert!(!ann.on_forgotten_node_heartbeat(bob, covered, at_second(authored)));
+        for (covered_heartbeat, authored_at) in [(heartbeat_state(2, 5), 9), (heartbeat_state(2, 6), 0)] {
+            assert!(!ann.on_forgotten_node_heartbeat(bob, covered_heartbeat, at_second(authored_at)));
             assert_eq!(ann.digest_entry(bob), DigestEntry::for_certificate(bob, heartbeat_state(2, 5)));
         }
-        for is_news in [true, false] {
-            assert_eq!(ann.on_forgotten_node_heartbeat(bob, heartbeat_state(2, 6), at_second(1)), is_news);
+        for is_change in [true, false] {
+            assert_eq!(ann.on_forgotten_node_heartbeat(bob, heartbeat_state(2, 6), at_second(1)), is_change);
             assert_eq!(
                 (ann.digest_entry(bob), last_changed_owner(&ann) == Some(bob)),
-                (DigestEntry::unknown(bob), is_news)
+                (DigestEntry::unknown(bob), is_change)
             );
             ann.mark_changed(ann.local_id(), Version(0));
             assert_summary_and_sketch_match(&ann);
         }
-        hear(&mut ann, &certificate_delta("bob", heartbeat_state(2, 5), 0, 60));
-        assert!(held(&ann).is_refuted, "it is the same one");
-        hear(&mut ann, &certificate_delta("bob", heartbeat_state(2, 7), 0, 60));
+        apply_at_time_zero(&mut ann, &certificate_delta("bob", heartbeat_state(2, 5), 0, 60));
+        assert!(bobs_certificate(&ann).is_refuted, "the heartbeat is unchanged");
+        apply_at_time_zero(&mut ann, &certificate_delta("bob", heartbeat_state(2, 7), 0, 60));
         assert_eq!(
-            (held(&ann).is_refuted, ann.digest_entry(bob)),
+            (bobs_certificate(&ann).is_refuted, ann.digest_entry(bob)),
             (false, DigestEntry::for_certificate(bob, heartbeat_state(2, 7)))
         );
         assert_summary_and_sketch_match(&ann);
@@ -323,10 +357,11 @@ mod tests {
         assert_eq!(last_changed_owner(&ann), Some(bob));
     }
 
-    /// Once a node was heard of again, only the heartbeat says whether an introduction is older than the node's end.
+    /// Once the certificate is refuted, only an introduction's heartbeat decides whether it is covered, and
+    /// its age is ignored.
     #[test]
-    fn whoever_was_forgotten_is_not_introduced_by_what_is_older() {
-        for (told, seconds, is_refuted, is_met) in [
+    fn rejects_introductions_that_a_certificate_covers() {
+        for (heartbeat, age_seconds, is_refuted, is_added) in [
             (heartbeat_state(2, 5), 0, false, false),
             (heartbeat_state(2, 6), 9, false, false),
             (heartbeat_state(2, 6), 0, false, true),
@@ -334,25 +369,29 @@ mod tests {
             (heartbeat_state(2, 5), 0, true, false),
             (heartbeat_state(2, 6), 9, true, true),
         ] {
-            let mut ann = without_bob();
+            let mut ann = cluster_with_bob_forgotten();
             let bob = node_id("bob");
             if is_refuted {
                 ann.on_forgotten_node_heartbeat(bob, heartbeat_state(2, 6), at_second(1));
             }
-            let learned = ann.apply_delta(&first_delta("bob", told, seconds), at_second(5), SECOND);
-            let is_refused = matches!(learned, MergeResult::Rejected("forgotten"));
-            let why = format!("{told:?} of {seconds}, {is_refuted}: {learned:?}");
-            assert_eq!((matches!(learned, MergeResult::NewNode(_)), is_refused), (is_met, !is_met), "{why}");
+            let result = ann.apply_delta(&first_delta("bob", heartbeat, age_seconds), at_second(5), SECOND);
+            let is_rejected = matches!(result, MergeResult::Rejected("forgotten"));
+            let context = format!("{heartbeat:?} of {age_seconds}, {is_refuted}: {result:?}");
+            assert_eq!(
+                (matches!(result, MergeResult::NewNode(_)), is_rejected),
+                (is_added, !is_added),
+                "{context}"
+            );
             assert_eq!(
                 (ann.endpoint(bob).is_some(), ann.certificates().len()),
-                (is_met, usize::from(!is_met))
+                (is_added, usize::from(!is_added))
             );
         }
     }
 
     #[test]
-    fn a_certificate_stands_in_the_sums_for_half_its_life() {
-        let mut ann = without_bob();
+    fn certificate_is_in_the_summary_for_half_its_lifetime() {
+        let mut ann = cluster_with_bob_forgotten();
         let bob = node_id("bob");
         ann.expire_certificates(at_second(49));
         assert_eq!(ann.digest_entry(bob), DigestEntry::for_certificate(bob, heartbeat_state(2, 5)));
@@ -362,78 +401,79 @@ mod tests {
     }
 
     #[test]
-    fn the_known_and_the_forgotten_are_listed_together_by_id() {
+    fn digest_lists_known_and_forgotten_nodes_in_id_order() {
         let names = ["ann", "bob", "cid", "dan", "eve", "fay", "gus", "hal"];
         let mut ids = names.map(node_id);
         ids.sort_unstable();
-        // Known and forgotten nodes take turns, and either kind is the last one once.
+        // Known and forgotten nodes alternate, and each kind comes last in one of the two runs.
         for last_is_known in [true, false] {
             let mut ann = single_node_cluster("ann", 9);
             for name in &names[1..] {
-                let place = ids.iter().position(|&one| one == node_id(name)).unwrap();
-                if (place % 2 == 1) == last_is_known {
-                    hear(&mut ann, &write_delta(name, 1));
+                let index = ids.iter().position(|&id| id == node_id(name)).unwrap();
+                if (index % 2 == 1) == last_is_known {
+                    apply_at_time_zero(&mut ann, &write_delta(name, 1));
                 } else {
-                    hear(&mut ann, &certificate_delta(name, heartbeat_state(1, 1), 0, 100));
+                    apply_at_time_zero(&mut ann, &certificate_delta(name, heartbeat_state(1, 1), 0, 100));
                 }
             }
-            let lines: Vec<_> = ann.digest_entries_from(NodeId(0)).collect();
-            assert_eq!(lines.iter().map(|line| line.id).collect::<Vec<_>>(), ids);
-            assert!(lines.iter().all(|line| *line == ann.digest_entry(line.id)));
-            assert!(ann.digest_entries_from(ids[3]).eq(lines[3..].iter().copied()));
-            let mut between: Vec<_> = ann.digest_ids_in_range(ids[2]..=ids[5]).collect();
-            between.sort_unstable();
-            assert_eq!(between, ids[2..=5]);
+            let entries: Vec<_> = ann.digest_entries_from(NodeId(0)).collect();
+            assert_eq!(entries.iter().map(|entry| entry.id).collect::<Vec<_>>(), ids);
+            assert!(entries.iter().all(|entry| *entry == ann.digest_entry(entry.id)));
+            assert!(ann.digest_entries_from(ids[3]).eq(entries[3..].iter().copied()));
+            let mut ids_in_range: Vec<_> = ann.digest_ids_in_range(ids[2]..=ids[5]).collect();
+            ids_in_range.sort_unstable();
+            assert_eq!(ids_in_range, ids[2..=5]);
         }
     }
 
-    /// Greater: this node tells the other one. Less: it asks. Equal: neither.
+    /// `Greater` means that this node sends its state, `Less` that it requests the peer's, and `Equal`
+    /// neither.
     #[test]
-    fn nodes_that_only_one_of_two_has_forgotten_are_compared_by_how_far_they_came() {
+    fn compares_certificates_and_replicas_by_generation_and_heartbeat() {
         let bob = node_id("bob");
-        let certified =
+        let certificate_entry =
             |generation, heartbeat| DigestEntry::for_certificate(bob, heartbeat_state(generation, heartbeat));
-        let state =
+        let replica_entry =
             |generation, max| DigestEntry { id: bob, generation: Generation(generation), max: Version(max) };
-        let check = |ann: &Cluster, theirs: DigestEntry, expected: Ordering, why: &str| {
-            assert_eq!(ann.compare_digest_entry(&theirs), expected, "{why}: {theirs:?}");
+        let assert_ordering = |ann: &Cluster, peer_entry: DigestEntry, expected: Ordering, context: &str| {
+            assert_eq!(ann.compare_digest_entry(&peer_entry), expected, "{context}: {peer_entry:?}");
         };
         use Ordering::{Equal, Greater, Less};
 
-        let stranger = single_node_cluster("ann", 9);
-        check(&stranger, certified(1, 1), Less, "this one knows nothing");
-        check(&stranger, DigestEntry::unknown(bob), Equal, "neither knows anything");
-        for (standing, unless_ahead) in [(MemberState::Live, Equal), (MemberState::Unreachable, Less)] {
-            let ann = knowing_bob(standing);
-            check(&ann, certified(1, 0), Greater, "he came further");
-            check(&ann, certified(1, 1), unless_ahead, "he came so far");
-            check(&ann, certified(1, 2), unless_ahead, "he came further there");
-            check(&ann, certified(2, 0), Less, "he has to hear of that life");
-            check(&ann, state(1, 0), Greater, "neither has forgotten him");
-            check(&ann, state(1, 2), Less, "neither has forgotten him");
+        let without_bob = single_node_cluster("ann", 9);
+        assert_ordering(&without_bob, certificate_entry(1, 1), Less, "bob is unknown here");
+        assert_ordering(&without_bob, DigestEntry::unknown(bob), Equal, "neither knows anything");
+        for (member_state, expected) in [(MemberState::Live, Equal), (MemberState::Unreachable, Less)] {
+            let ann = cluster_with_bob(member_state);
+            assert_ordering(&ann, certificate_entry(1, 0), Greater, "this node has a higher heartbeat");
+            assert_ordering(&ann, certificate_entry(1, 1), expected, "the heartbeats are equal");
+            assert_ordering(&ann, certificate_entry(1, 2), expected, "the peer has a higher heartbeat");
+            assert_ordering(&ann, certificate_entry(2, 0), Less, "bob must learn of the later incarnation");
+            assert_ordering(&ann, replica_entry(1, 0), Greater, "neither has forgotten him");
+            assert_ordering(&ann, replica_entry(1, 2), Less, "neither has forgotten him");
         }
 
-        let mut ann = without_bob();
-        check(&ann, DigestEntry::unknown(bob), Greater, "it is told");
-        check(&ann, certified(2, 5), Equal, "both tell it");
-        check(&ann, certified(2, 4), Greater, "he came further");
-        check(&ann, certified(2, 6), Less, "he came further there");
-        check(&ann, state(2, 9), Greater, "he is forgotten here");
-        check(&ann, state(1, 9), Greater, "he is forgotten here");
-        check(&ann, state(3, 0), Less, "he is back");
+        let mut ann = cluster_with_bob_forgotten();
+        assert_ordering(&ann, DigestEntry::unknown(bob), Greater, "the certificate is gossiped");
+        assert_ordering(&ann, certificate_entry(2, 5), Equal, "both gossip the certificate");
+        assert_ordering(&ann, certificate_entry(2, 4), Greater, "this node has a higher heartbeat");
+        assert_ordering(&ann, certificate_entry(2, 6), Less, "the peer has a higher heartbeat");
+        assert_ordering(&ann, replica_entry(2, 9), Greater, "he is forgotten here");
+        assert_ordering(&ann, replica_entry(1, 9), Greater, "he is forgotten here");
+        assert_ordering(&ann, replica_entry(3, 0), Less, "he is back");
         ann.expire_certificates(at_second(50));
-        check(&ann, DigestEntry::unknown(bob), Equal, "it is not told any more");
-        check(&ann, certified(2, 5), Greater, "the other one tells it for too long");
-        check(&ann, certified(2, 4), Greater, "he came further");
-        check(&ann, certified(2, 6), Less, "he came further there");
-        check(&ann, state(2, 9), Greater, "he is forgotten here");
+        assert_ordering(&ann, DigestEntry::unknown(bob), Equal, "the certificate is no longer gossiped");
+        assert_ordering(&ann, certificate_entry(2, 5), Greater, "the peer gossips it for too long");
+        assert_ordering(&ann, certificate_entry(2, 4), Greater, "this node has a higher heartbeat");
+        assert_ordering(&ann, certificate_entry(2, 6), Less, "the peer has a higher heartbeat");
+        assert_ordering(&ann, replica_entry(2, 9), Greater, "he is forgotten here");
 
-        let mut ann = without_bob();
+        let mut ann = cluster_with_bob_forgotten();
         ann.on_forgotten_node_heartbeat(bob, heartbeat_state(2, 6), at_second(1));
-        check(&ann, DigestEntry::unknown(bob), Equal, "it is refuted");
-        check(&ann, certified(2, 5), Equal, "what is refuted is not told");
-        check(&ann, state(2, 9), Less, "he is back");
-        check(&ann, state(3, 0), Less, "he is back");
-        check(&ann, state(1, 9), Greater, "he is not back by that");
+        assert_ordering(&ann, DigestEntry::unknown(bob), Equal, "it is refuted");
+        assert_ordering(&ann, certificate_entry(2, 5), Equal, "a refuted certificate is not sent");
+        assert_ordering(&ann, replica_entry(2, 9), Less, "he is back");
+        assert_ordering(&ann, replica_entry(3, 0), Less, "he is back");
+        assert_ordering(&ann, replica_entry(1, 9), Greater, "an older incarnation is no return");
     }
 }

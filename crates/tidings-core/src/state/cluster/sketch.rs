@@ -1,85 +1,94 @@
-//! A sketch is a few sums over all digest entries of a node. One node's sums taken off another's tell in which entries
-//! the two differ. That takes about as many sums as there are such entries, however many entries the two have in
-//! common.
+//! Sketches, which find the digest entries in which two nodes differ, at a cost proportional to the
+//! difference.
 //!
-//! This is a rateless invertible Bloom lookup table (Yang, Gilad and Alizadeh 2024, arXiv 2402.02668): sum n is over a
-//! share of 1 / (1 + n/2) of all entries. Where the difference of two sums is a single entry, that entry is known. It
-//! is taken off all sums that it is in, which lays the next one bare.
+//! A sketch is a rateless invertible Bloom lookup table (Yang, Gilad and Alizadeh 2024, arXiv 2402.02668):
+//! cell n combines a fraction 1 / (1 + n/2) of all entries. After two sketches are subtracted, a cell with a
+//! single entry reveals that entry. Removing the entry from its other cells then reveals the next one.
 //!
-//! The sums are kept as entries change. So they are the same for every node that asks, and no secret goes into them. A
-//! stranger who makes up entries that clash makes a sketch useless, and windows take its place. What comes out of a
-//! sketch is a hint, as any digest entry is.
+//! The cells are updated incrementally and are the same for every peer, so the hash has no secret key. An
+//! attacker can therefore make a sketch undecodable with colliding entries, and the exchange then falls back
+//! to windows of digest entries. Decoded entries are only hints, like any other digest entry.
 
 use crate::types::digest_entry::{DigestEntry, SketchCell};
 use crate::types::name::NodeId;
 use crate::types::summary::Summary;
 use crate::types::version::{Generation, Version};
 
-/// The first sums over all digest entries of a node.
+/// The first cells of the rateless invertible Bloom lookup table over all of a node's digest entries.
 #[derive(Debug)]
 pub(crate) struct Sketch(Vec<SketchCell>);
 
-/// The digest entries in which two nodes differ, as far as their sketches tell.
+/// The digest entries in which two nodes differ, as far as they could be decoded from their sketches.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SketchDifference {
-    /// Entries that the other node has, and this one does not.
+    /// The entries that only the peer has.
     pub only_theirs: Vec<DigestEntry>,
-    /// Entries that this node has, and the other one does not.
+    /// The entries that only this node has.
     pub only_ours: Vec<DigestEntry>,
-    /// Whether these are all.
+    /// Whether decoding succeeded completely, so that the two lists are the whole difference.
     pub is_complete: bool,
 }
 
 impl Sketch {
-    /// Most cells that are worth while. A larger difference is better settled by a stream.
+    /// The maximum number of cells in a sketch. A difference that needs more cells is better reconciled over
+    /// a stream.
     pub(crate) const MAX_CELLS: usize = 512;
 
-    /// A sketch of this many cells, over no entries.
-    pub(crate) fn new(cells: usize) -> Self {
-        Self(vec![SketchCell::default(); cells.min(Self::MAX_CELLS)])
+    /// Creates an empty sketch with `cell_count` cells, or with [`MAX_CELLS`](Self::MAX_CELLS) if that is
+    /// fewer.
+    pub(crate) fn new(cell_count: usize) -> Self {
+        Self(vec![SketchCell::default(); cell_count.min(Self::MAX_CELLS)])
     }
 
-    /// The cells, the densest first.
+    /// Returns the cells. Earlier cells combine more entries than later ones.
     pub(crate) fn cells(&self) -> &[SketchCell] {
         &self.0
     }
 
-    /// Adds a digest entry, which is held from now on.
-    pub(crate) fn add(&mut self, line: &DigestEntry, summand: Summary) {
-        for place in CellIndices::new(summand, self.0.len()) {
-            self.0[place].add(line, summand);
+    /// Adds a digest entry to the sketch. `entry_hash` is the entry's contribution to the summary.
+    pub(crate) fn add(&mut self, entry: &DigestEntry, entry_hash: Summary) {
+        for index in CellIndices::new(entry_hash, self.0.len()) {
+            self.0[index].add(entry, entry_hash);
         }
     }
 
-    /// Takes off a digest entry, which is no longer held.
-    pub(crate) fn remove(&mut self, line: &DigestEntry, summand: Summary) {
-        for place in CellIndices::new(summand, self.0.len()) {
-            self.0[place].remove(line, summand);
+    /// Removes a digest entry that was added earlier with the same `entry_hash`.
+    pub(crate) fn remove(&mut self, entry: &DigestEntry, entry_hash: Summary) {
+        for index in CellIndices::new(entry_hash, self.0.len()) {
+            self.0[index].remove(entry, entry_hash);
         }
     }
 
-    /// The entries in which `theirs` differs from this sketch, as far as both go. The number of cells limits the work,
-    /// whatever is in them.
-    pub(crate) fn difference(&self, theirs: &[SketchCell]) -> SketchDifference {
-        let pairs = theirs.iter().zip(&self.0);
-        let mut cells: Vec<SketchCell> = pairs.map(|(theirs, ours)| theirs.minus(ours)).collect();
+    /// Subtracts this sketch from a peer's cells and decodes the entries that differ, using as many cells as
+    /// both sides have. The work is bounded by the number of cells, even if the peer's cells are forged.
+    pub(crate) fn difference(&self, their_cells: &[SketchCell]) -> SketchDifference {
+        let pairs = their_cells.iter().zip(&self.0);
+        let mut cells: Vec<SketchCell> =
+            pairs.map(|(their_cell, our_cell)| their_cell.minus(our_cell)).collect();
         let mut difference = SketchDifference::default();
-        let mut places: Vec<usize> = (0..cells.len()).rev().collect();
-        // Cells can tell of no more entries than there are cells. Beyond that, they were made up.
-        let mut left = cells.len();
-        while let Some(place) = places.pop() {
-            let Some((line, summand, is_theirs)) = cells[place].decode_single_entry() else { continue };
-            let Some(one_less) = left.checked_sub(1) else { break };
-            left = one_less;
-            for place in CellIndices::new(summand, cells.len()) {
-                if is_theirs {
-                    cells[place].remove(&line, summand);
-                } else {
-                    cells[place].add(&line, summand);
-                }
-                places.push(place);
+        let mut pending_indices: Vec<usize> = (0..cells.len()).rev().collect();
+        // Genuine cells cannot yield more entries than there are cells, so stop there in case they are
+        // forged.
+        let mut remaining_entries = cells.len();
+        while let Some(index) = pending_indices.pop() {
+            let Some((entry, entry_hash, is_theirs)) = cells[index].decode_single_entry() else { continue };
+            if remaining_entries == 0 {
+                break;
             }
-            if is_theirs { &mut difference.only_theirs } else { &mut difference.only_ours }.push(line);
+            remaining_entries -= 1;
+            for index in CellIndices::new(entry_hash, cells.len()) {
+                if is_theirs {
+                    cells[index].remove(&entry, entry_hash);
+                } else {
+                    cells[index].add(&entry, entry_hash);
+                }
+                pending_indices.push(index);
+            }
+            if is_theirs {
+                difference.only_theirs.push(entry);
+            } else {
+                difference.only_ours.push(entry);
+            }
         }
         difference.is_complete = !cells.is_empty() && cells.iter().all(|cell| *cell == SketchCell::default());
         difference
@@ -87,20 +96,20 @@ impl Sketch {
 }
 
 impl SketchCell {
-    fn add(&mut self, line: &DigestEntry, summand: Summary) {
-        self.xor_entry(line);
-        self.check = self.check.wrapping_add(cell_checksum(summand));
+    fn add(&mut self, entry: &DigestEntry, entry_hash: Summary) {
+        self.xor_entry(entry);
+        self.check = self.check.wrapping_add(cell_checksum(entry_hash));
     }
 
-    fn remove(&mut self, line: &DigestEntry, summand: Summary) {
-        self.xor_entry(line);
-        self.check = self.check.wrapping_sub(cell_checksum(summand));
+    fn remove(&mut self, entry: &DigestEntry, entry_hash: Summary) {
+        self.xor_entry(entry);
+        self.check = self.check.wrapping_sub(cell_checksum(entry_hash));
     }
 
-    fn xor_entry(&mut self, line: &DigestEntry) {
-        self.id ^= line.id.0;
-        self.generation ^= line.generation.0;
-        self.max ^= line.max.0;
+    fn xor_entry(&mut self, entry: &DigestEntry) {
+        self.id ^= entry.id.0;
+        self.generation ^= entry.generation.0;
+        self.max ^= entry.max.0;
     }
 
     fn minus(&self, other: &Self) -> Self {
@@ -112,32 +121,34 @@ impl SketchCell {
         }
     }
 
-    /// The digest entry in this cell, if there is just one; its summand; and whether it was added rather than taken
-    /// off.
+    /// Decodes this cell if it holds exactly one digest entry. Returns the entry, its hash, and true if the
+    /// entry was added or false if it was subtracted.
     fn decode_single_entry(&self) -> Option<(DigestEntry, Summary, bool)> {
         if *self == Self::default() {
             return None;
         }
-        let line = DigestEntry {
+        let entry = DigestEntry {
             id: NodeId(self.id),
             generation: Generation(self.generation),
             max: Version(self.max),
         };
-        let summand = Summary::from_digest_entry(&line)?;
-        let is_added = self.check == cell_checksum(summand);
-        let is_taken_off = self.check == cell_checksum(summand).wrapping_neg();
-        (is_added || is_taken_off).then_some((line, summand, is_added))
+        let entry_hash = Summary::from_digest_entry(&entry)?;
+        let is_added = self.check == cell_checksum(entry_hash);
+        let is_subtracted = self.check == cell_checksum(entry_hash).wrapping_neg();
+        (is_added || is_subtracted).then_some((entry, entry_hash, is_added))
     }
 }
 
-/// Half of an entry's hash. That is enough to see that a cell has just one entry.
-#[allow(clippy::cast_possible_truncation)] // That is what is wanted.
-fn cell_checksum(summand: Summary) -> u32 {
-    summand.0 as u32
+/// Returns the low 32 bits of an entry's hash, which are enough to detect that a cell holds exactly one
+/// entry.
+#[allow(clippy::cast_possible_truncation)] // The truncation is intended.
+fn cell_checksum(entry_hash: Summary) -> u32 {
+    entry_hash.0 as u32
 }
 
-/// The cells that an entry is in: the first one, and then ever fewer. Square roots are exact by the floating-point
-/// standard, so that all machines find the same cells.
+/// An iterator over the indices of the cells that an entry belongs to: always cell 0, then cells at growing
+/// pseudo-random distances. IEEE 754 specifies square roots exactly, so every machine computes the same
+/// indices.
 struct CellIndices {
     rng_state: u64,
     next_index: usize,
@@ -145,8 +156,8 @@ struct CellIndices {
 }
 
 impl CellIndices {
-    fn new(summand: Summary, end: usize) -> Self {
-        Self { rng_state: summand.0, next_index: 0, cell_count: end }
+    fn new(entry_hash: Summary, cell_count: usize) -> Self {
+        Self { rng_state: entry_hash.0, next_index: 0, cell_count }
     }
 }
 
@@ -154,15 +165,19 @@ impl Iterator for CellIndices {
     type Item = usize;
 
     #[allow(clippy::cast_precision_loss, clippy::cast_sign_loss, clippy::cast_possible_truncation)]
-    // A step is above zero. A step beyond all cells may have any size.
+    // The casts are safe: a step is never negative, and the exact size of a step past the last cell does not
+    // matter.
     fn next(&mut self) -> Option<usize> {
         const MULTIPLIER: u64 = 0xda94_2042_e4dd_58b5;
         const SCALE: f64 = 4_294_967_296.0;
-        let place = (self.next_index < self.cell_count).then_some(self.next_index)?;
+        if self.next_index >= self.cell_count {
+            return None;
+        }
+        let index = self.next_index;
         self.rng_state = self.rng_state.wrapping_mul(MULTIPLIER);
-        let step = (place as f64 + 1.5) * (SCALE / (self.rng_state as f64 + 1.0).sqrt() - 1.0);
-        self.next_index = place.saturating_add((step.ceil() as usize).max(1));
-        Some(place)
+        let step = (index as f64 + 1.5) * (SCALE / (self.rng_state as f64 + 1.0).sqrt() - 1.0);
+        self.next_index = index.saturating_add((step.ceil() as usize).max(1));
+        Some(index)
     }
 }
 
@@ -172,108 +187,120 @@ mod tests {
     use crate::types::rng::Rng;
     use crate::wire::size;
 
-    const LIFE: u64 = 1_790_000_000_000;
+    const GENERATION: u64 = 1_790_000_000_000;
 
-    fn line(rng: &mut Rng) -> DigestEntry {
+    fn random_entry(rng: &mut Rng) -> DigestEntry {
         DigestEntry {
             id: NodeId(rng.next_u64()),
-            generation: Generation(LIFE),
+            generation: Generation(GENERATION),
             max: Version(1 + rng.next_u64() % 1_000),
         }
     }
 
-    fn summand(line: &DigestEntry) -> Summary {
-        Summary::from_digest_entry(line).unwrap()
+    fn entry_hash(entry: &DigestEntry) -> Summary {
+        Summary::from_digest_entry(entry).unwrap()
     }
 
-    fn new(cells: usize, lines: &[DigestEntry]) -> Sketch {
-        let mut sketch = Sketch::new(cells);
-        lines.iter().for_each(|line| sketch.add(line, summand(line)));
+    fn sketch_with(cell_count: usize, entries: &[DigestEntry]) -> Sketch {
+        let mut sketch = Sketch::new(cell_count);
+        for entry in entries {
+            sketch.add(entry, entry_hash(entry));
+        }
         sketch
     }
 
-    /// How many cells it takes until they tell a difference of this many entries in whole.
-    fn cells_for(lines: usize, rng: &mut Rng) -> usize {
-        let lines: Vec<DigestEntry> = (0..lines).map(|_| line(rng)).collect();
-        let (ours, theirs) = lines.split_at(lines.len() / 2);
-        let ours = new(Sketch::MAX_CELLS, ours);
-        let theirs = new(Sketch::MAX_CELLS, theirs);
-        let tells = |cells: &usize| ours.difference(&theirs.cells()[..*cells]).is_complete;
-        (1..=Sketch::MAX_CELLS).find(tells).expect("so many tell of any such difference")
+    /// Returns the smallest number of cells that fully decodes a random difference of `difference_size`
+    /// entries.
+    fn cells_needed_to_decode(difference_size: usize, rng: &mut Rng) -> usize {
+        let entries: Vec<DigestEntry> = (0..difference_size).map(|_| random_entry(rng)).collect();
+        let (ours, theirs) = entries.split_at(entries.len() / 2);
+        let ours = sketch_with(Sketch::MAX_CELLS, ours);
+        let theirs = sketch_with(Sketch::MAX_CELLS, theirs);
+        let decodes_completely =
+            |cell_count: &usize| ours.difference(&theirs.cells()[..*cell_count]).is_complete;
+        (1..=Sketch::MAX_CELLS).find(decodes_completely).expect("so many tell of any such difference")
     }
 
     #[test]
-    fn what_two_nodes_have_in_common_costs_nothing() {
+    fn a_small_sketch_decodes_the_difference_despite_many_shared_entries() {
         let mut rng = Rng::new(1);
-        let mut lines: Vec<DigestEntry> = (0..3_000).map(|_| line(&mut rng)).collect();
-        let ours = new(64, &lines);
+        let mut entries: Vec<DigestEntry> = (0..3_000).map(|_| random_entry(&mut rng)).collect();
+        let ours = sketch_with(64, &entries);
         assert!(ours.difference(ours.cells()).is_complete);
-        let old = lines.split_off(2_990);
-        let updated = old.iter().map(|line| DigestEntry { max: Version(line.max.0 + 1), ..*line });
-        lines.extend(updated.clone());
-        let SketchDifference { only_theirs: mut theirs, only_ours: ours, is_complete: is_whole } =
-            ours.difference(new(64, &lines).cells());
-        assert!(is_whole);
-        theirs.sort_by_key(|line| line.id);
+        let old_entries = entries.split_off(2_990);
+        let updated = old_entries.iter().map(|entry| DigestEntry { max: Version(entry.max.0 + 1), ..*entry });
+        entries.extend(updated.clone());
+        let SketchDifference { only_theirs: mut theirs, only_ours: ours, is_complete } =
+            ours.difference(sketch_with(64, &entries).cells());
+        assert!(is_complete);
+        theirs.sort_by_key(|entry| entry.id);
         let mut expected: Vec<DigestEntry> = updated.collect();
-        expected.sort_by_key(|line| line.id);
+        expected.sort_by_key(|entry| entry.id);
         assert_eq!((theirs, ours.len()), (expected, 10));
     }
 
-    /// D6: the share of entries in each cell is as in the paper, and so is what a difference costs.
+    /// D6: entries are distributed over the cells as in the paper, so the number of cells needed per
+    /// differing entry matches the paper too.
     #[test]
-    fn d6_a_difference_takes_as_many_cells_as_the_paper_says() {
-        for (lines, runs, expected) in [(1, 100, 1.0), (4, 4_000, 1.78), (64, 200, 1.49)] {
+    fn d6_decoding_overhead_matches_the_paper() {
+        for (difference_size, runs, expected) in [(1, 100, 1.0), (4, 4_000, 1.78), (64, 200, 1.49)] {
             let mut rng = Rng::new(6);
-            let cells: usize = (0..runs).map(|_| cells_for(lines, &mut rng)).sum();
+            let total_cells: usize =
+                (0..runs).map(|_| cells_needed_to_decode(difference_size, &mut rng)).sum();
             #[allow(clippy::cast_precision_loss)] // Small counts.
-            let overhead = cells as f64 / (runs * lines) as f64;
-            assert!((overhead / expected - 1.0).abs() < 0.03, "{lines} lines: {overhead}");
+            let overhead = total_cells as f64 / (runs * difference_size) as f64;
+            assert!((overhead / expected - 1.0).abs() < 0.03, "{difference_size} lines: {overhead}");
         }
     }
 
-    /// D5: what a hundred changed owners of a million take, in three messages: a sketch, then a digest entry or the
-    /// beginning of a delta for each owner, and the same back.
+    /// D5: measures the bytes needed to reconcile a hundred changed owners among a million, in three
+    /// messages: a sketch, then a digest entry or a delta header for each owner, and the same in return.
     #[test]
     fn d5_a_hundred_changed_owners_among_a_million_take_fifteen_kilobytes() {
         let mut rng = Rng::new(5);
         let mut ours = Sketch::new(Sketch::MAX_CELLS);
         // Entries that both nodes have cancel out, whatever their hashes are.
-        (0..1_000_000).for_each(|_| ours.add(&line(&mut rng), Summary(rng.next_u64())));
+        for _ in 0..1_000_000 {
+            ours.add(&random_entry(&mut rng), Summary(rng.next_u64()));
+        }
         let mut theirs = Sketch(ours.0.clone());
         for _ in 0..100 {
-            let old = line(&mut rng);
-            let new = DigestEntry { max: Version(old.max.0 + 1), ..old };
-            ours.add(&old, summand(&old));
-            theirs.add(&new, summand(&new));
+            let old_entry = random_entry(&mut rng);
+            let updated_entry = DigestEntry { max: Version(old_entry.max.0 + 1), ..old_entry };
+            ours.add(&old_entry, entry_hash(&old_entry));
+            theirs.add(&updated_entry, entry_hash(&updated_entry));
         }
-        let tells = |cells: &usize| ours.difference(&theirs.cells()[..*cells]).is_complete;
-        let cells = (200..=Sketch::MAX_CELLS).find(tells).expect("so many tell");
-        let of_sketch: usize = theirs.cells()[..cells].iter().map(size::sketch_cell_len).sum();
-        let of_lines = 100 * 2 * size::MAX_DIGEST_ENTRY_LEN;
-        let bytes = of_sketch + of_lines + 3 * size::MESSAGE_OVERHEAD;
-        assert!(bytes <= 15_000, "{bytes}: {cells} cells of {of_sketch} bytes");
+        let decodes_completely =
+            |cell_count: &usize| ours.difference(&theirs.cells()[..*cell_count]).is_complete;
+        let cell_count = (200..=Sketch::MAX_CELLS).find(decodes_completely).expect("so many tell");
+        let sketch_bytes: usize = theirs.cells()[..cell_count].iter().map(size::sketch_cell_len).sum();
+        let digest_bytes = 100 * 2 * size::MAX_DIGEST_ENTRY_LEN;
+        let bytes = sketch_bytes + digest_bytes + 3 * size::MESSAGE_OVERHEAD;
+        assert!(bytes <= 15_000, "{bytes}: {cell_count} cells of {sketch_bytes} bytes");
     }
 
     #[test]
-    fn what_is_taken_off_leaves_no_trace() {
+    fn removing_all_entries_leaves_an_empty_sketch() {
         let mut rng = Rng::new(2);
-        let lines: Vec<DigestEntry> = (0..50).map(|_| line(&mut rng)).collect();
-        let mut sketch = new(64, &lines);
-        lines.iter().rev().for_each(|line| sketch.remove(line, summand(line)));
+        let entries: Vec<DigestEntry> = (0..50).map(|_| random_entry(&mut rng)).collect();
+        let mut sketch = sketch_with(64, &entries);
+        for entry in entries.iter().rev() {
+            sketch.remove(entry, entry_hash(entry));
+        }
         assert!(sketch.cells().iter().all(|cell| *cell == SketchCell::default()));
     }
 
-    /// Cells that cannot come from digest entries end the search. They tell of no more entries than there are cells.
+    /// Decoding must stop even for cells that no real set of entries could produce, and must yield no more
+    /// entries than there are cells.
     #[test]
-    fn made_up_cells_tell_little_and_end() {
+    fn decoding_forged_cells_terminates_with_a_bounded_result() {
         let mut rng = Rng::new(3);
-        let ours = new(64, &[line(&mut rng)]);
+        let ours = sketch_with(64, &[random_entry(&mut rng)]);
         for _ in 0..200 {
-            // Each cell has an entry of its own, as if that were in no other cell. Each is told, and none ever cancels
-            // out.
-            let cell = |rng: &mut Rng| new(1, &[line(rng)]).cells()[0];
-            let cells: Vec<SketchCell> = (0..64).map(|_| cell(&mut rng)).collect();
+            // Each forged cell holds one entry that appears in no other cell, so every cell decodes but the
+            // entries never cancel out.
+            let forged_cell = |rng: &mut Rng| sketch_with(1, &[random_entry(rng)]).cells()[0];
+            let cells: Vec<SketchCell> = (0..64).map(|_| forged_cell(&mut rng)).collect();
             let difference = ours.difference(&cells);
             assert!(difference.only_theirs.len() + difference.only_ours.len() <= 64);
             assert!(!difference.is_complete);

@@ -1,3 +1,4 @@
+//! Tests of [`Cluster`], and the fixtures that the tests of its submodules share.
 use super::*;
 use crate::types::entry::{Entry, Key};
 use crate::types::name::NodeName;
@@ -17,18 +18,19 @@ pub(super) fn heartbeat_state(generation: u64, heartbeat: u64) -> HeartbeatState
     HeartbeatState { generation: Generation(generation), heartbeat: Heartbeat(heartbeat) }
 }
 
-/// A node that knows no other one, and has room for `max_nodes` nodes.
+/// Returns the cluster of a node that knows no other node, with a limit of `max_nodes` nodes.
 pub(super) fn single_node_cluster(name: &str, max_nodes: usize) -> Cluster {
     let name = NodeName::new(name).unwrap();
     let id = name.id();
     let now = Moment::default();
     let record =
         NodeRecord { replica: Replica::new(Generation(1)), address: ([10, 0, 0, 1], 1).into(), name };
-    let own = EndpointState::new(record, Heartbeat(0), now, HeartbeatHistory::new(now, SECOND));
-    Cluster::new(id, own, StateSize { keys: 9, bytes: 9_999 }, max_nodes)
+    let own_endpoint = EndpointState::new(record, Heartbeat(0), now, HeartbeatHistory::new(now, SECOND));
+    Cluster::new(id, own_endpoint, StateSize { keys: 9, bytes: 9_999 }, max_nodes)
 }
 
-/// One write of a node in its first life. The first write introduces the node.
+/// Returns a delta with one write of the node `name` in generation 1. The delta for version 1 also introduces
+/// the node.
 pub(super) fn write_delta(name: &str, version: u64) -> Delta {
     let name = NodeName::new(name).unwrap();
     let owner = name.id();
@@ -39,7 +41,7 @@ pub(super) fn write_delta(name: &str, version: u64) -> Delta {
         age: Duration::ZERO,
         is_unreachable: false,
     };
-    let key = (Key::new("key").unwrap(), Entry::new(Some("value".into()), Version(version)));
+    let keyed_entry = (Key::new("key").unwrap(), Entry::new(Some("value".into()), Version(version)));
     Delta {
         owner,
         generation: Generation(1),
@@ -48,39 +50,49 @@ pub(super) fn write_delta(name: &str, version: u64) -> Delta {
         through: Version(version),
         gc: Version(0),
         max: Version(version),
-        entries: vec![key],
+        entries: vec![keyed_entry],
     }
 }
 
-/// The first write of a node in the life of `head`. The node's last round began this many seconds before the write is
-/// told.
-pub(super) fn first_delta(name: &str, head: HeartbeatState, seconds: u64) -> Delta {
+/// Returns a delta with the first write of the node `name` in the generation of `heartbeat`. The introduction
+/// says that the heartbeat is `age_seconds` old.
+pub(super) fn first_delta(name: &str, heartbeat: HeartbeatState, age_seconds: u64) -> Delta {
     let mut delta = write_delta(name, 1);
-    delta.generation = head.generation;
+    delta.generation = heartbeat.generation;
     let introduction = delta.introduction.as_mut().expect("it is the first write");
-    introduction.heartbeat = head.heartbeat;
-    introduction.age = Duration::from_secs(seconds);
+    introduction.heartbeat = heartbeat.heartbeat;
+    introduction.age = Duration::from_secs(age_seconds);
     delta
 }
 
-/// The news that a node was forgotten at `head`. The certificate was entered `ago` seconds ago, and ends `left` seconds
-/// from now.
-pub(super) fn certificate_delta(name: &str, head: HeartbeatState, ago: i64, left: i64) -> Delta {
+/// Returns a delta that announces that the node `name` was forgotten at `heartbeat`. The certificate was
+/// issued `age_seconds` ago, and expires in `remaining_seconds`.
+pub(super) fn certificate_delta(
+    name: &str,
+    heartbeat: HeartbeatState,
+    age_seconds: i64,
+    remaining_seconds: i64,
+) -> Delta {
     let name = NodeName::new(name).unwrap();
     Delta::forgotten(
         name.id(),
-        DeathCertificate { name, head, entered: at_second(-ago), until: at_second(left) },
+        DeathCertificate {
+            name,
+            head: heartbeat,
+            entered: at_second(-age_seconds),
+            until: at_second(remaining_seconds),
+        },
     )
 }
 
-/// Checks that the sums are those over all digest entries that are told, added up just now.
+/// Asserts that the incrementally updated summary and sketch equal ones computed from scratch.
 pub(super) fn assert_summary_and_sketch_match(cluster: &Cluster) {
     let mut summary = Summary::default();
     let mut sketch = Sketch::new(SKETCH_CELLS);
-    for line in cluster.digest_entries_from(NodeId(0)) {
-        let summand = Summary::from_digest_entry(&line).unwrap();
-        summary = summary.plus(summand);
-        sketch.add(&line, summand);
+    for entry in cluster.digest_entries_from(NodeId(0)) {
+        let entry_hash = Summary::from_digest_entry(&entry).unwrap();
+        summary = summary.plus(entry_hash);
+        sketch.add(&entry, entry_hash);
     }
     assert_eq!(cluster.summary(), summary);
     assert_eq!(cluster.sketch().map(Sketch::cells), Some(sketch.cells()));
@@ -88,53 +100,53 @@ pub(super) fn assert_summary_and_sketch_match(cluster: &Cluster) {
 
 pub(super) const SKETCH_CELLS: usize = 64;
 
-/// The owner that changed last here.
+/// Returns the owner whose state changed most recently in `cluster`.
 pub(super) fn last_changed_owner(cluster: &Cluster) -> Option<NodeId> {
-    cluster.recent_changes().newest_first().next().map(|item| item.id)
+    cluster.recent_changes().newest_first().next().map(|change| change.id)
 }
 
 #[test]
-fn two_views_have_one_record_while_they_are_equal_and_neither_changes_the_other() {
+fn clusters_share_equal_records_and_copy_them_on_write() {
     let interner = Interner::default();
     let mut ann = single_node_cluster("ann", 9);
     let mut bob = single_node_cluster("bob", 9);
     ann.set_interner(interner.clone());
     bob.set_interner(interner);
     let cid = node_id("cid");
-    let apply = |view: &mut Cluster, version| {
-        drop(view.apply_delta(&write_delta("cid", version), Moment::default(), SECOND));
+    let apply = |cluster: &mut Cluster, version| {
+        drop(cluster.apply_delta(&write_delta("cid", version), Moment::default(), SECOND));
     };
-    let is_one = |ann: &Cluster, bob: &Cluster| {
+    let shares_record = |ann: &Cluster, bob: &Cluster| {
         Arc::ptr_eq(&ann.endpoint(cid).unwrap().record, &bob.endpoint(cid).unwrap().record)
     };
     apply(&mut ann, 1);
     apply(&mut bob, 1);
-    assert!(is_one(&ann, &bob));
+    assert!(shares_record(&ann, &bob));
     apply(&mut ann, 2);
     assert_eq!(ann.digest_entry(cid).max, Version(2));
     assert_eq!(bob.digest_entry(cid).max, Version(1));
     apply(&mut bob, 2);
-    assert!(is_one(&ann, &bob));
+    assert!(shares_record(&ann, &bob));
     ann.set_address(cid, ([10, 0, 0, 4], 1).into());
     assert_eq!(bob.endpoint(cid).unwrap().address(), ([10, 0, 0, 3], 1).into());
 }
 
-/// Nodes that already know others when they begin to share have one record of these, too.
+/// Records that a cluster held before it got the interner are shared too.
 #[test]
-fn what_was_known_before_is_shared() {
+fn setting_an_interner_shares_existing_records() {
     let interner = Interner::default();
-    let views = ["ann", "bob"].map(|name| {
-        let mut view = single_node_cluster(name, 9);
-        view.apply_delta(&write_delta("cid", 1), at_second(0), SECOND);
-        view.set_interner(interner.clone());
-        view
+    let clusters = ["ann", "bob"].map(|name| {
+        let mut cluster = single_node_cluster(name, 9);
+        cluster.apply_delta(&write_delta("cid", 1), at_second(0), SECOND);
+        cluster.set_interner(interner.clone());
+        cluster
     });
-    let [ann, bob] = views.each_ref().map(|view| &view.endpoint(node_id("cid")).unwrap().record);
+    let [ann, bob] = clusters.each_ref().map(|cluster| &cluster.endpoint(node_id("cid")).unwrap().record);
     assert!(Arc::ptr_eq(ann, bob));
 }
 
 #[test]
-fn the_sums_are_over_all_lines_whatever_becomes_of_them() {
+fn summary_and_sketch_track_every_kind_of_change() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
     ann.enable_sketch(SKETCH_CELLS);
@@ -149,7 +161,7 @@ fn the_sums_are_over_all_lines_whatever_becomes_of_them() {
         &|ann| drop(ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND)),
         &|ann| drop(ann.apply_delta(&write_delta("bob", 2), at_second(0), SECOND)),
         &|ann| drop(ann.apply_delta(&first_delta("bob", heartbeat_state(2, 1), 0), at_second(0), SECOND)),
-        &|ann| ann.update_own_replica(|own| own.write(own.next_version(), [])),
+        &|ann| ann.update_own_replica(|replica| replica.write(replica.next_version(), [])),
         &|ann| assert!(ann.forget_node(bob, certificate(), at_second(0))),
         &|ann| {
             drop(ann.apply_delta(
@@ -162,38 +174,38 @@ fn the_sums_are_over_all_lines_whatever_becomes_of_them() {
         &|ann| drop(ann.apply_delta(&first_delta("bob", heartbeat_state(3, 1), 0), at_second(60), SECOND)),
     ];
     let mut summaries = BTreeSet::from([ann.summary()]);
-    for (number, step) in steps.iter().enumerate() {
+    for (step_index, step) in steps.iter().enumerate() {
         step(&mut ann);
         assert_summary_and_sketch_match(&ann);
-        assert!(summaries.insert(ann.summary()), "step {number} changes nothing");
+        assert!(summaries.insert(ann.summary()), "step {step_index} changes nothing");
     }
 }
 
-/// A delta that changes nothing is no news, and nodes stay equal.
+/// A delta or an update that changes nothing leaves the in-sync peers as they are.
 #[test]
-fn nodes_are_equal_until_a_difference_or_a_change() {
+fn in_sync_peers_are_cleared_by_a_mismatch_or_a_local_change() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
     ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
-    let equal = [bob];
+    let only_bob = [bob];
     ann.record_summary_comparison(bob, true);
     ann.record_summary_comparison(node_id("stranger"), true);
-    assert_eq!(ann.in_sync_peers(), equal);
+    assert_eq!(ann.in_sync_peers(), only_bob);
     ann.record_summary_comparison(node_id("stranger"), false);
     assert!(ann.in_sync_peers().is_empty());
     ann.record_summary_comparison(bob, true);
     ann.update_own_replica(|_| ());
     ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
-    assert_eq!((ann.in_sync_peers(), last_changed_owner(&ann)), (&equal[..], Some(bob)));
-    ann.update_own_replica(|own| own.write(own.next_version(), []));
+    assert_eq!((ann.in_sync_peers(), last_changed_owner(&ann)), (&only_bob[..], Some(bob)));
+    ann.update_own_replica(|replica| replica.write(replica.next_version(), []));
     assert!(ann.in_sync_peers().is_empty());
     assert_eq!(last_changed_owner(&ann), Some(ann.local_id()));
 }
 
-/// Whoever asks for the hash of all state gets that of the present one.
+/// The cached hash must never describe an outdated state.
 #[test]
-fn contents_are_hashed_again_after_each_change() {
-    let lasting = || {
+fn every_change_invalidates_the_content_hash() {
+    let expiring_delta = || {
         let mut delta = write_delta("bob", 3);
         delta.entries[0].1.expires = at_second(5);
         delta
@@ -201,14 +213,18 @@ fn contents_are_hashed_again_after_each_change() {
     let steps: [&dyn Fn(&mut Cluster); 6] = [
         &|ann| assert!(ann.set_member_state(node_id("bob"), MemberState::Live)),
         &|ann| drop(ann.apply_delta(&write_delta("bob", 2), at_second(0), SECOND)),
-        &|ann| drop(ann.apply_delta(&lasting(), at_second(0), SECOND)),
+        &|ann| drop(ann.apply_delta(&expiring_delta(), at_second(0), SECOND)),
         &|ann| drop(ann.expire_values(at_second(5))),
-        &|ann| ann.update_own_replica(|own| own.write(own.next_version(), [])),
+        &|ann| ann.update_own_replica(|replica| replica.write(replica.next_version(), [])),
         &|ann| {
             let name = NodeName::new("bob").unwrap();
-            let until = at_second(99);
-            let certificate =
-                DeathCertificate { name, head: heartbeat_state(1, 5), entered: at_second(5), until };
+            let expires_at = at_second(99);
+            let certificate = DeathCertificate {
+                name,
+                head: heartbeat_state(1, 5),
+                entered: at_second(5),
+                until: expires_at,
+            };
             assert!(ann.forget_node(node_id("bob"), certificate, at_second(5)));
         },
     ];
@@ -220,9 +236,9 @@ fn contents_are_hashed_again_after_each_change() {
     }
 }
 
-/// Heartbeats rise all the time, and do not change what two nodes hold.
+/// Heartbeats increase constantly, so they must not make two nodes' states differ.
 #[test]
-fn a_beat_is_no_change() {
+fn heartbeats_do_not_change_the_summary() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
     ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
@@ -239,11 +255,11 @@ fn a_beat_is_no_change() {
 }
 
 #[test]
-fn a_stranger_more_of_a_life_and_a_new_life_are_told_apart() {
+fn apply_delta_distinguishes_new_nodes_updates_and_restarts() {
     let mut ann = single_node_cluster("ann", 9);
     let cid = node_id("cid");
-    let met = ann.apply_delta(&first_delta("cid", heartbeat_state(1, 4), 3), at_second(10), SECOND);
-    assert!(matches!(met, MergeResult::NewNode(changes) if changes.len() == 1));
+    let first_result = ann.apply_delta(&first_delta("cid", heartbeat_state(1, 4), 3), at_second(10), SECOND);
+    assert!(matches!(first_result, MergeResult::NewNode(changes) if changes.len() == 1));
     assert!(
         matches!(ann.apply_delta(&write_delta("cid", 2), at_second(12), SECOND), MergeResult::Updated(changes) if changes.len() == 1)
     );
@@ -256,32 +272,32 @@ fn a_stranger_more_of_a_life_and_a_new_life_are_told_apart() {
         ann.apply_delta(&write_delta("dan", 2), at_second(12), SECOND),
         MergeResult::VersionGap
     ));
-    let known = ann.endpoint(cid).unwrap();
+    let endpoint = ann.endpoint(cid).unwrap();
     assert_eq!(
-        (known.heartbeat_state(), known.heartbeat_authored_at, known.max_version()),
+        (endpoint.heartbeat_state(), endpoint.heartbeat_authored_at, endpoint.max_version()),
         (heartbeat_state(1, 4), at_second(7), Version(2))
     );
 
-    let mut again = first_delta("cid", heartbeat_state(2, 1), 2);
-    again.introduction.as_mut().unwrap().address = ([10, 0, 0, 4], 1).into();
-    let restart = ann.apply_delta(&again, at_second(20), SECOND);
-    assert!(matches!(restart, MergeResult::Restarted(changes) if changes.len() == 1));
-    let known = ann.endpoint(cid).unwrap();
+    let mut restart_delta = first_delta("cid", heartbeat_state(2, 1), 2);
+    restart_delta.introduction.as_mut().unwrap().address = ([10, 0, 0, 4], 1).into();
+    let restart_result = ann.apply_delta(&restart_delta, at_second(20), SECOND);
+    assert!(matches!(restart_result, MergeResult::Restarted(changes) if changes.len() == 1));
+    let endpoint = ann.endpoint(cid).unwrap();
     assert_eq!(
-        (known.heartbeat_state(), known.heartbeat_authored_at, known.max_version()),
+        (endpoint.heartbeat_state(), endpoint.heartbeat_authored_at, endpoint.max_version()),
         (heartbeat_state(2, 1), at_second(18), Version(1))
     );
-    assert_eq!(known.address(), ([10, 0, 0, 4], 1).into());
+    assert_eq!(endpoint.address(), ([10, 0, 0, 4], 1).into());
     assert!(
         matches!(ann.apply_delta(&write_delta("cid", 3), at_second(20), SECOND), MergeResult::Unchanged),
-        "that life is over"
+        "that incarnation has ended"
     );
 }
 
 #[test]
-fn a_node_that_never_wrote_is_known_all_the_same() {
+fn adds_a_node_that_has_never_written() {
     let mut ann = single_node_cluster("ann", 9);
-    let nothing = Delta {
+    let empty_delta = Delta {
         span: DeltaSpan::After(Version(0)),
         through: Version(0),
         max: Version(0),
@@ -289,25 +305,25 @@ fn a_node_that_never_wrote_is_known_all_the_same() {
         ..write_delta("cid", 1)
     };
     assert!(
-        matches!(ann.apply_delta(&nothing, at_second(0), SECOND), MergeResult::NewNode(changes) if changes.is_empty())
+        matches!(ann.apply_delta(&empty_delta, at_second(0), SECOND), MergeResult::NewNode(changes) if changes.is_empty())
     );
     assert!(ann.endpoint(node_id("cid")).is_some());
 }
 
 #[test]
-fn nobody_is_introduced_by_the_name_of_another() {
+fn rejects_a_delta_whose_name_does_not_match_its_id() {
     let mut ann = single_node_cluster("ann", 9);
     let eve = node_id("eve");
-    let introduced = Delta { owner: eve, ..write_delta("cid", 1) };
-    let buried = Delta { owner: eve, ..certificate_delta("cid", heartbeat_state(1, 1), 0, 9) };
-    for forged in [introduced, buried] {
+    let forged_introduction = Delta { owner: eve, ..write_delta("cid", 1) };
+    let forged_certificate = Delta { owner: eve, ..certificate_delta("cid", heartbeat_state(1, 1), 0, 9) };
+    for forged in [forged_introduction, forged_certificate] {
         assert!(matches!(ann.apply_delta(&forged, at_second(0), SECOND), MergeResult::Rejected("forged")));
     }
     assert_eq!(ann.digest_entry(eve), DigestEntry::unknown(eve));
 }
 
 #[test]
-fn no_more_nodes_are_known_than_may_be() {
+fn rejects_new_nodes_beyond_the_node_limit() {
     let mut ann = single_node_cluster("ann", 2);
     assert!(matches!(ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND), MergeResult::NewNode(_)));
     assert!(matches!(
@@ -319,7 +335,7 @@ fn no_more_nodes_are_known_than_may_be() {
 }
 
 #[test]
-fn a_known_node_stands_on_one_roll_and_is_looked_at_when_it_is_time() {
+fn tracks_the_member_state_and_liveness_check_of_a_known_node() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
     ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
@@ -338,7 +354,7 @@ fn a_known_node_stands_on_one_roll_and_is_looked_at_when_it_is_time() {
 }
 
 #[test]
-fn what_changed_is_recent_for_some_rounds() {
+fn a_change_stays_recent_for_the_retention_rounds() {
     let mut ann = single_node_cluster("ann", 9);
     let rounds = recent_changes::retention_rounds(1);
     for round in 0..rounds {
@@ -350,42 +366,46 @@ fn what_changed_is_recent_for_some_rounds() {
     assert_eq!(last_changed_owner(&ann), Some(ann.local_id()));
 }
 
-/// New nodes are known, live and looked at from then on, as far as there is room. Nodes that are known or forgotten
-/// already stay so.
+/// Preloaded nodes become live and get a liveness check, up to the node limit. Nodes that are already known
+/// or forgotten are unaffected.
 #[test]
-fn acquaintances_are_strangers_before() {
+fn preloading_adds_only_unknown_nodes_up_to_the_limit() {
     let [bob, cid] = ["bob", "cid"].map(node_id);
-    let others: Vec<_> = ["bob", "cid", "dan", "eve"]
+    let other_clusters: Vec<_> = ["bob", "cid", "dan", "eve"]
         .map(|name| {
-            let mut other = single_node_cluster(name, 9);
-            let lasting = Entry { expires: at_second(30), ..Entry::new(Some("value".into()), Version(0)) };
+            let mut other_cluster = single_node_cluster(name, 9);
+            let expiring_entry =
+                Entry { expires: at_second(30), ..Entry::new(Some("value".into()), Version(0)) };
             for _ in 0..3 {
-                other.update_own_replica(|own| {
-                    own.write(own.next_version(), [(Key::new("key").unwrap(), lasting.clone())]);
+                other_cluster.update_own_replica(|replica| {
+                    replica
+                        .write(replica.next_version(), [(Key::new("key").unwrap(), expiring_entry.clone())]);
                 });
             }
-            other
+            other_cluster
         })
         .into();
-    let with = PreloadedMembers::new(others.iter().map(|other| (other.local_id(), other.own_endpoint())));
-    let mut strangers = ["dan", "eve"].map(node_id);
-    strangers.sort_unstable();
-    for (max_nodes, met) in [(9, 2), (3, 1), (2, 0)] {
+    let preloaded = PreloadedMembers::new(
+        other_clusters.iter().map(|other_cluster| (other_cluster.local_id(), other_cluster.own_endpoint())),
+    );
+    let mut new_ids = ["dan", "eve"].map(node_id);
+    new_ids.sort_unstable();
+    for (max_nodes, added_count) in [(9, 2), (3, 1), (2, 0)] {
         let mut ann = single_node_cluster("ann", max_nodes);
         ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
         ann.apply_delta(&certificate_delta("cid", heartbeat_state(1, 9), 0, 99), at_second(0), SECOND);
         ann.record_summary_comparison(bob, true);
-        let mut pulse = HeartbeatHistory::new(at_second(10), SECOND);
-        pulse.next_check_at = at_second(20);
-        ann.preload_members(&with, at_second(10), &pulse);
+        let mut heartbeat_history = HeartbeatHistory::new(at_second(10), SECOND);
+        heartbeat_history.next_check_at = at_second(20);
+        ann.preload_members(&preloaded, at_second(10), &heartbeat_history);
         ann.enable_sketch(SKETCH_CELLS);
         assert_summary_and_sketch_match(&ann);
-        assert_eq!(ann.live_members(), &strangers[..met]);
-        assert_eq!(ann.endpoints().len(), 2 + met);
+        assert_eq!(ann.live_members(), &new_ids[..added_count]);
+        assert_eq!(ann.endpoints().len(), 2 + added_count);
         assert_eq!((ann.digest_entry(bob).max, ann.endpoint(cid).is_some()), (Version(1), false));
         assert!(ann.in_sync_peers().is_empty());
-        assert_eq!(ann.next_expiry(), if met > 0 { at_second(30) } else { Moment::NEVER });
-        let looks: Vec<_> = std::iter::from_fn(|| ann.pop_due_check(at_second(20))).collect();
-        assert_eq!(looks, &strangers[..met]);
+        assert_eq!(ann.next_expiry(), if added_count > 0 { at_second(30) } else { Moment::NEVER });
+        let due_checks: Vec<_> = std::iter::from_fn(|| ann.pop_due_check(at_second(20))).collect();
+        assert_eq!(due_checks, &new_ids[..added_count]);
     }
 }

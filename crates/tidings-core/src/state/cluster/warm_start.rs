@@ -1,4 +1,7 @@
-//! One copy of what many cores in one process hold alike.
+//! Support for simulating thousands of nodes in one process.
+//!
+//! [`Interner`] lets the cores share identical node records, and [`PreloadedMembers`] lets them start as a
+//! converged cluster instead of discovering each other by gossip.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,67 +12,71 @@ use crate::types::name::NodeId;
 use crate::types::summary::Summary;
 use crate::types::version::Heartbeat;
 
-/// Keeps one copy of node records that are equal. It is for simulations, in which thousands of cores know the same of
-/// each other.
+/// A pool that deduplicates equal node records. It saves memory in simulations, where thousands of cores hold
+/// the same state about each other.
 ///
-/// Clones share what they hold. An interner keeps no record alive, and what a core does does not depend on it: see
-/// [`Gossiper::set_interner`](crate::Gossiper::set_interner).
+/// Clones share the same pool. The pool holds only weak references, and does not affect how a core behaves.
+/// See [`Gossiper::set_interner`](crate::Gossiper::set_interner).
 #[derive(Debug, Clone, Default)]
 pub struct Interner(Arc<Mutex<BTreeMap<NodeId, Vec<Weak<NodeRecord>>>>>);
 
 impl Interner {
-    /// The common record of `id` that equals `record`. If there is none yet, that is `record` itself.
+    /// Returns the pooled record of the node `id` that equals `record`. If there is none, adds `record` to
+    /// the pool and returns it.
     pub(crate) fn intern(&self, id: NodeId, record: Arc<NodeRecord>) -> Arc<NodeRecord> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = all.entry(id).or_default();
-        // There are about as many records as the owner has versions on their way.
-        known.retain(|known| known.strong_count() > 0);
-        let equal = known.iter().filter_map(Weak::upgrade).find(|known| *known == record);
-        equal.unwrap_or_else(|| {
-            known.push(Arc::downgrade(&record));
+        let mut records_by_node = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let records = records_by_node.entry(id).or_default();
+        // A linear scan is enough, because there is only about one record per version that is still
+        // spreading.
+        records.retain(|weak_record| weak_record.strong_count() > 0);
+        let existing = records.iter().filter_map(Weak::upgrade).find(|candidate| *candidate == record);
+        existing.unwrap_or_else(|| {
+            records.push(Arc::downgrade(&record));
             record
         })
     }
 }
 
-/// Nodes as they are now, for others to know. Large simulations begin with such a list. It is made once, and then given
-/// to each of its nodes with [`Gossiper::warm_start`](crate::Gossiper::warm_start).
+/// A snapshot of many nodes' own states, which lets a large simulation start with every node already knowing
+/// the others. Build it once, and pass it to each node's
+/// [`Gossiper::warm_start`](crate::Gossiper::warm_start).
 #[derive(Debug)]
 pub struct PreloadedMembers(Vec<PreloadedMember>);
 
-/// One node of the list.
+/// One node's state in [`PreloadedMembers`].
 #[derive(Debug)]
 pub(crate) struct PreloadedMember {
     pub id: NodeId,
     pub record: Arc<NodeRecord>,
     pub heartbeat: Heartbeat,
-    /// Its part of the summary.
+    /// The hash that this node contributes to the summary, computed once for all receivers.
     pub summary_term: Summary,
 }
 
 impl PreloadedMembers {
     pub(crate) fn new<'a>(nodes: impl Iterator<Item = (NodeId, &'a EndpointState)>) -> Self {
-        let present = nodes.filter(|(_, own)| !own.has_departed());
-        let mut all: Vec<_> = present.map(|(id, own)| PreloadedMember::new(id, own)).collect();
-        // Of two processes of one name, the later life counts.
-        all.sort_by_key(|one| (one.id, Reverse(one.record.replica.generation())));
-        all.dedup_by_key(|one| one.id);
-        Self(all)
+        let not_departed = nodes.filter(|(_, endpoint)| !endpoint.has_departed());
+        let mut members: Vec<_> =
+            not_departed.map(|(id, endpoint)| PreloadedMember::new(id, endpoint)).collect();
+        // If two processes have the same name, keep the one with the later incarnation.
+        members.sort_by_key(|member| (member.id, Reverse(member.record.replica.generation())));
+        members.dedup_by_key(|member| member.id);
+        Self(members)
     }
 
-    /// All nodes of the list, by id.
+    /// Returns the members, sorted by id.
     pub(crate) fn members(&self) -> &[PreloadedMember] {
         &self.0
     }
 }
 
 impl PreloadedMember {
-    fn new(id: NodeId, own: &EndpointState) -> Self {
+    fn new(id: NodeId, endpoint: &EndpointState) -> Self {
         Self {
             id,
-            record: Arc::clone(&own.record),
-            heartbeat: own.heartbeat,
-            summary_term: own.summary_term(id),
+            record: Arc::clone(&endpoint.record),
+            heartbeat: endpoint.heartbeat,
+            summary_term: endpoint.summary_term(id),
         }
     }
 }
@@ -91,20 +98,22 @@ mod tests {
     }
 
     #[test]
-    fn equal_records_become_one_and_others_do_not() {
+    fn interns_only_equal_records() {
         let interner = Interner::default();
-        let share = |generation| interner.intern(NodeId(1), record(generation));
-        let one = share(1);
-        let same = share(1);
-        let other = share(2);
-        assert!(Arc::ptr_eq(&one, &same));
-        assert!(!Arc::ptr_eq(&one, &other));
+        let intern_generation = |generation| interner.intern(NodeId(1), record(generation));
+        let first = intern_generation(1);
+        let equal_record = intern_generation(1);
+        let different_record = intern_generation(2);
+        assert!(Arc::ptr_eq(&first, &equal_record));
+        assert!(!Arc::ptr_eq(&first, &different_record));
     }
 
     #[test]
-    fn what_nobody_holds_is_forgotten() {
+    fn drops_records_that_are_no_longer_referenced() {
         let interner = Interner::default();
-        (1..100).for_each(|generation| drop(interner.intern(NodeId(1), record(generation))));
+        for generation in 1..100 {
+            drop(interner.intern(NodeId(1), record(generation)));
+        }
         assert_eq!(interner.0.lock().unwrap()[&NodeId(1)].len(), 1);
     }
 }

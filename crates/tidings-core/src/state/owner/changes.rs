@@ -1,4 +1,7 @@
-//! What changed of an owner's state since it was saved, so that the disk need not be told all of it again.
+//! Incremental saves of the local node's state.
+//!
+//! A driver with a journal can append only what changed since the last save, instead of rewriting the whole
+//! state. [`SavedState::with_changes`] replays such a journal.
 
 use std::collections::BTreeMap;
 
@@ -7,67 +10,71 @@ use crate::types::entry::{Entry, Key};
 use crate::types::version::Version;
 use crate::wire::size;
 
-/// Something to save on disk, for a disk that can add changes to a state that it has. What depends on it can happen only
-/// afterwards.
+/// A request to save state, for a driver that can append changes to an earlier save. The writes and the
+/// generation in the request take effect only after the driver confirms the save.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SaveRequest {
-    /// The mark to report once it is saved.
+    /// The identifier that the driver reports back once the data is saved.
     pub mark: PersistMark,
-    /// What to save.
+    /// The data to save: either the whole state or the changes since the last save.
     pub what: SavePayload,
 }
 
-/// A whole state, or what changed of the last one.
+/// The data of a [`SaveRequest`]: either the whole state or the changes since the last save.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SavePayload {
-    /// A state that takes the place of all that was saved before.
+    /// The whole state, which replaces everything saved before.
     Whole(SavedState),
-    /// What changed of the state that was saved last.
+    /// The changes since the last save.
     Changes(SavedChanges),
 }
 
-/// What changed of a state that was saved.
+/// The difference between a node's current state and the state that it saved last.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedChanges {
-    /// The new state, with only those entries that are not as they were.
+    /// The new generation, versions and time, with only those entries that have changed.
     pub state: SavedState,
-    /// The keys that are not saved any more.
+    /// The keys to remove from the saved state.
     pub dropped: Vec<Key>,
 }
 
 impl SavedState {
-    /// This state after all of `changes`, in their order.
+    /// Returns this state with all `changes` applied in order, for example to replay a journal.
     #[must_use]
     pub fn with_changes(self, changes: impl IntoIterator<Item = SavedChanges>) -> Self {
-        let mut now = Self { entries: Vec::new(), ..self };
-        let mut held: BTreeMap<_, _> =
+        let mut result = Self { entries: Vec::new(), ..self };
+        let mut entries_by_key: BTreeMap<_, _> =
             self.entries.into_iter().map(|(key, entry)| (key, (self.wall, entry))).collect();
         for SavedChanges { state, dropped } in changes {
-            dropped.iter().for_each(|key| drop(held.remove(key)));
-            let news = state.entries.into_iter().map(|(key, entry)| (key, (state.wall, entry)));
-            held.extend(news);
-            now = Self { entries: Vec::new(), ..state };
+            for key in &dropped {
+                entries_by_key.remove(key);
+            }
+            let changed_entries = state.entries.into_iter().map(|(key, entry)| (key, (state.wall, entry)));
+            entries_by_key.extend(changed_entries);
+            result = Self { entries: Vec::new(), ..state };
         }
-        let entries = held
+        let entries = entries_by_key
             .into_iter()
-            .map(|(key, (saved, entry))| (key, entry.with_ttl_reduced_by(now.wall.since(saved))));
-        now.entries = entries.filter(|(_, entry)| entry.value.is_some() || entry.version > now.gc).collect();
-        now
+            .map(|(key, (saved_at, entry))| (key, entry.with_ttl_reduced_by(result.wall.since(saved_at))));
+        result.entries =
+            entries.filter(|(_, entry)| entry.value.is_some() || entry.version > result.gc).collect();
+        result
     }
 }
 
 impl SavedChanges {
-    /// What they take on disk, and a little more.
+    /// Returns an upper bound on the size of these changes on disk, in bytes.
     pub(super) fn max_encoded_len(&self) -> usize {
         const MAX_HEADER_LEN: usize = 7 * size::MAX_VARINT_LEN;
-        let entries = self.state.entries.iter().map(|(key, entry)| size::entry_len(Version(0), key, entry));
-        let dropped = self.dropped.iter().map(|key| 1 + key.as_str().len());
-        MAX_HEADER_LEN + entries.chain(dropped).sum::<usize>()
+        let entry_lens =
+            self.state.entries.iter().map(|(key, entry)| size::entry_len(Version(0), key, entry));
+        let dropped_key_lens = self.dropped.iter().map(|key| 1 + key.as_str().len());
+        MAX_HEADER_LEN + entry_lens.chain(dropped_key_lens).sum::<usize>()
     }
 }
 
-/// Whether an entry is there for the next life of its owner.
+/// Returns whether an entry should be saved for the node's next incarnation.
 pub(super) fn should_persist(key: &Key, entry: &Entry) -> bool {
-    // The next life does not begin as departed.
+    // The departure marker is not saved, because the next incarnation must not start as departed.
     key.as_str() != Key::DEPARTED_KEY && (!entry.is_ephemeral || planted!(PersistsEphemeralKeys))
 }

@@ -1,8 +1,8 @@
-//! The lives of a node whose state the present one goes on with.
+//! Remembers the earlier incarnations whose state the current one inherited.
 //!
-//! Whoever expects a write names the life that made it. So that a lease outlives restarts of its owner, the owner keeps
-//! how far it got in each life. On disk, that stands among its entries, under a key of its own. Earlier releases keep
-//! that entry as it is, and it is of no use to them.
+//! A conditional write names the generation and version that it expects. For a lease to survive its owner's
+//! restarts, the owner must know the last version of each earlier incarnation. The list is saved among the
+//! node's entries under a reserved key, which earlier releases preserve but do not use.
 
 use std::collections::VecDeque;
 
@@ -11,67 +11,70 @@ use crate::types::entry::{Entry, Key, Value};
 use crate::types::version::{Generation, Revision, Version};
 use crate::wire::{Reader, WireError, Writer};
 
-/// The latest lives before the present one, each with its newest write. The latest is first.
+/// The final revision (generation and last version) of each recent earlier incarnation, newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct PastGenerations(VecDeque<Revision>);
 
-/// How many earlier lives count.
+/// The maximum number of earlier incarnations that are remembered.
 const MAX_PAST_GENERATIONS: usize = 32;
 
 impl PastGenerations {
-    /// The lives before one that begins with what was `saved`. Earlier releases saved only the last one of them.
+    /// Returns the past generations for an incarnation that starts from `saved`, including the one that saved
+    /// it. For state from an earlier release, that may be the only one known.
     pub(crate) fn from_saved(saved: &SavedState) -> Self {
         let entry = saved.entries.iter().find(|(key, _)| key.as_str() == Key::PAST_GENERATIONS_KEY);
         let value = entry.and_then(|(_, entry)| entry.value.as_ref());
-        let mut lives = value.and_then(|value| Self::decode(value).ok()).unwrap_or_default();
-        lives.record_final_revision((saved.generation, saved.max));
-        lives
+        let mut past_generations = value.and_then(|value| Self::decode(value).ok()).unwrap_or_default();
+        past_generations.record_final_revision((saved.generation, saved.max));
+        past_generations
     }
 
-    /// A life has ended, with this newest write.
-    pub(crate) fn record_final_revision(&mut self, last: Revision) {
-        // Nobody can expect a write where there was no life before, or a life without any.
-        if last.0 > Generation(0) && last.1 > Version(0) {
+    /// Records that an incarnation has ended, with `final_revision` as its newest write.
+    pub(crate) fn record_final_revision(&mut self, final_revision: Revision) {
+        // Skip a first start and an incarnation without writes, because no conditional write can refer to
+        // them.
+        if final_revision.0 > Generation(0) && final_revision.1 > Version(0) {
             self.0.truncate(MAX_PAST_GENERATIONS - 1);
-            self.0.push_front(last);
+            self.0.push_front(final_revision);
         }
     }
 
-    /// Whether the state goes on from the one after `write`, which was made in an earlier life. A key that still has its
-    /// version shows it.
-    pub(crate) fn contains_revision(&self, write: Revision) -> bool {
-        self.0.iter().any(|(life, last)| *life == write.0 && write.1 <= *last)
+    /// Returns whether `revision` was written by one of these incarnations and inherited by the current one.
+    /// If so, a key that still has that version still holds that write.
+    pub(crate) fn contains_revision(&self, revision: Revision) -> bool {
+        self.0.iter().any(|(generation, max_version)| *generation == revision.0 && revision.1 <= *max_version)
     }
 
-    /// Puts these lives among the entries of the state `saved`, which is that of the life `own`.
-    pub(crate) fn store_in(&self, own: Generation, saved: &mut SavedState) {
-        let mut lives = self.clone();
-        if own != saved.generation {
-            // The next life is saved before it begins.
-            lives.record_final_revision((own, saved.max));
+    /// Adds this list to the entries of `saved`, under its reserved key. `own_generation` is the generation
+    /// that the node is currently running in.
+    pub(crate) fn store_in(&self, own_generation: Generation, saved: &mut SavedState) {
+        let mut past_generations = self.clone();
+        if own_generation != saved.generation {
+            // A new generation is saved before it begins, so the running one must be recorded as past.
+            past_generations.record_final_revision((own_generation, saved.max));
         }
-        if !lives.0.is_empty() {
-            let at = saved.entries.partition_point(|(key, _)| key.as_str() < Key::PAST_GENERATIONS_KEY);
-            let entry = Entry::new(Some(lives.encode()), saved.max);
-            saved.entries.insert(at, (Key::new_reserved(Key::PAST_GENERATIONS_KEY), entry));
+        if !past_generations.0.is_empty() {
+            let index = saved.entries.partition_point(|(key, _)| key.as_str() < Key::PAST_GENERATIONS_KEY);
+            let entry = Entry::new(Some(past_generations.encode()), saved.max);
+            saved.entries.insert(index, (Key::new_reserved(Key::PAST_GENERATIONS_KEY), entry));
         }
     }
 
     fn encode(&self) -> Value {
-        let mut out = Writer::default();
-        out.write_varint(self.0.len() as u64);
-        for (life, last) in &self.0 {
-            out.write_varint(life.0);
-            out.write_varint(last.0);
+        let mut writer = Writer::default();
+        writer.write_varint(self.0.len() as u64);
+        for (generation, max_version) in &self.0 {
+            writer.write_varint(generation.0);
+            writer.write_varint(max_version.0);
         }
-        Value::from(out.into_bytes())
+        Value::from(writer.into_bytes())
     }
 
     fn decode(value: &Value) -> Result<Self, WireError> {
-        let mut bytes = Reader::new(value.as_bytes());
-        let count = bytes.read_item_count(2)?;
-        let read = |_| Ok((Generation(bytes.read_varint()?), Version(bytes.read_varint()?)));
-        Ok(Self((0..count).map(read).collect::<Result<_, WireError>>()?))
+        let mut reader = Reader::new(value.as_bytes());
+        let count = reader.read_item_count(2)?;
+        let read_revision = |_| Ok((Generation(reader.read_varint()?), Version(reader.read_varint()?)));
+        Ok(Self((0..count).map(read_revision).collect::<Result<_, WireError>>()?))
     }
 }
 
@@ -79,36 +82,44 @@ impl PastGenerations {
 mod tests {
     use super::*;
 
-    fn saved(life: u64, last: u64) -> SavedState {
-        SavedState { generation: Generation(life), max: Version(last), ..SavedState::default() }
+    fn saved_state(generation: u64, max_version: u64) -> SavedState {
+        SavedState { generation: Generation(generation), max: Version(max_version), ..SavedState::default() }
     }
 
-    /// A life that is saved before it begins counts from then on, and so does the one before it.
+    /// When a new generation is saved before it begins, both it and the running generation count as past
+    /// after a restart.
     #[test]
-    fn lives_are_saved_with_the_state() {
-        let mut state = saved(1, 3);
+    fn past_generations_round_trip_through_the_saved_state() {
+        let mut state = saved_state(1, 3);
         PastGenerations::from_saved(&SavedState::default()).store_in(Generation(1), &mut state);
         assert_eq!(state.entries, [], "there was none before");
-        let mut next = saved(7, 5);
-        PastGenerations::from_saved(&state).store_in(Generation(6), &mut next);
-        let lives = PastGenerations::from_saved(&next);
-        assert_eq!(lives.0, [(7, 5), (6, 5), (1, 3)].map(|(life, last)| (Generation(life), Version(last))));
-        assert!(
-            lives.contains_revision((Generation(1), Version(3)))
-                && !lives.contains_revision((Generation(1), Version(4)))
+        let mut next_state = saved_state(7, 5);
+        PastGenerations::from_saved(&state).store_in(Generation(6), &mut next_state);
+        let past_generations = PastGenerations::from_saved(&next_state);
+        assert_eq!(
+            past_generations.0,
+            [(7, 5), (6, 5), (1, 3)]
+                .map(|(generation, max_version)| (Generation(generation), Version(max_version)))
         );
-        assert!(!lives.contains_revision((Generation(2), Version(3))));
+        assert!(
+            past_generations.contains_revision((Generation(1), Version(3)))
+                && !past_generations.contains_revision((Generation(1), Version(4)))
+        );
+        assert!(!past_generations.contains_revision((Generation(2), Version(3))));
     }
 
     #[test]
-    fn the_latest_lives_are_kept() {
-        let mut state = saved(1, 1);
-        for life in 2..100 {
-            let before = PastGenerations::from_saved(&state);
-            state = saved(life, life);
-            before.store_in(Generation(life), &mut state);
+    fn keeps_only_the_most_recent_generations() {
+        let mut state = saved_state(1, 1);
+        for generation in 2..100 {
+            let earlier_generations = PastGenerations::from_saved(&state);
+            state = saved_state(generation, generation);
+            earlier_generations.store_in(Generation(generation), &mut state);
         }
-        let lives = PastGenerations::from_saved(&state);
-        assert_eq!((lives.0.len(), lives.0[0]), (MAX_PAST_GENERATIONS, (Generation(99), Version(99))));
+        let past_generations = PastGenerations::from_saved(&state);
+        assert_eq!(
+            (past_generations.0.len(), past_generations.0[0]),
+            (MAX_PAST_GENERATIONS, (Generation(99), Version(99)))
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! What an owner writes, on its way to the disk.
+//! The queue of the local node's changes that are waiting to be saved to disk.
 //!
-//! A write that has to last shows once it is on disk. What the node says of its present does not wait: it takes a version
-//! below those of the writes that do. There is none while these follow the newest version directly. So once the disk
-//! fails or is late, the writes that wait leave room beneath them.
+//! A *durable* write becomes visible only once it is saved. A *volatile* write, such as a health
+//! announcement, should not wait for the disk, but versions must become visible in order. It can therefore
+//! overtake pending writes only if there is an unused version below theirs. Normally there is none, so when
+//! the disk fails or is slow, pending writes are renumbered to leave a gap.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,94 +16,99 @@ use crate::types::plausibility;
 use crate::types::time::{Moment, Time, WallClock};
 use crate::types::version::{Generation, Version};
 
-/// A change of an owner's own state. Each takes a version.
+/// A change to the local node's own state. Each change consumes one version.
 #[derive(Debug, Clone)]
 pub(crate) enum StateChange {
-    /// The owner writes something that has to last.
+    /// A write that becomes visible only once it is saved.
     DurableWrite(WriteBatch),
-    /// The owner says something of its present, or publishes. That does not wait for the disk.
+    /// A write that does not need to be saved first, such as a health announcement or a publication.
     VolatileWrite(WriteBatch),
-    /// The owner collects its tombstones.
+    /// A garbage collection of all tombstones.
     CollectTombstones,
 }
 
-/// Steps that take effect, in their order, each with the version that it has.
+/// The changes that are ready to take effect, each with its version, in version order.
 pub(crate) type CommittedChanges = Vec<(Version, StateChange)>;
 
-/// A step that waits for the disk.
+/// A change that is waiting for a save to complete.
 #[derive(Debug)]
 struct PendingChange {
-    /// The mark that says when it is there.
+    /// The mark of the save that this change is waiting for.
     mark: PersistMark,
-    /// The version that it takes.
+    /// The version assigned to the change.
     version: Version,
     change: StateChange,
 }
 
-/// The [`SaveRequest`] under way.
+/// A [`SaveRequest`] that the driver has not confirmed yet.
 #[derive(Debug)]
 struct InFlightSave {
     mark: PersistMark,
-    /// The new generation in it, if there is one.
+    /// The generation that begins once this save completes, if the save contains a new one.
     new_generation: Option<Generation>,
     is_late: bool,
-    /// What the disk has once it is done. `None` if the whole state has to follow.
+    /// What the disk will contain once this save completes. `None` if the next save must write the whole
+    /// state.
     resulting_disk_state: Option<DiskState>,
 }
 
-/// A life of which the disk has all that showed up to a version.
+/// A description of what is on disk: every change of the incarnation `generation` up to the version
+/// `saved_through`.
 #[derive(Debug, Clone, Copy)]
 struct DiskState {
     generation: Generation,
     saved_through: Version,
 }
 
-/// The steps that wait for the disk, and what the disk is asked to save.
+/// The queue of changes that are waiting for the disk, and the state of the save in flight.
 #[derive(Debug)]
 pub(crate) struct PersistQueue {
-    /// Whether there is a disk.
+    /// Whether the node saves its state to disk. If not, every change takes effect immediately.
     is_durable: bool,
-    /// The steps that wait, by their versions.
+    /// The changes that are waiting for the disk, in version order.
     pending_changes: VecDeque<PendingChange>,
-    /// The state that all these steps will lead to. It stays for the next step, since a copy of a large state takes long.
+    /// The local replica with all pending changes applied. It is kept for later changes, because copying a
+    /// large replica is slow.
     staged_replica: Option<Replica>,
-    /// A generation that is not on disk yet.
+    /// A new generation that has not been saved yet.
     pending_generation: Option<Generation>,
-    /// Whether something changed since the last [`SaveRequest`].
+    /// Whether the state has changed since the last [`SaveRequest`] was issued.
     is_dirty: bool,
-    /// What the disk has. `None` if it has to be told the whole state.
+    /// What is known to be on disk. `None` if the next save must write the whole state.
     disk_state: Option<DiskState>,
-    /// The keys whose values expired since the last [`SaveRequest`]: their versions do not tell that they changed.
+    /// The keys whose values expired since the last [`SaveRequest`]. They are tracked separately, because
+    /// expiry does not change a key's version.
     expired_keys: BTreeSet<Key>,
     in_flight: Option<InFlightSave>,
     next_mark: u64,
-    /// When to try the disk again after it failed.
+    /// When to retry after a failed save. `None` if no retry is pending.
     retry_at: Option<Moment>,
-    /// Whether the disk failed the last time, or was late.
+    /// Whether the most recent save failed or was overdue.
     is_disk_slow: bool,
 }
 
-/// What becomes of the steps that wait once the disk is late.
+/// What happened to the pending changes when a save became overdue.
 #[derive(Debug, Default)]
 pub(crate) struct SlowDiskOutcome {
-    /// Those that need not wait any longer, with their versions.
+    /// The volatile changes that take effect now instead of waiting, with their versions.
     pub released_changes: Vec<(Version, StateChange)>,
-    /// The new versions of the others, by those that they had.
+    /// A map from the old to the new version of each change that still waits.
     pub renumbered_versions: BTreeMap<Version, Version>,
 }
 
-/// How many versions are left free beneath what waits for a disk that fails or is late. A disk that is late takes a
-/// quarter of a second at least for each save, so that this stays below the bound on versions.
+/// The number of versions left unused below the pending changes when the disk fails or is slow, for volatile
+/// writes to use. An overdue save takes at least a quarter of a second, so these gaps cannot push versions
+/// past the plausibility bound.
 const RESERVED_VERSION_GAP: u64 = 1_024;
 
 impl StateChange {
-    /// Makes this change to `own`, as `version`.
-    pub(crate) fn apply_to(&self, own: &mut Replica, version: Version) {
+    /// Applies this change to `replica` under `version`.
+    pub(crate) fn apply_to(&self, replica: &mut Replica, version: Version) {
         match self {
             Self::DurableWrite(write) | Self::VolatileWrite(write) => {
-                own.write(version, write.iter().cloned());
+                replica.write(version, write.iter().cloned());
             }
-            Self::CollectTombstones => own.collect_tombstones(version),
+            Self::CollectTombstones => replica.collect_tombstones(version),
         }
     }
 
@@ -115,13 +121,13 @@ impl StateChange {
 }
 
 impl PersistQueue {
-    pub(crate) fn new(durable: bool) -> Self {
+    pub(crate) fn new(is_durable: bool) -> Self {
         Self {
-            is_durable: durable,
+            is_durable,
             pending_changes: VecDeque::new(),
             staged_replica: None,
             pending_generation: None,
-            is_dirty: durable,
+            is_dirty: is_durable,
             disk_state: None,
             expired_keys: BTreeSet::new(),
             in_flight: None,
@@ -131,87 +137,97 @@ impl PersistQueue {
         }
     }
 
-    /// `own` as it will be once all that waits for the disk shows.
-    pub(crate) fn staged_state<'a>(&'a self, own: &'a Replica) -> &'a Replica {
-        self.staged_replica.as_ref().filter(|_| self.has_pending_changes()).unwrap_or(own)
-    }
-
-    /// The version of the next write that has to last.
-    pub(crate) fn next_version(&self, own: &Replica) -> Version {
-        let next = self.staged_state(own).next_version();
-        if self.is_disk_slow && self.pending_changes.is_empty() {
-            Version(next.0.saturating_add(RESERVED_VERSION_GAP))
-        } else {
-            next
+    /// Returns `replica` as it will be once all pending changes have taken effect.
+    pub(crate) fn staged_state<'a>(&'a self, replica: &'a Replica) -> &'a Replica {
+        match &self.staged_replica {
+            Some(staged) if self.has_pending_changes() => staged,
+            _ => replica,
         }
     }
 
-    /// Keeps `step` until it is on disk, and returns its version. A step that need not wait is returned as well: it shows
-    /// at once.
+    /// Returns the version that the next durable write would get.
+    pub(crate) fn next_version(&self, replica: &Replica) -> Version {
+        let next_version = self.staged_state(replica).next_version();
+        if self.is_disk_slow && self.pending_changes.is_empty() {
+            Version(next_version.0.saturating_add(RESERVED_VERSION_GAP))
+        } else {
+            next_version
+        }
+    }
+
+    /// Assigns a version to `change`, and queues the change until it is saved. Returns the version. If the
+    /// change need not wait, it is returned as well, and the caller must apply it immediately.
     pub(crate) fn stage_change(
         &mut self,
-        own: &Replica,
-        step: StateChange,
+        replica: &Replica,
+        change: StateChange,
     ) -> (Version, Option<StateChange>) {
         if !self.is_durable {
-            return (own.next_version(), Some(step));
+            return (replica.next_version(), Some(change));
         }
-        if let StateChange::VolatileWrite(write) = &step
-            && self.can_overtake_pending(own, write)
+        if let StateChange::VolatileWrite(write) = &change
+            && self.can_overtake_pending(replica, write)
         {
-            let version = own.next_version();
-            self.staged_replica.iter_mut().for_each(|draft| step.apply_to(draft, version));
-            return (version, Some(step));
+            let version = replica.next_version();
+            if let Some(staged) = &mut self.staged_replica {
+                change.apply_to(staged, version);
+            }
+            return (version, Some(change));
         }
         if !self.has_pending_changes() {
-            self.staged_replica.take_if(|draft| !draft.has_same_counters(own));
+            self.staged_replica.take_if(|staged| !staged.has_same_counters(replica));
         }
-        let version = self.next_version(own);
-        let mark = match (&step, self.pending_changes.back()) {
-            (StateChange::VolatileWrite(_), Some(last)) => last.mark,
+        let version = self.next_version(replica);
+        let mark = match (&change, self.pending_changes.back()) {
+            (StateChange::VolatileWrite(_), Some(last_pending)) => last_pending.mark,
             _ => {
                 self.is_dirty = true;
                 PersistMark(self.next_mark)
             }
         };
-        step.apply_to(self.staged_replica.get_or_insert_with(|| own.clone()), version);
-        self.pending_changes.push_back(PendingChange { mark, version, change: step });
+        change.apply_to(self.staged_replica.get_or_insert_with(|| replica.clone()), version);
+        self.pending_changes.push_back(PendingChange { mark, version, change });
         (version, None)
     }
 
-    /// Whether `write` can show before what waits: there is a version for it, and it changes none of the keys that are
-    /// about to change.
-    fn can_overtake_pending(&self, own: &Replica, write: &WriteBatch) -> bool {
-        let Some(first) = self.pending_changes.front().map(|first| first.version) else { return true };
-        let waits = |key: &Key| {
-            self.staged_state(own).entry(key.as_str()).is_some_and(|entry| entry.version >= first)
+    /// Returns whether `write` can take effect before the pending changes. That requires an unused version
+    /// below theirs, and that `write` touches none of their keys.
+    fn can_overtake_pending(&self, replica: &Replica, write: &WriteBatch) -> bool {
+        let Some(first_pending) = self.pending_changes.front().map(|pending| pending.version) else {
+            return true;
         };
-        own.next_version() < first && !write.iter().any(|(key, _)| waits(key))
+        let has_pending_write = |key: &Key| {
+            self.staged_state(replica).entry(key.as_str()).is_some_and(|entry| entry.version >= first_pending)
+        };
+        replica.next_version() < first_pending && !write.iter().any(|(key, _)| has_pending_write(key))
     }
 
-    /// When the next value expires that is on its way to the disk.
+    /// Returns the earliest expiry time in the staged state, or [`Moment::NEVER`] if no changes are pending
+    /// or nothing expires.
     pub(crate) fn next_expiry(&self) -> Moment {
-        let draft = self.staged_replica.as_ref().filter(|_| self.has_pending_changes());
-        draft.map_or(Moment::NEVER, Replica::next_expiry)
+        let staged = self.staged_replica.as_ref().filter(|_| self.has_pending_changes());
+        staged.map_or(Moment::NEVER, Replica::next_expiry)
     }
 
-    /// Turns values that have expired by `now` into tombstones, so that they are not saved. The owner's state lost those
-    /// of the keys `gone`.
-    pub(crate) fn expire<'a>(&mut self, now: Moment, gone: impl Iterator<Item = &'a Key>) {
+    /// Turns the staged values that have expired by `now` into tombstones, so that they are not saved.
+    /// `expired_keys` are the keys that have just expired in the visible replica, which the next save must
+    /// include.
+    pub(crate) fn expire<'a>(&mut self, now: Moment, expired_keys: impl Iterator<Item = &'a Key>) {
         if self.is_durable {
-            self.expired_keys.extend(gone.cloned());
+            self.expired_keys.extend(expired_keys.cloned());
         }
-        if let Some(draft) = &mut self.staged_replica {
-            self.expired_keys.extend(draft.expire(now).into_iter().map(|(key, ..)| key));
+        if let Some(staged) = &mut self.staged_replica {
+            self.expired_keys.extend(staged.expire(now).into_iter().map(|(key, ..)| key));
         }
     }
 
-    /// Has the present state saved as soon as the disk takes it.
+    /// Requests that the current state be saved as soon as possible. Does nothing if the node has no disk.
     pub(crate) fn mark_dirty(&mut self) {
         self.is_dirty = self.is_durable;
     }
 
-    /// Saves `generation`. Without a disk it is returned, since it can begin at once.
+    /// Queues the new `generation` for saving, and returns `None`. If the node has no disk, returns the
+    /// generation instead, because it can begin immediately.
     pub(crate) fn stage_generation(&mut self, generation: Generation) -> Option<Generation> {
         if self.is_durable {
             self.pending_generation = Some(generation);
@@ -221,81 +237,101 @@ impl PersistQueue {
         Some(generation)
     }
 
-    /// A generation that is on its way to the disk.
+    /// Returns the new generation that is waiting to be saved, if any.
     pub(crate) fn pending_generation(&self) -> Option<Generation> {
         self.pending_generation
     }
 
-    /// The life of `generation` has just begun. What waits for the disk will show in it.
+    /// Moves the staged state into the incarnation `generation`, which has just begun. The pending changes
+    /// will take effect in that incarnation.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
-        if let Some(draft) = &mut self.staged_replica {
-            draft.begin_incarnation(generation);
+        if let Some(staged) = &mut self.staged_replica {
+            staged.begin_incarnation(generation);
         }
     }
 
-    /// What to save, if something changed and nothing is being saved: changes, if the disk has the state before and they
-    /// take at most `room` bytes, or the whole state. `accepted` is the highest generation that a peer is known to have
-    /// accepted.
+    /// Returns the next save request, if something has changed, no save is in flight and no retry delay is
+    /// running.
+    ///
+    /// The request carries only the changes if the disk has the previous state and they fit in
+    /// `max_change_bytes`. Otherwise it carries the whole state. `accepted_generation` is the highest
+    /// generation that a peer is known to have accepted.
     pub(crate) fn poll_save(
         &mut self,
         cluster: &Cluster,
-        accepted: Generation,
+        accepted_generation: Generation,
         now: Time,
-        room: usize,
+        max_change_bytes: usize,
     ) -> Option<SaveRequest> {
-        if !self.is_dirty || self.in_flight.is_some() || self.retry_at.is_some_and(|at| now.moment < at) {
+        if !self.is_dirty
+            || self.in_flight.is_some()
+            || self.retry_at.is_some_and(|retry_at| now.moment < retry_at)
+        {
             return None;
         }
-        let own = cluster.own_endpoint().replica();
-        let drafted = self.staged_state(own);
-        let generation = self.pending_generation.unwrap_or(own.generation());
-        let max = drafted.max_version();
-        let gc = drafted.gc_version();
-        let state = SavedState { generation, accepted, max, gc, entries: Vec::new(), wall: now.wall };
-        let known = self.disk_state.filter(|known| known.generation == generation && room > 0);
-        let changes =
-            known.map(|known| self.changes_since(drafted, known.saved_through, state.clone(), now.moment));
-        let what = match changes.filter(|changes| changes.max_encoded_len() <= room) {
+        let replica = cluster.own_endpoint().replica();
+        let staged = self.staged_state(replica);
+        let generation = self.pending_generation.unwrap_or(replica.generation());
+        let max = staged.max_version();
+        let gc = staged.gc_version();
+        let state = SavedState {
+            generation,
+            accepted: accepted_generation,
+            max,
+            gc,
+            entries: Vec::new(),
+            wall: now.wall,
+        };
+        let disk_state =
+            self.disk_state.filter(|disk_state| disk_state.generation == generation && max_change_bytes > 0);
+        let changes = disk_state.map(|disk_state| {
+            self.changes_since(staged, disk_state.saved_through, state.clone(), now.moment)
+        });
+        let payload = match changes.filter(|changes| changes.max_encoded_len() <= max_change_bytes) {
             Some(changes) => SavePayload::Changes(changes),
             None => {
-                let lasting = drafted.entries().filter(|(key, entry)| should_persist(key, entry));
-                let entries =
-                    lasting.map(|(key, entry)| (key.clone(), entry.to_relative_time(now.moment))).collect();
+                let persistent_entries = staged.entries().filter(|(key, entry)| should_persist(key, entry));
+                let entries = persistent_entries
+                    .map(|(key, entry)| (key.clone(), entry.to_relative_time(now.moment)))
+                    .collect();
                 SavePayload::Whole(SavedState { entries, ..state })
             }
         };
         let mark = PersistMark(self.next_mark);
         self.next_mark += 1;
-        // A new life is saved before it begins. How the one before it ended is saved with the next state.
-        let then = self
+        // A new generation is saved before it begins, so the next save must be a whole one that records where
+        // the previous incarnation ended.
+        let resulting_disk_state = self
             .pending_generation
             .is_none()
-            .then_some(DiskState { generation, saved_through: own.max_version() });
+            .then_some(DiskState { generation, saved_through: replica.max_version() });
         self.in_flight = Some(InFlightSave {
             mark,
             new_generation: self.pending_generation,
             is_late: false,
-            resulting_disk_state: then,
+            resulting_disk_state,
         });
         self.is_dirty = false;
         self.retry_at = None;
         self.expired_keys.clear();
-        Some(SaveRequest { mark, what })
+        Some(SaveRequest { mark, what: payload })
     }
 
-    /// What changed since the disk had all up to the version `shown`. The new state is `state`, without its entries.
+    /// Returns the changes in `staged` that a disk with all versions up to `saved_through` lacks. `state`
+    /// supplies the new generation, versions and time, and has no entries.
     fn changes_since(
         &self,
-        drafted: &Replica,
-        shown: Version,
+        staged: &Replica,
+        saved_through: Version,
         state: SavedState,
         now: Moment,
     ) -> SavedChanges {
         let mut changes = SavedChanges { state, dropped: Vec::new() };
-        let expired = self.expired_keys.iter().map(|key| (key, drafted.entry(key.as_str())));
-        // What is above that version comes anyway.
-        let expired = expired.filter(|(_, entry)| entry.is_none_or(|entry| entry.version <= shown));
-        for (key, entry) in drafted.entries_after(shown).map(|(key, entry)| (key, Some(entry))).chain(expired)
+        let expired = self.expired_keys.iter().map(|key| (key, staged.entry(key.as_str())));
+        // Entries above `saved_through` are included below anyway.
+        let expired = expired.filter(|(_, entry)| entry.is_none_or(|entry| entry.version <= saved_through));
+        for (key, entry) in
+            staged.entries_after(saved_through).map(|(key, entry)| (key, Some(entry))).chain(expired)
         {
             match entry.filter(|entry| should_persist(key, entry)) {
                 Some(entry) => changes.state.entries.push((key.clone(), entry.to_relative_time(now))),
@@ -305,145 +341,170 @@ impl PersistQueue {
         changes
     }
 
-    /// The [`SaveRequest`] named `mark` is on disk. Returns what takes effect: a generation, and steps in their order. `None`
-    /// if it is not under way.
+    /// Handles the completion of the save identified by `mark`. Returns what now takes effect: the new
+    /// generation, if any, and the saved changes in version order. Returns `None` if that save is not in
+    /// flight.
     pub(crate) fn on_save_completed(
         &mut self,
         mark: PersistMark,
     ) -> Option<(Option<Generation>, CommittedChanges)> {
-        let InFlightSave { new_generation: generation, is_late, resulting_disk_state: then, .. } =
-            self.in_flight.take_if(|one| one.mark == mark)?;
+        let InFlightSave { new_generation: generation, is_late, resulting_disk_state, .. } =
+            self.in_flight.take_if(|save| save.mark == mark)?;
         self.is_disk_slow = is_late;
-        self.disk_state = then;
-        let safe = self.pending_changes.iter().take_while(|one| one.mark <= mark).count();
-        let steps = self.pending_changes.drain(..safe).map(|one| (one.version, one.change)).collect();
-        self.pending_generation.take_if(|coming| Some(*coming) == generation);
-        Some((generation, steps))
+        self.disk_state = resulting_disk_state;
+        let saved_count = self.pending_changes.iter().take_while(|pending| pending.mark <= mark).count();
+        let changes = self
+            .pending_changes
+            .drain(..saved_count)
+            .map(|pending| (pending.version, pending.change))
+            .collect();
+        self.pending_generation.take_if(|pending_generation| Some(*pending_generation) == generation);
+        Some((generation, changes))
     }
 
-    /// The disk failed. All that has to last and waits is dropped, and the rest is saved again at `again`. Returns the
-    /// steps that need no disk.
-    pub(crate) fn on_save_failed(&mut self, mark: PersistMark, again: Moment) -> CommittedChanges {
-        if self.in_flight.take_if(|one| one.mark == mark).is_none() {
+    /// Handles the failure of the save identified by `mark`. Discards the pending changes that need the disk,
+    /// and schedules another save for `retry_at`. Returns the pending volatile writes, which can take effect
+    /// now.
+    pub(crate) fn on_save_failed(&mut self, mark: PersistMark, retry_at: Moment) -> CommittedChanges {
+        if self.in_flight.take_if(|save| save.mark == mark).is_none() {
             return Vec::new();
         }
         self.staged_replica = None;
         self.disk_state = None;
         self.is_dirty = true;
-        self.retry_at = Some(again);
+        self.retry_at = Some(retry_at);
         self.is_disk_slow = true;
-        let steps = self.pending_changes.drain(..).map(|one| (one.version, one.change));
-        steps.filter(|(_, step)| matches!(step, StateChange::VolatileWrite(_))).collect()
+        let changes = self.pending_changes.drain(..).map(|pending| (pending.version, pending.change));
+        changes.filter(|(_, change)| matches!(change, StateChange::VolatileWrite(_))).collect()
     }
 
-    /// The disk is late with the [`SaveRequest`] named `mark`. What need not last waits no longer, and the rest gets later
-    /// versions if there is little room beneath it. It is saved again under these, so that the disk never has a write
-    /// under another version than other nodes. `correct` puts them into what the steps tell of each other.
+    /// Handles the save identified by `mark` taking too long.
+    ///
+    /// Volatile writes stop waiting. The other changes get higher versions, unless the gap below them is
+    /// still large and nothing was released. They are saved again under the new versions, so that the disk
+    /// and the peers never have one write under different versions. `rewrite_versions` updates the versions
+    /// that pending writes mention in their values.
     pub(crate) fn on_save_overdue(
         &mut self,
-        own: &Replica,
+        replica: &Replica,
         mark: PersistMark,
-        wall: WallClock,
-        correct: impl Fn(&mut WriteBatch, Generation, &BTreeMap<Version, Version>),
+        wall_clock: WallClock,
+        rewrite_versions: impl Fn(&mut WriteBatch, Generation, &BTreeMap<Version, Version>),
     ) -> SlowDiskOutcome {
-        let Some(under_way) = self.in_flight.as_mut().filter(|one| one.mark == mark) else {
+        let Some(save) = self.in_flight.as_mut().filter(|save| save.mark == mark) else {
             return SlowDiskOutcome::default();
         };
-        under_way.is_late = true;
+        save.is_late = true;
         self.is_disk_slow = true;
-        let Some(first) = self.pending_changes.front().map(|first| first.version) else {
+        let Some(first_pending) = self.pending_changes.front().map(|pending| pending.version) else {
             return SlowDiskOutcome::default();
         };
-        let last = self.staged_state(own).max_version();
-        let highest =
-            Version(last.0.saturating_add(RESERVED_VERSION_GAP + self.pending_changes.len() as u64));
-        let has_room = first.0.saturating_sub(own.next_version().0) >= RESERVED_VERSION_GAP / 2;
-        let (free, mut kept) = self.partition_releasable_changes();
-        if has_room && free.is_empty() || highest > plausibility::max_plausible_version(wall) {
-            self.pending_changes = merge_by_version(free, kept);
+        let last_pending_version = self.staged_state(replica).max_version();
+        let highest_new_version = Version(
+            last_pending_version.0.saturating_add(RESERVED_VERSION_GAP + self.pending_changes.len() as u64),
+        );
+        let has_version_gap =
+            first_pending.0.saturating_sub(replica.next_version().0) >= RESERVED_VERSION_GAP / 2;
+        let (releasable, mut waiting) = self.partition_releasable_changes();
+        let is_renumbering_unnecessary = has_version_gap && releasable.is_empty();
+        if is_renumbering_unnecessary || highest_new_version > plausibility::max_plausible_version(wall_clock)
+        {
+            self.pending_changes = merge_by_version(releasable, waiting);
             return SlowDiskOutcome::default();
         }
-        let moved: BTreeMap<_, _> = kept
+        let renumbered_versions: BTreeMap<_, _> = waiting
             .iter()
-            .zip(last.0 + RESERVED_VERSION_GAP + 1..)
-            .map(|(one, to)| (one.version, Version(to)))
+            .zip(last_pending_version.0 + RESERVED_VERSION_GAP + 1..)
+            .map(|(pending, new_version)| (pending.version, Version(new_version)))
             .collect();
-        for one in &mut kept {
-            one.version = moved[&one.version];
-            one.mark = PersistMark(self.next_mark);
-            if let StateChange::DurableWrite(write) = &mut one.change {
-                correct(write, own.generation(), &moved);
+        for pending in &mut waiting {
+            pending.version = renumbered_versions[&pending.version];
+            pending.mark = PersistMark(self.next_mark);
+            if let StateChange::DurableWrite(write) = &mut pending.change {
+                rewrite_versions(write, replica.generation(), &renumbered_versions);
             }
         }
-        let shown: Vec<_> = free.into_iter().map(|one| (one.version, one.change)).collect();
-        self.staged_replica = (!kept.is_empty()).then(|| {
-            let mut draft = own.clone();
-            shown.iter().for_each(|(version, step)| step.apply_to(&mut draft, *version));
-            kept.iter().for_each(|one| one.change.apply_to(&mut draft, one.version));
-            draft
-        });
-        self.is_dirty |= !kept.is_empty();
-        self.pending_changes = kept;
-        SlowDiskOutcome { released_changes: shown, renumbered_versions: moved }
+        let released_changes: Vec<_> =
+            releasable.into_iter().map(|pending| (pending.version, pending.change)).collect();
+        self.staged_replica = if waiting.is_empty() {
+            None
+        } else {
+            let mut staged = replica.clone();
+            for (version, change) in &released_changes {
+                change.apply_to(&mut staged, *version);
+            }
+            for pending in &waiting {
+                pending.change.apply_to(&mut staged, pending.version);
+            }
+            Some(staged)
+        };
+        self.is_dirty |= !waiting.is_empty();
+        self.pending_changes = waiting;
+        SlowDiskOutcome { released_changes, renumbered_versions }
     }
 
-    /// Takes all steps that wait. Returns those that can show before the others, and the others.
+    /// Removes all pending changes, and splits them into those that can take effect now and those that must
+    /// keep waiting. A volatile write is releasable unless an earlier waiting change writes one of its keys.
     fn partition_releasable_changes(&mut self) -> (VecDeque<PendingChange>, VecDeque<PendingChange>) {
-        let mut keys = BTreeSet::new();
-        std::mem::take(&mut self.pending_changes).into_iter().partition(|one| {
-            let written = one.change.written_entries().iter().map(|(key, _)| key);
-            let is_free = matches!(one.change, StateChange::VolatileWrite(_))
-                && !written.clone().any(|key| keys.contains(key));
-            if !is_free {
-                keys.extend(written.cloned());
+        let mut blocked_keys = BTreeSet::new();
+        std::mem::take(&mut self.pending_changes).into_iter().partition(|pending| {
+            let written_keys = pending.change.written_entries().iter().map(|(key, _)| key);
+            let is_releasable = matches!(pending.change, StateChange::VolatileWrite(_))
+                && !written_keys.clone().any(|key| blocked_keys.contains(key));
+            if !is_releasable {
+                blocked_keys.extend(written_keys.cloned());
             }
-            is_free
+            is_releasable
         })
     }
 
-    /// Whether steps wait for the disk.
+    /// Returns whether any change is waiting for the disk.
     pub(crate) fn has_pending_changes(&self) -> bool {
         !self.pending_changes.is_empty()
     }
 
-    /// Whether a collection of tombstones waits for the disk.
+    /// Returns whether a tombstone collection is waiting for the disk.
     pub(crate) fn has_pending_collection(&self) -> bool {
-        self.pending_changes.iter().any(|one| matches!(one.change, StateChange::CollectTombstones))
+        self.pending_changes.iter().any(|pending| matches!(pending.change, StateChange::CollectTombstones))
     }
 
-    /// Whether the disk failed the last time, or was late.
+    /// Returns whether the most recent save failed or was overdue.
     pub(crate) fn is_disk_slow(&self) -> bool {
         self.is_disk_slow
     }
 
-    /// Drops all steps that wait for the disk. It may have them already, or get them with what is being saved.
+    /// Discards all pending changes. The disk may already have them, or get them from the save in flight, so
+    /// the next save writes the whole state.
     pub(crate) fn discard_pending_changes(&mut self) {
         self.pending_changes.clear();
         self.staged_replica = None;
         self.disk_state = None;
-        if let Some(under_way) = &mut self.in_flight {
-            under_way.resulting_disk_state = None;
+        if let Some(save) = &mut self.in_flight {
+            save.resulting_disk_state = None;
         }
     }
 
-    /// The mark of the [`SaveRequest`] with which all is saved that shows now. `None` if it is saved.
+    /// Returns the mark of the [`SaveRequest`] after which the current state will be on disk, or `None` if it
+    /// already is.
     pub(crate) fn unsaved_mark(&self) -> Option<PersistMark> {
-        let next = self.is_dirty.then_some(PersistMark(self.next_mark));
-        next.or(self.in_flight.as_ref().map(|one| one.mark))
+        if self.is_dirty {
+            return Some(PersistMark(self.next_mark));
+        }
+        self.in_flight.as_ref().map(|save| save.mark)
     }
 
-    /// When the disk is to be tried again.
+    /// Returns when to retry after a failed save, or `None` if no retry is pending.
     pub(crate) fn retry_at(&self) -> Option<Moment> {
         self.retry_at
     }
 }
 
-/// Steps in the order of their versions.
+/// Merges two queues of pending changes into one, in version order.
 fn merge_by_version(
-    some: VecDeque<PendingChange>,
-    others: VecDeque<PendingChange>,
+    first: VecDeque<PendingChange>,
+    second: VecDeque<PendingChange>,
 ) -> VecDeque<PendingChange> {
-    let mut all: Vec<_> = some.into_iter().chain(others).collect();
-    all.sort_by_key(|one| one.version);
-    all.into()
+    let mut merged: Vec<_> = first.into_iter().chain(second).collect();
+    merged.sort_by_key(|pending| pending.version);
+    merged.into()
 }

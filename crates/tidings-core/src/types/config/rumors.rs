@@ -1,39 +1,43 @@
-//! How rumors spread: along the ring of ids, or at random as in Demers et al. (1987).
+//! The strategies for rumor mongering, and their text form.
+//!
+//! Random spreading follows Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987).
+//! The default strategy differs: it offers each update to fixed positions on the ring of node ids.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// How updates are sent at once, beside the rounds.
+/// A rumor mongering strategy: how a node forwards a new update immediately, without waiting for the next
+/// gossip round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RumorSpread {
-    /// Not at all: only the rounds spread updates.
+    /// No rumors are sent, so updates spread only through gossip rounds.
     Off,
-    /// A node that has an update offers it, in a few bytes, to the live nodes that stand 1, 4, 16, ... places away on
-    /// the ring of ids, both ways. A node that lacks the update requests it. So hardly more than one copy goes to each
-    /// node, and no node is left to chance.
+    /// A node offers each update, in a few bytes, to the live nodes 1, 4, 16, ... positions away in both
+    /// directions on the ring of node ids. A node that lacks the update requests it. Each node therefore
+    /// receives little more than one copy, and reaching every node does not depend on chance.
     Ring {
-        /// How many of these nodes, the farthest first, get the update without a request.
+        /// The number of ring targets, farthest first, that are sent the update itself instead of an offer.
         eager: usize,
     },
-    /// A node that has an update sends it to random live nodes until the rule in `stop` ends that (Demers et al. 1987,
+    /// A node sends each update to random live nodes until the `stop` rule applies (Demers et al. 1987,
     /// section 1.4).
     Random {
-        /// To how many nodes it sends the update at a time.
+        /// The number of nodes that the update is sent to at a time.
         partners: usize,
-        /// Which of these sends count towards `stop`. True (feedback): only those whose receiver says that it had the
-        /// update already. False (blind): all.
+        /// Which sends count towards the `stop` rule. If true ("feedback"), a send counts only when the
+        /// receiver reports that it already had the update. If false ("blind"), every send counts.
         feedback: bool,
-        /// When the node stops.
+        /// The rule for when a node stops sending the update.
         stop: RumorStopRule,
     },
 }
 
-/// When a node stops sending a rumor.
+/// The rule for when a node stops sending a rumor, used by [`RumorSpread::Random`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RumorStopRule {
-    /// After this many sends that count.
+    /// Stop after this many counted sends.
     Counter(u32),
-    /// After each send that counts, with a chance of one in this number.
+    /// After each counted send, stop with a probability of one in this number.
     Coin(u32),
 }
 
@@ -43,32 +47,34 @@ impl Default for RumorSpread {
     }
 }
 
-/// Most partners, most nodes that get updates without a request, and the largest number in a [`RumorStopRule`] rule.
+/// The maximum value of `partners` and of `eager` in a [`RumorSpread`].
 pub(crate) const MAX_RUMOR_PARTNERS: usize = 32;
+/// The maximum value of the number in a [`RumorStopRule`].
 pub(crate) const MAX_STOP_PARAMETER: u32 = 100;
 
 impl fmt::Display for RumorSpread {
-    /// In the form that is parsed: `off`, `ring`, `ring+2`, `feedback-counter-3`, `blind-coin-2x4`.
+    /// Formats the strategy in the syntax that `from_str` accepts, for example `off`, `ring`, `ring+2`,
+    /// `feedback-counter-3` or `blind-coin-2x4`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match *self {
             Self::Off => "off".to_owned(),
             Self::Ring { eager: 0 } => "ring".to_owned(),
             Self::Ring { eager } => format!("ring+{eager}"),
             Self::Random { partners, feedback, stop } => {
-                let counts = if feedback { "feedback" } else { "blind" };
-                let (rule, k) = match stop {
-                    RumorStopRule::Counter(k) => ("counter", k),
-                    RumorStopRule::Coin(k) => ("coin", k),
+                let feedback_mode = if feedback { "feedback" } else { "blind" };
+                let (rule, stop_parameter) = match stop {
+                    RumorStopRule::Counter(stop_parameter) => ("counter", stop_parameter),
+                    RumorStopRule::Coin(stop_parameter) => ("coin", stop_parameter),
                 };
-                let times = if partners == 1 { String::new() } else { format!("x{partners}") };
-                format!("{counts}-{rule}-{k}{times}")
+                let partners_suffix = if partners == 1 { String::new() } else { format!("x{partners}") };
+                format!("{feedback_mode}-{rule}-{stop_parameter}{partners_suffix}")
             }
         };
         f.pad(&text)
     }
 }
 
-/// Why a text names no way to spread rumors.
+/// The error returned when a string is not a valid [`RumorSpread`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is no way to spread rumors: say off, ring, ring+EAGER, or (blind|feedback)-(counter|coin)-K, with xPARTNERS \
@@ -81,7 +87,7 @@ impl FromStr for RumorSpread {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         parse_rumor_spread(text)
-            .filter(|mongering| mongering.is_valid())
+            .filter(|spread| spread.is_valid())
             .ok_or_else(|| RumorSpreadError(text.to_owned()))
     }
 }
@@ -96,34 +102,39 @@ fn parse_rumor_spread(text: &str) -> Option<RumorSpread> {
         return Some(RumorSpread::Ring { eager: eager.parse().ok()? });
     }
     let mut parts = text.split('-');
-    let counts = parts.next()?;
+    let feedback_mode = parts.next()?;
     let rule = parts.next()?;
-    let number = parts.next()?;
-    let feedback = match counts {
+    let numbers = parts.next()?;
+    let feedback = match feedback_mode {
         "feedback" => true,
         "blind" => false,
         _ => return None,
     };
-    let (k, partners) = number.split_once('x').unwrap_or((number, "1"));
-    let k = k.parse().ok()?;
+    let (stop_parameter, partners) = numbers.split_once('x').unwrap_or((numbers, "1"));
+    let stop_parameter = stop_parameter.parse().ok()?;
     let partners = partners.parse().ok()?;
     let stop = match rule {
-        "counter" => RumorStopRule::Counter(k),
-        "coin" => RumorStopRule::Coin(k),
+        "counter" => RumorStopRule::Counter(stop_parameter),
+        "coin" => RumorStopRule::Coin(stop_parameter),
         _ => return None,
     };
     parts.next().is_none().then_some(RumorSpread::Random { partners, feedback, stop })
 }
 
 impl RumorSpread {
-    /// Whether the numbers are within their bounds: 32 partners, 32 nodes that get news unasked, and 100 in a [`RumorStopRule`]
-    /// rule.
+    /// Returns whether the strategy's parameters are in range: 1 to 32 partners, at most 32 eager targets,
+    /// and 1 to 100 in a [`RumorStopRule`].
     pub(crate) fn is_valid(self) -> bool {
         match self {
             Self::Off => true,
             Self::Ring { eager } => eager <= MAX_RUMOR_PARTNERS,
-            Self::Random { partners, stop: RumorStopRule::Counter(k) | RumorStopRule::Coin(k), .. } => {
-                (1..=MAX_RUMOR_PARTNERS).contains(&partners) && (1..=MAX_STOP_PARAMETER).contains(&k)
+            Self::Random {
+                partners,
+                stop: RumorStopRule::Counter(stop_parameter) | RumorStopRule::Coin(stop_parameter),
+                ..
+            } => {
+                (1..=MAX_RUMOR_PARTNERS).contains(&partners)
+                    && (1..=MAX_STOP_PARAMETER).contains(&stop_parameter)
             }
         }
     }
@@ -134,14 +145,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_is_read_again() {
+    fn parsing_and_formatting_round_trip() {
         for text in ["off", "ring", "ring+3", "blind-counter-2", "feedback-coin-4x6", "feedback-counter-1"] {
             assert_eq!(text.parse::<RumorSpread>().unwrap().to_string(), text);
         }
     }
 
     #[test]
-    fn what_cannot_work_is_refused_with_what_can() {
+    fn rejects_malformed_or_out_of_range_strategies() {
         for text in [
             "",
             "on",

@@ -1,4 +1,7 @@
-//! Messages that wait for the start of their receiver. Those that are dropped meanwhile are counted.
+//! Queues for outgoing messages that are waiting for a handshake with their receiver.
+//!
+//! A message cannot be encrypted until the receiver's session id is known. The queues are bounded in length,
+//! number and time, and every dropped message is counted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -6,29 +9,32 @@ use std::time::Duration;
 
 use tidings_core::Moment;
 
-/// How long a message waits.
+/// How long a message may wait for a handshake before it is dropped.
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(2);
-/// How many messages wait for one address, and how many addresses are waited for.
+/// The maximum number of queued messages per address. Beyond that, the oldest is dropped.
 pub(crate) const MAX_MESSAGES_PER_ADDRESS: usize = 4;
+/// The maximum number of addresses that have queued messages.
 pub(crate) const MAX_PENDING_ADDRESSES: usize = 1_024;
-/// How soon an address is greeted again.
+/// The minimum time between two handshakes to the same address.
 const HANDSHAKE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why a message was dropped: nobody answered a greeting in time, newer messages took its place, or too many other
-/// addresses were waited for.
+/// The drop reason for a message whose handshake was not answered in time.
 const DROP_HANDSHAKE_TIMEOUT: &str = "ungreeted";
+/// The drop reason for a message that newer messages pushed out of a full queue.
 const DROP_QUEUE_FULL: &str = "displaced";
+/// The drop reason for a message to a new address while too many addresses have queues.
 const DROP_TOO_MANY_ADDRESSES: &str = "crowded";
 
-/// What waits, by the address that it is for.
+/// The messages that are waiting for a handshake, by destination address.
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeQueues {
     queues: BTreeMap<SocketAddr, PeerQueue>,
-    /// How many messages were dropped since [`poll_dropped`](Self::poll_dropped) last told, by the reason.
+    /// The number of dropped messages for each reason that [`poll_dropped`](Self::poll_dropped) has not
+    /// returned yet.
     drop_counts: BTreeMap<&'static str, u64>,
 }
 
-/// What waits for one address. It is never empty.
+/// The messages that are waiting for a handshake with one address, oldest first. A queue is never left empty.
 #[derive(Debug, Default)]
 struct PeerQueue {
     messages: VecDeque<(Moment, Vec<u8>)>,
@@ -36,72 +42,77 @@ struct PeerQueue {
 }
 
 impl PeerQueue {
-    /// Drops what waited too long. Returns how many messages that were.
+    /// Drops the messages that have waited too long, and returns their number.
     fn expire(&mut self, now: Moment) -> usize {
-        let before = self.messages.len();
-        self.messages.retain(|(at, _)| now.since(*at) < MAX_QUEUE_TIME);
-        before - self.messages.len()
+        let old_len = self.messages.len();
+        self.messages.retain(|(queued_at, _)| now.since(*queued_at) < MAX_QUEUE_TIME);
+        old_len - self.messages.len()
     }
 }
 
 impl HandshakeQueues {
-    /// Lets `content` wait for the process at `to`. Returns whether to greet that now.
-    pub(crate) fn push(&mut self, now: Moment, to: SocketAddr, content: Vec<u8>) -> bool {
-        if self.queues.len() >= MAX_PENDING_ADDRESSES && !self.queues.contains_key(&to) {
+    /// Queues `content` until the handshake with `peer` completes. Returns whether the caller should send a
+    /// handshake now.
+    pub(crate) fn push(&mut self, now: Moment, peer: SocketAddr, content: Vec<u8>) -> bool {
+        if self.queues.len() >= MAX_PENDING_ADDRESSES && !self.queues.contains_key(&peer) {
             self.expire(now);
             if self.queues.len() >= MAX_PENDING_ADDRESSES {
                 self.count_drop(DROP_TOO_MANY_ADDRESSES, 1);
                 return false;
             }
         }
-        let queue = self.queues.entry(to).or_default();
-        let late = queue.expire(now);
-        let displaced =
+        let queue = self.queues.entry(peer).or_default();
+        let expired_count = queue.expire(now);
+        let dropped_oldest =
             queue.messages.len() >= MAX_MESSAGES_PER_ADDRESS && queue.messages.pop_front().is_some();
         queue.messages.push_back((now, content));
-        let greets = queue.last_handshake_at.is_none_or(|at| now.since(at) >= HANDSHAKE_RETRY_INTERVAL);
-        if greets {
+        let should_send_handshake =
+            queue.last_handshake_at.is_none_or(|sent_at| now.since(sent_at) >= HANDSHAKE_RETRY_INTERVAL);
+        if should_send_handshake {
             queue.last_handshake_at = Some(now);
         }
-        self.count_drop(DROP_HANDSHAKE_TIMEOUT, late);
-        self.count_drop(DROP_QUEUE_FULL, displaced.into());
-        greets
+        self.count_drop(DROP_HANDSHAKE_TIMEOUT, expired_count);
+        self.count_drop(DROP_QUEUE_FULL, dropped_oldest.into());
+        should_send_handshake
     }
 
-    /// Takes out what waits for `to`, but for what waited too long.
+    /// Removes and returns the messages that are queued for `peer`. Messages that have waited too long are
+    /// dropped instead.
     pub(crate) fn take_messages(
         &mut self,
         now: Moment,
-        to: SocketAddr,
+        peer: SocketAddr,
     ) -> impl Iterator<Item = Vec<u8>> + use<> {
-        let mut queue = self.queues.remove(&to).unwrap_or_default();
+        let mut queue = self.queues.remove(&peer).unwrap_or_default();
         self.count_drop(DROP_HANDSHAKE_TIMEOUT, queue.expire(now));
         queue.messages.into_iter().map(|(_, content)| content)
     }
 
-    /// Drops what waited too long.
+    /// Drops the messages that have waited too long from all queues.
     pub(crate) fn expire(&mut self, now: Moment) {
-        let mut late = 0;
+        let mut expired_count = 0;
         self.queues.retain(|_, queue| {
-            late += queue.expire(now);
+            expired_count += queue.expire(now);
             !queue.messages.is_empty()
         });
-        self.count_drop(DROP_HANDSHAKE_TIMEOUT, late);
+        self.count_drop(DROP_HANDSHAKE_TIMEOUT, expired_count);
     }
 
-    /// The addresses that are waited for, and since when.
+    /// Iterates over the addresses with queued messages, each with the time at which its oldest message was
+    /// queued.
     pub(crate) fn oldest_queued_at(&self) -> impl Iterator<Item = (SocketAddr, Moment)> {
-        self.queues.iter().filter_map(|(to, queue)| Some((*to, queue.messages.front()?.0)))
+        self.queues.iter().filter_map(|(peer, queue)| Some((*peer, queue.messages.front()?.0)))
     }
 
-    /// Why messages were dropped, and how many since this last told.
+    /// Returns one drop reason with its count, and resets that count. Returns `None` if there are no drops to
+    /// report.
     pub(crate) fn poll_dropped(&mut self) -> Option<(&'static str, u64)> {
         self.drop_counts.pop_first()
     }
 
-    fn count_drop(&mut self, reason: &'static str, times: usize) {
-        if times > 0 {
-            *self.drop_counts.entry(reason).or_default() += times as u64;
+    fn count_drop(&mut self, reason: &'static str, count: usize) {
+        if count > 0 {
+            *self.drop_counts.entry(reason).or_default() += count as u64;
         }
     }
 }
@@ -111,29 +122,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_message_is_taken_out_or_counted() {
-        let mut waiting = HandshakeQueues::default();
-        let place = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-        let at = |millis| Moment::default() + Duration::from_millis(millis);
-        for number in 0..6 {
-            assert_eq!(waiting.push(at(number), place(1), vec![0]), number == 0);
+    fn every_message_is_either_returned_or_counted_as_dropped() {
+        let mut queues = HandshakeQueues::default();
+        let local_address = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
+        let at_millis = |millis| Moment::default() + Duration::from_millis(millis);
+        for millis in 0..6 {
+            assert_eq!(queues.push(at_millis(millis), local_address(1), vec![0]), millis == 0);
         }
         for port in 2..1_030 {
-            waiting.push(at(10), place(port), vec![0]);
+            queues.push(at_millis(10), local_address(port), vec![0]);
         }
         assert_eq!(
-            (waiting.queues.len(), waiting.oldest_queued_at().count()),
+            (queues.queues.len(), queues.oldest_queued_at().count()),
             (MAX_PENDING_ADDRESSES, MAX_PENDING_ADDRESSES)
         );
-        let dropped =
-            |waiting: &mut HandshakeQueues| std::iter::from_fn(|| waiting.poll_dropped()).collect::<Vec<_>>();
-        assert_eq!(dropped(&mut waiting), [(DROP_TOO_MANY_ADDRESSES, 5), (DROP_QUEUE_FULL, 2)]);
-        // Of the four at the port 1, those of the milliseconds 2 and 3 are too old.
-        assert_eq!(waiting.take_messages(at(2_003), place(1)).count(), 2);
-        assert_eq!(dropped(&mut waiting), [(DROP_HANDSHAKE_TIMEOUT, 2)]);
-        assert!(waiting.push(at(2_010), place(2), vec![0]), "it is greeted again");
-        assert_eq!(dropped(&mut waiting), [(DROP_HANDSHAKE_TIMEOUT, 1)]);
-        waiting.expire(at(2_010));
-        assert_eq!((waiting.queues.len(), dropped(&mut waiting)), (1, vec![(DROP_HANDSHAKE_TIMEOUT, 1_022)]));
+        let take_drop_counts =
+            |queues: &mut HandshakeQueues| std::iter::from_fn(|| queues.poll_dropped()).collect::<Vec<_>>();
+        assert_eq!(take_drop_counts(&mut queues), [(DROP_TOO_MANY_ADDRESSES, 5), (DROP_QUEUE_FULL, 2)]);
+        // Of the four messages for port 1, those queued at 2 ms and 3 ms have expired.
+        assert_eq!(queues.take_messages(at_millis(2_003), local_address(1)).count(), 2);
+        assert_eq!(take_drop_counts(&mut queues), [(DROP_HANDSHAKE_TIMEOUT, 2)]);
+        assert!(queues.push(at_millis(2_010), local_address(2), vec![0]), "the handshake is retried");
+        assert_eq!(take_drop_counts(&mut queues), [(DROP_HANDSHAKE_TIMEOUT, 1)]);
+        queues.expire(at_millis(2_010));
+        assert_eq!(
+            (queues.queues.len(), take_drop_counts(&mut queues)),
+            (1, vec![(DROP_HANDSHAKE_TIMEOUT, 1_022)])
+        );
     }
 }

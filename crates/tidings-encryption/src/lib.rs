@@ -1,22 +1,26 @@
-//! Encryption for Tidings: seals datagrams and streams with the keys of a cluster, and drops what is sent again.
+//! Encryption for Tidings: encrypts and authenticates datagrams and streams with a cluster's shared keys, and
+//! rejects replays.
 //!
-//! It is pure: no clock, socket or file. [`DatagramCipher`] stands between a node and its UDP socket, and [`StreamCipher`]
-//! between a node and one TCP stream.
+//! This crate does no I/O and reads no clock. A [`DatagramCipher`] sits between a node and its UDP socket,
+//! and a [`StreamCipher`] between a node and one TCP connection.
 //!
 //! # Datagrams
 //!
 //! ```text
-//! 'E'  form  key's fingerprint (4)  sender's start (8)  number (8)  | sealed: content, tag (16)
+//! 'E'  kind  key fingerprint (4)  sender's session id (8)  packet number (8)  | encrypted: content, tag (16)
 //! ```
 //!
-//! Each process has a *start*: eight random bytes. It numbers what it sends. A message is sealed for the start of its
-//! receiver. So a captured message is worth nothing at another node, nor at the same one after a restart. At the
-//! process that it was for, its number is known.
+//! Each process has a random eight-byte *session id*, and numbers the packets that it sends. A message is
+//! authenticated together with its receiver's session id. A captured message is therefore useless against
+//! another node, or against the same node after a restart. The intended receiver rejects a replay by its
+//! packet number.
 //!
-//! A node learns the start of another one by a *greeting*: each sends a challenge, and the other one returns it. Messages
-//! wait for that. A message that is opened also shows the start of its sender.
+//! A node learns a peer's session id in a *handshake*, in which each side sends a challenge and the other
+//! echoes it. Messages are queued until the handshake completes. A successfully decrypted message also
+//! reveals its sender's session id.
 //!
-//! The cipher is AES-256-GCM-SIV. It stays safe if a nonce repeats. The nonce is half of the start, and the number.
+//! The cipher is AES-256-GCM-SIV, which tolerates a repeated nonce. The nonce consists of half of the
+//! sender's session id and the packet number.
 
 mod compat;
 mod datagrams;
@@ -30,34 +34,34 @@ pub use keys::{Fingerprint, Key, KeyError, Keyring, KeyringError};
 pub use streams::StreamCipher;
 use tidings_core::wire::WireError;
 
-/// Why a node does not take what came in.
+/// The reason why a received datagram or stream was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptError {
-    /// It is not encrypted.
+    /// The data is not encrypted, and this node requires encryption.
     #[error("it is not encrypted")]
     Plain,
-    /// It was sealed with a key that this node does not have.
+    /// The data was encrypted with the key that has this fingerprint, which is not in this node's keyring.
     #[error("it was sealed with the key {0}, which is not here")]
     Key(Fingerprint),
-    /// It was changed on the way, or sealed for another process.
+    /// Authentication failed, because the data was modified in transit or was encrypted for another session.
     #[error("it was changed on the way, or is for another process")]
     Unauthentic,
-    /// It was taken before.
+    /// The datagram was already received, or is too old for the replay filter to tell.
     #[error("it was sent again")]
     Replayed,
-    /// It is a greeting that gets no answer, since so many came in.
+    /// The datagram is a handshake that was not answered, because the rate limit on replies was reached.
     #[error("too many greetings came in to answer this one")]
     Greetings,
-    /// It breaks a rule of the format.
+    /// The data does not follow the format of encrypted datagrams or streams.
     #[error("it breaks the format")]
     Malformed,
-    /// It is not encrypted, which this node accepts, and is no message for it.
+    /// The datagram is unencrypted, which this node accepts, but is not a valid message of this cluster.
     #[error(transparent)]
     Wire(#[from] WireError),
 }
 
 impl DecryptError {
-    /// The reason under which it is counted as dropped.
+    /// Returns the short label under which this error is counted in the statistics on dropped messages.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -72,10 +76,11 @@ impl DecryptError {
     }
 }
 
-/// The first byte of all that is encrypted. A plain datagram begins with `T`, and a plain stream with zero.
+/// The first byte of every encrypted datagram and stream. A plaintext datagram starts with `T`, and a
+/// plaintext stream with zero.
 pub const MAGIC: u8 = b'E';
 
-// Earlier names, which programs may still use.
+// Names from earlier releases, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {
     DATAGRAM_OVERHEAD_BYTES as MORE, DatagramCipher as Datagrams, DecryptError as Refused, KeyHint as Note,

@@ -1,58 +1,67 @@
-//! The numbers of the messages that each process sent and this node took.
+//! Replay protection: remembers which packet numbers were accepted from each sender's session.
+//!
+//! The purpose is the same as that of the anti-replay window in IPsec and DTLS. The window is a sorted list
+//! instead of a bitmap, because one receiver sees only a sparse subset of a sender's packet numbers.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// How many numbers of a process are kept: as many as a busy network may mix up, and fewer where many processes share
-/// the room for [`TOTAL_WINDOW_CAPACITY`], but some in any case. A message that so many others overtook is dropped.
+/// The maximum number of packet numbers remembered per session, which is enough for the reordering on a busy
+/// network. A packet that is overtaken by more packets than its session's window holds is dropped.
 const MAX_WINDOW_LEN: usize = 1_024;
+/// The number of packet numbers remembered per session, however many sessions there are.
 const MIN_WINDOW_LEN: usize = 32;
+/// The number of packet numbers that all sessions share. With many sessions, each window shrinks to its
+/// share.
 const TOTAL_WINDOW_CAPACITY: usize = 256 * MAX_WINDOW_LEN;
 
-/// The processes from which this node took messages.
+/// The replay windows of all senders from which this node has accepted messages, by session id.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayFilter(BTreeMap<u64, ReplayWindow>);
 
-/// The numbers that were taken from one process. All up to `floor` count as taken. A process numbers what it sends to all
-/// nodes, so that most numbers never come here.
+/// The packet numbers accepted from one session. Every number up to `seen_through` counts as already seen.
+/// The numbers are sparse, because a sender uses one counter for all its peers.
 #[derive(Debug, Default)]
 struct ReplayWindow {
     seen_through: u64,
-    /// Rising.
+    /// The accepted packet numbers above `seen_through`, in ascending order.
     recent_packet_numbers: VecDeque<u64>,
 }
 
 impl ReplayFilter {
-    /// Of how many processes numbers are kept.
+    /// Returns the number of sessions that have a replay window.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(crate) fn has_session(&self, process: u64) -> bool {
-        self.0.contains_key(&process)
+    pub(crate) fn has_session(&self, session_id: u64) -> bool {
+        self.0.contains_key(&session_id)
     }
 
-    /// Whether nothing with this `number` was taken from `process`.
-    pub(crate) fn is_new(&self, process: u64, number: u64) -> bool {
-        let is_new = |known: &ReplayWindow| {
-            number > known.seen_through && known.recent_packet_numbers.binary_search(&number).is_err()
+    /// Returns whether `packet_number` has not been seen from this session, and is not too old to tell.
+    pub(crate) fn is_new(&self, session_id: u64, packet_number: u64) -> bool {
+        let is_unseen = |window: &ReplayWindow| {
+            packet_number > window.seen_through
+                && window.recent_packet_numbers.binary_search(&packet_number).is_err()
         };
-        self.0.get(&process).is_none_or(is_new)
+        self.0.get(&session_id).is_none_or(is_unseen)
     }
 
-    /// Notes that something with this `number` is taken from `process`.
-    pub(crate) fn record_packet(&mut self, process: u64, number: u64) {
-        let most = (TOTAL_WINDOW_CAPACITY / self.0.len().max(1)).clamp(MIN_WINDOW_LEN, MAX_WINDOW_LEN);
-        let ReplayWindow { seen_through: floor, recent_packet_numbers: last } =
-            self.0.entry(process).or_default();
-        let over = (last.len() + 1).saturating_sub(most);
-        *floor = last.drain(..over).next_back().unwrap_or(*floor);
-        if over > 1 {
-            last.shrink_to(most);
+    /// Records that `packet_number` was accepted from this session, and evicts the oldest numbers if the
+    /// window is full.
+    pub(crate) fn record_packet(&mut self, session_id: u64, packet_number: u64) {
+        let max_window_len =
+            (TOTAL_WINDOW_CAPACITY / self.0.len().max(1)).clamp(MIN_WINDOW_LEN, MAX_WINDOW_LEN);
+        let ReplayWindow { seen_through, recent_packet_numbers: recent } =
+            self.0.entry(session_id).or_default();
+        let excess = (recent.len() + 1).saturating_sub(max_window_len);
+        *seen_through = recent.drain(..excess).next_back().unwrap_or(*seen_through);
+        if excess > 1 {
+            recent.shrink_to(max_window_len);
         }
-        if let Err(place) = last.binary_search(&number)
-            && number > *floor
+        if let Err(index) = recent.binary_search(&packet_number)
+            && packet_number > *seen_through
         {
-            last.insert(place, number);
+            recent.insert(index, packet_number);
         }
     }
 
@@ -66,39 +75,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_number_is_taken_once() {
-        let mut seen = ReplayFilter::default();
-        for number in [5, 1, 9, 3] {
-            assert!(seen.is_new(7, number));
-            seen.record_packet(7, number);
-            assert!(!seen.is_new(7, number) && seen.is_new(8, number));
+    fn accepts_each_packet_number_once() {
+        let mut filter = ReplayFilter::default();
+        for packet_number in [5, 1, 9, 3] {
+            assert!(filter.is_new(7, packet_number));
+            filter.record_packet(7, packet_number);
+            assert!(!filter.is_new(7, packet_number) && filter.is_new(8, packet_number));
         }
-        assert!(seen.is_new(7, 4));
-        // A thousand later ones overtake a message, as they may on a busy machine with several queues.
-        (1_000..2_000).for_each(|number| seen.record_packet(7, number));
-        assert!(seen.is_new(7, 4) && !seen.is_new(7, 5) && seen.is_new(7, 999));
-        (2_000..3_000).for_each(|number| seen.record_packet(7, number));
-        assert!((0..3_000).all(|number| !seen.is_new(7, number)), "what is too old counts as taken");
-        assert!(seen.is_new(7, 3_000));
+        assert!(filter.is_new(7, 4));
+        // A thousand later packets overtake one packet, which can happen on a busy machine with several
+        // receive queues.
+        for packet_number in 1_000..2_000 {
+            filter.record_packet(7, packet_number);
+        }
+        assert!(filter.is_new(7, 4) && !filter.is_new(7, 5) && filter.is_new(7, 999));
+        for packet_number in 2_000..3_000 {
+            filter.record_packet(7, packet_number);
+        }
+        assert!(
+            (0..3_000).all(|packet_number| !filter.is_new(7, packet_number)),
+            "numbers below the window count as seen"
+        );
+        assert!(filter.is_new(7, 3_000));
     }
 
     #[test]
-    fn many_processes_share_the_room() {
-        let mut seen = ReplayFilter::default();
-        for process in 0..2_048 {
-            (1..1_100).for_each(|number| seen.record_packet(process, number));
+    fn many_sessions_share_the_total_window_capacity() {
+        let mut filter = ReplayFilter::default();
+        for session_id in 0..2_048 {
+            for packet_number in 1..1_100 {
+                filter.record_packet(session_id, packet_number);
+            }
         }
-        let kept = |seen: &ReplayFilter| {
-            seen.0.values().map(|known| known.recent_packet_numbers.capacity()).sum::<usize>()
+        let total_capacity = |filter: &ReplayFilter| {
+            filter.0.values().map(|window| window.recent_packet_numbers.capacity()).sum::<usize>()
         };
-        assert!(kept(&seen) <= 4 * TOTAL_WINDOW_CAPACITY, "those that are silent keep what they had");
-        (0..2_048).for_each(|process| seen.record_packet(process, 1_100));
+        assert!(total_capacity(&filter) <= 4 * TOTAL_WINDOW_CAPACITY, "idle sessions keep their old windows");
+        for session_id in 0..2_048 {
+            filter.record_packet(session_id, 1_100);
+        }
         assert!(
-            kept(&seen) <= TOTAL_WINDOW_CAPACITY
-                && seen
+            total_capacity(&filter) <= TOTAL_WINDOW_CAPACITY
+                && filter
                     .0
                     .values()
-                    .all(|known| known.recent_packet_numbers.len() == TOTAL_WINDOW_CAPACITY / 2_048)
+                    .all(|window| window.recent_packet_numbers.len() == TOTAL_WINDOW_CAPACITY / 2_048)
         );
     }
 }

@@ -1,47 +1,54 @@
-//! Streams: seals what one side sends in numbered records.
+//! Encrypts a TCP stream as a sequence of length-prefixed records.
+//!
+//! Each side first sends a hello with its key's fingerprint and random bytes. Both random values go into the
+//! derived ciphers, and the record number is the nonce, so records cannot be reordered or replayed on another
+//! stream.
 
 use aws_lc_rs::aead::{Aad, LessSafeKey, Nonce};
 
 use crate::keys::{Fingerprint, Key, Keyring};
 use crate::{DecryptError, MAGIC};
 
-/// The second byte of a stream.
+/// The kind byte that follows [`MAGIC`] at the start of an encrypted stream.
 const KIND_STREAM: u8 = 4;
-/// What each side sends first: the two first bytes, the fingerprint of its key, and random bytes.
+/// The length of the hello that each side sends first: the magic and kind bytes, the key fingerprint and 16
+/// random bytes.
 const HELLO_LEN: usize = 2 + 4 + 16;
-/// The most bytes of content in a record. So nobody without a key makes a node hold more.
+/// The maximum content of one record, in bytes. This limits how much an unauthenticated peer can make a node
+/// buffer.
 const MAX_RECORD_BYTES: usize = 64 << 10;
 const TAG_LEN: usize = 16;
-/// The bytes of a record's length.
+/// The size in bytes of the big-endian length that precedes each record.
 const LENGTH_PREFIX_LEN: usize = 3;
 
-/// The cipher of one stream. Each side sends a hello first. After the other one's hello came in, it can seal.
+/// Encrypts and decrypts one TCP stream. Each side first sends its [`hello`](Self::hello), and can encrypt
+/// once it has received the peer's.
 #[derive(Debug)]
 pub struct StreamCipher {
     cluster_name: String,
     keys: Keyring,
     is_initiator: bool,
     hello_random: [u8; 16],
-    /// The ciphers of this side and of the other one, once both are known.
+    /// The ciphers for sending and for receiving, in that order. `None` until the peer's hello has arrived.
     ciphers: Option<(LessSafeKey, LessSafeKey)>,
     records_sent: u64,
     records_received: u64,
-    /// What came in and is no whole record yet.
+    /// The received bytes that do not form a complete record yet.
     receive_buffer: Vec<u8>,
 }
 
 impl StreamCipher {
-    /// For a stream in the cluster named `cluster`. `random` has to be random. `is_opener` says whether this node opened
-    /// the stream.
+    /// Creates the cipher for one stream in the cluster named `cluster`. `is_initiator` is true if this node
+    /// opened the connection. `hello_random` must be freshly random for each stream.
     #[must_use]
-    pub fn new(cluster: &str, keys: &Keyring, is_opener: bool, random: [u8; 16]) -> Self {
+    pub fn new(cluster: &str, keys: &Keyring, is_initiator: bool, hello_random: [u8; 16]) -> Self {
         let cluster = cluster.to_owned();
         let keys = keys.clone();
         Self {
             cluster_name: cluster,
             keys,
-            is_initiator: is_opener,
-            hello_random: random,
+            is_initiator,
+            hello_random,
             ciphers: None,
             records_sent: 0,
             records_received: 0,
@@ -49,115 +56,131 @@ impl StreamCipher {
         }
     }
 
-    /// The first bytes to send.
+    /// Returns the hello, which must be the first bytes that this side sends.
     #[must_use]
     pub fn hello(&self) -> Vec<u8> {
-        let print = self.keys.keys()[0].fingerprint();
-        [&[MAGIC, KIND_STREAM][..], &print.0, &self.hello_random].concat()
+        let fingerprint = self.keys.keys()[0].fingerprint();
+        [&[MAGIC, KIND_STREAM][..], &fingerprint.0, &self.hello_random].concat()
     }
 
-    /// Whether the other side's hello came in, so that [`seal`](Self::seal) can be called.
+    /// Returns whether the peer's hello has arrived, so that [`seal`](Self::seal) can be called.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.ciphers.is_some()
     }
 
-    /// `content` as records.
+    /// Encrypts `content` into one or more records, and returns the bytes to send.
     ///
     /// # Panics
-    /// If the other side's hello has not come in: see [`is_ready`](Self::is_ready).
+    /// Panics if the peer's hello has not arrived yet. See [`is_ready`](Self::is_ready).
     #[must_use]
     pub fn seal(&mut self, content: &[u8]) -> Vec<u8> {
-        let (own, _) = self.ciphers.as_ref().expect("the other side has said hello");
-        let mut all = Vec::with_capacity(
+        let (send_cipher, _) = self.ciphers.as_ref().expect("the other side has said hello");
+        let mut records = Vec::with_capacity(
             content.len() + (content.len() / MAX_RECORD_BYTES + 1) * (LENGTH_PREFIX_LEN + TAG_LEN),
         );
-        for part in content.chunks(MAX_RECORD_BYTES) {
-            let [_, len @ ..] = u32::try_from(part.len()).expect("a record is short").to_be_bytes();
-            all.extend(len);
-            let from = all.len();
-            all.extend(part);
-            let tag = own.seal_in_place_separate_tag(
+        for chunk in content.chunks(MAX_RECORD_BYTES) {
+            let [_, length_prefix @ ..] =
+                u32::try_from(chunk.len()).expect("a record is short").to_be_bytes();
+            records.extend(length_prefix);
+            let record_start = records.len();
+            records.extend(chunk);
+            let tag = send_cipher.seal_in_place_separate_tag(
                 record_nonce(self.records_sent),
-                Aad::from(len),
-                &mut all[from..],
+                Aad::from(length_prefix),
+                &mut records[record_start..],
             );
-            all.extend(tag.expect("a record is short").as_ref());
+            records.extend(tag.expect("a record is short").as_ref());
             self.records_sent += 1;
         }
-        all
+        records
     }
 
-    /// Takes bytes that came in. Returns the content that is whole by now.
+    /// Processes bytes received from the peer, and returns the decrypted content of all records that are now
+    /// complete. An incomplete record is buffered for the next call.
     ///
     /// # Errors
-    /// Nobody with a key of this node sealed them for this stream. Nothing sensible can follow.
+    /// Returns an error if the bytes are malformed, or were not encrypted for this stream with a key in the
+    /// keyring. The stream cannot be used after an error.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<Vec<u8>, DecryptError> {
         self.receive_buffer.extend(bytes);
         let mut content = Vec::new();
-        let mut from = 0;
+        let mut consumed = 0;
         if self.ciphers.is_none() {
-            if self.receive_buffer.first().is_some_and(|first| *first != MAGIC) {
+            if self.receive_buffer.first().is_some_and(|first_byte| *first_byte != MAGIC) {
                 return Err(DecryptError::Plain);
             }
             let Some(hello) = self.receive_buffer.first_chunk::<HELLO_LEN>().copied() else {
                 return Ok(content);
             };
             self.on_hello(&hello)?;
-            from = HELLO_LEN;
+            consumed = HELLO_LEN;
         }
-        let (_, other) = self.ciphers.as_ref().expect("the hello came in");
-        while let Some((&len, rest)) = self.receive_buffer[from..].split_first_chunk::<LENGTH_PREFIX_LEN>() {
-            let size = len.iter().fold(0, |size, byte| size << 8 | usize::from(*byte));
-            if size > MAX_RECORD_BYTES {
+        let (_, receive_cipher) = self.ciphers.as_ref().expect("the hello came in");
+        while let Some((&length_prefix, rest)) =
+            self.receive_buffer[consumed..].split_first_chunk::<LENGTH_PREFIX_LEN>()
+        {
+            let record_len =
+                length_prefix.iter().fold(0, |record_len, byte| record_len << 8 | usize::from(*byte));
+            if record_len > MAX_RECORD_BYTES {
                 return Err(DecryptError::Malformed);
             }
-            let Some(sealed) = rest.get(..size + TAG_LEN) else { break };
-            let start = content.len();
+            let Some(sealed) = rest.get(..record_len + TAG_LEN) else { break };
+            let record_start = content.len();
             content.extend(sealed);
-            let opened = other.open_in_place(
+            let opened = receive_cipher.open_in_place(
                 record_nonce(self.records_received),
-                Aad::from(len),
-                &mut content[start..],
+                Aad::from(length_prefix),
+                &mut content[record_start..],
             );
             opened.map_err(|_| DecryptError::Unauthentic)?;
-            content.truncate(start + size);
+            content.truncate(record_start + record_len);
             self.records_received += 1;
-            from = from + LENGTH_PREFIX_LEN + size + TAG_LEN;
+            consumed = consumed + LENGTH_PREFIX_LEN + record_len + TAG_LEN;
         }
-        self.receive_buffer.drain(..from);
+        self.receive_buffer.drain(..consumed);
         Ok(content)
     }
 
     fn on_hello(&mut self, hello: &[u8; HELLO_LEN]) -> Result<(), DecryptError> {
-        let [MAGIC, KIND_STREAM, a, b, c, d, random @ ..] = hello else {
+        let [MAGIC, KIND_STREAM, a, b, c, d, peer_random @ ..] = hello else {
             return Err(DecryptError::Malformed);
         };
-        let print = Fingerprint([*a, *b, *c, *d]);
-        let theirs =
-            self.keys.keys().iter().find(|key| key.fingerprint() == print).ok_or(DecryptError::Key(print))?;
-        let (opener, accepter) =
-            if self.is_initiator { (&self.hello_random, random) } else { (random, &self.hello_random) };
-        // Each direction of each stream has a cipher of its own, so a record fits no other place.
-        let cipher = |key: &Key, of_opener: bool| {
+        let fingerprint = Fingerprint([*a, *b, *c, *d]);
+        let peer_key = self
+            .keys
+            .keys()
+            .iter()
+            .find(|key| key.fingerprint() == fingerprint)
+            .ok_or(DecryptError::Key(fingerprint))?;
+        let (initiator_random, responder_random) = if self.is_initiator {
+            (&self.hello_random, peer_random)
+        } else {
+            (peer_random, &self.hello_random)
+        };
+        // Each direction of each stream gets its own cipher, so that a record is valid nowhere else.
+        let derive_cipher = |key: &Key, is_from_initiator: bool| {
             key.derive_cipher(&[
                 b"tidings stream ",
-                &[u8::from(of_opener)],
-                opener,
-                accepter,
+                &[u8::from(is_from_initiator)],
+                initiator_random,
+                responder_random,
                 self.cluster_name.as_bytes(),
             ])
         };
-        self.ciphers =
-            Some((cipher(&self.keys.keys()[0], self.is_initiator), cipher(theirs, !self.is_initiator)));
+        self.ciphers = Some((
+            derive_cipher(&self.keys.keys()[0], self.is_initiator),
+            derive_cipher(peer_key, !self.is_initiator),
+        ));
         Ok(())
     }
 }
 
-/// The nonce of a record. No cipher seals two records of one number.
-fn record_nonce(number: u64) -> Nonce {
+/// Returns the nonce for the record with `record_number`. The nonce is unique, because each cipher uses each
+/// record number once.
+fn record_nonce(record_number: u64) -> Nonce {
     let mut nonce = [0; 12];
-    nonce[4..].copy_from_slice(&number.to_be_bytes());
+    nonce[4..].copy_from_slice(&record_number.to_be_bytes());
     Nonce::assume_unique_for_key(nonce)
 }
 
@@ -165,54 +188,61 @@ fn record_nonce(number: u64) -> Nonce {
 mod tests {
     use super::*;
 
-    fn side(is_opener: bool, random: u8, keys: &[u8]) -> StreamCipher {
+    fn new_cipher(is_initiator: bool, random: u8, keys: &[u8]) -> StreamCipher {
         let keys = Keyring::new(keys.iter().map(|&byte| Key::new([byte; 32]))).expect("keys");
-        StreamCipher::new("test", &keys, is_opener, [random; 16])
+        StreamCipher::new("test", &keys, is_initiator, [random; 16])
     }
 
     #[test]
-    fn contents_come_out_whole_however_the_bytes_are_cut() {
+    fn decrypts_correctly_however_the_stream_is_chunked() {
         let contents = [b"one".to_vec(), vec![7; 150_000], b"three".to_vec()];
-        for cut in [1, 5, 4_096, 100_000, 1 << 20] {
-            // The sides seal with different keys, as they do while keys are changed.
-            let mut one = side(true, 1, &[7, 8]);
-            let mut other = side(false, 2, &[8, 7]);
-            assert_eq!(one.receive(&other.hello()), Ok(vec![]));
-            let mut sent = one.hello();
-            contents.iter().for_each(|content| sent.extend(one.seal(content)));
-            let taken: Vec<u8> =
-                sent.chunks(cut).flat_map(|part| other.receive(part).expect("it is for this side")).collect();
-            assert!(taken == contents.concat() && other.receive_buffer.is_empty());
-            let back = other.seal(b"back");
-            assert_eq!(one.receive(&back), Ok(b"back".to_vec()));
+        for chunk_len in [1, 5, 4_096, 100_000, 1 << 20] {
+            // The two sides have different primary keys, as happens during key rotation.
+            let mut initiator = new_cipher(true, 1, &[7, 8]);
+            let mut responder = new_cipher(false, 2, &[8, 7]);
+            assert_eq!(initiator.receive(&responder.hello()), Ok(vec![]));
+            let mut sent = initiator.hello();
+            for content in &contents {
+                sent.extend(initiator.seal(content));
+            }
+            let received: Vec<u8> = sent
+                .chunks(chunk_len)
+                .flat_map(|chunk| responder.receive(chunk).expect("it is for this side"))
+                .collect();
+            assert!(received == contents.concat() && responder.receive_buffer.is_empty());
+            let reply = responder.seal(b"back");
+            assert_eq!(initiator.receive(&reply), Ok(b"back".to_vec()));
         }
     }
 
     #[test]
-    fn records_fit_no_other_place() {
-        let mut one = side(true, 1, &[7]);
-        let mut other = side(false, 2, &[7]);
-        let hello = one.hello();
-        one.receive(&other.hello()).expect("a hello");
-        let first = one.seal(b"first");
-        let second = one.seal(b"second");
-        other.receive(&hello).expect("a hello");
-        assert_eq!(other.receive(&second), Err(DecryptError::Unauthentic), "out of order");
-        let mut later = side(false, 3, &[7]);
-        later.receive(&hello).expect("a hello");
-        assert_eq!(later.receive(&first), Err(DecryptError::Unauthentic), "on another stream");
-        assert_eq!(one.receive(&first), Err(DecryptError::Unauthentic), "sent back");
+    fn rejects_reordered_reflected_and_cross_stream_records() {
+        let mut initiator = new_cipher(true, 1, &[7]);
+        let mut responder = new_cipher(false, 2, &[7]);
+        let hello = initiator.hello();
+        initiator.receive(&responder.hello()).expect("a hello");
+        let first_record = initiator.seal(b"first");
+        let second_record = initiator.seal(b"second");
+        responder.receive(&hello).expect("a hello");
+        assert_eq!(responder.receive(&second_record), Err(DecryptError::Unauthentic), "out of order");
+        let mut other_stream = new_cipher(false, 3, &[7]);
+        other_stream.receive(&hello).expect("a hello");
+        assert_eq!(other_stream.receive(&first_record), Err(DecryptError::Unauthentic), "on another stream");
+        assert_eq!(initiator.receive(&first_record), Err(DecryptError::Unauthentic), "sent back");
     }
 
     #[test]
-    fn whoever_has_no_key_gets_no_further_than_the_hello() {
-        let mut here = side(false, 1, &[7]);
-        assert_eq!(here.receive(&[0, 0, 0, 9]), Err(DecryptError::Plain));
-        let mut here = side(false, 1, &[7]);
-        let other = Key::new([8; 32]).fingerprint();
-        assert_eq!(here.receive(&side(true, 2, &[8]).hello()), Err(DecryptError::Key(other)));
-        let mut here = side(false, 1, &[7]);
-        here.receive(&side(true, 2, &[7]).hello()).expect("a hello that anybody can send again");
-        assert_eq!(here.receive(&[0xff; 3]), Err(DecryptError::Malformed), "no record is that long");
+    fn rejects_plaintext_unknown_keys_and_oversized_records() {
+        let mut responder = new_cipher(false, 1, &[7]);
+        assert_eq!(responder.receive(&[0, 0, 0, 9]), Err(DecryptError::Plain));
+        let mut responder = new_cipher(false, 1, &[7]);
+        let unknown_fingerprint = Key::new([8; 32]).fingerprint();
+        assert_eq!(
+            responder.receive(&new_cipher(true, 2, &[8]).hello()),
+            Err(DecryptError::Key(unknown_fingerprint))
+        );
+        let mut responder = new_cipher(false, 1, &[7]);
+        responder.receive(&new_cipher(true, 2, &[7]).hello()).expect("a hello that anybody can send again");
+        assert_eq!(responder.receive(&[0xff; 3]), Err(DecryptError::Malformed), "no record is that long");
     }
 }

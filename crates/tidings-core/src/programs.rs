@@ -1,12 +1,18 @@
-//! The programs that run on the protocol: requests, queries, topics and descriptions.
+//! The features built on top of the gossip protocol, called *programs*: requests, queries, topics and node
+//! descriptions.
 //!
-//! A program keeps what other nodes need to know in reserved keys of its node's state. It acts through a
-//! [`ProgramKernel`](crate::gossiper::kernel::ProgramKernel), which gives it its own data and no other program's.
+//! A program stores what other nodes need to know in reserved keys of its own node, so ordinary gossip
+//! replicates it. It acts through a [`ProgramKernel`](crate::gossiper::kernel::ProgramKernel), which gives it
+//! access to its own state but to no other program's.
+
+// Rustdoc lists the methods of `Gossiper` in this order, and the blank lines keep rustfmt from sorting it.
+pub(crate) mod topic;
+
+pub(crate) mod request;
+
+pub(crate) mod query;
 
 pub(crate) mod description;
-pub(crate) mod query;
-pub(crate) mod request;
-pub(crate) mod topic;
 
 use crate::programs::description::DescriptionChanges;
 use crate::programs::query::QueriesState;
@@ -16,7 +22,7 @@ use crate::programs::topic::state::TopicsState;
 use crate::types::name::NodeId;
 use crate::types::version::Generation;
 
-/// The data of all programs.
+/// The local state of each program.
 #[derive(Debug)]
 pub(crate) struct ProgramStates {
     pub requests: RequestsState,
@@ -26,45 +32,46 @@ pub(crate) struct ProgramStates {
 }
 
 impl ProgramStates {
-    /// Drops what is kept of the forgotten node `id`. Readers are told of the topics that were still `open` there.
-    pub(crate) fn forget_node(&mut self, id: NodeId, open: Vec<Topic>) {
-        self.topics.forget_node(id, open);
+    /// Drops the programs' state for the forgotten node `id`, and notifies the readers of its
+    /// `unfinished_topics`.
+    pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
+        self.topics.forget_node(id, unfinished_topics);
         self.requests.forget_node(id);
     }
 
-    /// Starts this node's incarnation `generation`.
+    /// Notifies the programs that this node has started a new incarnation with the given `generation`.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         self.topics.begin_incarnation(generation);
         self.requests.begin_incarnation(generation);
     }
 }
 
-/// The data of one program.
+/// The local state of one program, which can be selected from [`ProgramStates`].
 pub(crate) trait ProgramState {
-    /// Returns this program's part of `all`.
-    fn select(all: &mut ProgramStates) -> &mut Self;
+    /// Returns this program's part of `states`.
+    fn select(states: &mut ProgramStates) -> &mut Self;
 }
 
 impl ProgramState for RequestsState {
-    fn select(all: &mut ProgramStates) -> &mut Self {
-        &mut all.requests
+    fn select(states: &mut ProgramStates) -> &mut Self {
+        &mut states.requests
     }
 }
 
 impl ProgramState for QueriesState {
-    fn select(all: &mut ProgramStates) -> &mut Self {
-        &mut all.queries
+    fn select(states: &mut ProgramStates) -> &mut Self {
+        &mut states.queries
     }
 }
 
 impl ProgramState for TopicsState {
-    fn select(all: &mut ProgramStates) -> &mut Self {
-        &mut all.topics
+    fn select(states: &mut ProgramStates) -> &mut Self {
+        &mut states.topics
     }
 }
 
 impl ProgramState for DescriptionChanges {
-    fn select(all: &mut ProgramStates) -> &mut Self {
-        &mut all.descriptions
+    fn select(states: &mut ProgramStates) -> &mut Self {
+        &mut states.descriptions
     }
 }

@@ -1,6 +1,7 @@
-//! What nodes say of themselves, in bytes that mean something to the programs around the protocol.
+//! Node descriptions: one opaque value per node, which the embedding application uses for metadata.
 //!
-//! This is the smallest program on the protocol, and shows how one is made: see [`ProgramKernel`](crate::gossiper::kernel::ProgramKernel).
+//! The value is an ephemeral reserved key. This is the smallest program, and a good model for writing a new
+//! one with a [`ProgramKernel`](crate::gossiper::kernel::ProgramKernel).
 
 mod api;
 
@@ -10,12 +11,12 @@ use crate::state::cluster::Cluster;
 use crate::types::entry::{Key, Value};
 use crate::types::name::{NodeId, NodeName};
 
-/// The nodes that said something new of themselves.
+/// The nodes whose description has changed and has not been polled yet.
 #[derive(Debug, Default)]
 pub(crate) struct DescriptionChanges(BTreeSet<NodeId>);
 
 impl DescriptionChanges {
-    /// `id` said something new of itself.
+    /// Records that the description of node `id` has changed.
     pub(crate) fn record_change(&mut self, id: NodeId) {
         self.0.insert(id);
     }

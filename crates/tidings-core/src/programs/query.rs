@@ -1,8 +1,9 @@
-//! Queries: a question to all nodes, and the answers, which go straight to the node that asks.
-//!
-//! A question is an entry `tidings/query/SLOT` of the asker's own state, which ends when its user no longer waits. What a
-//! node answers is a row of bytes. It goes to the asker in parts, until the asker has confirmed them (PROTOCOL.md,
+//! Queries: a question to all nodes, whose answers go directly to the requester, as in Serf (PROTOCOL.md,
 //! "Queries").
+//!
+//! A query is an entry `tidings/query/SLOT` in the requester's own state, so it spreads like any write, and
+//! expires when the requester stops waiting. Each node's reply is a byte stream that is sent in
+//! datagram-sized parts and retransmitted until the requester acknowledges it.
 
 mod api;
 mod incoming_replies;
@@ -29,7 +30,7 @@ use views::ViewBaseline;
 pub use trace::{ArrivalPath, TraceArrival};
 pub use views::NodeView;
 
-/// What this node keeps of queries, its own and those of others.
+/// The state of the query program: this node's own queries and the queries that it has received.
 #[derive(Debug, Default)]
 pub(crate) struct QueriesState {
     own: OwnQueries,
@@ -37,237 +38,240 @@ pub(crate) struct QueriesState {
 }
 
 impl QueriesState {
-    /// How many are not over.
+    /// Returns the number of queries in progress, both own and received.
     pub(crate) fn len(&self) -> usize {
         self.own.len() + self.received.len()
     }
 
-    /// How many questions and replies wait to be polled.
+    /// Returns the number of received queries and replies that have not been polled yet.
     pub(crate) fn unpolled_count(&self) -> usize {
         self.own.unpolled_count() + self.received.unpolled_count()
     }
 
-    /// When the next query of this node is over.
+    /// Returns when the next of this node's own queries times out.
     pub(crate) fn next_expiry(&self) -> Moment {
         self.own.next_expiry()
     }
 
-    /// When there is something to do.
+    /// Returns when the next query expires or the next reply is due to be sent.
     pub(crate) fn next_deadline(&self) -> Moment {
         self.own.next_expiry().min(self.received.next_deadline())
     }
 
-    /// Counts `delta` as a copy of each write in it that is traced.
-    pub(crate) fn count_traced_copies(&mut self, delta: &Delta, way: ArrivalPath) {
-        self.received.count_traced_copies(delta, way);
+    /// Counts `delta` as one received copy of each traced write that it contains.
+    pub(crate) fn count_traced_copies(&mut self, delta: &Delta, arrival_path: ArrivalPath) {
+        self.received.count_traced_copies(delta, arrival_path);
     }
 }
 
-/// How many queries of its own a node may have under way.
+/// The maximum number of its own queries that a node may have in progress.
 pub(crate) const MAX_OWN_QUERIES: u8 = 16;
 
-/// A question that a node asks the subscribers of all nodes.
+/// A question that some node has sent to the subscribers of a topic on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Query {
-    /// The node that asks. It may be this one.
+    /// The node that sent the query, which may be this one.
     pub node: NodeName,
-    /// The number under which to answer.
+    /// The id to pass to [`Gossiper::answer_query`](crate::Gossiper::answer_query).
     pub id: QueryId,
     /// The topic whose subscribers are asked.
     pub topic: Topic,
-    /// The content of the question.
+    /// The query's payload.
     pub value: Value,
-    /// How long the asker still waits for answers.
+    /// How much longer the requester waits for answers.
     pub left: Duration,
 }
 
-/// What a query of this node led to.
+/// One result of a query that this node sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QueryReply {
-    /// A node has the question, and says how many of its subscribers may answer. Each node says so once, before its
-    /// answers.
+    /// A node has received the query and reports how many of its subscribers may answer. Each node reports
+    /// this once, before its answers.
     Subscribers {
-        /// The node.
+        /// The responding node.
         node: NodeName,
-        /// How many there are. It may be none.
+        /// The number of subscribers on that node, which may be zero.
         count: u32,
     },
-    /// A subscriber answers. Each one does so once at most.
+    /// A subscriber's answer. Each subscriber answers at most once.
     Answer {
-        /// The node that it is at.
+        /// The node that the subscriber runs on.
         node: NodeName,
-        /// Which subscriber of that node it is, counted from zero.
+        /// The zero-based index of the subscriber on that node.
         nth: u32,
-        /// The answer.
+        /// The answer's payload.
         value: Value,
     },
-    /// How a node sees the others.
+    /// A node's view of the cluster, in response to [`Gossiper::query_views`](crate::Gossiper::query_views).
     View(NodeView),
-    /// How a traced write came to a node.
+    /// How a traced write reached a node, in response to
+    /// [`Gossiper::trace_write`](crate::Gossiper::trace_write).
     Arrival(TraceArrival),
-    /// A node has the question, and its release does not understand it.
+    /// A node has received the query, but runs a release that does not understand it.
     NotUnderstood {
-        /// The node.
+        /// The responding node.
         node: NodeName,
     },
-    /// A node answered, and what it still had to say was dropped: all answers together are too long, or these bytes are
-    /// no answers.
+    /// The rest of a node's reply was dropped, because it was malformed or the replies to this query exceed
+    /// their total size limit.
     Dropped {
-        /// The node.
+        /// The responding node.
         node: NodeName,
     },
-    /// The query is over. Nothing more comes.
+    /// The query has ended. No further replies follow.
     Over,
 }
 
 impl QueryId {
-    /// The number of the query that `asker` made with this random `word`. It depends on both, so that no node can ask in
-    /// the place of another one.
-    fn from_nonce(asker: NodeId, word: u64) -> Self {
-        Self(sha256_prefix_u64(&[b"tidings query ", &asker.0.to_be_bytes(), &word.to_be_bytes()]))
+    /// Derives the id of the query that `requester` made with this `nonce`. The id depends on both, so that
+    /// no node can reuse the id of another node's query.
+    fn from_nonce(requester: NodeId, nonce: u64) -> Self {
+        Self(sha256_prefix_u64(&[b"tidings query ", &requester.0.to_be_bytes(), &nonce.to_be_bytes()]))
     }
 }
 
 impl fmt::Display for QueryId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:016x}", self.0)
     }
 }
 
-/// A question as an entry of its asker's state.
+/// A query as it is stored in a slot of the requester's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct QueryEntry {
-    /// A random number.
+    /// The random number from which the [`QueryId`] is derived.
     pub nonce: u64,
-    /// What is asked. `None` if this release does not understand it.
+    /// The query's content. `None` if this release does not understand it.
     pub payload: Option<QueryPayload>,
 }
 
-/// What is asked.
+/// The content of a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum QueryPayload {
-    /// The subscribers of a topic are asked this.
+    /// An application's question to the subscribers of a topic.
     Topic(Topic, Value),
-    /// All nodes are asked how they see the others. The asker knows this.
+    /// A request for each node's view of the cluster, compared with the requester's baseline.
     Views(ViewBaseline),
-    /// All nodes are asked how the version of the question came to them.
+    /// A request for each node to report how the write in the same version as this query reached it.
     Trace,
 }
 
-/// The kind of a question to the subscribers of a topic.
+/// The wire tag of [`QueryPayload::Topic`].
 const KIND_TOPIC: u8 = 1;
-/// The kind of a question to all nodes how they see the others.
+/// The wire tag of [`QueryPayload::Views`].
 const KIND_VIEWS: u8 = 2;
-/// The kind of a question to all nodes how this version of the asker came to them.
+/// The wire tag of [`QueryPayload::Trace`].
 const KIND_TRACE: u8 = 3;
 
 impl QueryEntry {
-    /// The most bytes that the entry's value has beside the content.
+    /// The maximum size of an encoded query without the application's value, in bytes.
     pub(crate) const MAX_OVERHEAD_BYTES: usize = 1 + 8 + (2 + Topic::MAX_LEN) + 3;
 
-    /// The key of the entry in `slot`.
+    /// Returns the reserved key for the query in `slot`.
     pub(crate) fn slot_key(slot: u8) -> Key {
         Key::new_reserved(&format!("{}{slot}", Key::QUERY_PREFIX))
     }
 
-    /// The slot of an entry with such a key.
+    /// Returns the slot that `key` stands for, or `None` if it is not a valid query key.
     pub(crate) fn parse_slot(key: &Key) -> Option<u8> {
         let slot = key.as_str().strip_prefix(Key::QUERY_PREFIX)?.parse().ok()?;
         Some(slot).filter(|slot| *slot < MAX_OWN_QUERIES && Self::slot_key(*slot) == *key)
     }
 
-    /// The number of this query, if `asker` asks.
-    pub(crate) fn id(&self, asker: NodeId) -> QueryId {
-        QueryId::from_nonce(asker, self.nonce)
+    /// Returns the id of this query, given the node that sent it.
+    pub(crate) fn id(&self, requester: NodeId) -> QueryId {
+        QueryId::from_nonce(requester, self.nonce)
     }
 
-    /// The value of an entry that asks `content`.
-    pub(crate) fn encode(word: u64, content: &QueryPayload) -> Value {
-        let mut out = Writer::default();
-        match content {
+    /// Encodes a query with this `nonce` and `payload` as the value of an entry.
+    pub(crate) fn encode(nonce: u64, payload: &QueryPayload) -> Value {
+        let mut writer = Writer::default();
+        match payload {
             QueryPayload::Topic(topic, value) => {
-                out.write_u8(KIND_TOPIC);
-                out.write_u64(word);
-                out.write_length_prefixed(topic.as_str().as_bytes());
-                out.write_length_prefixed(value.as_bytes());
+                writer.write_u8(KIND_TOPIC);
+                writer.write_u64(nonce);
+                writer.write_length_prefixed(topic.as_str().as_bytes());
+                writer.write_length_prefixed(value.as_bytes());
             }
-            QueryPayload::Views(known) => {
-                out.write_u8(KIND_VIEWS);
-                out.write_u64(word);
-                write_digest_entries(&mut out, &known.digest_entries);
+            QueryPayload::Views(baseline) => {
+                writer.write_u8(KIND_VIEWS);
+                writer.write_u64(nonce);
+                write_digest_entries(&mut writer, &baseline.digest_entries);
             }
             QueryPayload::Trace => {
-                out.write_u8(KIND_TRACE);
-                out.write_u64(word);
+                writer.write_u8(KIND_TRACE);
+                writer.write_u64(nonce);
             }
         }
-        Value::from(out.into_bytes())
+        Value::from(writer.into_bytes())
     }
 
-    /// The question in the value of an entry. If only its number can be read, a later release may have asked it.
+    /// Decodes the value of a query entry. A payload that cannot be decoded is not an error, because a later
+    /// release may have written it.
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
-        let bytes = &mut Reader::new(value.as_bytes());
-        let kind = bytes.read_u8()?;
-        let word = bytes.read_u64()?;
-        let content = match kind {
-            KIND_TOPIC => decode_topic_payload(bytes).ok(),
-            KIND_VIEWS => decode_views_payload(bytes).ok(),
-            KIND_TRACE if bytes.is_empty() => Some(QueryPayload::Trace),
+        let reader = &mut Reader::new(value.as_bytes());
+        let kind = reader.read_u8()?;
+        let nonce = reader.read_u64()?;
+        let payload = match kind {
+            KIND_TOPIC => decode_topic_payload(reader).ok(),
+            KIND_VIEWS => decode_views_payload(reader).ok(),
+            KIND_TRACE if reader.is_empty() => Some(QueryPayload::Trace),
             _ => None,
         };
-        Ok(Self { nonce: word, payload: content })
+        Ok(Self { nonce, payload })
     }
 }
 
-fn decode_views_payload(bytes: &mut Reader<'_>) -> Result<QueryPayload, WireError> {
-    let lines = read_digest_entries(bytes)?;
-    if bytes.is_empty() {
-        Ok(QueryPayload::Views(ViewBaseline { digest_entries: lines }))
+fn decode_views_payload(reader: &mut Reader<'_>) -> Result<QueryPayload, WireError> {
+    let digest_entries = read_digest_entries(reader)?;
+    if reader.is_empty() {
+        Ok(QueryPayload::Views(ViewBaseline { digest_entries }))
     } else {
         Err(WireError::Malformed("a question with a rest"))
     }
 }
 
-fn decode_topic_payload(bytes: &mut Reader<'_>) -> Result<QueryPayload, WireError> {
-    let name = std::str::from_utf8(bytes.read_length_prefixed()?)
+fn decode_topic_payload(reader: &mut Reader<'_>) -> Result<QueryPayload, WireError> {
+    let name = std::str::from_utf8(reader.read_length_prefixed()?)
         .map_err(|_| WireError::Malformed("a text that is not UTF-8"))?;
     let topic = Topic::new(name).map_err(|_| WireError::Malformed("a topic out of bounds"))?;
-    let value = Value::from(bytes.read_length_prefixed()?);
-    if bytes.is_empty() {
+    let value = Value::from(reader.read_length_prefixed()?);
+    if reader.is_empty() {
         Ok(QueryPayload::Topic(topic, value))
     } else {
         Err(WireError::Malformed("a question with a rest"))
     }
 }
 
-// Earlier names, which programs may still use.
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_question_is_read_as_it_was_written_or_is_not_understood() {
+    fn query_entry_round_trips_and_malformed_payloads_are_not_understood() {
         let topic = Topic::new("news").unwrap();
         let value = Value::from("who is there?");
-        let content = QueryPayload::Topic(topic, value);
-        let bytes = QueryEntry::encode(7, &content);
-        assert_eq!(QueryEntry::decode(&bytes), Ok(QueryEntry { nonce: 7, payload: Some(content) }));
+        let payload = QueryPayload::Topic(topic, value);
+        let encoded = QueryEntry::encode(7, &payload);
+        assert_eq!(QueryEntry::decode(&encoded), Ok(QueryEntry { nonce: 7, payload: Some(payload) }));
         let not_understood = Ok(QueryEntry { nonce: 7, payload: None });
-        for len in 0..bytes.as_bytes().len() {
-            let read = QueryEntry::decode(&Value::from(&bytes.as_bytes()[..len]));
-            assert!(if len < 9 { read.is_err() } else { read == not_understood }, "cut at {len}: {read:?}");
+        for len in 0..encoded.as_bytes().len() {
+            let decoded = QueryEntry::decode(&Value::from(&encoded.as_bytes()[..len]));
+            assert!(
+                if len < 9 { decoded.is_err() } else { decoded == not_understood },
+                "cut at {len}: {decoded:?}"
+            );
         }
-        assert_eq!(QueryEntry::decode(&Value::from([bytes.as_bytes(), &[0]].concat())), not_understood);
-        let mut later = bytes.as_bytes().to_vec();
-        later[0] = 200;
-        assert_eq!(QueryEntry::decode(&Value::from(later)), not_understood);
+        assert_eq!(QueryEntry::decode(&Value::from([encoded.as_bytes(), &[0]].concat())), not_understood);
+        let mut unknown_kind = encoded.as_bytes().to_vec();
+        unknown_kind[0] = 200;
+        assert_eq!(QueryEntry::decode(&Value::from(unknown_kind)), not_understood);
     }
 
     #[test]
-    fn a_question_has_a_slot_and_a_number_of_its_asker() {
+    fn parses_only_valid_slot_keys_and_derives_ids_from_the_requester() {
         assert!(
             (0..MAX_OWN_QUERIES)
                 .all(|slot| QueryEntry::parse_slot(&QueryEntry::slot_key(slot)) == Some(slot))

@@ -1,8 +1,8 @@
-//! Requests to an owner to change its keys: the request, the outcome, and how both stand in gossiped state.
+//! Requests: one node asks the owner of a key to change it (PROTOCOL.md, "Asking the owner").
 //!
-//! A request is an entry of the requester's own state, under `tidings/req/SLOT`. The answer is an entry of the owner's
-//! state, `tidings/ack/REQUESTER`. The owner writes it in the same version as the change itself (PROTOCOL.md, "Asking
-//! the owner").
+//! Both directions travel by gossip. A request is an entry `tidings/req/SLOT` in the requester's state. Its
+//! outcome is in the entry `tidings/ack/REQUESTER` of the owner's state, which the owner writes in the same
+//! version as the change itself.
 
 mod acknowledgement;
 mod api;
@@ -22,181 +22,195 @@ use crate::wire::{Reader, WireError, Writer};
 
 pub(crate) use state::{RequestsState, remap_acknowledged_versions};
 
-/// How many requests a node may have under way, to all owners together.
+/// The maximum number of requests that a node may have in progress, to all owners together.
 pub(crate) const MAX_PENDING_REQUESTS: usize = 64;
-/// How many requesters an owner remembers.
+/// The maximum number of requesters for which an owner keeps an acknowledgement.
 pub(crate) const MAX_REQUESTERS: usize = 1_024;
 
-/// The number of a request. A node's numbers rise from request to request, also over restarts, as long as the node
-/// remembers its requests.
+/// The id of a request. A node's ids increase with each request, even across restarts, as long as the node
+/// remembers its earlier requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct RequestId {
-    /// The highest generation that the node had when it asked.
+    /// The highest generation that the requester had reached when it made the request.
     pub epoch: Generation,
-    /// The place of the request among those of the epoch.
+    /// The position of the request within its epoch, starting at 1.
     pub sequence: u64,
 }
 
-/// A change that a node asks the owner of a key for.
+/// A change to one key, optionally conditional on the key's current revision. Send it to the key's owner with
+/// [`Gossiper::request`](crate::Gossiper::request).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The key.
+    /// The key to change.
     pub key: Key,
-    /// The value that the key should show. `None` deletes the key.
+    /// The new value, or `None` to delete the key.
     pub value: Option<Value>,
-    /// How long the value should stay, from when the owner grants the request.
+    /// The lifetime of the new value, counted from when the owner applies the request.
     pub lifetime: Lifetime,
-    /// The write that the key has to show until then, or [`ABSENT_REVISION`](crate::ABSENT_REVISION). `None` if that does not matter.
-    /// It may be a write of an earlier incarnation of the owner, if the owner kept its state over the restart.
+    /// The revision that the key must have for the change to apply (compare-and-swap).
+    /// [`ABSENT_REVISION`](crate::ABSENT_REVISION) requires the key to be absent, and `None` makes the change
+    /// unconditional. A revision from an earlier incarnation of the owner still matches if the owner kept its
+    /// state across the restart.
     pub expected: Option<Revision>,
 }
 
-/// The owner's answer to a request.
+/// The owner's response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "the owner may have refused"]
 pub enum RequestOutcome {
-    /// The owner made the change, as this write.
+    /// The owner applied the change, with this revision.
     Applied(Revision),
-    /// The owner did not make the change: its policy allows nobody to ask for changes of this key.
+    /// The owner refused, because its policy does not allow requests for this key.
     NotAllowed,
-    /// The owner did not make the change: there is no such key to delete.
+    /// The owner refused, because the key to delete does not exist.
     Absent,
-    /// The owner did not make the change, for this reason.
+    /// The owner refused, for the given reason.
     Refused(String),
-    /// The owner did not make the change: the key does not show the expected write. It shows this write, or nothing.
+    /// The owner refused, because the key is not at the expected revision. Holds the current revision, or
+    /// `None` if the key is absent.
     Conflict(Option<Revision>),
 }
 
 impl fmt::Display for RequestOutcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Applied((_, version)) => write!(f, "the owner made the change, as version {version}"),
-            Self::NotAllowed => f.write_str("the owner takes no requests for this key"),
-            Self::Absent => f.write_str("the owner has no such key to delete"),
-            Self::Refused(why) => write!(f, "the owner refused: {why}"),
-            Self::Conflict(Some((_, version))) => write!(f, "the key shows another write, version {version}"),
-            Self::Conflict(None) => f.write_str("the key shows no write"),
+            Self::Applied((_, version)) => {
+                write!(formatter, "the owner made the change, as version {version}")
+            }
+            Self::NotAllowed => formatter.write_str("the owner takes no requests for this key"),
+            Self::Absent => formatter.write_str("the owner has no such key to delete"),
+            Self::Refused(reason) => write!(formatter, "the owner refused: {reason}"),
+            Self::Conflict(Some((_, version))) => {
+                write!(formatter, "the key shows another write, version {version}")
+            }
+            Self::Conflict(None) => formatter.write_str("the key shows no write"),
         }
     }
 }
 
-/// Why a request has no outcome. The owner may have made the change all the same, or may still make it.
+/// The reason why a request ended without an outcome. The owner may still have applied the change, or may
+/// apply it later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnansweredReason {
-    /// No outcome came in time, and the request was withdrawn.
+    /// No outcome arrived in time, and the request was withdrawn.
     Late,
-    /// No outcome came before this node left, and the request was withdrawn.
+    /// This node left before an outcome arrived, and the request was withdrawn.
     Left,
-    /// The request could not be saved, and was never sent.
+    /// The request could not be saved to disk, and was never sent.
     Unsaved,
 }
 
-/// A request of another node on which the user of this node decides: see [`RequestPolicy::Decided`](crate::RequestPolicy::Decided).
+/// Another node's request that the application must grant or refuse. See
+/// [`RequestPolicy::Decided`](crate::RequestPolicy::Decided).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IncomingRequest {
-    /// The node that asks.
+    /// The node that sent the request.
     pub requester: NodeName,
-    /// The number of its request.
+    /// The id that the requester gave the request.
     pub id: RequestId,
-    /// The change that it asks for.
+    /// The requested change.
     pub request: Request,
 }
 
-/// Why a node does not send a request. Nothing was asked.
+/// The reason why [`Gossiper::request`](crate::Gossiper::request) did not send a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// The owner is not known here.
+    /// The owner is unknown, or is this node itself.
     #[error("no other node {owner} is known")]
     UnknownOwner {
-        /// The owner.
+        /// The name that was given as the owner.
         owner: NodeName,
     },
-    /// Too many requests are under way.
+    /// This node already has the maximum number of requests in progress.
     #[error("this node waits for the answers to {MAX_PENDING_REQUESTS} requests: that is the limit")]
     TooMany,
-    /// The request cannot be written.
+    /// The request could not be written to this node's state.
     #[error(transparent)]
     Write(#[from] WriteError),
 }
 
 impl Request {
-    /// Asks that `key` shows `value` until it is written again. `None` asks that the key is deleted.
+    /// Creates an unconditional request to set `key` to `value` without expiry, or to delete it if `value` is
+    /// `None`.
     #[must_use]
     pub fn new(key: Key, value: Option<Value>) -> Self {
         Self { key, value, lifetime: Lifetime::default(), expected: None }
     }
 
-    /// Asks that `key` shows `value`.
+    /// Creates an unconditional request to set `key` to `value`.
     ///
     /// ```
     /// use std::time::Duration;
-    /// use tidings_core::{KeyError, Lifetime, NOTHING, Request};
+    /// use tidings_core::{ABSENT_REVISION, KeyError, Lifetime, Request};
     ///
     /// # fn example() -> Result<Request, KeyError> {
-    /// // A lease of half a minute, if nobody has it.
-    /// let half_a_minute = Lifetime::ttl(Duration::from_secs(30));
-    /// Ok(Request::set("lease", "api-1")?.lasting(half_a_minute).expecting(NOTHING))
+    /// // Acquire a 30-second lease, if no other node holds it.
+    /// let lifetime = Lifetime::ttl(Duration::from_secs(30));
+    /// Ok(Request::set("lease", "api-1")?.with_lifetime(lifetime).expecting(ABSENT_REVISION))
     /// # }
     /// ```
     ///
     /// # Errors
-    /// The text is no key.
+    /// Returns a [`KeyError`] if `key` is not a valid key.
     pub fn set(key: impl AsRef<str>, value: impl Into<Value>) -> Result<Self, KeyError> {
         Ok(Self::new(Key::new(key.as_ref())?, Some(value.into())))
     }
 
-    /// Asks that `key` is deleted.
+    /// Creates an unconditional request to delete `key`.
     ///
     /// # Errors
-    /// The text is no key.
+    /// Returns a [`KeyError`] if `key` is not a valid key.
     pub fn delete(key: impl AsRef<str>) -> Result<Self, KeyError> {
         Ok(Self::new(Key::new(key.as_ref())?, None))
     }
 
-    /// Sets how long the value should stay.
+    /// Sets the lifetime of the new value.
     #[must_use]
     pub fn with_lifetime(self, lifetime: Lifetime) -> Self {
         Self { lifetime, ..self }
     }
 
-    /// Asks for the change only if the key shows this write, or [`ABSENT_REVISION`](crate::ABSENT_REVISION).
+    /// Makes the change conditional on the key being at `revision`. Pass
+    /// [`ABSENT_REVISION`](crate::ABSENT_REVISION) to require that the key is absent.
     #[must_use]
-    pub fn expecting(self, write: Revision) -> Self {
-        Self { expected: Some(write), ..self }
+    pub fn expecting(self, revision: Revision) -> Self {
+        Self { expected: Some(revision), ..self }
     }
 }
 
 impl fmt::Display for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.epoch, self.sequence)
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}:{}", self.epoch, self.sequence)
     }
 }
 
 impl RequestId {
-    /// The number after this one, in a life of `generation`. An owner may claim that it heard of any number; numbers
-    /// rise all the same.
+    /// Returns the id that follows this one for a node in `generation`. The result is always greater, because
+    /// this id may come from an owner's watermark and be arbitrarily high.
     pub(crate) fn next(self, generation: Generation) -> Self {
-        let later = Self { epoch: generation.max(Generation(self.epoch.0.saturating_add(1))), sequence: 1 };
-        let goes_on = generation <= self.epoch && self.sequence < Self::MAX_SEQUENCE;
-        if goes_on { Self { epoch: self.epoch, sequence: self.sequence + 1 } } else { later }
+        if generation <= self.epoch && self.sequence < Self::MAX_SEQUENCE {
+            return Self { epoch: self.epoch, sequence: self.sequence + 1 };
+        }
+        let next_epoch = Generation(self.epoch.0.saturating_add(1));
+        Self { epoch: generation.max(next_epoch), sequence: 1 }
     }
 
-    /// The highest valid sequence: no node asks that often.
+    /// The highest valid sequence number, which no node reaches in practice.
     const MAX_SEQUENCE: u64 = 1 << 62;
 
-    /// Whether a node can go on from this number, if an owner says that it heard of it. `highest` is the highest
-    /// believable generation.
-    pub(crate) fn is_plausible(self, highest: Generation) -> bool {
-        self.epoch <= highest && self.sequence <= Self::MAX_SEQUENCE / 2
+    /// Returns whether a requester can safely continue from this id, which an owner reports as its watermark.
+    /// `max_generation` is the highest plausible generation.
+    pub(crate) fn is_plausible(self, max_generation: Generation) -> bool {
+        self.epoch <= max_generation && self.sequence <= Self::MAX_SEQUENCE / 2
     }
 
-    fn encode(self, out: &mut Writer) {
-        out.write_varint(self.epoch.0);
-        out.write_varint(self.sequence);
+    fn encode(self, writer: &mut Writer) {
+        writer.write_varint(self.epoch.0);
+        writer.write_varint(self.sequence);
     }
 
-    fn decode(bytes: &mut Reader<'_>) -> Result<Self, WireError> {
-        let id = Self { epoch: Generation(bytes.read_varint()?), sequence: bytes.read_varint()? };
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        let id = Self { epoch: Generation(reader.read_varint()?), sequence: reader.read_varint()? };
         if id.epoch > Generation(0) && (1..=Self::MAX_SEQUENCE).contains(&id.sequence) {
             Ok(id)
         } else {
@@ -205,7 +219,7 @@ impl RequestId {
     }
 }
 
-/// A request as an entry of its requester's state.
+/// A request as it is stored in a slot of the requester's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequestEntry {
     pub owner: NodeId,
@@ -219,96 +233,103 @@ const FLAG_EPHEMERAL: u8 = 0b100;
 const FLAG_TTL: u8 = 0b1000;
 
 impl RequestEntry {
-    /// The key of the entry in `slot`.
+    /// Returns the reserved key for the request in `slot`.
     pub(crate) fn slot_key(slot: u8) -> Key {
         Key::new_reserved(&format!("{}{slot:02}", Key::REQUEST_PREFIX))
     }
 
-    /// The value of the entry.
+    /// Encodes the request as the value of an entry.
     pub(crate) fn encode(&self) -> Value {
         let Request { key, value, lifetime, expected } = &self.request;
-        let mut out = Writer::default();
-        out.write_u64(self.owner.0);
-        self.id.encode(&mut out);
+        let mut writer = Writer::default();
+        writer.write_u64(self.owner.0);
+        self.id.encode(&mut writer);
         let flags = [
             (value.is_none(), FLAG_DELETE),
             (expected.is_some(), FLAG_EXPECTED_REVISION),
             (lifetime.is_ephemeral, FLAG_EPHEMERAL),
             (lifetime.ttl.is_some(), FLAG_TTL),
         ];
-        out.write_u8(flags.iter().filter(|(is_so, _)| *is_so).map(|(_, flag)| flag).sum());
-        out.write_length_prefixed(key.as_str().as_bytes());
-        value.iter().for_each(|value| out.write_length_prefixed(value.as_bytes()));
-        expected.iter().for_each(|stamp| write_revision(&mut out, *stamp));
-        lifetime.ttl.iter().for_each(|ttl| out.write_varint(saturating_millis(*ttl)));
-        Value::from(out.into_bytes())
+        writer.write_u8(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
+        writer.write_length_prefixed(key.as_str().as_bytes());
+        if let Some(value) = value {
+            writer.write_length_prefixed(value.as_bytes());
+        }
+        if let Some(revision) = expected {
+            write_revision(&mut writer, *revision);
+        }
+        if let Some(ttl) = lifetime.ttl {
+            writer.write_varint(saturating_millis(ttl));
+        }
+        Value::from(writer.into_bytes())
     }
 
-    /// The request in the value of an entry.
+    /// Decodes the value of a request entry.
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
-        let bytes = &mut Reader::new(value.as_bytes());
-        let owner = NodeId(bytes.read_u64()?);
-        let id = RequestId::decode(bytes)?;
-        let flags = bytes.read_u8()?;
+        let reader = &mut Reader::new(value.as_bytes());
+        let owner = NodeId(reader.read_u64()?);
+        let id = RequestId::decode(reader)?;
+        let flags = reader.read_u8()?;
         if flags & !(FLAG_DELETE | FLAG_EXPECTED_REVISION | FLAG_EPHEMERAL | FLAG_TTL) != 0 {
             return Err(WireError::Malformed("an unknown kind of request"));
         }
-        let key = Key::new(decode_utf8(bytes.read_length_prefixed()?)?)
+        let key = Key::new(decode_utf8(reader.read_length_prefixed()?)?)
             .map_err(|_| WireError::Malformed("a key out of bounds"))?;
         let value =
-            if flags & FLAG_DELETE == 0 { Some(Value::from(bytes.read_length_prefixed()?)) } else { None };
-        let expected = if flags & FLAG_EXPECTED_REVISION == 0 { None } else { Some(read_revision(bytes)?) };
+            if flags & FLAG_DELETE == 0 { Some(Value::from(reader.read_length_prefixed()?)) } else { None };
+        let expected = if flags & FLAG_EXPECTED_REVISION == 0 { None } else { Some(read_revision(reader)?) };
         let ttl =
-            if flags & FLAG_TTL == 0 { None } else { Some(Duration::from_millis(bytes.read_varint()?)) };
+            if flags & FLAG_TTL == 0 { None } else { Some(Duration::from_millis(reader.read_varint()?)) };
         let lifetime = Lifetime { ttl, is_ephemeral: flags & FLAG_EPHEMERAL != 0 };
-        // An owner that granted such a life would send an entry that no node reads.
+        // Granting an invalid lifetime would make the owner write an entry that no node can decode.
         lifetime.validate().map_err(|_| WireError::Malformed("a life out of bounds"))?;
-        reject_trailing_bytes(bytes, Self { owner, id, request: Request { key, value, lifetime, expected } })
+        reject_trailing_bytes(reader, Self { owner, id, request: Request { key, value, lifetime, expected } })
     }
 
-    /// The requests in `replica`.
+    /// Returns the requests in a requester's `replica`, with only their headers decoded. Malformed entries
+    /// are skipped.
     pub(crate) fn occupied_slots(replica: &Replica) -> impl Iterator<Item = RequestSlot<'_>> {
         replica.entries_with_prefix(Key::REQUEST_PREFIX).take(MAX_PENDING_REQUESTS).filter_map(
             |(key, entry)| {
                 let slot = key.as_str().strip_prefix(Key::REQUEST_PREFIX)?.parse().ok()?;
                 let value = entry.value.as_ref()?;
-                let bytes = &mut Reader::new(value.as_bytes());
-                let owner = NodeId(bytes.read_u64().ok()?);
-                let id = RequestId::decode(bytes).ok()?;
+                let reader = &mut Reader::new(value.as_bytes());
+                let owner = NodeId(reader.read_u64().ok()?);
+                let id = RequestId::decode(reader).ok()?;
                 Some(RequestSlot { slot, owner, id, expires_at: entry.expires, encoded_request: value })
             },
         )
     }
 }
 
-/// Where a request stands in its requester's state, and the part of it that is read before it is answered.
+/// An occupied request slot in a requester's state, with the request's owner and id decoded.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestSlot<'a> {
     pub slot: u8,
     pub owner: NodeId,
     pub id: RequestId,
-    /// When it expires.
+    /// When the request expires.
     pub expires_at: Moment,
-    /// The whole request: see [`RequestEntry::decode`].
+    /// The whole encoded request, for [`RequestEntry::decode`].
     pub encoded_request: &'a Value,
 }
 
-fn write_revision(out: &mut Writer, (generation, version): Revision) {
-    out.write_varint(generation.0);
-    out.write_varint(version.0);
+fn write_revision(writer: &mut Writer, (generation, version): Revision) {
+    writer.write_varint(generation.0);
+    writer.write_varint(version.0);
 }
 
-fn read_revision(bytes: &mut Reader<'_>) -> Result<Revision, WireError> {
-    Ok((Generation(bytes.read_varint()?), Version(bytes.read_varint()?)))
+fn read_revision(reader: &mut Reader<'_>) -> Result<Revision, WireError> {
+    Ok((Generation(reader.read_varint()?), Version(reader.read_varint()?)))
 }
 
 fn decode_utf8(bytes: &[u8]) -> Result<&str, WireError> {
     std::str::from_utf8(bytes).map_err(|_| WireError::Malformed("text that is not UTF-8"))
 }
 
-/// `read`, if no bytes are left.
-fn reject_trailing_bytes<T>(bytes: &Reader<'_>, read: T) -> Result<T, WireError> {
-    if bytes.is_empty() { Ok(read) } else { Err(WireError::Malformed("an entry with a rest")) }
+/// Returns `decoded` if `reader` has been fully consumed, and an error otherwise.
+fn reject_trailing_bytes<T>(reader: &Reader<'_>, decoded: T) -> Result<T, WireError> {
+    if reader.is_empty() { Ok(decoded) } else { Err(WireError::Malformed("an entry with a rest")) }
 }
 
 #[cfg(test)]
@@ -316,87 +337,92 @@ mod tests {
     use super::*;
     use crate::types::entry::Entry;
 
-    pub(super) fn id(epoch: u64, sequence: u64) -> RequestId {
+    pub(super) fn request_id(epoch: u64, sequence: u64) -> RequestId {
         RequestId { epoch: Generation(epoch), sequence }
     }
 
-    /// A request is read as it was written. Bytes that are shorter, longer or unknown are refused.
     #[test]
-    fn a_request_is_read_as_it_was_written_or_not_at_all() {
+    fn request_entry_round_trips_and_rejects_wrong_lengths() {
         let key = Key::new("config/a").unwrap();
-        let lasting = Lifetime::ttl(Duration::from_millis(1_500));
+        let with_ttl = Lifetime::ttl(Duration::from_millis(1_500));
         for (value, lifetime, expected) in [
-            (Some(Value::from("x")), Lifetime { is_ephemeral: true, ..lasting }, None),
+            (Some(Value::from("x")), Lifetime { is_ephemeral: true, ..with_ttl }, None),
             (Some(Value::from("x")), Lifetime::ephemeral(), None),
             (None, Lifetime::default(), Some((Generation(3), Version(4)))),
             (None, Lifetime::default(), None),
         ] {
             let request = Request { key: key.clone(), value, lifetime, expected };
-            let posted = RequestEntry { owner: NodeId(7), id: id(9, 300), request };
-            let bytes = posted.encode();
-            assert_eq!(RequestEntry::decode(&bytes), Ok(posted));
-            are_strict(bytes.as_bytes(), |value| RequestEntry::decode(value).is_ok());
+            let request_entry = RequestEntry { owner: NodeId(7), id: request_id(9, 300), request };
+            let encoded = request_entry.encode();
+            assert_eq!(RequestEntry::decode(&encoded), Ok(request_entry));
+            assert_rejects_truncated_and_extended(encoded.as_bytes(), |value| {
+                RequestEntry::decode(value).is_ok()
+            });
         }
     }
 
     #[test]
-    fn numbers_rise_whatever_was_heard_of() {
-        let life = Generation(9);
-        assert_eq!(RequestId::default().next(life), id(9, 1));
-        assert_eq!(id(9, 1).next(life), id(9, 2));
-        assert_eq!(id(8, 7).next(life), id(9, 1));
-        assert_eq!(id(12, 7).next(life), id(12, 8));
-        assert_eq!(id(12, RequestId::MAX_SEQUENCE).next(life), id(13, 1));
-        assert_eq!(id(8, RequestId::MAX_SEQUENCE).next(life), id(9, 1));
+    fn next_request_id_always_increases() {
+        let generation = Generation(9);
+        assert_eq!(RequestId::default().next(generation), request_id(9, 1));
+        assert_eq!(request_id(9, 1).next(generation), request_id(9, 2));
+        assert_eq!(request_id(8, 7).next(generation), request_id(9, 1));
+        assert_eq!(request_id(12, 7).next(generation), request_id(12, 8));
+        assert_eq!(request_id(12, RequestId::MAX_SEQUENCE).next(generation), request_id(13, 1));
+        assert_eq!(request_id(8, RequestId::MAX_SEQUENCE).next(generation), request_id(9, 1));
     }
 
     #[test]
-    fn a_number_is_read_if_somebody_can_have_it() {
-        for (number, is_one, is_believable) in [
-            (id(9, 1), true, true),
-            (id(9, 1 << 61), true, true),
-            (id(9, (1 << 61) + 1), true, false),
-            (id(9, 1 << 62), true, false),
-            (id(9, (1 << 62) + 1), false, false),
-            (id(9, 0), false, true),
-            (id(0, 1), false, true),
-            (id(10, 1), true, false),
+    fn validates_the_bounds_of_request_ids() {
+        for (id, is_valid, is_plausible) in [
+            (request_id(9, 1), true, true),
+            (request_id(9, 1 << 61), true, true),
+            (request_id(9, (1 << 61) + 1), true, false),
+            (request_id(9, 1 << 62), true, false),
+            (request_id(9, (1 << 62) + 1), false, false),
+            (request_id(9, 0), false, true),
+            (request_id(0, 1), false, true),
+            (request_id(10, 1), true, false),
         ] {
-            let mut bytes = Writer::default();
-            number.encode(&mut bytes);
-            let read = RequestId::decode(&mut Reader::new(&bytes.into_bytes()));
-            assert_eq!(read.ok(), is_one.then_some(number), "{number}");
-            assert_eq!(number.is_plausible(Generation(9)), is_believable, "{number}");
+            let mut writer = Writer::default();
+            id.encode(&mut writer);
+            let decoded = RequestId::decode(&mut Reader::new(&writer.into_bytes()));
+            assert_eq!(decoded.ok(), is_valid.then_some(id), "{id}");
+            assert_eq!(id.is_plausible(Generation(9)), is_plausible, "{id}");
         }
-        assert_eq!(id(9, 300).to_string(), "9:300");
+        assert_eq!(request_id(9, 300).to_string(), "9:300");
     }
 
-    /// Entries that stand where requests do, but are none, are passed over.
+    /// Tombstones, malformed values and keys that are not request slots are skipped.
     #[test]
-    fn a_replica_shows_the_requests_in_its_slots() {
+    fn lists_only_the_valid_requests_in_a_replica() {
         let request = Request::new(Key::new("config/a").unwrap(), Some(Value::from("x")));
-        let posted = RequestEntry { owner: NodeId(7), id: id(9, 300), request };
+        let request_entry = RequestEntry { owner: NodeId(7), id: request_id(9, 300), request };
         let mut replica = Replica::new(Generation(1));
-        let until = Moment::from_micros(5);
-        let entry = |value| Entry { expires: until, ..Entry::new(value, Version(0)) };
+        let expires_at = Moment::from_micros(5);
+        let new_entry = |value| Entry { expires: expires_at, ..Entry::new(value, Version(0)) };
         let writes = [
-            (RequestEntry::slot_key(3), entry(Some(posted.encode()))),
+            (RequestEntry::slot_key(3), new_entry(Some(request_entry.encode()))),
             (RequestEntry::slot_key(4), Entry::new_tombstone()),
-            (RequestEntry::slot_key(5), entry(Some(Value::from("none")))),
-            (Key::new("tidings/req/x").unwrap(), entry(Some(posted.encode()))),
-            (Key::new("config/a").unwrap(), entry(Some(posted.encode()))),
+            (RequestEntry::slot_key(5), new_entry(Some(Value::from("none")))),
+            (Key::new("tidings/req/x").unwrap(), new_entry(Some(request_entry.encode()))),
+            (Key::new("config/a").unwrap(), new_entry(Some(request_entry.encode()))),
         ];
         replica.write(replica.next_version(), writes);
-        let places: Vec<_> = RequestEntry::occupied_slots(&replica).collect();
-        let [place] = places[..] else { panic!("{places:?}") };
-        assert_eq!((place.slot, place.owner, place.id, place.expires_at), (3, NodeId(7), id(9, 300), until));
-        assert_eq!(RequestEntry::decode(place.encoded_request), Ok(posted));
+        let slots: Vec<_> = RequestEntry::occupied_slots(&replica).collect();
+        let [slot] = slots[..] else { panic!("{slots:?}") };
+        assert_eq!(
+            (slot.slot, slot.owner, slot.id, slot.expires_at),
+            (3, NodeId(7), request_id(9, 300), expires_at)
+        );
+        assert_eq!(RequestEntry::decode(slot.encoded_request), Ok(request_entry));
     }
 
-    pub(super) fn are_strict(bytes: &[u8], is_read: impl Fn(&Value) -> bool) {
+    /// Asserts that every proper prefix of `bytes`, and `bytes` with one more byte, fails to decode.
+    pub(super) fn assert_rejects_truncated_and_extended(bytes: &[u8], is_decodable: impl Fn(&Value) -> bool) {
         for len in 0..bytes.len() {
-            assert!(!is_read(&Value::from(&bytes[..len])), "cut at {len}");
+            assert!(!is_decodable(&Value::from(&bytes[..len])), "cut at {len}");
         }
-        assert!(!is_read(&Value::from([bytes, &[0]].concat())), "a rest");
+        assert!(!is_decodable(&Value::from([bytes, &[0]].concat())), "with a trailing byte");
     }
 }

@@ -1,8 +1,9 @@
-//! Topics: what nodes publish, as entries of their own state.
+//! Topics: ordered publish and subscribe on top of each node's replicated state (PROTOCOL.md, "Topics").
 //!
-//! A publication is an entry `tidings/msg/SLOT` with a time to live. The same write changes `tidings/topic/TOPIC`, which
-//! has no end. It says which numbers the publisher gave, so that a reader knows what it missed. A node that leaves writes
-//! `tidings/topic/`, so that its next life goes on with these numbers (PROTOCOL.md, "Topics").
+//! A publication is an entry `tidings/msg/SLOT` with a time to live. The same write updates
+//! `tidings/topic/TOPIC`, which never expires and holds the range of sequence numbers used so far, so that a
+//! reader can tell what it missed. A node records a clean shutdown when it leaves, so that its next
+//! incarnation continues these ranges.
 
 mod api;
 mod cursor;
@@ -28,17 +29,17 @@ pub use reader::{Delivery, Gap, TopicReader};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Topic(Key);
 
-/// Why a text is not the name of a topic.
+/// The reason why a string is not a valid topic name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicError {
-    /// Nothing was given.
+    /// The name is empty.
     #[error("the topic is empty: give it 1 to 128 bytes")]
     Empty,
     /// The name is longer than [`Topic::MAX_LEN`].
     #[error("the topic has {0} bytes: the limit is 128")]
     TooLong(usize),
-    /// A control character.
+    /// The name contains this control character.
     #[error("the topic has the control character {0:?}: leave it out")]
     Control(char),
 }
@@ -46,13 +47,14 @@ pub enum TopicError {
 crate::types::name::impl_str_traits!(Topic);
 
 impl Topic {
-    /// How long the name of a topic may be, in bytes.
+    /// The maximum length of a topic name, in bytes.
     pub const MAX_LEN: usize = 128;
 
-    /// Makes the name of a topic of the text `name`.
+    /// Creates a topic with the given `name`.
     ///
     /// # Errors
-    /// The text is no such name. The error says what is wrong with it.
+    /// Returns a [`TopicError`] if `name` is empty, is longer than [`MAX_LEN`](Self::MAX_LEN) or contains a
+    /// control character.
     pub fn new(name: &str) -> Result<Self, TopicError> {
         if name.len() > Self::MAX_LEN {
             return Err(TopicError::TooLong(name.len()));
@@ -61,22 +63,22 @@ impl Topic {
             Ok(_) => Ok(Self(Key::new_reserved(&format!("{}{name}", Key::TOPIC_PREFIX)))),
             Err(KeyError::Empty) => Err(TopicError::Empty),
             Err(KeyError::TooLong(len)) => Err(TopicError::TooLong(len)),
-            Err(KeyError::Control(c)) => Err(TopicError::Control(c)),
+            Err(KeyError::Control(character)) => Err(TopicError::Control(character)),
         }
     }
 
-    /// The topic whose numbers stand under `key`.
+    /// Returns the topic whose sequence range is stored under `key`, or `None` for any other key.
     pub(crate) fn from_key(key: &Key) -> Option<Self> {
         let name = key.as_str().strip_prefix(Key::TOPIC_PREFIX)?;
         (!name.is_empty()).then(|| Self(key.clone()))
     }
 
-    /// The key under which a publisher says which numbers it gave.
+    /// Returns the reserved key under which a publisher stores its [`SequenceRange`] for this topic.
     pub(crate) fn sequence_key(&self) -> &Key {
         &self.0
     }
 
-    /// The name as text.
+    /// Returns the topic's name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.as_str().strip_prefix(Key::TOPIC_PREFIX).unwrap_or_default()
@@ -84,112 +86,118 @@ impl Topic {
 }
 
 impl fmt::Display for Topic {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.pad(self.as_str())
     }
 }
 
 impl fmt::Debug for Topic {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self.as_str(), f)
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self.as_str(), formatter)
     }
 }
 
-/// What a node published on a topic.
+/// A message that a node published on a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Publication {
-    /// The node that published it.
+    /// The node that published the message.
     pub node: NodeName,
-    /// Its number among those of this node and topic. The next one has the next number. After a crash of the node,
-    /// numbers go on at a higher one.
+    /// The message's sequence number, which is consecutive per node and topic. After a crash of the node, the
+    /// numbers continue at a higher value.
     pub seq: u64,
-    /// When it was published, by the wall clock of its node.
+    /// When the message was published, by the publisher's wall clock.
     pub at: WallClock,
-    /// The content.
+    /// The message's payload.
     pub value: Value,
     pub(crate) cursor: DeliveryCursor,
 }
 
-/// What a node has published on a topic, as far as this node knows.
+/// A summary of one node's publications on one topic, based on the local replica of that node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PublisherSummary {
     /// The topic.
     pub topic: Topic,
-    /// The node that published on it.
+    /// The node that published on the topic.
     pub node: NodeName,
-    /// The number of its last publication on the topic.
+    /// The sequence number of the node's latest publication on the topic.
     pub seq: u64,
-    /// When that was published, by the wall clock of the node. `None` if it is no longer kept.
+    /// When the latest publication was made, by the publisher's wall clock. `None` if it is no longer
+    /// retained.
     pub at: Option<WallClock>,
-    /// How many of its publications on the topic are still kept.
+    /// The number of the node's publications on the topic that are still retained.
     pub kept: usize,
 }
 
 impl PublisherSummary {
-    /// What the state of `node` says, by topic.
+    /// Returns one summary for each topic in the `replica` of `node`, sorted by topic.
     pub(crate) fn from_replica(node: &NodeName, replica: &Replica) -> impl Iterator<Item = Self> + use<> {
-        let named = |(key, entry)| Some((Topic::from_key(key)?, SequenceRange::from_entry(entry)?.last));
-        let new = |(topic, seq): (Topic, u64)| {
+        let topic_and_last_seq =
+            |(key, entry)| Some((Topic::from_key(key)?, SequenceRange::from_entry(entry)?.last));
+        let empty_summary = |(topic, seq): (Topic, u64)| {
             (topic.clone(), Self { topic, node: node.clone(), seq, at: None, kept: 0 })
         };
-        let mut all: BTreeMap<_, _> =
-            replica.entries_with_prefix(Key::TOPIC_PREFIX).filter_map(named).map(new).collect();
+        let mut summaries: BTreeMap<_, _> = replica
+            .entries_with_prefix(Key::TOPIC_PREFIX)
+            .filter_map(topic_and_last_seq)
+            .map(empty_summary)
+            .collect();
         let values = replica
             .entries_with_prefix(Key::PUBLICATION_PREFIX)
             .filter_map(|(_, entry)| entry.value.as_ref());
-        for kept in values
-            .filter_map(|value| PublicationEntry::decode_header(&mut Reader::new(value.as_bytes())).ok())
-        {
-            let Some(published) = all.get_mut(&kept.topic) else { continue };
-            published.kept += 1;
-            if published.seq == kept.seq {
-                published.at = Some(kept.published_at);
+        for value in values {
+            let Ok(publication) = PublicationEntry::decode_header(&mut Reader::new(value.as_bytes())) else {
+                continue;
+            };
+            let Some(summary) = summaries.get_mut(&publication.topic) else { continue };
+            summary.kept += 1;
+            if summary.seq == publication.seq {
+                summary.at = Some(publication.published_at);
             }
         }
-        all.into_values()
+        summaries.into_values()
     }
 }
 
-/// Why something was not published.
+/// The reason why [`Gossiper::publish`](crate::Gossiper::publish) failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The content is longer than configured.
+    /// The payload is longer than the configured limit.
     #[error("the message has {len} bytes: the limit is {most}")]
     TooLong {
-        /// Its length.
+        /// The payload's length, in bytes.
         len: usize,
-        /// The longest that is allowed.
+        /// The maximum length, in bytes.
         most: usize,
     },
-    /// There is room only in the place of a publication that is younger than the retention.
+    /// The node's space for publications is full, and none is old enough to be dropped.
     #[error("this node publishes more than it may keep: there is room again in {} ms", wait.as_millis())]
     Full {
-        /// How long it takes until there is room.
+        /// The time until the oldest publication can be dropped.
         wait: Duration,
     },
-    /// The node may not write now.
+    /// The underlying write was refused, for example by flow control or because the node is leaving.
     #[error(transparent)]
     Write(#[from] WriteError),
 }
 
-/// A publication as an entry of its publisher's state.
+/// A publication as it is stored in a slot of its publisher's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PublicationEntry {
     pub topic: Topic,
-    /// The first number of its row, and its own number.
+    /// The first sequence number of the [`SequenceRange`] that the publication belongs to.
     pub first_seq: u64,
     pub seq: u64,
-    /// How long it is kept in all.
+    /// The total time for which the publication is retained.
     pub ttl: Duration,
     pub published_at: WallClock,
     pub value: Value,
 }
 
 impl PublicationEntry {
-    /// The most bytes that the entry's value has beside the content.
+    /// The maximum size of an encoded entry without its payload, in bytes.
     pub(crate) const MAX_OVERHEAD_BYTES: usize = Topic::MAX_LEN + 48;
 
     pub(crate) fn slot_key(slot: u32) -> Key {
@@ -197,44 +205,45 @@ impl PublicationEntry {
     }
 
     pub(crate) fn encode(&self) -> Value {
-        let mut out = Writer::default();
-        out.write_length_prefixed(self.topic.as_str().as_bytes());
-        out.write_varint(self.first_seq);
-        out.write_varint(self.seq - self.first_seq);
-        out.write_varint(saturating_millis(self.ttl));
-        out.write_varint(self.published_at.0);
-        out.write_length_prefixed(self.value.as_bytes());
-        Value::from(out.into_bytes())
+        let mut writer = Writer::default();
+        writer.write_length_prefixed(self.topic.as_str().as_bytes());
+        writer.write_varint(self.first_seq);
+        writer.write_varint(self.seq - self.first_seq);
+        writer.write_varint(saturating_millis(self.ttl));
+        writer.write_varint(self.published_at.0);
+        writer.write_length_prefixed(self.value.as_bytes());
+        Value::from(writer.into_bytes())
     }
 
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
-        let bytes = &mut Reader::new(value.as_bytes());
-        let head = Self::decode_header(bytes)?;
-        // Later releases may say more.
-        Ok(Self { value: Value::from(bytes.read_length_prefixed()?), ..head })
+        let reader = &mut Reader::new(value.as_bytes());
+        let header = Self::decode_header(reader)?;
+        // Trailing bytes are ignored, because later releases may add fields.
+        Ok(Self { value: Value::from(reader.read_length_prefixed()?), ..header })
     }
 
-    /// A publication without its content, which comes next in `bytes`.
-    fn decode_header(bytes: &mut Reader<'_>) -> Result<Self, WireError> {
-        let topic = Topic::new(decode_utf8(bytes.read_length_prefixed()?)?)
+    /// Decodes a publication up to its payload, which is left empty and comes next in `reader`.
+    fn decode_header(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        let topic = Topic::new(decode_utf8(reader.read_length_prefixed()?)?)
             .map_err(|_| WireError::Malformed("a topic out of bounds"))?;
-        let first = bytes.read_varint()?;
-        let seq = checked_sequence_number(first, bytes.read_varint()?)?;
-        let ttl = Duration::from_millis(bytes.read_varint()?);
-        let at = WallClock(bytes.read_varint()?);
-        Ok(Self { topic, first_seq: first, seq, ttl, published_at: at, value: Value::from("") })
+        let first_seq = reader.read_varint()?;
+        let seq = checked_sequence_number(first_seq, reader.read_varint()?)?;
+        let ttl = Duration::from_millis(reader.read_varint()?);
+        let published_at = WallClock(reader.read_varint()?);
+        Ok(Self { topic, first_seq, seq, ttl, published_at, value: Value::from("") })
     }
 
-    /// The publication that `entry` holds, if it holds one, and when it was published by the clock of `entry`.
+    /// Decodes the publication in `entry`, and returns it with its publication time on this node's monotonic
+    /// clock. Returns `None` if the entry holds no valid publication.
     pub(crate) fn from_entry(entry: &Entry) -> Option<(Self, Moment)> {
-        let kept = Self::decode(entry.value.as_ref()?).ok()?;
-        let at = entry.expires - kept.ttl;
-        Some((kept, at))
+        let publication = Self::decode(entry.value.as_ref()?).ok()?;
+        let published_at = entry.expires - publication.ttl;
+        Some((publication, published_at))
     }
 }
 
-/// Which numbers a publisher gave on a topic. They are a row: each is one higher than that before. After a crash another
-/// row begins, which is above all earlier ones.
+/// The consecutive sequence numbers that a publisher has used on a topic, from `first` to `last` inclusive.
+/// After a crash the publisher starts a new range above all earlier ones. PROTOCOL.md calls this a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SequenceRange {
     pub first: u64,
@@ -243,32 +252,32 @@ pub(crate) struct SequenceRange {
 
 impl SequenceRange {
     pub(crate) fn encode(self) -> Value {
-        let mut out = Writer::default();
-        out.write_varint(self.first);
-        out.write_varint(self.last - self.first);
-        Value::from(out.into_bytes())
+        let mut writer = Writer::default();
+        writer.write_varint(self.first);
+        writer.write_varint(self.last - self.first);
+        Value::from(writer.into_bytes())
     }
 
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
-        let bytes = &mut Reader::new(value.as_bytes());
-        let first = bytes.read_varint()?;
-        // Later releases may say more.
-        Ok(Self { first, last: checked_sequence_number(first, bytes.read_varint()?)? })
+        let reader = &mut Reader::new(value.as_bytes());
+        let first = reader.read_varint()?;
+        // Trailing bytes are ignored, because later releases may add fields.
+        Ok(Self { first, last: checked_sequence_number(first, reader.read_varint()?)? })
     }
 
-    /// The numbers that `entry` holds, if it holds some.
+    /// Decodes the range in `entry`, or returns `None` if the entry holds no valid range.
     pub(crate) fn from_entry(entry: &Entry) -> Option<Self> {
         Self::decode(entry.value.as_ref()?).ok()
     }
 }
 
-/// The lives of a publisher that ended well, the latest first. What it published in them is all in its state, or is over.
-/// So its numbers go on in the next life.
+/// The generations of a publisher's recent incarnations that shut down cleanly, latest first. All their
+/// publications are either in its state or expired, so its sequence numbers continue in the next incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct CleanShutdowns(pub Vec<Generation>);
 
 impl CleanShutdowns {
-    /// How many lives are named. A reader that was away for longer is told of a gap.
+    /// The maximum number of generations listed. A reader that missed more restarts than this gets a gap.
     pub(crate) const MAX_GENERATIONS: usize = 8;
 
     pub(crate) fn key() -> Key {
@@ -276,35 +285,38 @@ impl CleanShutdowns {
     }
 
     pub(crate) fn encode(&self) -> Value {
-        let mut out = Writer::default();
-        out.write_varint(self.0.len() as u64);
-        self.0.iter().for_each(|life| out.write_varint(life.0));
-        Value::from(out.into_bytes())
+        let mut writer = Writer::default();
+        writer.write_varint(self.0.len() as u64);
+        for generation in &self.0 {
+            writer.write_varint(generation.0);
+        }
+        Value::from(writer.into_bytes())
     }
 
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
-        let bytes = &mut Reader::new(value.as_bytes());
-        let count = bytes.read_item_count(1)?;
-        let lives = (0..count).map(|_| Ok(Generation(bytes.read_varint()?)));
-        Ok(Self(lives.collect::<Result<_, _>>()?))
+        let reader = &mut Reader::new(value.as_bytes());
+        let count = reader.read_item_count(1)?;
+        let generations = (0..count).map(|_| Ok(Generation(reader.read_varint()?)));
+        Ok(Self(generations.collect::<Result<_, _>>()?))
     }
 
-    /// The first of the lives that go on in `life` without a crash between them.
-    pub(crate) fn earliest_generation(&self, life: Generation) -> Generation {
-        self.0.last().copied().unwrap_or(life)
+    /// Returns the earliest listed generation from which no crash separates the current `generation`.
+    pub(crate) fn earliest_generation(&self, generation: Generation) -> Generation {
+        self.0.last().copied().unwrap_or(generation)
     }
 
-    /// The lives that `replica` names. There are none if the last one ended in a crash.
+    /// Reads the clean shutdowns from a publisher's `replica`. The list is empty if the previous incarnation
+    /// crashed.
     pub(crate) fn from_replica(replica: &Replica) -> Self {
-        let entry = replica.entry(Key::TOPIC_PREFIX).and_then(|entry| entry.value.as_ref());
-        entry.and_then(|value| Self::decode(value).ok()).unwrap_or_default()
+        let encoded = replica.entry(Key::TOPIC_PREFIX).and_then(|encoded| encoded.value.as_ref());
+        encoded.and_then(|value| Self::decode(value).ok()).unwrap_or_default()
     }
 }
 
-fn checked_sequence_number(first: u64, by: u64) -> Result<u64, WireError> {
-    // Nobody publishes that often, and every reader can count on from here.
+fn checked_sequence_number(first: u64, offset: u64) -> Result<u64, WireError> {
+    // No publisher reaches 2^62, and the bound lets readers count on without overflow.
     first
-        .checked_add(by)
+        .checked_add(offset)
         .filter(|last| first > 0 && *last < 1 << 62)
         .ok_or(WireError::Malformed("a number out of bounds"))
 }

@@ -1,4 +1,6 @@
-//! How users read and write what nodes say about themselves.
+//! The public methods that set and read node descriptions.
+//!
+//! They write the reserved description key of this node, and read it from the replicas of the others.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +12,32 @@ use crate::types::name::NodeName;
 use crate::types::time::Time;
 use crate::types::version::Version;
 
+/// # Node descriptions
+///
+/// Each node can share one opaque value about itself, apart from its keys. The protocol does not interpret
+/// it.
 impl Gossiper {
-    /// Says what this node is, in bytes that mean something to the programs around the protocol. All nodes know it for
-    /// as long as this incarnation of the node lasts. [`descriptions`](Self::descriptions) has what each node said.
+    /// Sets this node's description, which all nodes can read with [`descriptions`](Self::descriptions) until
+    /// this incarnation ends. Returns the version of the write.
     ///
     /// # Errors
-    /// As for [`set`](Self::set).
-    pub fn describe(&mut self, now: Time, about: Value) -> Result<Version, WriteError> {
-        let entry = Entry::new_unversioned(Some(about), Lifetime::ephemeral(), now.moment);
+    /// Fails like [`set`](Self::set).
+    pub fn describe(&mut self, now: Time, description: Value) -> Result<Version, WriteError> {
+        let entry = Entry::new_unversioned(Some(description), Lifetime::ephemeral(), now.moment);
         self.run_program::<DescriptionChanges, _>(now, |kernel| {
             kernel.write_keys(vec![(Key::new_reserved(Key::DESCRIPTION_KEY), entry)])
         })
     }
 
-    /// The next node that said something new of itself, with what it said.
+    /// Returns the next node whose description has changed, with the new description. Returns `None` if there
+    /// is no such node.
     pub fn poll_description(&mut self) -> Option<(NodeName, Value)> {
         let ProgramContext { cluster, state: descriptions, .. } =
             self.program_context::<DescriptionChanges>();
         std::iter::from_fn(|| descriptions.0.pop_first()).find_map(|id| read_description(cluster, id))
     }
 
-    /// What each node says of itself, if it does: see [`describe`](Self::describe).
+    /// Returns the description of each known node that has [set one](Self::describe).
     #[must_use]
     pub fn descriptions(&self) -> BTreeMap<NodeName, Value> {
         let cluster = self.cluster();

@@ -1,4 +1,7 @@
-//! How the state machine and its users act on queries.
+//! The public query methods, and the handlers through which the state machine runs queries.
+//!
+//! The first `ProgramKernel` block is the requester's side: it writes queries and receives replies. The
+//! second is the responder's side: it sends replies and receives their receipts.
 
 use std::time::Duration;
 
@@ -22,53 +25,65 @@ use crate::wire::message::{Body, QueryId, ReplyPart, ReplyReceipt};
 use crate::wire::size;
 use crate::wire::transport::{Envelope, RejectedMessageError};
 
+/// # Queries
+///
+/// A query asks all nodes a question, and their answers come directly back to the requester. These methods
+/// send queries and collect the replies. See also [answering queries](#answering-queries).
 impl Gossiper {
-    /// Asks the subscribers of `topic` at all nodes, this one included, and waits for their answers for `wait`.
-    /// [`poll_reply`](Self::poll_reply) returns them.
+    /// Sends `value` as a question to the subscribers of `topic` on all nodes, including this one.
+    /// [`poll_reply`](Self::poll_reply) returns their answers until all live nodes have replied or `timeout`
+    /// has passed.
     ///
     /// # Errors
-    /// It is too long, the node may not write now, or too many queries are under way. Nothing was asked.
+    /// Returns a [`PublishError`], and sends nothing, if the value is too long, if this node may not write
+    /// now, or if too many queries are in progress.
     pub fn query(
         &mut self,
         now: Time,
         topic: &Topic,
         value: Value,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<QueryId, PublishError> {
         let len = value.as_bytes().len();
-        let most = self.config().max_value.min(Value::MAX_LEN - QueryEntry::MAX_OVERHEAD_BYTES);
-        if len > most {
-            return Err(PublishError::TooLong { len, most });
+        let max_len = self.config().max_value.min(Value::MAX_LEN - QueryEntry::MAX_OVERHEAD_BYTES);
+        if len > max_len {
+            return Err(PublishError::TooLong { len, most: max_len });
         }
-        let content = QueryPayload::Topic(topic.clone(), value);
+        let payload = QueryPayload::Topic(topic.clone(), value);
         self.run_program::<QueriesState, _>(now, |kernel| {
-            kernel.broadcast_query(&content, QueryKind::Topic, wait)
+            kernel.broadcast_query(&payload, QueryKind::Topic, timeout)
         })
     }
 
-    /// Asks all nodes how they see the others, this one included, and waits for their answers for `wait`.
-    /// [`poll_reply`](Self::poll_reply) returns them.
+    /// Asks all nodes, including this one, for their [view of the cluster](crate::NodeView).
+    /// [`poll_reply`](Self::poll_reply) returns the views that arrive within `timeout`.
     ///
     /// # Errors
-    /// The node may not write now, or too many queries are under way. Nothing was asked.
-    pub fn query_views(&mut self, now: Time, wait: Duration) -> Result<QueryId, PublishError> {
+    /// Returns a [`PublishError`], and sends nothing, if this node may not write now or too many queries are
+    /// in progress.
+    pub fn query_views(&mut self, now: Time, timeout: Duration) -> Result<QueryId, PublishError> {
         self.run_program::<QueriesState, _>(now, |kernel| {
-            let known = ViewBaseline::from_cluster(kernel.context().cluster);
-            kernel.broadcast_query(&QueryPayload::Views(known.clone()), QueryKind::Views(known), wait)
+            let baseline = ViewBaseline::from_cluster(kernel.context().cluster);
+            kernel.broadcast_query(
+                &QueryPayload::Views(baseline.clone()),
+                QueryKind::Views(baseline),
+                timeout,
+            )
         })
     }
 
-    /// Changes a key of this node as [`change`](Self::change) does, and asks all nodes in the same version how it came
-    /// to them. [`poll_reply`](Self::poll_reply) returns their answers, for as long as `wait`. Returns the version of
-    /// the write, too.
+    /// Writes a key like [`compare_and_write`](Self::compare_and_write), and asks all nodes to report how the
+    /// write reached them. Returns the id of that query and the version of the write.
+    /// [`poll_reply`](Self::poll_reply) returns the reports that arrive within `timeout`.
     ///
     /// # Errors
-    /// The write would break a bound, or too many queries are under way. Nothing has changed, and nothing was asked.
+    /// Returns a [`PublishError`], and writes nothing, if the write is refused or too many queries are in
+    /// progress.
     pub fn trace_write(
         &mut self,
         now: Time,
         request: Request,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<(QueryId, Version), PublishError> {
         let Request { key, value, lifetime, expected } = request;
         lifetime.validate()?;
@@ -77,24 +92,24 @@ impl Gossiper {
             if key.is_reserved() {
                 return Err(WriteError::Reserved { key }.into());
             }
-            let (id, question) =
-                kernel.open_query(&QueryPayload::Trace, QueryKind::Trace(Moment::NEVER), wait)?;
-            let written =
-                kernel.write_keys(vec![(key, Entry::new_unversioned(value, lifetime, now.moment)), question]);
-            if written.is_err() {
+            let (id, query_entry) =
+                kernel.open_query(&QueryPayload::Trace, QueryKind::Trace(Moment::NEVER), timeout)?;
+            let result = kernel
+                .write_keys(vec![(key, Entry::new_unversioned(value, lifetime, now.moment)), query_entry]);
+            if result.is_err() {
                 kernel.context().state.own.discard_unwritten(id);
             }
-            Ok((id, written?))
+            Ok((id, result?))
         })
     }
 
-    /// What came next of the queries of this node.
+    /// Returns the next reply to any of this node's queries, or `None` if the queue is empty.
     #[must_use]
     pub fn poll_reply(&mut self) -> Option<(QueryId, QueryReply)> {
         self.program_context::<QueriesState>().state.own.poll_reply()
     }
 
-    /// Ends a query of this node, since its user no longer waits. [`Reply::Over`] is the last that comes of it.
+    /// Ends one of this node's queries early. Its last reply is [`QueryReply::Over`].
     pub fn cancel_query(&mut self, now: Time, id: QueryId) {
         self.run_program::<QueriesState, _>(now, |kernel| kernel.end_query(id));
     }
@@ -103,35 +118,35 @@ impl Gossiper {
 impl ProgramKernel<'_, QueriesState> {
     fn broadcast_query(
         &mut self,
-        content: &QueryPayload,
-        purpose: QueryKind,
-        wait: Duration,
+        payload: &QueryPayload,
+        kind: QueryKind,
+        timeout: Duration,
     ) -> Result<QueryId, PublishError> {
-        let (id, question) = self.open_query(content, purpose, wait)?;
-        let len = question.1.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        let write = vec![question];
-        if let Err(refused) = self.ensure_capacity(&write).and_then(|()| self.check_publish_rate(len)) {
+        let (id, query_entry) = self.open_query(payload, kind, timeout)?;
+        let len = query_entry.1.value.as_ref().map_or(0, |value| value.as_bytes().len());
+        let write = vec![query_entry];
+        if let Err(error) = self.ensure_capacity(&write).and_then(|()| self.check_publish_rate(len)) {
             self.context().state.own.discard_unwritten(id);
-            return Err(refused.into());
+            return Err(error.into());
         }
         self.write_immediately(write);
         Ok(id)
     }
 
-    /// Begins a query of this node. Returns the entry with the question, which has to be written next.
+    /// Registers a new query of this node. Returns its id and the entry that the caller must write next.
     fn open_query(
         &mut self,
-        content: &QueryPayload,
-        purpose: QueryKind,
-        wait: Duration,
+        payload: &QueryPayload,
+        kind: QueryKind,
+        timeout: Duration,
     ) -> Result<(QueryId, (Key, Entry)), PublishError> {
         self.check_writable()?;
         let now = self.now.moment;
         let ProgramContext { cluster, rng, state: queries, .. } = self.context();
-        queries.own.start_query(cluster.local_id(), content, purpose, wait, rng, now)
+        queries.own.start_query(cluster.local_id(), payload, kind, timeout, rng, now)
     }
 
-    /// A node answers a query of this one.
+    /// Handles part of a peer's reply to one of this node's queries, and acknowledges it with a receipt.
     pub(crate) fn receive_reply(
         &mut self,
         received: &Envelope,
@@ -141,45 +156,55 @@ impl ProgramKernel<'_, QueriesState> {
             return Err(RejectedMessageError::Unsolicited);
         }
         self.on_direct_contact(received);
-        // A newcomer may not be known here yet. It goes on until it is.
-        if let Some(through) = self.apply_reply_part(received.sender.id, part) {
-            let receipt = ReplyReceipt { query: part.query, start: part.start, through };
+        // A node that is not known here yet gets no receipt, so it retransmits until it is known.
+        if let Some(acked_offset) = self.apply_reply_part(received.sender.id, part) {
+            let receipt = ReplyReceipt { query: part.query, start: part.start, through: acked_offset };
             self.send_response(received, Body::Receipt(receipt));
         }
         Ok(())
     }
 
-    /// Takes a part of what the node `id` answers, and returns how much of all is confirmed by that.
-    pub(super) fn apply_reply_part(&mut self, id: NodeId, part: &ReplyPart) -> Option<u32> {
+    /// Adds `part` to the reply from `responder`. Returns the offset to acknowledge, or `None` if the part
+    /// was ignored.
+    pub(super) fn apply_reply_part(&mut self, responder: NodeId, part: &ReplyPart) -> Option<u32> {
         let now = self.now.moment;
         let ProgramContext { cluster, state: queries, .. } = self.context();
-        let (through, dropped) = queries.own.receive_part(cluster, id, part, now)?;
+        let (acked_offset, drop_reasons) = queries.own.receive_part(cluster, responder, part, now)?;
         let is_answered = queries.own.fully_answered_ids(cluster).contains(&part.query);
-        dropped.into_iter().for_each(|reason| self.count_drop(reason));
+        for reason in drop_reasons {
+            self.count_drop(reason);
+        }
         if is_answered {
             self.end_query(part.query);
         }
-        Some(through)
+        Some(acked_offset)
     }
 
-    /// Ends the queries to which all nodes have answered. A node that did not answer may have been declared unreachable.
+    /// Ends the queries that all live nodes have answered. This can become true without a new reply, when a
+    /// silent node is marked as unreachable.
     pub(super) fn end_answered_queries(&mut self) {
         let ProgramContext { cluster, state: queries, .. } = self.context();
-        queries.own.fully_answered_ids(cluster).into_iter().for_each(|id| self.end_query(id));
+        for id in queries.own.fully_answered_ids(cluster) {
+            self.end_query(id);
+        }
     }
 
-    /// Ends the queries whose time is over.
+    /// Ends this node's queries that have timed out.
     pub(super) fn end_expired_queries(&mut self) {
         let now = self.now.moment;
-        self.context().state.own.expired_ids(now).into_iter().for_each(|id| self.end_query(id));
+        for id in self.context().state.own.expired_ids(now) {
+            self.end_query(id);
+        }
     }
 
-    /// Ends all queries of this node, since it leaves.
+    /// Ends all of this node's queries, because it is leaving.
     pub(crate) fn end_all_queries(&mut self) {
-        self.context().state.own.pending_ids().into_iter().for_each(|id| self.end_query(id));
+        for id in self.context().state.own.pending_ids() {
+            self.end_query(id);
+        }
     }
 
-    /// Ends a query of this node, and takes the question out of its state.
+    /// Ends one of this node's queries, and deletes its entry from this node's state.
     fn end_query(&mut self, id: QueryId) {
         if let Some(write) = self.context().state.own.end_query(id) {
             self.delete_keys(write);
@@ -187,17 +212,24 @@ impl ProgramKernel<'_, QueriesState> {
     }
 }
 
+/// # Answering queries
+///
+/// These methods pass the [queries](#queries) of all nodes to this node's subscribers, and send back their
+/// answers.
 impl Gossiper {
-    /// The next question of any node, each once. Tell the core [how many](Self::handle_subscriber_count) subscribers may
-    /// answer, also if there are none, and then [what](Self::answer) they answer.
+    /// Returns the next topic query from any node, including this one. Each query is returned once.
+    ///
+    /// Report the number of local subscribers with
+    /// [`handle_subscriber_count`](Self::handle_subscriber_count), even if it is zero, and then pass each
+    /// one's answer to [`answer_query`](Self::answer_query).
     #[must_use]
     pub fn poll_query(&mut self) -> Option<Query> {
         let ProgramContext { now, cluster, state: queries, .. } = self.program_context::<QueriesState>();
         queries.received.poll_query(cluster, now)
     }
 
-    /// Says that `count` subscribers of this node may answer a query. Only the first call counts. Nothing happens if the
-    /// query is over, or not known.
+    /// Reports that `count` subscribers on this node may answer the query `id`. Only the first call for a
+    /// query counts. Does nothing if the query has ended or is unknown.
     pub fn handle_subscriber_count(&mut self, now: Time, id: QueryId, count: u32) {
         self.run_program::<QueriesState, _>(now, |kernel| {
             if kernel.context().state.received.set_subscriber_count(id, count, now.moment) {
@@ -206,81 +238,90 @@ impl Gossiper {
         });
     }
 
-    /// Sends the answer of a subscriber of this node, which is the `nth` one, counted from zero. Only its first answer
-    /// counts. Returns false, and does nothing, if the query is over, or not known, or if there are not so many
-    /// subscribers. An answer is dropped if too much waits to be sent.
+    /// Sends a local subscriber's answer to the query `id`. `subscriber_index` counts from zero, and only the
+    /// first answer of each subscriber is sent. The answer is dropped if the send buffer is full.
+    ///
+    /// Returns `false`, and does nothing, if the query has ended or is unknown, or if the index is not below
+    /// the reported number of subscribers.
     ///
     /// # Errors
-    /// The answer is longer than any value may be.
+    /// Returns [`PublishError::TooLong`] if `value` is longer than [`Value::MAX_LEN`].
     pub fn answer_query(
         &mut self,
         now: Time,
         id: QueryId,
-        nth: u32,
+        subscriber_index: u32,
         value: Value,
     ) -> Result<bool, PublishError> {
         let len = value.as_bytes().len();
-        let most = Value::MAX_LEN;
-        if len > most {
-            return Err(PublishError::TooLong { len, most });
+        let max_len = Value::MAX_LEN;
+        if len > max_len {
+            return Err(PublishError::TooLong { len, most: max_len });
         }
         self.run_program::<QueriesState, _>(now, |kernel| {
-            let taken = kernel.context().state.received.queue_answer(id, nth, &value, now.moment);
-            match taken {
+            let status =
+                kernel.context().state.received.queue_answer(id, subscriber_index, &value, now.moment);
+            match status {
                 AnswerStatus::Queued => kernel.send_reply(id),
                 AnswerStatus::BufferFull => kernel.count_drop("query_full"),
                 AnswerStatus::Duplicate | AnswerStatus::NotExpected => {}
             }
-            Ok(taken != AnswerStatus::NotExpected)
+            Ok(status != AnswerStatus::NotExpected)
         })
     }
 }
 
 impl ProgramKernel<'_, QueriesState> {
-    /// What `asker` asks in `slot` has changed.
-    pub(crate) fn on_query_entry_changed(&mut self, asker: NodeId, slot: u8) {
+    /// Handles a query that `requester` has added to or removed from `slot`.
+    pub(crate) fn on_query_entry_changed(&mut self, requester: NodeId, slot: u8) {
         let now = self.now.moment;
         let ProgramContext { cluster, rng, state: queries, .. } = self.context();
-        let (fresh, dropped) = queries.received.on_entry_changed(cluster, asker, slot, rng, now);
-        if let Some(NewQuery { id, is_own: true, is_trace: true }) = fresh {
+        let (new_query, drop_reason) = queries.received.on_entry_changed(cluster, requester, slot, rng, now);
+        if let Some(NewQuery { id, is_own: true, is_trace: true }) = new_query {
             queries.own.record_trace_start(id, now);
             queries.received.queue_trace_report(id, TraceReport::FOR_WRITER, now);
         }
-        if let Some(NewQuery { id, is_own: true, .. }) = fresh {
+        if let Some(NewQuery { id, is_own: true, .. }) = new_query {
             queries.received.new_own_queries.push(id);
         }
-        dropped.into_iter().for_each(|reason| self.count_drop(reason));
+        if let Some(reason) = drop_reason {
+            self.count_drop(reason);
+        }
     }
 
-    /// Answers what this node asks itself. That comes at the end of a call, so that no query is over before the user has
-    /// its number.
+    /// Replies to the queries that this node has just sent itself. This runs at the end of a call, so that no
+    /// query can end before the caller has its id.
     pub(crate) fn reply_to_own_queries(&mut self) {
-        std::mem::take(&mut self.context().state.received.new_own_queries)
-            .into_iter()
-            .for_each(|id| self.send_reply(id));
+        for id in std::mem::take(&mut self.context().state.received.new_own_queries) {
+            self.send_reply(id);
+        }
     }
 
-    /// Sends what this node has to answer to a question, as far as it is time.
+    /// Sends the parts of this node's reply to query `id` that are due. A reply to this node itself is
+    /// applied directly.
     fn send_reply(&mut self, id: QueryId) {
         let now = self.now.moment;
         let ProgramContext { cluster, state: queries, .. } = self.context();
-        let Some(asked) = queries.received.open_queries.get_mut(&id) else { return };
-        let asker = asked.requester;
-        if asker == cluster.local_id() {
-            let part = asked.reply.take_unacked(id);
-            self.apply_reply_part(asker, &part);
+        let Some(query) = queries.received.open_queries.get_mut(&id) else { return };
+        let requester = query.requester;
+        if requester == cluster.local_id() {
+            let part = query.reply.take_unacked(id);
+            self.apply_reply_part(requester, &part);
             return;
         }
-        let wait = self.receipt_timeout();
-        let route = self.route_to(asker);
-        let Some(asked) = self.context().state.received.open_queries.get_mut(&id) else { return };
-        let Some(route) = route else { return asked.reply.back_off(now, wait) };
+        let receipt_timeout = self.receipt_timeout();
+        let route = self.route_to(requester);
+        let Some(query) = self.context().state.received.open_queries.get_mut(&id) else { return };
+        let Some(route) = route else {
+            query.reply.back_off(now, receipt_timeout);
+            return;
+        };
         let link = ReplyLink {
             max_part_bytes: route.max_body_bytes - size::REPLY_PART_OVERHEAD,
-            receipt_timeout: wait,
+            receipt_timeout,
             is_validated: route.is_validated,
         };
-        let parts = asked.reply.parts_to_send(id, link, now);
+        let parts = query.reply.parts_to_send(id, link, now);
         self.send(route, parts.into_iter().map(Body::Reply).collect());
     }
 
@@ -289,19 +330,19 @@ impl ProgramKernel<'_, QueriesState> {
             .map_or(INITIAL_RECEIPT_TIMEOUT, |round_trip| (2 * round_trip).max(MIN_RECEIPT_TIMEOUT))
     }
 
-    /// An asker confirms what this node answered.
+    /// Handles a requester's acknowledgement of this node's reply, and sends the next parts.
     pub(crate) fn receive_receipt(
         &mut self,
         received: &Envelope,
         receipt: ReplyReceipt,
     ) -> Result<(), RejectedMessageError> {
-        let wait = self.receipt_timeout();
-        let asked = self.context().state.received.open_queries.get_mut(&receipt.query);
-        let is_meant = |asked: &&mut ReceivedQuery| {
-            asked.requester == received.sender.id && asked.reply.responder_nonce == receipt.start
+        let receipt_timeout = self.receipt_timeout();
+        let query = self.context().state.received.open_queries.get_mut(&receipt.query);
+        let matches_receipt = |query: &&mut ReceivedQuery| {
+            query.requester == received.sender.id && query.reply.responder_nonce == receipt.start
         };
-        let asked = asked.filter(is_meant).ok_or(RejectedMessageError::Unsolicited)?;
-        asked.reply.on_receipt(receipt.through, received.now.moment, wait);
+        let query = query.filter(matches_receipt).ok_or(RejectedMessageError::Unsolicited)?;
+        query.reply.on_receipt(receipt.through, received.now.moment, receipt_timeout);
         self.validate_sender_address(received);
         self.on_direct_contact(received);
         self.send_trace_reports();
@@ -309,29 +350,29 @@ impl ProgramKernel<'_, QueriesState> {
         Ok(())
     }
 
-    /// Sends the parts of replies that are due, and ends the queries of this node to which all nodes have answered.
+    /// Sends the reply parts that are due, and ends this node's queries that all live nodes have answered.
     pub(crate) fn advance_queries(&mut self) {
         let now = self.now.moment;
         if self.context().state.len() == 0 {
-            return; // As mostly.
+            return;
         }
         self.send_trace_reports();
-        self.context().state.received.ids_ready_to_send(now).into_iter().for_each(|id| self.send_reply(id));
+        for id in self.context().state.received.ids_ready_to_send(now) {
+            self.send_reply(id);
+        }
         self.end_answered_queries();
     }
 
-    /// Tells the writers whose time to count copies is over, if they are known to have heard from this node.
+    /// Sends the report for each traced write whose counting period has ended, once the writer has
+    /// acknowledged a message from this node.
     fn send_trace_reports(&mut self) {
         let now = self.now.moment;
-        self.context()
-            .state
-            .received
-            .queue_due_trace_reports(now)
-            .into_iter()
-            .for_each(|id| self.send_reply(id));
+        for id in self.context().state.received.queue_due_trace_reports(now) {
+            self.send_reply(id);
+        }
     }
 
-    /// Ends the queries whose time is over.
+    /// Drops the received queries, and ends this node's own queries, that have timed out.
     pub(crate) fn expire_queries(&mut self) {
         let now = self.now.moment;
         self.context().state.received.expire(now);

@@ -1,4 +1,7 @@
-//! What other nodes answer to a query of this one.
+//! Reassembles and decodes the replies that other nodes send to one of this node's queries.
+//!
+//! Each node's reply is a byte stream: a subscriber count followed by the answers. Parts are accepted only in
+//! order, so a part after a gap is ignored until it is retransmitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,131 +12,127 @@ use crate::types::time::Moment;
 use crate::wire::message::ReplyPart;
 use crate::wire::{Reader, WireError};
 
-/// How many bytes a node takes in for one query.
+/// The maximum total size of the replies that this node accepts for one query, in bytes.
 const MAX_REPLY_BYTES_PER_QUERY: usize = 16 << 20;
-/// How many bytes each node and each answer counts beside what was said.
+/// The bytes charged against [`MAX_REPLY_BYTES_PER_QUERY`] for each responding node and each decoded item, on
+/// top of the payload.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 
-/// A query of this node that is not over.
+/// One of this node's queries that is still collecting replies.
 #[derive(Debug)]
 pub(crate) struct PendingQuery {
     pub slot: u8,
     pub kind: QueryKind,
-    /// When it is over.
+    /// When the query times out.
     pub deadline: Moment,
     replies: BTreeMap<NodeId, IncomingReply>,
-    /// How many nodes have nothing more to say.
+    /// The number of nodes whose reply is complete.
     finished_nodes: usize,
-    /// How many bytes were taken in.
+    /// The bytes charged so far against [`MAX_REPLY_BYTES_PER_QUERY`].
     received_bytes: usize,
 }
 
-/// What a query of this node is for.
+/// The kind of one of this node's queries, with the data needed to interpret its replies.
 #[derive(Debug, Clone)]
 pub(crate) enum QueryKind {
-    /// To hear the subscribers of a topic.
+    /// A question to the subscribers of a topic.
     Topic,
-    /// To hear how others see what this node knew.
+    /// A request for each node's view, with the baseline that was sent.
     Views(ViewBaseline),
-    /// To hear how a write came to others. It showed here at this moment, or does not yet.
+    /// A write trace, with the time at which the write became visible here. That is [`Moment::NEVER`] until
+    /// it does.
     Trace(Moment),
 }
 
-/// What a node says about a question.
+/// One decoded element of a node's reply stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ReplyItem {
-    /// So many of its subscribers may answer.
+    /// The number of the node's subscribers that may answer.
     SubscriberCount(u32),
-    /// It does not understand the question.
+    /// The node does not understand the query.
     NotUnderstood,
-    /// This is the answer of one of its subscribers.
+    /// The index of one of the node's subscribers, and that subscriber's answer.
     Answer(u32, Value),
-    /// The rest of it is dropped, for this reason.
+    /// The rest of the reply was dropped, for this reason.
     Dropped(&'static str),
 }
 
-/// The answers of one node, as a row of bytes that comes in parts.
+/// The reassembly state of one node's reply stream.
 #[derive(Debug)]
 struct IncomingReply {
-    /// The number of the process that answers.
+    /// The random number that identifies the responding process.
     responder_nonce: u32,
-    /// When the first word of it came.
+    /// When the first part of the reply arrived.
     first_received_at: Moment,
-    /// How many bytes have come.
+    /// The number of bytes received without a gap, which is the next expected offset.
     received_bytes: u32,
-    /// The last of them, as far as they are the beginning of something longer.
+    /// The received bytes that do not form a complete item yet.
     undecoded: Vec<u8>,
     subscriber_count: Option<u32>,
     answered_subscribers: BTreeSet<u32>,
-    /// Whether nothing more is taken.
+    /// Whether the rest of the stream is ignored.
     is_closed: bool,
 }
 
 impl PendingQuery {
-    pub(crate) fn new(slot: u8, purpose: QueryKind, until: Moment) -> Self {
-        Self {
-            slot,
-            kind: purpose,
-            deadline: until,
-            replies: BTreeMap::new(),
-            finished_nodes: 0,
-            received_bytes: 0,
-        }
+    pub(crate) fn new(slot: u8, kind: QueryKind, deadline: Moment) -> Self {
+        Self { slot, kind, deadline, replies: BTreeMap::new(), finished_nodes: 0, received_bytes: 0 }
     }
 
-    /// Takes a part of what `node` answers. Returns how many bytes are confirmed by that, and what they say. `None` if
-    /// another process of that name has begun to answer.
+    /// Adds `part` to the reply from `node`. Returns the offset to acknowledge and the newly decoded items,
+    /// or `None` if another process with that name has already begun to reply.
     pub(crate) fn receive_part(
         &mut self,
         now: Moment,
         node: NodeId,
         part: &ReplyPart,
     ) -> Option<(u32, Vec<ReplyItem>)> {
-        let is_new = !self.replies.contains_key(&node);
+        let is_first_part = !self.replies.contains_key(&node);
         let reply = self.replies.entry(node).or_insert_with(|| IncomingReply::new(part.start, now));
         if reply.responder_nonce != part.start {
             return None;
         }
         let was_done = reply.is_done();
-        let news = reply.new_bytes(part);
-        // What is dropped does not count, so that other nodes can still be heard.
-        let (len, read) = if self.received_bytes + news.len() > MAX_REPLY_BYTES_PER_QUERY {
+        let new_bytes = reply.new_bytes(part);
+        // Dropped bytes are not charged, so that the replies of other nodes can still fit.
+        let (accepted_bytes, decoded) = if self.received_bytes + new_bytes.len() > MAX_REPLY_BYTES_PER_QUERY {
             (0, Err("query_full"))
         } else {
-            (news.len(), reply.append_and_decode(news).map_err(WireError::reason))
+            (new_bytes.len(), reply.append_and_decode(new_bytes).map_err(WireError::reason))
         };
-        let said = read.unwrap_or_else(|reason| {
+        let items = decoded.unwrap_or_else(|reason| {
             reply.close();
             vec![ReplyItem::Dropped(reason)]
         });
-        self.received_bytes += len + ITEM_OVERHEAD_BYTES * (usize::from(is_new) + said.len());
+        self.received_bytes +=
+            accepted_bytes + ITEM_OVERHEAD_BYTES * (usize::from(is_first_part) + items.len());
         self.finished_nodes += usize::from(reply.is_done() && !was_done);
-        // A node whose answers are not taken need not send them again.
-        Some((if reply.is_closed { u32::MAX } else { reply.received_bytes }, said))
+        // A closed reply is acknowledged in full, so that its sender stops retransmitting.
+        let acked_offset = if reply.is_closed { u32::MAX } else { reply.received_bytes };
+        Some((acked_offset, items))
     }
 
-    /// When the first word of `node` came.
+    /// Returns when the first part of the reply from `node` arrived, or `None` if none has.
     pub(crate) fn first_reply_at(&self, node: NodeId) -> Option<Moment> {
         self.replies.get(&node).map(|reply| reply.first_received_at)
     }
 
-    /// Whether this node, which is `me`, and all `live` ones have said all.
-    pub(crate) fn is_answered(&self, me: NodeId, live: &[NodeId]) -> bool {
+    /// Returns whether the replies of this node and of all `live_ids` are complete.
+    pub(crate) fn is_answered(&self, local_id: NodeId, live_ids: &[NodeId]) -> bool {
         let is_done = |id: &NodeId| self.replies.get(id).is_some_and(IncomingReply::is_done);
-        self.finished_nodes > live.len() && live.iter().chain([&me]).all(is_done)
+        self.finished_nodes > live_ids.len() && live_ids.iter().chain([&local_id]).all(is_done)
     }
 }
 
 impl IncomingReply {
-    fn new(start: u32, since: Moment) -> Self {
-        let answered = BTreeSet::new();
+    fn new(responder_nonce: u32, first_received_at: Moment) -> Self {
         Self {
-            responder_nonce: start,
-            first_received_at: since,
+            responder_nonce,
+            first_received_at,
             received_bytes: 0,
             undecoded: Vec::new(),
             subscriber_count: None,
-            answered_subscribers: answered,
+            answered_subscribers: BTreeSet::new(),
             is_closed: false,
         }
     }
@@ -143,46 +142,50 @@ impl IncomingReply {
             || self.subscriber_count.is_some_and(|count| self.answered_subscribers.len() == count as usize)
     }
 
-    /// Takes nothing more.
+    /// Ignores the rest of the stream, and frees its buffers.
     fn close(&mut self) {
         self.is_closed = true;
         self.undecoded = Vec::new();
         self.answered_subscribers = BTreeSet::new();
     }
 
-    /// The bytes of `part` that come next. There are none if others have to come first.
+    /// Returns the bytes of `part` that continue the stream. There are none if the part is a duplicate,
+    /// follows a gap, or the stream is closed.
     fn new_bytes<'a>(&self, part: &'a ReplyPart) -> &'a [u8] {
-        let known = self.received_bytes.checked_sub(part.offset).filter(|_| !self.is_closed);
-        known.and_then(|known| part.bytes.get(known as usize..)).unwrap_or_default()
+        if self.is_closed {
+            return &[];
+        }
+        let Some(already_received) = self.received_bytes.checked_sub(part.offset) else { return &[] };
+        part.bytes.get(already_received as usize..).unwrap_or_default()
     }
 
-    /// Takes the next bytes, and returns all that is whole now.
+    /// Appends `bytes` to the stream, and returns the items that are now complete.
     fn append_and_decode(&mut self, bytes: &[u8]) -> Result<Vec<ReplyItem>, WireError> {
         self.received_bytes =
             self.received_bytes.saturating_add(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
-        let mut part = std::mem::take(&mut self.undecoded);
-        part.extend_from_slice(bytes);
-        let mut said = Vec::new();
-        let mut rest = Reader::new(&part);
-        while !rest.is_empty() && !self.is_closed {
-            let mut ahead = rest;
-            match self.decode_item(&mut ahead) {
-                Ok(next) => said.push(next),
+        let mut buffer = std::mem::take(&mut self.undecoded);
+        buffer.extend_from_slice(bytes);
+        let mut items = Vec::new();
+        let mut remaining = Reader::new(&buffer);
+        while !remaining.is_empty() && !self.is_closed {
+            let mut lookahead = remaining;
+            match self.decode_item(&mut lookahead) {
+                Ok(item) => items.push(item),
                 Err(WireError::Truncated) => break,
                 Err(error) => return Err(error),
             }
-            rest = ahead;
+            remaining = lookahead;
         }
-        let read = part.len() - rest.len();
-        part.drain(..read);
-        self.undecoded = part;
-        Ok(said)
+        let consumed = buffer.len() - remaining.len();
+        buffer.drain(..consumed);
+        self.undecoded = buffer;
+        Ok(items)
     }
 
-    /// Reads what comes next. The end of it may not have come yet.
-    fn decode_item(&mut self, bytes: &mut Reader<'_>) -> Result<ReplyItem, WireError> {
+    /// Decodes the next item. Fails with [`WireError::Truncated`] if its end has not arrived yet.
+    fn decode_item(&mut self, reader: &mut Reader<'_>) -> Result<ReplyItem, WireError> {
         let Some(count) = self.subscriber_count else {
-            let Some(count) = bytes.read_varint()?.checked_sub(1) else {
+            let Some(count) = reader.read_varint()?.checked_sub(1) else {
                 self.close();
                 return Ok(ReplyItem::NotUnderstood);
             };
@@ -190,12 +193,14 @@ impl IncomingReply {
             self.subscriber_count = Some(count);
             return Ok(ReplyItem::SubscriberCount(count));
         };
-        let nth = u32::try_from(bytes.read_varint()?).ok().filter(|nth| *nth < count);
-        let nth = nth.filter(|nth| !self.answered_subscribers.contains(nth));
-        let nth = nth.ok_or(WireError::Malformed("an answer of no subscriber"))?;
-        let len = usize::try_from(bytes.read_varint()?).ok().filter(|len| *len <= Value::MAX_LEN);
-        let value = bytes.read_bytes(len.ok_or(WireError::Malformed("a value out of bounds"))?)?;
-        self.answered_subscribers.insert(nth);
-        Ok(ReplyItem::Answer(nth, Value::from(value)))
+        let subscriber_index =
+            u32::try_from(reader.read_varint()?).ok().filter(|subscriber_index| *subscriber_index < count);
+        let subscriber_index =
+            subscriber_index.filter(|subscriber_index| !self.answered_subscribers.contains(subscriber_index));
+        let subscriber_index = subscriber_index.ok_or(WireError::Malformed("an answer of no subscriber"))?;
+        let len = usize::try_from(reader.read_varint()?).ok().filter(|len| *len <= Value::MAX_LEN);
+        let value = reader.read_bytes(len.ok_or(WireError::Malformed("a value out of bounds"))?)?;
+        self.answered_subscribers.insert(subscriber_index);
+        Ok(ReplyItem::Answer(subscriber_index, Value::from(value)))
     }
 }

@@ -1,4 +1,8 @@
-//! What this node answers to the questions of others: which parts are sent, and when they are sent again.
+//! Buffers this node's reply to a query, and decides which parts to send and when to retransmit them.
+//!
+//! This is a small go-back-N protocol with cumulative acknowledgements (receipts) and exponential backoff.
+//! Until the requester's address is validated, only the subscriber count is sent, so that a query cannot be
+//! used for amplification.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -9,74 +13,80 @@ use crate::types::time::Moment;
 use crate::wire::Writer;
 use crate::wire::message::{QueryId, ReplyPart};
 
-/// How many parts may be on their way at a time.
+/// The maximum number of unacknowledged parts in flight.
 const MAX_PARTS_IN_FLIGHT: usize = 8;
-/// How often the first words go to an address that is not proved, at most.
+/// The maximum number of attempts to send the reply's header to an unvalidated address.
 const MAX_UNVALIDATED_ATTEMPTS: u32 = 10;
 
-/// A question that this node has heard.
+/// A query that this node has received, with the state of its reply.
 #[derive(Debug)]
 pub(crate) struct ReceivedQuery {
     pub requester: NodeId,
-    /// Where it stands in the asker's state.
+    /// The query's slot in the requester's state.
     pub slot: u8,
-    /// When nobody waits for answers any more.
+    /// When the requester stops waiting for answers.
     pub deadline: Moment,
-    /// How many subscribers may answer, once this node's user has said so; and those that did.
+    /// The number of local subscribers that may answer, or `None` until the driver has reported it.
     pub subscriber_count: Option<u32>,
+    /// The indexes of the local subscribers that have answered.
     pub answered_subscribers: BTreeSet<u32>,
     pub reply: OutgoingReply,
 }
 
-/// All that this node answers to one question, as a row of bytes.
+/// The send buffer for this node's reply to one query, which is a byte stream.
 ///
-/// Invariant: `rest` begins at `confirmed`, and `sent` lies within it.
+/// Invariant: `unacked` starts at `acked_offset`, and `sent_offset` lies within it or at its end.
 #[derive(Debug)]
 pub(crate) struct OutgoingReply {
-    /// A random number. Another process of the same name has another one, and answers by itself.
+    /// A random number that distinguishes this process's reply from that of another process with the same
+    /// node name.
     pub responder_nonce: u32,
-    /// How many bytes the asker has, as far as it has confirmed that. The bytes after them follow.
+    /// The number of bytes that the requester has acknowledged.
     acked_offset: u32,
     unacked: VecDeque<u8>,
-    /// Up to where the bytes were sent since the last try.
+    /// The offset up to which bytes have been sent in the current attempt.
     sent_offset: u32,
-    /// How many bytes may go to an address that is not proved: those that say how many subscribers there are.
+    /// The length of the encoded subscriber count, which is the only part that may be sent to an unvalidated
+    /// address.
     header_bytes: u32,
-    /// When to try again, or to begin. [`Moment::NEVER`] if there is nothing to send.
+    /// When to make the first or the next attempt. [`Moment::NEVER`] if there is nothing to send.
     next_send_at: Moment,
-    /// How long the present try takes, and how often the same bytes were sent.
+    /// The time to wait for a receipt before the next attempt.
     retry_delay: Duration,
+    /// The number of attempts since the last receipt that acknowledged new bytes.
     attempts: u32,
-    /// Before this time, nothing is sent.
+    /// The earliest time at which anything is sent. It is random, so that nodes do not all reply at once.
     not_before: Moment,
-    /// When something was sent first, and when something was confirmed first.
+    /// When the first part was sent, or `None` if none has been.
     first_sent_at: Option<Moment>,
+    /// When the first receipt arrived, or `None` if none has.
     first_acked_at: Option<Moment>,
 }
 
-/// The asker first heard from this node between these two moments.
+/// The time range in which the requester received the first part of this node's reply: between its sending
+/// and its receipt.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FirstContactWindow {
     pub earliest: Moment,
     pub latest: Moment,
 }
 
-/// How the link to the asker is.
+/// The properties of the path to the requester that govern how a reply is sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReplyLink {
-    /// How many bytes fit a part.
+    /// The maximum number of reply bytes in one part.
     pub max_part_bytes: usize,
-    /// How soon the asker can have confirmed a part.
+    /// How long to wait for a receipt before retransmitting.
     pub receipt_timeout: Duration,
-    /// Whether the address is proved.
+    /// Whether the requester's address has been validated.
     pub is_validated: bool,
 }
 
 impl OutgoingReply {
-    /// Has nothing to say yet, and says nothing before `begins`.
-    pub(crate) fn new(start: u32, begins: Moment) -> Self {
+    /// Creates an empty reply that sends nothing before `not_before`.
+    pub(crate) fn new(responder_nonce: u32, not_before: Moment) -> Self {
         Self {
-            responder_nonce: start,
+            responder_nonce,
             acked_offset: 0,
             unacked: VecDeque::new(),
             sent_offset: 0,
@@ -84,31 +94,32 @@ impl OutgoingReply {
             next_send_at: Moment::NEVER,
             retry_delay: Duration::ZERO,
             attempts: 0,
-            not_before: begins,
+            not_before,
             first_sent_at: None,
             first_acked_at: None,
         }
     }
 
-    /// Waits only for a quarter of the time until it begins, since all that it has to say takes a byte.
+    /// Cuts the remaining initial delay to a quarter. This is for a node without subscribers, whose whole
+    /// reply is one byte.
     pub(crate) fn shorten_initial_delay(&mut self, now: Moment) {
         self.not_before = now + self.not_before.since(now) / 4;
     }
 
-    /// Says how many subscribers may answer. `None` says that the question was not understood.
+    /// Appends the number of subscribers that may answer. `None` reports that the query was not understood.
     pub(crate) fn push_subscriber_count(&mut self, count: Option<u32>, now: Moment) {
-        let mut out = Writer::default();
-        out.write_varint(count.map_or(0, |count| 1 + u64::from(count)));
-        self.push_bytes(&out.into_bytes(), now);
+        let mut writer = Writer::default();
+        writer.write_varint(count.map_or(0, |count| 1 + u64::from(count)));
+        self.push_bytes(&writer.into_bytes(), now);
         self.header_bytes = self.end_offset();
     }
 
-    /// Adds the answer of a subscriber.
-    pub(crate) fn push_answer(&mut self, nth: u32, value: &Value, now: Moment) {
-        let mut out = Writer::default();
-        out.write_varint(nth.into());
-        out.write_length_prefixed(value.as_bytes());
-        self.push_bytes(&out.into_bytes(), now);
+    /// Appends the answer of the subscriber with this index.
+    pub(crate) fn push_answer(&mut self, subscriber_index: u32, value: &Value, now: Moment) {
+        let mut writer = Writer::default();
+        writer.write_varint(subscriber_index.into());
+        writer.write_length_prefixed(value.as_bytes());
+        self.push_bytes(&writer.into_bytes(), now);
     }
 
     fn push_bytes(&mut self, bytes: &[u8], now: Moment) {
@@ -124,56 +135,71 @@ impl OutgoingReply {
         self.acked_offset.saturating_add(u32::try_from(self.unacked.len()).unwrap_or(u32::MAX))
     }
 
-    /// How many bytes the asker has not confirmed.
+    /// Returns the number of bytes that the requester has not acknowledged.
     pub(crate) fn unacked_len(&self) -> usize {
         self.unacked.len()
     }
 
-    /// When the asker first heard from this node, if it is known to have done so.
+    /// Returns the time range in which the requester first got a part of this reply, or `None` if no receipt
+    /// has arrived yet.
     pub(crate) fn first_contact_window(&self) -> Option<FirstContactWindow> {
         Some(FirstContactWindow { earliest: self.first_sent_at?, latest: self.first_acked_at? })
     }
 
-    /// When there is something to do.
+    /// Returns when the next attempt to send is due.
     pub(crate) fn next_send_at(&self) -> Moment {
         self.next_send_at
     }
 
-    /// All that is not confirmed, as one part. It counts as confirmed.
-    pub(crate) fn take_unacked(&mut self, query: QueryId) -> ReplyPart {
+    /// Removes all unacknowledged bytes and returns them as one part, treating them as acknowledged. This is
+    /// for replies to this node's own queries.
+    pub(crate) fn take_unacked(&mut self, query_id: QueryId) -> ReplyPart {
         let offset = self.acked_offset;
         let bytes = self.unacked.iter().copied().collect();
         self.on_receipt(u32::MAX, Moment::default(), Duration::ZERO);
-        ReplyPart { query, start: self.responder_nonce, offset, bytes }
+        ReplyPart { query: query_id, start: self.responder_nonce, offset, bytes }
     }
 
-    /// The parts to send at `now`: new ones, and once in a while again all that is not confirmed.
-    pub(crate) fn parts_to_send(&mut self, query: QueryId, link: ReplyLink, now: Moment) -> Vec<ReplyPart> {
+    /// Returns the parts to send at `now`: the unsent ones, or all unacknowledged ones if a retransmission is
+    /// due.
+    pub(crate) fn parts_to_send(
+        &mut self,
+        query_id: QueryId,
+        link: ReplyLink,
+        now: Moment,
+    ) -> Vec<ReplyPart> {
         if self.unacked.is_empty() || now < self.not_before {
             return Vec::new();
         }
-        let is_again = self.next_send_at <= now;
-        if is_again {
+        let is_new_attempt = self.next_send_at <= now;
+        if is_new_attempt {
             self.attempts = self.attempts.saturating_add(1);
             self.sent_offset = self.acked_offset;
         }
-        let ahead = u32::try_from(MAX_PARTS_IN_FLIGHT * link.max_part_bytes).unwrap_or(u32::MAX);
-        let end = if link.is_validated {
-            self.end_offset().min(self.acked_offset.saturating_add(ahead))
+        let window_bytes = u32::try_from(MAX_PARTS_IN_FLIGHT * link.max_part_bytes).unwrap_or(u32::MAX);
+        let send_limit = if link.is_validated {
+            self.end_offset().min(self.acked_offset.saturating_add(window_bytes))
         } else {
             self.header_bytes.max(self.acked_offset)
         };
         let mut parts = Vec::new();
-        // A part without bytes asks the asker to show that it is at its address.
-        let asks = is_again && !link.is_validated;
-        while self.sent_offset < end || asks && parts.is_empty() {
-            let from = (self.sent_offset - self.acked_offset) as usize;
-            let len = ((end.max(self.sent_offset) - self.sent_offset) as usize).min(link.max_part_bytes);
-            let bytes: Vec<u8> = self.unacked.range(from..from + len).copied().collect();
-            parts.push(ReplyPart { query, start: self.responder_nonce, offset: self.sent_offset, bytes });
+        // An unvalidated address gets at least an empty part, because the receipt for it validates the
+        // address.
+        let needs_validation = is_new_attempt && !link.is_validated;
+        while self.sent_offset < send_limit || (needs_validation && parts.is_empty()) {
+            let buffer_offset = (self.sent_offset - self.acked_offset) as usize;
+            let len =
+                ((send_limit.max(self.sent_offset) - self.sent_offset) as usize).min(link.max_part_bytes);
+            let bytes: Vec<u8> = self.unacked.range(buffer_offset..buffer_offset + len).copied().collect();
+            parts.push(ReplyPart {
+                query: query_id,
+                start: self.responder_nonce,
+                offset: self.sent_offset,
+                bytes,
+            });
             self.sent_offset += u32::try_from(len).unwrap_or(u32::MAX);
         }
-        if is_again {
+        if is_new_attempt {
             self.back_off(now, link.receipt_timeout);
         }
         if !link.is_validated && self.attempts > MAX_UNVALIDATED_ATTEMPTS {
@@ -185,27 +211,28 @@ impl OutgoingReply {
         parts
     }
 
-    /// Tries again after `wait` at the earliest, and half as long again as the last time. So an asker that is gone costs
-    /// little, however long it would have waited.
-    pub(crate) fn back_off(&mut self, now: Moment, wait: Duration) {
+    /// Schedules the next attempt after 1.5 times the previous delay, and at least `min_delay`. A requester
+    /// that has disappeared thus costs little, however long its query lasts.
+    pub(crate) fn back_off(&mut self, now: Moment, min_delay: Duration) {
         if !self.unacked.is_empty() {
-            self.retry_delay = (self.retry_delay * 3 / 2).max(wait);
+            self.retry_delay = (self.retry_delay * 3 / 2).max(min_delay);
             self.next_send_at = (now + self.retry_delay).max(self.not_before);
         }
     }
 
-    /// The asker has all bytes before `through`. Others are awaited for `wait`.
-    pub(crate) fn on_receipt(&mut self, through: u32, now: Moment, wait: Duration) {
-        let through = through.min(self.end_offset());
-        if through <= self.acked_offset {
+    /// Records that the requester has all bytes before `acked_offset`. Any remaining bytes are retransmitted
+    /// after `receipt_timeout`.
+    pub(crate) fn on_receipt(&mut self, acked_offset: u32, now: Moment, receipt_timeout: Duration) {
+        let acked_offset = acked_offset.min(self.end_offset());
+        if acked_offset <= self.acked_offset {
             return;
         }
         self.first_acked_at.get_or_insert(now);
-        self.unacked.drain(..(through - self.acked_offset) as usize);
-        self.acked_offset = through;
-        self.sent_offset = self.sent_offset.max(through);
-        self.retry_delay = wait;
+        self.unacked.drain(..(acked_offset - self.acked_offset) as usize);
+        self.acked_offset = acked_offset;
+        self.sent_offset = self.sent_offset.max(acked_offset);
+        self.retry_delay = receipt_timeout;
         self.attempts = 0;
-        self.next_send_at = if self.unacked.is_empty() { Moment::NEVER } else { now + wait };
+        self.next_send_at = if self.unacked.is_empty() { Moment::NEVER } else { now + receipt_timeout };
     }
 }

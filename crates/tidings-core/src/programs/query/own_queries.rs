@@ -1,4 +1,7 @@
-//! The queries of this node: how all nodes are asked, and what they answer.
+//! Tracks the queries that this node has sent.
+//!
+//! It allocates their slots, converts the decoded replies into [`QueryReply`] values for the caller, and
+//! finds the queries that are complete or have timed out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,7 +18,7 @@ use crate::types::rng::Rng;
 use crate::types::time::Moment;
 use crate::wire::message::{QueryId, ReplyPart};
 
-/// The queries of this node.
+/// This node's queries in progress, and their replies that have not been polled yet.
 #[derive(Debug, Default)]
 pub(crate) struct OwnQueries {
     pending: BTreeMap<QueryId, PendingQuery>,
@@ -23,140 +26,146 @@ pub(crate) struct OwnQueries {
 }
 
 impl OwnQueries {
-    /// How many are under way.
+    /// Returns the number of queries in progress.
     pub(crate) fn len(&self) -> usize {
         self.pending.len()
     }
 
-    /// How many replies wait to be polled.
+    /// Returns the number of replies that have not been polled yet.
     pub(crate) fn unpolled_count(&self) -> usize {
         self.replies.len()
     }
 
-    /// When the next one is over.
+    /// Returns when the next query times out, or [`Moment::NEVER`] if there is none.
     pub(crate) fn next_expiry(&self) -> Moment {
-        self.pending.values().map(|asking| asking.deadline).min().unwrap_or(Moment::NEVER)
+        self.pending.values().map(|query| query.deadline).min().unwrap_or(Moment::NEVER)
     }
 
-    /// Begins a query of the node `me`. Returns the entry with the question, which has to be written next.
+    /// Registers a new query in a free slot. Returns its id and the entry that the caller must write next.
     ///
     /// # Errors
-    /// Too many are under way.
+    /// Returns [`PublishError::Full`] if all slots are in use.
     pub(crate) fn start_query(
         &mut self,
-        me: NodeId,
-        content: &QueryPayload,
-        purpose: QueryKind,
-        wait: Duration,
+        local_id: NodeId,
+        payload: &QueryPayload,
+        kind: QueryKind,
+        timeout: Duration,
         rng: &mut Rng,
         now: Moment,
     ) -> Result<(QueryId, (Key, Entry)), PublishError> {
-        let is_free = |slot: &u8| self.pending.values().all(|asking| asking.slot != *slot);
+        let is_free = |slot: &u8| self.pending.values().all(|query| query.slot != *slot);
         let Some(slot) = (0..MAX_OWN_QUERIES).find(is_free) else {
             let wait = self.next_expiry().since(now).max(Duration::from_millis(1));
             return Err(PublishError::Full { wait });
         };
-        let ttl = Some(wait.clamp(Lifetime::MIN_TTL, Lifetime::MAX_TTL));
-        let word = rng.next_u64();
-        let question = QueryEntry::encode(word, content);
-        let entry = Entry::new_unversioned(Some(question), Lifetime { ttl, is_ephemeral: true }, now);
-        let id = QueryEntry { nonce: word, payload: None }.id(me);
-        self.pending.insert(id, PendingQuery::new(slot, purpose, entry.expires));
+        let ttl = Some(timeout.clamp(Lifetime::MIN_TTL, Lifetime::MAX_TTL));
+        let nonce = rng.next_u64();
+        let encoded = QueryEntry::encode(nonce, payload);
+        let entry = Entry::new_unversioned(Some(encoded), Lifetime { ttl, is_ephemeral: true }, now);
+        let id = QueryEntry { nonce, payload: None }.id(local_id);
+        self.pending.insert(id, PendingQuery::new(slot, kind, entry.expires));
         Ok((id, (QueryEntry::slot_key(slot), entry)))
     }
 
-    /// A question was not written.
+    /// Removes a query whose entry could not be written.
     pub(crate) fn discard_unwritten(&mut self, id: QueryId) {
         self.pending.remove(&id);
     }
 
-    /// The write that a query traces shows since `shown`.
-    pub(crate) fn record_trace_start(&mut self, id: QueryId, shown: Moment) {
-        if let Some(asking) = self.pending.get_mut(&id) {
-            asking.kind = QueryKind::Trace(shown);
+    /// Records that the write traced by query `id` became visible here at `visible_at`.
+    pub(crate) fn record_trace_start(&mut self, id: QueryId, visible_at: Moment) {
+        if let Some(query) = self.pending.get_mut(&id) {
+            query.kind = QueryKind::Trace(visible_at);
         }
     }
 
-    /// What came next of the queries.
+    /// Returns the next reply to any query, or `None` if the queue is empty.
     pub(crate) fn poll_reply(&mut self) -> Option<(QueryId, QueryReply)> {
         self.replies.pop_front()
     }
 
-    /// Whether answers to this query are awaited.
+    /// Returns whether query `id` is still collecting replies.
     pub(crate) fn is_pending(&self, id: QueryId) -> bool {
         self.pending.contains_key(&id)
     }
 
-    /// Takes a part of what the node `id` answers. Returns how much of all is confirmed by that, and the reasons why some
-    /// of it was dropped.
+    /// Adds `part` to the reply from `responder`, and queues the results. Returns the offset to acknowledge
+    /// and the reasons for anything that was dropped, or `None` if the part was ignored.
     pub(crate) fn receive_part(
         &mut self,
         cluster: &Cluster,
-        id: NodeId,
+        responder: NodeId,
         part: &ReplyPart,
         now: Moment,
     ) -> Option<(u32, Vec<&'static str>)> {
-        let node = cluster.endpoint(id)?.name();
-        let asking = self.pending.get_mut(&part.query)?;
-        let (through, said) = asking.receive_part(now, id, part)?;
-        let heard = asking.first_reply_at(id).unwrap_or(now);
-        let mut dropped = Vec::new();
-        for said in said {
-            let reply = to_query_reply(cluster, node, said, &asking.kind, heard).unwrap_or_else(|reason| {
-                dropped.push(reason);
-                Some(QueryReply::Dropped { node: node.clone() })
-            });
-            self.replies.extend(reply.map(|reply| (part.query, reply)));
+        let node = cluster.endpoint(responder)?.name();
+        let query = self.pending.get_mut(&part.query)?;
+        let (acked_offset, items) = query.receive_part(now, responder, part)?;
+        let first_reply_at = query.first_reply_at(responder).unwrap_or(now);
+        let mut drop_reasons = Vec::new();
+        for item in items {
+            match to_query_reply(cluster, node, item, &query.kind, first_reply_at) {
+                Ok(Some(reply)) => self.replies.push_back((part.query, reply)),
+                Ok(None) => {}
+                Err(reason) => {
+                    drop_reasons.push(reason);
+                    self.replies.push_back((part.query, QueryReply::Dropped { node: node.clone() }));
+                }
+            }
         }
-        Some((through, dropped))
+        Some((acked_offset, drop_reasons))
     }
 
-    /// The queries whose time is over.
+    /// Returns the ids of the queries that have timed out.
     pub(crate) fn expired_ids(&self, now: Moment) -> Vec<QueryId> {
-        let over = self.pending.iter().filter(|(_, asking)| asking.deadline <= now);
-        over.map(|(id, _)| *id).collect()
+        let expired = self.pending.iter().filter(|(_, query)| query.deadline <= now);
+        expired.map(|(id, _)| *id).collect()
     }
 
-    /// The queries to which all nodes have answered that are live for `cluster`.
+    /// Returns the ids of the queries that all live nodes have answered.
     pub(crate) fn fully_answered_ids(&self, cluster: &Cluster) -> Vec<QueryId> {
         let is_answered =
-            |asking: &PendingQuery| asking.is_answered(cluster.local_id(), cluster.live_members());
-        self.pending.iter().filter(|(_, asking)| is_answered(asking)).map(|(id, _)| *id).collect()
+            |query: &PendingQuery| query.is_answered(cluster.local_id(), cluster.live_members());
+        self.pending.iter().filter(|(_, query)| is_answered(query)).map(|(id, _)| *id).collect()
     }
 
-    /// All queries under way.
+    /// Returns the ids of all queries in progress.
     pub(crate) fn pending_ids(&self) -> Vec<QueryId> {
         self.pending.keys().copied().collect()
     }
 
-    /// Ends a query. Returns what takes its question out of this node's state.
+    /// Ends query `id`, and returns the write that deletes its entry. Returns `None` if it is not in
+    /// progress.
     pub(crate) fn end_query(&mut self, id: QueryId) -> Option<WriteBatch> {
-        let asking = self.pending.remove(&id)?;
+        let query = self.pending.remove(&id)?;
         self.replies.push_back((id, QueryReply::Over));
-        Some(vec![(QueryEntry::slot_key(asking.slot), Entry::new_tombstone())])
+        Some(vec![(QueryEntry::slot_key(query.slot), Entry::new_tombstone())])
     }
 }
 
-/// What the user hears of this, if anything. The first word of `node` came at `heard`.
+/// Converts an `item` from `node` into the reply that the caller gets, or `None` if the item is only
+/// internal. `first_reply_at` is when the node's reply began to arrive. The error is the reason for dropping
+/// the item.
 pub(super) fn to_query_reply(
     cluster: &Cluster,
     node: &NodeName,
-    said: ReplyItem,
-    purpose: &QueryKind,
-    heard: Moment,
+    item: ReplyItem,
+    kind: &QueryKind,
+    first_reply_at: Moment,
 ) -> Result<Option<QueryReply>, &'static str> {
     let node = node.clone();
-    let reply = match (said, purpose) {
+    let reply = match (item, kind) {
         (ReplyItem::SubscriberCount(count), QueryKind::Topic) => QueryReply::Subscribers { node, count },
         (ReplyItem::SubscriberCount(_), QueryKind::Views(_) | QueryKind::Trace(_)) => return Ok(None),
         (ReplyItem::NotUnderstood, _) => QueryReply::NotUnderstood { node },
         (ReplyItem::Answer(nth, value), QueryKind::Topic) => QueryReply::Answer { node, nth, value },
-        (ReplyItem::Answer(_, value), QueryKind::Views(known)) => QueryReply::View(
-            NodeView::from_reply(node, &value, known, cluster).map_err(|error| error.reason())?,
+        (ReplyItem::Answer(_, value), QueryKind::Views(baseline)) => QueryReply::View(
+            NodeView::from_reply(node, &value, baseline, cluster).map_err(|error| error.reason())?,
         ),
-        (ReplyItem::Answer(_, value), QueryKind::Trace(shown)) => {
+        (ReplyItem::Answer(_, value), QueryKind::Trace(visible_at)) => {
             let report = TraceReport::decode(&value).map_err(|error| error.reason())?;
-            QueryReply::Arrival(report.into_arrival(node, heard.since(*shown)))
+            QueryReply::Arrival(report.into_arrival(node, first_reply_at.since(*visible_at)))
         }
         (ReplyItem::Dropped(reason), _) => return Err(reason),
     };

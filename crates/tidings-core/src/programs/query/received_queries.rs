@@ -1,4 +1,7 @@
-//! The questions that this node has heard, its own ones included, and what it answers.
+//! Tracks the queries that this node has received, including its own, and builds its replies.
+//!
+//! Topic queries are passed to the driver for its subscribers to answer. View and trace queries are answered
+//! here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,204 +20,223 @@ use crate::types::version::Version;
 use crate::wire::message::QueryId;
 use crate::wire::size;
 
-/// How many questions a node answers at a time, and how many bytes of answers wait to be confirmed.
+/// The maximum number of queries that a node replies to at one time.
 const MAX_RECEIVED_QUERIES: usize = 1_024;
+/// The maximum total size of the replies that await acknowledgement, in bytes.
 const MAX_UNACKED_BYTES: usize = 16 << 20;
-/// How long a node waits for each known node, at most, before it begins to answer. So not all answer at once.
+/// The maximum random delay before a reply, per known node. The delay keeps all nodes from replying at once.
 const REPLY_JITTER_PER_NODE: Duration = Duration::from_millis(1);
-/// How soon a reply is sent again at the earliest, and how soon while no round trip is known.
+/// The minimum time to wait for a receipt before retransmitting a reply.
 pub(super) const MIN_RECEIPT_TIMEOUT: Duration = Duration::from_millis(20);
+/// The receipt timeout to use until a round-trip time has been measured.
 pub(super) const INITIAL_RECEIPT_TIMEOUT: Duration = Duration::from_millis(100);
-/// For how long a node counts the copies of a write that is traced.
+/// How long a node counts the copies of a traced write.
 const COPY_COUNT_DURATION: Duration = Duration::from_secs(1);
 
-/// The questions that this node has heard.
+/// The received queries that have not expired, with the state of this node's replies.
 #[derive(Debug, Default)]
 pub(crate) struct ReceivedQueries {
     pub(super) open_queries: BTreeMap<QueryId, ReceivedQuery>,
-    /// Those of them that the user has not heard of yet.
+    /// The topic queries that the driver has not polled yet.
     unpolled: VecDeque<QueryId>,
-    /// Those of them that this node asked in the present call.
+    /// The queries that this node itself sent during the current call.
     pub(super) new_own_queries: Vec<QueryId>,
-    /// The writes whose copies are counted, by their nodes and the queries that ask for that.
+    /// The traced writes whose copies are being counted, keyed by writer and query.
     traced_writes: BTreeMap<(NodeId, QueryId), TracedWrite>,
 }
 
-/// What became of the answer of a subscriber.
+/// The result of queueing a subscriber's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AnswerStatus {
-    /// Nobody waits for it, or there is no such subscriber.
+    /// The query has ended or is unknown, or the subscriber index is out of range.
     NotExpected,
-    /// The subscriber has answered before.
+    /// The subscriber has already answered.
     Duplicate,
-    /// Too much waits to be sent.
+    /// The answer was dropped because too many bytes await acknowledgement.
     BufferFull,
-    /// It is to be sent.
+    /// The answer was added to the reply.
     Queued,
 }
 
 impl ReceivedQueries {
-    /// How many there are.
+    /// Returns the number of open queries.
     pub(crate) fn len(&self) -> usize {
         self.open_queries.len()
     }
 
-    /// How many wait to be polled.
+    /// Returns the number of topic queries that have not been polled yet.
     pub(crate) fn unpolled_count(&self) -> usize {
         self.unpolled.len()
     }
 
-    /// When the next part of an answer is to be sent.
+    /// Returns when the next reply part or trace report is due, or the next query expires.
     pub(crate) fn next_deadline(&self) -> Moment {
-        let parts = self.open_queries.values().map(|asked| asked.reply.next_send_at().min(asked.deadline));
-        let is_heard = |id: &QueryId| {
-            self.open_queries.get(id).is_some_and(|asked| asked.reply.first_contact_window().is_some())
+        let query_deadlines =
+            self.open_queries.values().map(|query| query.reply.next_send_at().min(query.deadline));
+        let has_receipt = |id: &QueryId| {
+            self.open_queries.get(id).is_some_and(|query| query.reply.first_contact_window().is_some())
         };
-        let reports = self
+        let report_deadlines = self
             .traced_writes
             .iter()
-            .filter(|((_, id), _)| is_heard(id))
+            .filter(|((_, id), _)| has_receipt(id))
             .map(|(_, traced)| traced.count_until);
-        parts.chain(reports).min().unwrap_or(Moment::NEVER)
+        query_deadlines.chain(report_deadlines).min().unwrap_or(Moment::NEVER)
     }
 
-    /// The questions of which a part of the answer is due.
+    /// Returns the ids of the queries whose reply is due to be sent.
     pub(crate) fn ids_ready_to_send(&self, now: Moment) -> Vec<QueryId> {
-        let due = self.open_queries.iter().filter(|(_, asked)| asked.reply.next_send_at() <= now);
-        due.map(|(id, _)| *id).collect()
+        let ready = self.open_queries.iter().filter(|(_, query)| query.reply.next_send_at() <= now);
+        ready.map(|(id, _)| *id).collect()
     }
 
-    /// The next question to the subscribers of a topic, each once.
+    /// Returns the next topic query that has not been polled yet and is still open.
     pub(crate) fn poll_query(&mut self, cluster: &Cluster, now: Moment) -> Option<Query> {
         loop {
             let id = self.unpolled.pop_front()?;
-            let Some(asked) = self.open_queries.get(&id) else { continue };
-            let Some(endpoint) = cluster.endpoint(asked.requester) else { continue };
-            let entry = endpoint.replica().entry(QueryEntry::slot_key(asked.slot).as_str());
-            let question = entry.and_then(|entry| QueryEntry::decode(entry.value.as_ref()?).ok());
-            if let Some(QueryEntry { payload: Some(QueryPayload::Topic(topic, value)), .. }) = question {
+            let Some(query) = self.open_queries.get(&id) else { continue };
+            let Some(endpoint) = cluster.endpoint(query.requester) else { continue };
+            let entry = endpoint.replica().entry(QueryEntry::slot_key(query.slot).as_str());
+            let query_entry = entry.and_then(|entry| QueryEntry::decode(entry.value.as_ref()?).ok());
+            if let Some(QueryEntry { payload: Some(QueryPayload::Topic(topic, value)), .. }) = query_entry {
                 let node = endpoint.name().clone();
-                let left = asked.deadline.since(now);
-                return Some(Query { node, id, topic, value, left });
+                let time_left = query.deadline.since(now);
+                return Some(Query { node, id, topic, value, left: time_left });
             }
         }
     }
 
-    /// `count` subscribers of this node may answer. Returns whether that is news.
+    /// Records that `count` local subscribers may answer query `id`. Returns `false` if the count was already
+    /// set, or the query is not open.
     pub(crate) fn set_subscriber_count(&mut self, id: QueryId, count: u32, now: Moment) -> bool {
-        let open = self
+        let open_query = self
             .open_queries
             .get_mut(&id)
-            .filter(|asked| asked.deadline > now && asked.subscriber_count.is_none());
-        let Some(asked) = open else { return false };
-        asked.subscriber_count = Some(count);
+            .filter(|query| query.deadline > now && query.subscriber_count.is_none());
+        let Some(query) = open_query else { return false };
+        query.subscriber_count = Some(count);
         if count == 0 {
-            asked.reply.shorten_initial_delay(now);
+            query.reply.shorten_initial_delay(now);
         }
-        asked.reply.push_subscriber_count(Some(count), now);
+        query.reply.push_subscriber_count(Some(count), now);
         true
     }
 
-    /// The `nth` subscriber of this node answers.
-    pub(crate) fn queue_answer(&mut self, id: QueryId, nth: u32, value: &Value, now: Moment) -> AnswerStatus {
-        let waiting: usize = self.open_queries.values().map(|asked| asked.reply.unacked_len()).sum();
-        let may_answer = |asked: &&mut ReceivedQuery| {
-            asked.deadline > now && asked.subscriber_count.is_some_and(|count| nth < count)
+    /// Adds a local subscriber's answer to the reply to query `id`.
+    pub(crate) fn queue_answer(
+        &mut self,
+        id: QueryId,
+        subscriber_index: u32,
+        value: &Value,
+        now: Moment,
+    ) -> AnswerStatus {
+        let unacked_bytes: usize = self.open_queries.values().map(|query| query.reply.unacked_len()).sum();
+        let accepts_answer = |query: &&mut ReceivedQuery| {
+            query.deadline > now && query.subscriber_count.is_some_and(|count| subscriber_index < count)
         };
-        let Some(asked) = self.open_queries.get_mut(&id).filter(may_answer) else {
+        let Some(query) = self.open_queries.get_mut(&id).filter(accepts_answer) else {
             return AnswerStatus::NotExpected;
         };
-        if asked.answered_subscribers.contains(&nth) {
+        if query.answered_subscribers.contains(&subscriber_index) {
             return AnswerStatus::Duplicate;
         }
-        if waiting + value.as_bytes().len() > MAX_UNACKED_BYTES {
+        if unacked_bytes + value.as_bytes().len() > MAX_UNACKED_BYTES {
             return AnswerStatus::BufferFull;
         }
-        asked.answered_subscribers.insert(nth);
-        asked.reply.push_answer(nth, value, now);
+        query.answered_subscribers.insert(subscriber_index);
+        query.reply.push_answer(subscriber_index, value, now);
         AnswerStatus::Queued
     }
 
-    /// What `asker` asks in `slot` has changed. Returns the question if it is new, and how often something was dropped
-    /// for which reason.
+    /// Handles a change of `requester`'s query `slot`: closes the query that was there, and opens the new
+    /// one, if any. Returns the newly opened query, and the reason if a query was dropped.
     pub(crate) fn on_entry_changed(
         &mut self,
         cluster: &Cluster,
-        asker: NodeId,
+        requester: NodeId,
         slot: u8,
         rng: &mut Rng,
         now: Moment,
     ) -> (Option<NewQuery>, Option<&'static str>) {
-        let Some(endpoint) = cluster.endpoint(asker) else { return (None, None) };
+        let Some(endpoint) = cluster.endpoint(requester) else { return (None, None) };
         let entry = endpoint.replica().entry(QueryEntry::slot_key(slot).as_str());
         let entry = entry.filter(|entry| entry.expires != Moment::NEVER && entry.expires > now);
-        let question = entry.and_then(|entry| Some((QueryEntry::decode(entry.value.as_ref()?), entry)));
-        let (question, dropped) = match question {
-            Some((Ok(question), entry)) => (Some((question.id(asker), question, entry)), None),
+        let query_entry = entry.and_then(|entry| Some((QueryEntry::decode(entry.value.as_ref()?), entry)));
+        let (query_entry, drop_reason) = match query_entry {
+            Some((Ok(query_entry), entry)) => (Some((query_entry.id(requester), query_entry, entry)), None),
             Some((Err(_), _)) => (None, Some("malformed")),
             None => (None, None),
         };
-        let id = question.as_ref().map(|(id, ..)| *id);
-        self.open_queries
-            .retain(|other, asked| (asked.requester, asked.slot) != (asker, slot) || Some(*other) == id);
-        let Some((id, question, entry)) = question else { return (None, dropped) };
+        let id = query_entry.as_ref().map(|(id, ..)| *id);
+        self.open_queries.retain(|open_id, query| {
+            (query.requester, query.slot) != (requester, slot) || Some(*open_id) == id
+        });
+        let Some((id, query_entry, entry)) = query_entry else { return (None, drop_reason) };
         if self.open_queries.contains_key(&id) {
             return (None, None);
         }
-        let until = entry.expires;
-        let (has_room, dropped) = self.evict_if_full(until);
-        if !has_room {
-            return (None, dropped);
+        let deadline = entry.expires;
+        let (has_capacity, drop_reason) = self.evict_if_full(deadline);
+        if !has_capacity {
+            return (None, drop_reason);
         }
-        let is_own = asker == cluster.local_id();
-        let nodes = u32::try_from(cluster.endpoints().len()).unwrap_or(u32::MAX);
-        let most = (REPLY_JITTER_PER_NODE * nodes).min(until.since(now) / 4);
-        let wait = if is_own { Duration::ZERO } else { rng.random_fraction_of(most) };
-        #[allow(clippy::cast_possible_truncation)] // The low half of a random word is as random.
-        let start = rng.next_u64() as u32;
-        let reply = self.begin_reply(cluster, id, &question, OutgoingReply::new(start, now + wait), now);
-        let asked = ReceivedQuery {
-            requester: asker,
+        let is_own = requester == cluster.local_id();
+        let node_count = u32::try_from(cluster.endpoints().len()).unwrap_or(u32::MAX);
+        let max_jitter = (REPLY_JITTER_PER_NODE * node_count).min(deadline.since(now) / 4);
+        let jitter = if is_own { Duration::ZERO } else { rng.random_fraction_of(max_jitter) };
+        #[allow(clippy::cast_possible_truncation)] // The low 32 bits are random too.
+        let responder_nonce = rng.next_u64() as u32;
+        let reply = self.begin_reply(
+            cluster,
+            id,
+            &query_entry,
+            OutgoingReply::new(responder_nonce, now + jitter),
+            now,
+        );
+        let query = ReceivedQuery {
+            requester,
             slot,
-            deadline: until,
+            deadline,
             subscriber_count: None,
             answered_subscribers: BTreeSet::new(),
             reply,
         };
-        self.open_queries.insert(id, asked);
-        let is_trace = question.payload == Some(QueryPayload::Trace);
+        self.open_queries.insert(id, query);
+        let is_trace = query_entry.payload == Some(QueryPayload::Trace);
         if is_trace && !is_own {
-            let until = now + COPY_COUNT_DURATION.min(until.since(now) / 2);
+            let count_until = now + COPY_COUNT_DURATION.min(deadline.since(now) / 2);
             let traced = TracedWrite {
                 version: entry.version,
                 first_copy_at: now,
-                count_until: until,
+                count_until,
                 first_path: None,
                 copies: 0,
                 bytes: 0,
             };
-            self.traced_writes.insert((asker, id), traced);
+            self.traced_writes.insert((requester, id), traced);
         }
-        (Some(NewQuery { id, is_own, is_trace }), dropped)
+        (Some(NewQuery { id, is_own, is_trace }), drop_reason)
     }
 
-    /// What can be said at once.
+    /// Appends to `reply` whatever can be answered immediately, and returns it. A topic query is queued for
+    /// the driver instead.
     fn begin_reply(
         &mut self,
         cluster: &Cluster,
         id: QueryId,
-        question: &QueryEntry,
+        query_entry: &QueryEntry,
         mut reply: OutgoingReply,
         now: Moment,
     ) -> OutgoingReply {
-        match &question.payload {
-            Some(QueryPayload::Views(known)) => {
+        match &query_entry.payload {
+            Some(QueryPayload::Views(baseline)) => {
                 reply.push_subscriber_count(Some(1), now);
-                reply.push_answer(0, &ViewReply::from_cluster(cluster, known).encode(), now);
+                reply.push_answer(0, &ViewReply::from_cluster(cluster, baseline).encode(), now);
             }
             Some(QueryPayload::Trace) => reply.push_subscriber_count(Some(1), now),
             Some(QueryPayload::Topic(..)) => {
-                // A user who never asks for them must not make them pile up.
+                // Closed queries are removed, so that the queue stays bounded even if the driver never polls
+                // it.
                 self.unpolled.retain(|id| self.open_queries.contains_key(id));
                 self.unpolled.push_back(id);
             }
@@ -223,59 +245,66 @@ impl ReceivedQueries {
         reply
     }
 
-    /// Makes room for a question that ends at `until`, if there are too many. The one that ends last goes, and that may be
-    /// the new one.
-    fn evict_if_full(&mut self, until: Moment) -> (bool, Option<&'static str>) {
+    /// Makes space for a query with this `deadline` if the table is full, by evicting the query that ends
+    /// last, which may be the new one. Returns whether the new query fits, and the reason if a query was
+    /// dropped.
+    fn evict_if_full(&mut self, deadline: Moment) -> (bool, Option<&'static str>) {
         if self.open_queries.len() < MAX_RECEIVED_QUERIES {
             return (true, None);
         }
-        let last = self.open_queries.iter().max_by_key(|(_, asked)| asked.deadline);
-        let last = last.filter(|(_, asked)| asked.deadline > until).map(|(id, _)| *id);
-        (last.is_some_and(|id| self.open_queries.remove(&id).is_some()), Some("query_full"))
+        let latest = self.open_queries.iter().max_by_key(|(_, query)| query.deadline);
+        match latest {
+            Some((&id, query)) if query.deadline > deadline => {
+                self.open_queries.remove(&id);
+                (true, Some("query_full"))
+            }
+            _ => (false, Some("query_full")),
+        }
     }
 
-    /// Drops the questions whose time is over.
+    /// Drops the queries that have timed out, and their traces.
     pub(crate) fn expire(&mut self, now: Moment) {
-        self.open_queries.retain(|_, asked| asked.deadline > now);
+        self.open_queries.retain(|_, query| query.deadline > now);
         self.traced_writes.retain(|(_, id), _| self.open_queries.contains_key(id));
     }
 
-    /// Counts `delta` as a copy of each write in it that is traced.
-    pub(crate) fn count_traced_copies(&mut self, delta: &Delta, way: ArrivalPath) {
+    /// Counts `delta` as one received copy of each traced write that it contains.
+    pub(crate) fn count_traced_copies(&mut self, delta: &Delta, arrival_path: ArrivalPath) {
         if self.traced_writes.is_empty() {
-            return; // As nearly always.
+            return;
         }
-        let of_owner = (delta.owner, QueryId(0))..=(delta.owner, QueryId(u64::MAX));
-        for traced in self.traced_writes.range_mut(of_owner).map(|(_, traced)| traced) {
-            let of_version = delta.entries.iter().filter(|(_, entry)| entry.version == traced.version);
-            let before = Version(traced.version.0.saturating_sub(1));
-            let lens = of_version
-                .map(|(key, entry)| (QueryEntry::parse_slot(key), size::entry_len(before, key, entry)));
+        let owner_range = (delta.owner, QueryId(0))..=(delta.owner, QueryId(u64::MAX));
+        for traced in self.traced_writes.range_mut(owner_range).map(|(_, traced)| traced) {
+            let previous_version = Version(traced.version.0.saturating_sub(1));
             let mut is_copy = false;
-            let mut len = 0;
-            for (slot, more) in lens {
+            let mut copy_bytes = 0;
+            for (key, entry) in delta.entries.iter().filter(|(_, entry)| entry.version == traced.version) {
                 is_copy = true;
-                len += if slot.is_none() { more } else { 0 };
+                // The trace query shares the write's version, but is not part of the write.
+                if QueryEntry::parse_slot(key).is_none() {
+                    copy_bytes += size::entry_len(previous_version, key, entry);
+                }
             }
             if is_copy {
-                traced.record_copy(way, len);
+                traced.record_copy(arrival_path, copy_bytes);
             }
         }
     }
 
-    /// Answers the writers whose time to count copies is over, if they are known to have heard from this node. Returns
-    /// their questions.
+    /// Queues the report for each traced write whose counting period has ended, once the writer has
+    /// acknowledged a message from this node. Returns the ids of these queries.
     pub(crate) fn queue_due_trace_reports(&mut self, now: Moment) -> Vec<QueryId> {
-        let due = self.traced_writes.iter().filter(|(_, traced)| traced.count_until <= now);
-        let due: Vec<_> = due.map(|(key, _)| *key).collect();
+        let due_traces = self.traced_writes.iter().filter(|(_, traced)| traced.count_until <= now);
+        let due_traces: Vec<_> = due_traces.map(|(key, _)| *key).collect();
         let mut reported = Vec::new();
-        for (asker, id) in due {
-            let heard = self.open_queries.get(&id).map(|asked| asked.reply.first_contact_window());
-            if matches!(heard, Some(None)) {
+        for (requester, id) in due_traces {
+            let Some(query) = self.open_queries.get(&id) else {
+                self.traced_writes.remove(&(requester, id));
                 continue;
-            }
-            let traced = self.traced_writes.remove(&(asker, id));
-            if let Some(report) = heard.flatten().and_then(|heard| traced?.to_report(heard)) {
+            };
+            let Some(first_contact) = query.reply.first_contact_window() else { continue };
+            let traced = self.traced_writes.remove(&(requester, id));
+            if let Some(report) = traced.and_then(|traced| traced.to_report(first_contact)) {
                 self.queue_trace_report(id, report, now);
                 reported.push(id);
             }
@@ -283,20 +312,20 @@ impl ReceivedQueries {
         reported
     }
 
-    /// Answers how a write came here.
+    /// Adds `report` to the reply to the trace query `id`.
     pub(crate) fn queue_trace_report(&mut self, id: QueryId, report: TraceReport, now: Moment) {
-        if let Some(asked) = self.open_queries.get_mut(&id) {
-            asked.reply.push_answer(0, &report.encode(), now);
+        if let Some(query) = self.open_queries.get_mut(&id) {
+            query.reply.push_answer(0, &report.encode(), now);
         }
     }
 }
 
-/// A question that is new to this node.
+/// A query that this node has just received.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NewQuery {
     pub id: QueryId,
-    /// Whether this node asks.
+    /// Whether this node itself sent the query.
     pub is_own: bool,
-    /// Whether it asks how a write came here.
+    /// Whether the query traces a write.
     pub is_trace: bool,
 }

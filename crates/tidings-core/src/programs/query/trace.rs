@@ -1,4 +1,8 @@
-//! Traces: how one write came to each node, and how that is told to the node that wrote.
+//! Write tracing: measures when and by which path one write reached each node.
+//!
+//! Each node counts the copies that it receives and reports to the writer. It reports how long it had held
+//! the write when its first reply arrived, so the writer can compute the arrival time without synchronised
+//! clocks.
 
 use std::time::Duration;
 
@@ -9,57 +13,60 @@ use crate::types::time::Moment;
 use crate::types::version::Version;
 use crate::wire::{Reader, WireError, Writer};
 
-/// Which kind of message brought a write to a node first.
+/// The kind of message that first delivered a write to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum ArrivalPath {
-    /// None: the node wrote it.
+    /// No message, because the node made the write itself.
     Own,
-    /// A rumor, or the answer to a node that asked for what a rumor offered.
+    /// A rumor, or the response to a pull that a rumor prompted.
     Rumor,
-    /// An exchange of a round.
+    /// An exchange of a gossip round.
     Round,
-    /// A stream, or the pieces that come in its place where no stream works.
+    /// A stream, or the datagram-sized pieces that replace it where streams do not work.
     Stream,
 }
 
-/// How a traced write came to a node.
+/// A report of when and how a traced write reached one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TraceArrival {
-    /// The node.
+    /// The node that received the write.
     pub node: NodeName,
-    /// Which kind of message brought the write first.
+    /// The kind of message that first delivered the write.
     pub way: ArrivalPath,
-    /// How long after the writer the node had it, by the writer's clock.
+    /// The time from the write becoming visible at the writer to its arrival at the node.
     pub after: Duration,
-    /// By how much `after` may be wrong, both ways: half the round trip between the two nodes.
+    /// The uncertainty of `after` in either direction, which is half the round-trip time between the two
+    /// nodes.
     pub error: Duration,
-    /// How many copies of the write came there within a second of the first one.
+    /// The number of copies of the write that the node received within a second of the first.
     pub copies: u32,
-    /// The bytes of these copies, as far as they are of the key and its value.
+    /// The total encoded size of the written entry in these copies, in bytes.
     pub bytes: u64,
 }
 
-/// A write of another node that it traces, and what of it came here.
+/// The copies of another node's traced write that have arrived at this node.
 #[derive(Debug)]
 pub(crate) struct TracedWrite {
     pub version: Version,
-    /// When the first copy came, and until when copies are counted.
+    /// When the first copy arrived.
     pub first_copy_at: Moment,
+    /// When counting ends and the report is due.
     pub count_until: Moment,
-    /// `None` until the message that brought the question is counted, too.
+    /// The path of the first copy. `None` until the message that delivered the trace query has been counted.
     pub first_path: Option<ArrivalPath>,
     pub copies: u32,
     pub bytes: u64,
 }
 
-/// What a node tells the writer.
+/// A node's report to the writer on how a traced write arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TraceReport {
     pub first_path: ArrivalPath,
-    /// How long the node had the write when the writer first had a message from it, and by how much that may be wrong.
+    /// How long the node had held the write when the writer received the node's first reply.
     pub age: Duration,
+    /// The maximum error of `age` in either direction.
     pub uncertainty: Duration,
     pub copies: u32,
     pub bytes: u64,
@@ -69,21 +76,22 @@ const PATHS_BY_WIRE_CODE: [ArrivalPath; 4] =
     [ArrivalPath::Own, ArrivalPath::Rumor, ArrivalPath::Round, ArrivalPath::Stream];
 
 impl TracedWrite {
-    /// Counts a copy that came by `way`.
-    pub(crate) fn record_copy(&mut self, way: ArrivalPath, len: usize) {
-        self.first_path.get_or_insert(way);
+    /// Counts one copy of `len` bytes that arrived by `arrival_path`.
+    pub(crate) fn record_copy(&mut self, arrival_path: ArrivalPath, len: usize) {
+        self.first_path.get_or_insert(arrival_path);
         self.copies = self.copies.saturating_add(1);
         self.bytes = self.bytes.saturating_add(len as u64);
     }
 
-    /// What to tell the writer, which first heard from this node at a moment that `heard` encloses.
-    pub(crate) fn to_report(&self, heard: FirstContactWindow) -> Option<TraceReport> {
-        let error = heard.latest.since(heard.earliest) / 2;
-        let age = heard.earliest.since(self.first_copy_at) + error;
+    /// Builds the report for the writer, which received this node's first reply within `first_contact`.
+    /// Returns `None` if no copy has been counted.
+    pub(crate) fn to_report(&self, first_contact: FirstContactWindow) -> Option<TraceReport> {
+        let uncertainty = first_contact.latest.since(first_contact.earliest) / 2;
+        let age = first_contact.earliest.since(self.first_copy_at) + uncertainty;
         Some(TraceReport {
             first_path: self.first_path?,
             age,
-            uncertainty: error,
+            uncertainty,
             copies: self.copies,
             bytes: self.bytes,
         })
@@ -91,7 +99,7 @@ impl TracedWrite {
 }
 
 impl TraceReport {
-    /// What the writer tells itself.
+    /// The report that the writer gives for itself.
     pub(crate) const FOR_WRITER: Self = Self {
         first_path: ArrivalPath::Own,
         age: Duration::ZERO,
@@ -101,33 +109,41 @@ impl TraceReport {
     };
 
     pub(crate) fn encode(&self) -> Value {
-        let mut out = Writer::default();
-        let code = (0..).zip(PATHS_BY_WIRE_CODE).find(|(_, way)| *way == self.first_path);
-        out.write_u8(code.map_or(u8::MAX, |(code, _)| code));
-        for span in [self.age, self.uncertainty] {
-            out.write_varint(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
+        let mut writer = Writer::default();
+        let code = (0..).zip(PATHS_BY_WIRE_CODE).find(|(_, arrival_path)| *arrival_path == self.first_path);
+        writer.write_u8(code.map_or(u8::MAX, |(code, _)| code));
+        for duration in [self.age, self.uncertainty] {
+            writer.write_varint(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
         }
-        out.write_varint(self.copies.into());
-        out.write_varint(self.bytes);
-        Value::from(out.into_bytes())
+        writer.write_varint(self.copies.into());
+        writer.write_varint(self.bytes);
+        Value::from(writer.into_bytes())
     }
 
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
-        let bytes = &mut Reader::new(value.as_bytes());
-        let way = PATHS_BY_WIRE_CODE
-            .get(usize::from(bytes.read_u8()?))
+        let reader = &mut Reader::new(value.as_bytes());
+        let arrival_path = PATHS_BY_WIRE_CODE
+            .get(usize::from(reader.read_u8()?))
             .ok_or(WireError::Malformed("an unknown way"))?;
-        let age = Duration::from_micros(bytes.read_varint()?);
-        let error = Duration::from_micros(bytes.read_varint()?);
-        let copies = u32::try_from(bytes.read_varint()?)
+        let age = Duration::from_micros(reader.read_varint()?);
+        let uncertainty = Duration::from_micros(reader.read_varint()?);
+        let copies = u32::try_from(reader.read_varint()?)
             .map_err(|_| WireError::Malformed("a number above 32 bits"))?;
-        Ok(Self { first_path: *way, age, uncertainty: error, copies, bytes: bytes.read_varint()? })
+        Ok(Self { first_path: *arrival_path, age, uncertainty, copies, bytes: reader.read_varint()? })
     }
 
-    /// How the write came to `node`, from which the first word came `after` the writer had it.
-    pub(crate) fn into_arrival(self, node: NodeName, after: Duration) -> TraceArrival {
-        let Self { first_path: way, age, uncertainty: error, copies, bytes } = self;
-        TraceArrival { node, way, after: after.saturating_sub(age), error, copies, bytes }
+    /// Converts the report of `node` into an arrival. `first_reply_delay` is the time from the write to the
+    /// node's first reply, on the writer's clock.
+    pub(crate) fn into_arrival(self, node: NodeName, first_reply_delay: Duration) -> TraceArrival {
+        let Self { first_path, age, uncertainty, copies, bytes } = self;
+        TraceArrival {
+            node,
+            way: first_path,
+            after: first_reply_delay.saturating_sub(age),
+            error: uncertainty,
+            copies,
+            bytes,
+        }
     }
 }
 
@@ -136,11 +152,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_read_as_it_was_written_or_refused() {
+    fn trace_report_round_trips_and_rejects_malformed_bytes() {
         let age = Duration::from_micros(70_001);
-        let error = Duration::from_micros(250);
-        for way in PATHS_BY_WIRE_CODE {
-            let report = TraceReport { first_path: way, age, uncertainty: error, copies: 3, bytes: 900 };
+        let uncertainty = Duration::from_micros(250);
+        for arrival_path in PATHS_BY_WIRE_CODE {
+            let report = TraceReport { first_path: arrival_path, age, uncertainty, copies: 3, bytes: 900 };
             let value = report.encode();
             assert_eq!(TraceReport::decode(&value), Ok(report));
             for len in 0..value.as_bytes().len() {
@@ -150,23 +166,24 @@ mod tests {
         assert!(TraceReport::decode(&Value::from([9, 0, 0, 0, 0])).is_err());
     }
 
-    /// The first word came to the writer between the moment when this node sent it and the one when it was confirmed.
+    /// The writer is assumed to get the first reply halfway between its sending and the arrival of its
+    /// receipt.
     #[test]
-    fn an_arrival_is_told_on_the_clock_of_the_writer() {
-        let at = |millis| Moment::default() + Duration::from_millis(millis);
+    fn computes_the_arrival_time_on_the_writers_clock() {
+        let at_millis = |millis| Moment::default() + Duration::from_millis(millis);
         let mut traced = TracedWrite {
             version: Version(3),
-            first_copy_at: at(100),
-            count_until: at(1_100),
+            first_copy_at: at_millis(100),
+            count_until: at_millis(1_100),
             first_path: None,
             copies: 0,
             bytes: 0,
         };
-        let heard = FirstContactWindow { earliest: at(130), latest: at(150) };
-        assert_eq!(traced.to_report(heard), None);
+        let first_contact = FirstContactWindow { earliest: at_millis(130), latest: at_millis(150) };
+        assert_eq!(traced.to_report(first_contact), None);
         traced.record_copy(ArrivalPath::Rumor, 20);
         traced.record_copy(ArrivalPath::Round, 21);
-        let report = traced.to_report(heard).unwrap();
+        let report = traced.to_report(first_contact).unwrap();
         let arrival = report.into_arrival(NodeName::new("bob").unwrap(), Duration::from_millis(95));
         assert_eq!((arrival.way, arrival.copies, arrival.bytes), (ArrivalPath::Rumor, 2, 41));
         assert_eq!((arrival.after, arrival.error), (Duration::from_millis(55), Duration::from_millis(10)));

@@ -1,4 +1,7 @@
-//! Views: what a node lacks and believes, beside what the asker knew when it asked.
+//! View queries: each node reports which updates it lacks and which nodes it considers not live.
+//!
+//! The requester sends its own digest entries as a baseline, and each node replies only with its differences
+//! from them.
 
 use std::collections::BTreeMap;
 
@@ -10,53 +13,62 @@ use crate::types::snapshot::MemberState;
 use crate::types::summary::Summary;
 use crate::wire::{Reader, WireError, Writer, read_digest_entries, size, write_digest_entries};
 
-/// How a node sees the others, beside what the asker knew when it asked.
+/// One node's view of the cluster, compared with the requester's state at the time of the query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeView {
-    /// The node.
+    /// The node whose view this is.
     pub node: NodeName,
-    /// Whether it lacks nothing that the asker knew, as far as that was compared.
+    /// Whether the node has all of the requester's updates that were compared. In a large cluster, only the
+    /// most recently changed owners are compared.
     pub agrees: bool,
-    /// The owners of which it lacks something, and by how many versions at least.
+    /// The owners for which the node lacks updates, each with a lower bound on the number of missing
+    /// versions.
     pub behind: BTreeMap<NodeName, u64>,
-    /// The nodes that are not live for it.
+    /// The nodes that `node` considers unreachable or departed.
     pub not_live: BTreeMap<NodeName, MemberState>,
 }
 
-/// What the asker knew when it asked: all digest entries, or the youngest ones if there are many.
+/// The requester's digest entries at the time of a view query: all of them, or the most recently changed if
+/// not all fit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ViewBaseline {
     pub digest_entries: Vec<DigestEntry>,
 }
 
-/// How many bytes of digest entries a question has at most, so that it fits a datagram.
+/// The maximum size of a baseline's digest entries, in bytes, so that the query fits into a datagram.
 const MAX_BASELINE_BYTES: usize = 600;
-/// How many nodes that are not live an answer names, so that it is no longer than a value.
+/// The maximum number of non-live nodes in a reply, so that it fits into one value.
 const MAX_NON_LIVE_NODES: usize = (Value::MAX_LEN - 4 * MAX_BASELINE_BYTES) / 9;
 
 impl ViewBaseline {
-    /// What `cluster` has.
+    /// Builds the baseline from `cluster`, starting with the most recently changed owners.
     pub(crate) fn from_cluster(cluster: &Cluster) -> Self {
-        let recent: Vec<_> = cluster.recent_changes().newest_first().map(|item| item.id).collect();
-        let others = cluster.endpoints().ids().iter().copied().filter(|id| !recent.contains(id));
-        let mut room = MAX_BASELINE_BYTES;
-        let fits = |line: &DigestEntry| {
-            let left = room.checked_sub(size::digest_entry_len(line));
-            left.inspect(|left| room = *left).is_some()
-        };
-        let lines = recent.iter().copied().chain(others).map(|id| cluster.digest_entry(id));
-        Self {
-            digest_entries: lines.filter(|line| line.known_revision().is_some()).take_while(fits).collect(),
+        let recent_ids: Vec<_> = cluster.recent_changes().newest_first().map(|change| change.id).collect();
+        let other_ids = cluster.endpoints().ids().iter().copied().filter(|id| !recent_ids.contains(id));
+        let mut remaining_bytes = MAX_BASELINE_BYTES;
+        let mut digest_entries = Vec::new();
+        for id in recent_ids.iter().copied().chain(other_ids) {
+            let digest_entry = cluster.digest_entry(id);
+            if digest_entry.known_revision().is_none() {
+                continue;
+            }
+            let entry_bytes = size::digest_entry_len(&digest_entry);
+            if entry_bytes > remaining_bytes {
+                break;
+            }
+            remaining_bytes -= entry_bytes;
+            digest_entries.push(digest_entry);
         }
+        Self { digest_entries }
     }
 }
 
-/// The answer of a node.
+/// A node's reply to a view query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ViewReply {
     summary: Summary,
-    /// Its digest entries of the owners of which it lacks something.
+    /// The responder's digest entries for the owners on which it is behind the baseline.
     lagging_entries: Vec<DigestEntry>,
     non_live_nodes: Vec<(NodeId, MemberState)>,
 }
@@ -65,67 +77,77 @@ const TAG_UNREACHABLE: u8 = 1;
 const TAG_DEPARTED: u8 = 2;
 
 impl ViewReply {
-    /// What `cluster` answers to a node that knows `known`.
-    pub(crate) fn from_cluster(cluster: &Cluster, known: &ViewBaseline) -> Self {
-        let is_behind = |line: &&DigestEntry| cluster.compare_digest_entry(line).is_lt();
-        let lacks =
-            known.digest_entries.iter().filter(is_behind).map(|line| cluster.digest_entry(line.id)).collect();
-        let gone = [MemberState::Unreachable, MemberState::Departed];
-        let not_live =
-            gone.into_iter().flat_map(|state| cluster.members_in(state).iter().map(move |&id| (id, state)));
-        Self { summary: cluster.summary(), lagging_entries: lacks, non_live_nodes: not_live.collect() }
+    /// Builds this node's reply by comparing `cluster` with the requester's `baseline`.
+    pub(crate) fn from_cluster(cluster: &Cluster, baseline: &ViewBaseline) -> Self {
+        let is_behind = |digest_entry: &&DigestEntry| cluster.compare_digest_entry(digest_entry).is_lt();
+        let lagging_entries = baseline
+            .digest_entries
+            .iter()
+            .filter(is_behind)
+            .map(|digest_entry| cluster.digest_entry(digest_entry.id))
+            .collect();
+        let non_live_states = [MemberState::Unreachable, MemberState::Departed];
+        let non_live_nodes = non_live_states
+            .into_iter()
+            .flat_map(|state| cluster.members_in(state).iter().map(move |&id| (id, state)));
+        Self { summary: cluster.summary(), lagging_entries, non_live_nodes: non_live_nodes.collect() }
     }
 
     pub(crate) fn encode(&self) -> Value {
-        let mut out = Writer::default();
-        out.write_u64(self.summary.0);
-        write_digest_entries(&mut out, &self.lagging_entries);
+        let mut writer = Writer::default();
+        writer.write_u64(self.summary.0);
+        write_digest_entries(&mut writer, &self.lagging_entries);
         for (id, state) in self.non_live_nodes.iter().take(MAX_NON_LIVE_NODES) {
-            out.write_u8(if *state == MemberState::Departed { TAG_DEPARTED } else { TAG_UNREACHABLE });
-            out.write_u64(id.0);
+            writer.write_u8(if *state == MemberState::Departed { TAG_DEPARTED } else { TAG_UNREACHABLE });
+            writer.write_u64(id.0);
         }
-        Value::from(out.into_bytes())
+        Value::from(writer.into_bytes())
     }
 
     fn decode(value: &Value) -> Result<Self, WireError> {
-        let bytes = &mut Reader::new(value.as_bytes());
-        let summary = Summary(bytes.read_u64()?);
-        let lacks = read_digest_entries(bytes)?;
-        let mut not_live = Vec::new();
-        while !bytes.is_empty() {
-            let state = match bytes.read_u8()? {
+        let reader = &mut Reader::new(value.as_bytes());
+        let summary = Summary(reader.read_u64()?);
+        let lagging_entries = read_digest_entries(reader)?;
+        let mut non_live_nodes = Vec::new();
+        while !reader.is_empty() {
+            let state = match reader.read_u8()? {
                 TAG_UNREACHABLE => MemberState::Unreachable,
                 TAG_DEPARTED => MemberState::Departed,
                 _ => return Err(WireError::Malformed("an unknown state")),
             };
-            not_live.push((NodeId(bytes.read_u64()?), state));
+            non_live_nodes.push((NodeId(reader.read_u64()?), state));
         }
-        Ok(Self { summary, lagging_entries: lacks, non_live_nodes: not_live })
+        Ok(Self { summary, lagging_entries, non_live_nodes })
     }
 }
 
 impl NodeView {
-    /// The view of `node`, from its answer to a node that knew `known` and has `cluster` now.
+    /// Decodes the reply `value` from `node` to a query with this `baseline`. `cluster` is the requester's
+    /// current state.
     pub(crate) fn from_reply(
         node: NodeName,
         value: &Value,
-        known: &ViewBaseline,
+        baseline: &ViewBaseline,
         cluster: &Cluster,
     ) -> Result<Self, WireError> {
-        let ViewReply { summary, lagging_entries: lacks, non_live_nodes: not_live } =
-            ViewReply::decode(value)?;
-        let name = |id| cluster.endpoint(id).map(|endpoint| endpoint.name().clone());
-        let behind = |theirs: &DigestEntry| {
-            let line = known.digest_entries.iter().find(|line| line.id == theirs.id)?;
-            let has = if line.generation == theirs.generation { theirs.max.0 } else { 0 };
-            Some((name(line.id)?, line.max.0.saturating_sub(has).max(1)))
+        let ViewReply { summary, lagging_entries, non_live_nodes } = ViewReply::decode(value)?;
+        let name_of = |id| cluster.endpoint(id).map(|endpoint| endpoint.name().clone());
+        let versions_behind = |peer_entry: &DigestEntry| {
+            let digest_entry =
+                baseline.digest_entries.iter().find(|digest_entry| digest_entry.id == peer_entry.id)?;
+            let peer_version =
+                if digest_entry.generation == peer_entry.generation { peer_entry.max.0 } else { 0 };
+            Some((name_of(digest_entry.id)?, digest_entry.max.0.saturating_sub(peer_version).max(1)))
         };
-        let agrees = lacks.is_empty() || summary == cluster.summary();
+        let agrees = lagging_entries.is_empty() || summary == cluster.summary();
         Ok(Self {
             node,
             agrees,
-            behind: lacks.iter().filter_map(behind).collect(),
-            not_live: not_live.into_iter().filter_map(|(id, state)| Some((name(id)?, state))).collect(),
+            behind: lagging_entries.iter().filter_map(versions_behind).collect(),
+            not_live: non_live_nodes
+                .into_iter()
+                .filter_map(|(id, state)| Some((name_of(id)?, state)))
+                .collect(),
         })
     }
 }

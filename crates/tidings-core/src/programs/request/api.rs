@@ -1,4 +1,7 @@
-//! How the state machine and its users act on requests.
+//! The public request methods, and the handlers through which the state machine runs requests.
+//!
+//! The first `ProgramKernel` block is the requester's side, the second is the owner's side, and the third
+//! reacts to changed entries.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -21,84 +24,100 @@ use crate::types::name::{NodeId, NodeName, drain_ids};
 use crate::types::time::Time;
 use crate::types::version::Version;
 
+/// # Requests
+///
+/// Only its owner can write a key, so other nodes send the owner a request. The owner applies each request at
+/// most once. See also [deciding requests](#deciding-requests).
 impl Gossiper {
-    /// Asks `owner` for a change. [`poll_request_outcome`](Self::poll_request_outcome) returns the outcome, after `wait` at the latest.
-    /// Then the request is withdrawn.
+    /// Asks `owner` to change one of its keys, and returns the id of the request.
+    /// [`poll_request_outcome`](Self::poll_request_outcome) returns the result once the owner has responded,
+    /// or once `timeout` has passed and the request has been withdrawn.
     ///
     /// # Errors
-    /// Nothing was asked. The error says why.
+    /// Returns a [`RequestError`], and sends nothing, if the owner is unknown, if too many requests are in
+    /// progress, or if the request is invalid or cannot be written now.
     pub fn request(
         &mut self,
         now: Time,
         owner: &NodeName,
         request: Request,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<RequestId, RequestError> {
         self.run_program::<RequestsState, _>(now, |kernel| {
             let ProgramContext { cluster, state: requests, .. } = kernel.context();
-            let (slot, waiting, entry) = requests.own.prepare_request(cluster, owner, request, wait, now)?;
+            let (slot, pending, entry) =
+                requests.own.prepare_request(cluster, owner, request, timeout, now)?;
             kernel.write_keys(vec![entry])?;
-            kernel.context().state.own.insert_pending(slot, waiting);
-            Ok(waiting.id)
+            kernel.context().state.own.insert_pending(slot, pending);
+            Ok(pending.id)
         })
     }
 
-    /// The outcome of a request of this node, or why there is none.
+    /// Returns the next finished request of this node, with its outcome or the reason why it has none.
+    /// Returns `None` if the queue is empty.
     #[must_use]
     pub fn poll_request_outcome(&mut self) -> Option<(RequestId, Result<RequestOutcome, UnansweredReason>)> {
         self.program_context::<RequestsState>().state.own.unpolled_outcomes.pop_front()
     }
 
-    /// Withdraws a request that is still under way, since the user no longer waits for its answer.
+    /// Withdraws a request that is still in progress, which then finishes as [`UnansweredReason::Late`]. The
+    /// owner may still apply it.
     pub fn withdraw_request(&mut self, now: Time, id: RequestId) {
         self.run_program::<RequestsState, _>(now, |kernel| {
-            kernel.finish_requests(|own, _| own.find_by_id(id));
+            kernel.finish_requests(|own_requests, _| own_requests.find_by_id(id));
         });
     }
 }
 
 impl ProgramKernel<'_, RequestsState> {
-    /// `owner` answered requests. This node may be waiting for some of them.
+    /// Finishes this node's pending requests that `owner` has answered.
     pub(super) fn finish_answered_requests(&mut self, owner: NodeId) {
-        self.finish_requests(|own, cluster| own.find_answered(cluster, owner));
+        self.finish_requests(|own_requests, cluster| own_requests.find_answered(cluster, owner));
     }
 
     /// Withdraws requests that were not answered in time.
     pub(crate) fn expire_requests(&mut self) {
         let now = self.now.moment;
-        self.finish_requests(|own, _| own.find_expired(now));
+        self.finish_requests(|own_requests, _| own_requests.find_expired(now));
     }
 
-    /// Withdraws all requests. This node leaves, and nobody waits for later answers.
+    /// Withdraws all pending requests, because this node is leaving.
     pub(crate) fn withdraw_all_requests(&mut self) {
-        self.finish_requests(|own, _| {
-            own.pending.keys().map(|&slot| (slot, Err(UnansweredReason::Left))).collect()
+        self.finish_requests(|own_requests, _| {
+            own_requests.pending.keys().map(|&slot| (slot, Err(UnansweredReason::Left))).collect()
         });
     }
 
-    /// Ends the requests that `which` returns, and takes them out of this node's state.
-    fn finish_requests(&mut self, which: impl FnOnce(&OwnRequests, &Cluster) -> Vec<FinishedRequest>) {
-        let ProgramContext { cluster, own_replica: own, state: requests, .. } = self.context();
-        let ends = which(&requests.own, cluster);
-        if ends.is_empty() {
-            return; // As mostly.
+    /// Finishes the requests that `select` returns, and deletes them from this node's state.
+    fn finish_requests(&mut self, select: impl FnOnce(&OwnRequests, &Cluster) -> Vec<FinishedRequest>) {
+        let ProgramContext { cluster, own_replica, state: requests, .. } = self.context();
+        let finished = select(&requests.own, cluster);
+        if finished.is_empty() {
+            return;
         }
-        let write = requests.own.finish_requests(own, ends);
+        let write = requests.own.finish_requests(own_replica, finished);
         self.delete_keys(write);
     }
 }
 
+/// # Deciding requests
+///
+/// The [`RequestPolicy`](crate::RequestPolicy) decides which [requests](#requests) this node
+/// grants. With [`RequestPolicy::Decided`](crate::RequestPolicy::Decided), the application decides through
+/// these methods.
 impl Gossiper {
-    /// The next question for the user, with [`RequestPolicy::Decided`](crate::RequestPolicy::Decided).
+    /// Returns the next request that the application must grant or refuse with
+    /// [`handle_decision`](Self::handle_decision), or `None` if the queue is empty.
     #[must_use]
     pub fn poll_incoming_request(&mut self) -> Option<IncomingRequest> {
         self.program_context::<RequestsState>().state.incoming.unpolled_requests.pop_front()
     }
 
-    /// Takes the user's answer to a [`IncomingRequest`]: whether the request is granted, or why not.
-    pub fn handle_decision(&mut self, now: Time, question: &IncomingRequest, decision: Result<(), String>) {
+    /// Reports the application's decision on `request`: `Ok` grants it, and `Err` refuses it with a reason
+    /// for the requester.
+    pub fn handle_decision(&mut self, now: Time, request: &IncomingRequest, decision: Result<(), String>) {
         self.run_program::<RequestsState, _>(now, |kernel| {
-            kernel.context().state.incoming.record_decision(question, decision);
+            kernel.context().state.incoming.record_decision(request, decision);
         });
     }
 }
@@ -108,70 +127,79 @@ impl ProgramKernel<'_, RequestsState> {
         &mut self.context().state.incoming
     }
 
-    /// In each round: answers requests that had to wait, and drops outcomes that requesters have seen.
+    /// Answers the requests that had to wait, and drops the outcomes that requesters have seen. Runs once per
+    /// round.
     pub(crate) fn answer_deferred_requests(&mut self) {
-        let grants = self.incoming_requests();
-        let due = drain_ids(&mut grants.deferred_requesters);
-        let served = grants.last_served;
-        // If writes are limited, requesters take turns.
-        let (before, after): (Vec<_>, Vec<_>) = due.into_iter().partition(|id| Some(*id) <= served);
-        for id in after.into_iter().chain(before) {
-            self.answer_requests(id);
-            self.drop_seen_outcomes(id);
+        let incoming = self.incoming_requests();
+        let deferred = drain_ids(&mut incoming.deferred_requesters);
+        let last_served = incoming.last_served;
+        // Requesters take turns, so that none starves while flow control limits writes.
+        let (served_recently, next_in_turn): (Vec<_>, Vec<_>) =
+            deferred.into_iter().partition(|id| Some(*id) <= last_served);
+        for requester_id in next_in_turn.into_iter().chain(served_recently) {
+            self.answer_requests(requester_id);
+            self.drop_seen_outcomes(requester_id);
         }
     }
 
-    /// Answers the requests of `id`, one after the other, as far as that can be done now.
-    pub(super) fn answer_requests(&mut self, id: NodeId) {
+    /// Answers the requests of `requester_id` in order, and defers the rest at the first that cannot be
+    /// answered now.
+    pub(super) fn answer_requests(&mut self, requester_id: NodeId) {
         let wall = self.now.wall;
-        let ProgramContext { cluster, own_replica: own, state: requests, .. } = self.context();
-        let Some((requester, asked)) = requests_from(cluster, id, wall) else { return };
-        let mut known = Acknowledgement::find(own, &requester).unwrap_or_default();
+        let ProgramContext { cluster, own_replica, state: requests, .. } = self.context();
+        let Some((requester, pending_requests)) = requests_from(cluster, requester_id, wall) else { return };
+        let mut acknowledgement = Acknowledgement::find(own_replica, &requester).unwrap_or_default();
         let watermark =
-            if planted!(IgnoresRequestWatermark) { RequestId::default() } else { known.watermark };
-        let new = (Bound::Excluded(watermark), Bound::Unbounded);
-        let is_partial = requests.incoming.is_partially_synced(cluster, id);
-        let is_shown = |id| is_partial || asked.contains_key(&id);
-        for (&request_id, value) in asked.range(new) {
-            known.retain_outcomes(is_shown);
-            if !self.answer_request(&requester, request_id, value, &mut known) {
-                self.incoming_requests().deferred_requesters.insert(id);
+            if planted!(IgnoresRequestWatermark) { RequestId::default() } else { acknowledgement.watermark };
+        let unanswered_range = (Bound::Excluded(watermark), Bound::Unbounded);
+        let is_partially_synced = requests.incoming.is_partially_synced(cluster, requester_id);
+        let is_still_pending =
+            |requester_id| is_partially_synced || pending_requests.contains_key(&requester_id);
+        for (&request_id, value) in pending_requests.range(unanswered_range) {
+            acknowledgement.retain_outcomes(is_still_pending);
+            if !self.answer_request(&requester, request_id, value, &mut acknowledgement) {
+                self.incoming_requests().deferred_requesters.insert(requester_id);
                 break;
             }
-            self.incoming_requests().last_served = Some(id);
+            self.incoming_requests().last_served = Some(requester_id);
         }
-        let grants = self.incoming_requests();
-        let open = grants.decisions.get(&id).is_some_and(|(request, _)| asked.contains_key(request));
-        if !open {
-            grants.decisions.remove(&id);
+        let incoming = self.incoming_requests();
+        let is_decision_needed = incoming
+            .decisions
+            .get(&requester_id)
+            .is_some_and(|(request_id, _)| pending_requests.contains_key(request_id));
+        if !is_decision_needed {
+            incoming.decisions.remove(&requester_id);
         }
-        if known.retain_outcomes(is_shown) {
-            grants.deferred_requesters.insert(id);
+        if acknowledgement.retain_outcomes(is_still_pending) {
+            incoming.deferred_requesters.insert(requester_id);
         }
     }
 
-    /// Drops the outcomes that `id` has seen, which are those of requests that it no longer shows.
-    fn drop_seen_outcomes(&mut self, id: NodeId) {
+    /// Drops the outcomes that the requester has seen, which are those of requests no longer in its state.
+    fn drop_seen_outcomes(&mut self, requester_id: NodeId) {
         let wall = self.now.wall;
-        let ProgramContext { cluster, own_replica: own, state: requests, .. } = self.context();
-        let Some((requester, asked)) = requests_from(cluster, id, wall) else { return };
-        let Some(mut known) = Acknowledgement::find(own, &requester) else { return };
-        // A request that is missing here may still arrive.
-        let is_partial = requests.incoming.is_partially_synced(cluster, id);
-        if known.retain_outcomes(|id| asked.contains_key(&id))
-            && (is_partial || self.write_keys(vec![known.to_entry(&requester)]).is_err())
-        {
-            self.incoming_requests().deferred_requesters.insert(id);
+        let ProgramContext { cluster, own_replica, state: requests, .. } = self.context();
+        let Some((requester, pending_requests)) = requests_from(cluster, requester_id, wall) else { return };
+        let Some(mut acknowledgement) = Acknowledgement::find(own_replica, &requester) else { return };
+        // While the requester's state is incomplete, a request that is missing here may still arrive.
+        let is_partially_synced = requests.incoming.is_partially_synced(cluster, requester_id);
+        if !acknowledgement.retain_outcomes(|id| pending_requests.contains_key(&id)) {
+            return;
+        }
+        if is_partially_synced || self.write_keys(vec![acknowledgement.to_entry(&requester)]).is_err() {
+            self.incoming_requests().deferred_requesters.insert(requester_id);
         }
     }
 
-    /// Answers one request of `requester`, if that can be done now. `known` is what this node remembers of `requester`.
+    /// Grants or refuses one encoded request of `requester`, and updates its `acknowledgement`. Returns
+    /// `false` if the request must wait, for example for the application's decision or for flow control.
     fn answer_request(
         &mut self,
         requester: &NodeName,
         id: RequestId,
         value: &Value,
-        known: &mut Acknowledgement,
+        acknowledgement: &mut Acknowledgement,
     ) -> bool {
         let now = self.now.moment;
         let change = match RequestEntry::decode(value) {
@@ -189,98 +217,105 @@ impl ProgramKernel<'_, RequestsState> {
             }
         };
         let is_granted = change.is_ok();
-        let told = self.write_outcome(requester, id, change, known);
-        let told = match told {
+        let result = match self.write_outcome(requester, id, change, acknowledgement) {
             Err(WriteError::Busy { .. }) => return false,
             Err(error) if is_granted => {
-                self.write_outcome(requester, id, Err(outcome_from_error(error)), known)
+                self.write_outcome(requester, id, Err(outcome_from_error(error)), acknowledgement)
             }
-            told => told,
+            result => result,
         };
-        // The decision is kept until then, so that the user need not be asked again.
-        if told.is_ok() {
+        // The decision is kept until the outcome is written, so that the application is not asked twice.
+        if result.is_ok() {
             self.incoming_requests().decisions.remove(&requester.id());
         }
-        told.is_ok()
+        result.is_ok()
     }
 
-    /// Writes the outcome of a request in one version, together with the change if it is granted. So a node that sees
-    /// one of them sees the other, and a disk has both or neither.
+    /// Writes the outcome of a request, in the same version as the change if it is granted. A node that sees
+    /// one therefore sees the other, and the disk has both or neither.
     fn write_outcome(
         &mut self,
         requester: &NodeName,
         id: RequestId,
         change: Result<(Key, Entry), RequestOutcome>,
-        known: &mut Acknowledgement,
+        acknowledgement: &mut Acknowledgement,
     ) -> Result<Version, WriteError> {
-        let ProgramContext { config, cluster, own_replica: own, .. } = self.context();
-        let forgotten = requester_to_evict(config, cluster, own, known.watermark == RequestId::default())?;
-        let told = |stamp| {
-            let mut after = known.clone();
-            after.record_outcome(
-                id,
-                change.clone().map_or_else(|refusal| refusal, |_| RequestOutcome::Applied(stamp)),
-            );
-            let entry = after.to_entry(requester);
-            (
-                after,
-                change
-                    .clone()
-                    .ok()
-                    .into_iter()
-                    .chain([entry])
-                    .chain(forgotten.clone())
-                    .collect::<WriteBatch>(),
-            )
+        let ProgramContext { config, cluster, own_replica, .. } = self.context();
+        let is_new_requester = acknowledgement.watermark == RequestId::default();
+        let eviction = requester_to_evict(config, cluster, own_replica, is_new_requester)?;
+        let build_write = |revision| {
+            let mut write = WriteBatch::new();
+            let outcome = match change.clone() {
+                Ok(changed_entry) => {
+                    write.push(changed_entry);
+                    RequestOutcome::Applied(revision)
+                }
+                Err(refusal) => refusal,
+            };
+            let mut updated = acknowledgement.clone();
+            updated.record_outcome(id, outcome);
+            write.push(updated.to_entry(requester));
+            write.extend(eviction.clone());
+            (updated, write)
         };
-        // This goes first, since a collection takes a version. The write below finds out whether there is room now.
-        let _ = self.ensure_capacity(&told(self.next_revision()).1);
-        let stamp = self.next_revision();
-        let told_of =
-            if planted!(ReportsWrongOutcomeVersion) { (stamp.0, Version(stamp.1.0 - 1)) } else { stamp };
-        let (after, mut write) = told(told_of);
+        // Space is freed first, because collecting tombstones uses up a version and the outcome must name the
+        // right one. Any error is reported by the real write below.
+        let (_, trial_write) = build_write(self.next_revision());
+        let _ = self.ensure_capacity(&trial_write);
+        let revision = self.next_revision();
+        let reported_revision = if planted!(ReportsWrongOutcomeVersion) {
+            (revision.0, Version(revision.1.0 - 1))
+        } else {
+            revision
+        };
+        let (updated, mut write) = build_write(reported_revision);
         if planted!(WritesOutcomeBeforeChange) && change.is_ok() {
             let change = write.remove(0);
             self.write_keys(write)?;
-            *known = after;
+            *acknowledgement = updated;
             return self.write_keys(vec![change]);
         }
         let version = self.write_keys(write)?;
-        debug_assert!(version == stamp.1, "an outcome tells the version of its change");
-        *known = after;
+        debug_assert!(version == revision.1, "an outcome tells the version of its change");
+        *acknowledgement = updated;
         Ok(version)
     }
 }
 
 impl ProgramKernel<'_, RequestsState> {
-    /// A request of `id` is new, or gone. Its owner hears of a new one at once.
+    /// Handles a request that node `id` has added or removed. For a new request of this node, schedules an
+    /// immediate exchange with its owner.
     pub(crate) fn on_request_entry_changed(&mut self, id: NodeId, value: Option<&Value>) {
         let ProgramContext { cluster, state: requests, .. } = self.context();
         if id != cluster.local_id() {
             requests.incoming.on_requests_changed(id);
-        } else if let Some(posted) = value.and_then(|value| RequestEntry::decode(value).ok()) {
-            self.schedule_gossip_with(posted.owner);
+        } else if let Some(request_entry) = value.and_then(|value| RequestEntry::decode(value).ok()) {
+            self.schedule_gossip_with(request_entry.owner);
         }
     }
 
-    /// The answers of `id` to the requester named `to` changed. The requester hears of new ones at once.
-    pub(crate) fn on_acknowledgement_changed(&mut self, id: NodeId, to: &str, value: Option<&Value>) {
+    /// Handles a change of the acknowledgement that owner `id` keeps for `requester`. For new outcomes of
+    /// this node, schedules an immediate exchange with the requester.
+    pub(crate) fn on_acknowledgement_changed(&mut self, id: NodeId, requester: &str, value: Option<&Value>) {
         let ProgramContext { cluster, state: requests, .. } = self.context();
         if id != cluster.local_id() {
-            if to == cluster.own_endpoint().name().as_str() {
+            if requester == cluster.own_endpoint().name().as_str() {
                 requests.own.on_outcomes_changed(id);
             }
             return;
         }
-        let is_telling = |value| Acknowledgement::decode(value).is_ok_and(|known| known.has_outcomes());
-        if value.is_some_and(is_telling)
-            && let Ok(name) = NodeName::new(to)
+        let has_outcomes = |value| {
+            Acknowledgement::decode(value).is_ok_and(|acknowledgement| acknowledgement.has_outcomes())
+        };
+        if value.is_some_and(has_outcomes)
+            && let Ok(name) = NodeName::new(requester)
         {
             self.schedule_gossip_with(name.id());
         }
     }
 
-    /// Ends a call: does what the requests and the answers that came in it ask for.
+    /// Processes the outcomes and requests that arrived during the current call. Runs at the end of each
+    /// call.
     pub(crate) fn process_request_changes(&mut self) {
         for owner in self.context().state.own.take_owners_with_new_outcomes() {
             self.finish_answered_requests(owner);

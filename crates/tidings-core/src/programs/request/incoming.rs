@@ -1,4 +1,7 @@
-//! Requests of other nodes: which ones this node grants, and what it answers.
+//! The owner's side of requests: tracks which requesters need attention, and applies the request policy.
+//!
+//! The requests themselves are in the requesters' replicas, and their outcomes are in this node's own state.
+//! This module holds only the bookkeeping between the two.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,84 +17,90 @@ use crate::types::time::WallClock;
 use crate::types::version::Version;
 use crate::types::{plausibility, state_size};
 
-/// An owner spends at most one part in this many of its allowed bytes on remembering requesters.
+/// An owner uses at most `max_bytes` divided by this number for its acknowledgements.
 const ACKNOWLEDGEMENT_BYTES_DIVISOR: usize = 16;
 
-/// What this node keeps of the requests to it. The rest stands in its own state, and in those of the requesters.
+/// The owner's bookkeeping for requests from other nodes.
 #[derive(Debug, Default)]
 pub(super) struct IncomingRequests {
-    /// The requesters whose requests changed in the present call.
+    /// The requesters whose requests changed during the current call.
     changed_requesters: BTreeSet<NodeId>,
-    /// The requesters to look at again in the next round, and the requester that was last given an answer.
+    /// The requesters to check again in the next round.
     pub(super) deferred_requesters: BTreeSet<NodeId>,
+    /// The requester that was answered most recently, so that the others go first in the next round.
     pub(super) last_served: Option<NodeId>,
-    /// Nodes that became known, or began a life, and whose state has not all arrived. Each has the version up to which
-    /// there was state at that time.
+    /// The new or restarted nodes whose state has not been fully replicated yet, each with its highest
+    /// version at the time it was discovered.
     partially_synced: BTreeMap<NodeId, Version>,
-    /// The request of each node on which the user decides, and the decision, once there is one.
+    /// For each requester, the request that was passed to the application, and the decision (`None` until it
+    /// is made).
     pub(super) decisions: BTreeMap<NodeId, (RequestId, Option<Result<(), String>>)>,
     pub(super) unpolled_requests: VecDeque<IncomingRequest>,
 }
 
 impl IncomingRequests {
-    /// The requests of `id` changed.
+    /// Records that the requests of node `id` have changed.
     pub(super) fn on_requests_changed(&mut self, id: NodeId) {
         self.changed_requesters.insert(id);
     }
 
-    /// The requesters whose requests changed since the last call of this.
+    /// Removes and returns the requesters whose requests have changed since the last call.
     pub(super) fn take_changed_requesters(&mut self) -> Vec<NodeId> {
         drain_ids(&mut self.changed_requesters)
     }
 
-    /// `id` became known, or is in a new life, and had state up to version `max` then. Outcomes that it has seen
-    /// meanwhile are to be dropped.
+    /// Records that node `id` is new or has restarted, with state up to `target_version`. If this node holds
+    /// outcomes for it, it is checked in the next round, so that those it has already seen are dropped.
     pub(super) fn on_remote_incarnation(
         &mut self,
         cluster: &Cluster,
-        own: &Replica,
+        own_replica: &Replica,
         id: NodeId,
-        max: Version,
+        target_version: Version,
     ) {
-        if cluster.endpoint(id).is_some_and(|endpoint| endpoint.max_version() < max) {
-            self.partially_synced.insert(id, max);
+        if cluster.endpoint(id).is_some_and(|endpoint| endpoint.max_version() < target_version) {
+            self.partially_synced.insert(id, target_version);
         } else {
-            self.partially_synced.remove(&id); // Mostly all of its state came at once.
+            self.partially_synced.remove(&id);
         }
-        let known = cluster.endpoint(id).and_then(|endpoint| Acknowledgement::find(own, endpoint.name()));
-        if known.is_some_and(|known| known.has_outcomes()) {
+        let acknowledgement =
+            cluster.endpoint(id).and_then(|endpoint| Acknowledgement::find(own_replica, endpoint.name()));
+        if acknowledgement.is_some_and(|acknowledgement| acknowledgement.has_outcomes()) {
             self.deferred_requesters.insert(id);
         }
     }
 
-    /// Drops what a forgotten node asked for.
+    /// Drops the bookkeeping for the forgotten node `id`.
     pub(super) fn forget_node(&mut self, id: NodeId) {
         self.partially_synced.remove(&id);
         self.decisions.remove(&id);
     }
 
-    /// Looks at all requests again, since writes that were to be saved are lost. Answers may have been among them.
+    /// Schedules all nodes to be checked again, because a failed save may have lost outcomes.
     pub(super) fn recheck_all_requesters(&mut self, cluster: &Cluster) {
         self.deferred_requesters =
             cluster.endpoints().ids().iter().copied().filter(|id| *id != cluster.local_id()).collect();
     }
 
-    /// How many questions wait to be polled.
+    /// Returns the number of requests that the application has not polled yet.
     pub(super) fn unpolled_count(&self) -> usize {
         self.unpolled_requests.len()
     }
 
-    /// Whether `id` may show a request that has not arrived here yet.
+    /// Returns whether the state of node `id` is still being replicated, so that it may hold requests that
+    /// have not arrived here.
     pub(super) fn is_partially_synced(&mut self, cluster: &Cluster, id: NodeId) -> bool {
-        let Some(&max) = self.partially_synced.get(&id) else { return false };
-        let is_partial = cluster.endpoint(id).is_some_and(|endpoint| endpoint.max_version() < max);
+        let Some(&target_version) = self.partially_synced.get(&id) else { return false };
+        let is_partial = cluster.endpoint(id).is_some_and(|endpoint| endpoint.max_version() < target_version);
         if !is_partial {
             self.partially_synced.remove(&id);
         }
         is_partial
     }
 
-    /// Whether a request is granted, or why not. `None` while the user has not decided.
+    /// Applies `policy` to a request. Returns `Ok` if it is granted, the outcome if it is refused, and `None`
+    /// while the application has not decided. Queues a new request for the application if the policy requires
+    /// that.
     pub(super) fn authorize(
         &mut self,
         policy: &RequestPolicy,
@@ -103,78 +112,90 @@ impl IncomingRequests {
             return Some(Err(RequestOutcome::NotAllowed));
         }
         if let Some(is_granted) = policy.allows_key(&request.key) {
-            return Some(is_granted.then_some(()).ok_or(RequestOutcome::NotAllowed));
+            return Some(if is_granted { Ok(()) } else { Err(RequestOutcome::NotAllowed) });
         }
-        let (asked, decided) = self.decisions.entry(requester.id()).or_default();
-        if *asked != id {
-            *asked = id;
-            *decided = None;
-            let question = IncomingRequest { requester: requester.clone(), id, request: request.clone() };
-            self.unpolled_requests.push_back(question);
+        let (pending_id, decision) = self.decisions.entry(requester.id()).or_default();
+        if *pending_id != id {
+            *pending_id = id;
+            *decision = None;
+            let incoming_request =
+                IncomingRequest { requester: requester.clone(), id, request: request.clone() };
+            self.unpolled_requests.push_back(incoming_request);
         }
-        decided.clone().map(|decided| decided.map_err(RequestOutcome::Refused))
+        decision.clone().map(|decision| decision.map_err(RequestOutcome::Refused))
     }
 
-    /// The user decided on `question`, if that is still open.
-    pub(super) fn record_decision(&mut self, question: &IncomingRequest, decision: Result<(), String>) {
-        let id = question.requester.id();
-        let open = self.decisions.get_mut(&id).filter(|(asked, _)| *asked == question.id);
-        if let Some((_, decided)) = open {
-            *decided = Some(decision);
+    /// Records the application's `decision`, unless `incoming_request` is no longer the one awaiting it.
+    pub(super) fn record_decision(
+        &mut self,
+        incoming_request: &IncomingRequest,
+        decision: Result<(), String>,
+    ) {
+        let id = incoming_request.requester.id();
+        let pending =
+            self.decisions.get_mut(&id).filter(|(pending_id, _)| *pending_id == incoming_request.id);
+        if let Some((_, recorded)) = pending {
+            *recorded = Some(decision);
             self.changed_requesters.insert(id);
         }
     }
 }
 
-/// The requests that `id` makes of this node, and has not withdrawn.
+/// Returns the name of node `id`, and its encoded requests that are addressed to this node. Returns `None` if
+/// the node is unknown.
 pub(super) fn requests_from(
     cluster: &Cluster,
     id: NodeId,
     wall: WallClock,
 ) -> Option<(NodeName, BTreeMap<RequestId, Value>)> {
     let endpoint = cluster.endpoint(id)?;
-    let me = cluster.local_id();
-    let highest = plausibility::max_plausible_generation(wall);
-    let to_me = RequestEntry::occupied_slots(endpoint.replica())
-        .filter(|place| place.owner == me && place.id.epoch <= highest)
-        .map(|place| (place.id, place.encoded_request.clone()));
-    Some((endpoint.name().clone(), to_me.collect()))
+    let local_id = cluster.local_id();
+    let max_generation = plausibility::max_plausible_generation(wall);
+    let addressed_to_self = RequestEntry::occupied_slots(endpoint.replica())
+        .filter(|slot| slot.owner == local_id && slot.id.epoch <= max_generation)
+        .map(|slot| (slot.id, slot.encoded_request.clone()));
+    Some((endpoint.name().clone(), addressed_to_self.collect()))
 }
 
-/// The requester to forget, if this node remembers too much in its state `own`: too many bytes, or too many requesters
-/// while `is_new` says that another one comes. The one that goes is not known here, and waits for no outcome.
+/// Returns the tombstone that evicts one acknowledgement, if they exceed their byte limit or a new requester
+/// would exceed [`MAX_REQUESTERS`]. Only an unknown node without pending outcomes can be evicted, and the
+/// result is an error if there is none.
 pub(super) fn requester_to_evict(
     config: &Config,
     cluster: &Cluster,
-    own: &Replica,
-    is_new: bool,
+    own_replica: &Replica,
+    is_new_requester: bool,
 ) -> Result<Option<(Key, Entry)>, WriteError> {
-    let most = config.max_bytes / ACKNOWLEDGEMENT_BYTES_DIVISOR;
-    let remembered = || {
-        own.entries_with_prefix(Key::ACK_PREFIX).filter_map(|(key, entry)| Some((key, entry.value.as_ref()?)))
+    let max_bytes = config.max_bytes / ACKNOWLEDGEMENT_BYTES_DIVISOR;
+    let acknowledgements = || {
+        own_replica
+            .entries_with_prefix(Key::ACK_PREFIX)
+            .filter_map(|(key, entry)| Some((key, entry.value.as_ref()?)))
     };
-    let bytes: usize = remembered().map(|(key, value)| state_size::key_value_bytes(key, Some(value))).sum();
-    let refused = if is_new && remembered().count() >= MAX_REQUESTERS {
+    let total_bytes: usize =
+        acknowledgements().map(|(key, value)| state_size::key_value_bytes(key, Some(value))).sum();
+    let error = if is_new_requester && acknowledgements().count() >= MAX_REQUESTERS {
         WriteError::TooManyKeys { most: MAX_REQUESTERS }
-    } else if bytes > most {
-        WriteError::TooManyBytes { most }
+    } else if total_bytes > max_bytes {
+        WriteError::TooManyBytes { most: max_bytes }
     } else {
         return Ok(None);
     };
-    let is_over = |(key, value): &(&Key, &Value)| {
+    let is_evictable = |(key, value): &(&Key, &Value)| {
         let name = key.as_str().strip_prefix(Key::ACK_PREFIX).and_then(|name| NodeName::new(name).ok());
         let is_known = name.is_some_and(|name| cluster.endpoint(name.id()).is_some());
-        !is_known && !Acknowledgement::decode(value).is_ok_and(|known| known.has_outcomes())
+        !is_known
+            && !Acknowledgement::decode(value).is_ok_and(|acknowledgement| acknowledgement.has_outcomes())
     };
-    remembered().find(is_over).map(|(key, _)| Some((key.clone(), Entry::new_tombstone()))).ok_or(refused)
+    let (key, _) = acknowledgements().find(is_evictable).ok_or(error)?;
+    Ok(Some((key.clone(), Entry::new_tombstone())))
 }
 
-/// The outcome that tells a requester why its change was not made.
+/// Converts a write error into the outcome that tells the requester why its change was refused.
 pub(super) fn outcome_from_error(error: WriteError) -> RequestOutcome {
     if let WriteError::Conflict { current, .. } = error {
-        return RequestOutcome::Conflict(current);
-    }
-    if matches!(error, WriteError::Absent { .. }) {
+        RequestOutcome::Conflict(current)
+    } else if matches!(error, WriteError::Absent { .. }) {
         RequestOutcome::Absent
     } else {
         RequestOutcome::Refused(error.to_string())

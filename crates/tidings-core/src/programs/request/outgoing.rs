@@ -1,4 +1,7 @@
-//! The requests of this node: how they are asked, and what comes of them.
+//! The requester's side of requests: allocates slots and ids, and matches outcomes to pending requests.
+//!
+//! A request stays in this node's state until the owner's acknowledgement answers it, it times out, or it is
+//! withdrawn.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,172 +20,185 @@ use crate::types::plausibility;
 use crate::types::time::{Moment, Time};
 use crate::types::version::Generation;
 
-/// The requests of this node.
+/// This node's pending requests, and their results that have not been polled yet.
 #[derive(Debug, Default)]
 pub(super) struct OwnRequests {
-    /// The last request of this node.
+    /// The id of this node's most recent request.
     last_id: RequestId,
-    /// The requests that wait for their answers, by the slots of their entries.
+    /// The requests that await an outcome, keyed by slot.
     pub(super) pending: BTreeMap<u8, PendingRequest>,
     pub(super) unpolled_outcomes: VecDeque<(RequestId, Result<RequestOutcome, UnansweredReason>)>,
-    /// The owners that answered something in the present call.
+    /// The owners whose acknowledgement for this node changed during the current call.
     owners_with_new_outcomes: BTreeSet<NodeId>,
 }
 
-/// A request under way.
+/// A request of this node that awaits its outcome.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingRequest {
     owner: NodeId,
     pub(super) id: RequestId,
-    /// When it is withdrawn.
+    /// When the request times out and is withdrawn.
     deadline: Moment,
 }
 
-/// The end of the request in a slot.
+/// The slot of a request that has ended, and its result.
 pub(super) type FinishedRequest = (u8, Result<RequestOutcome, UnansweredReason>);
 
 impl OwnRequests {
-    /// The requests of an earlier life that stand in the state `own` of this node. Their answers may still come.
-    pub(super) fn from_replica(own: &Replica) -> Self {
+    /// Restores the requests that an earlier incarnation left in `own_replica`, because their outcomes may
+    /// still arrive.
+    pub(super) fn from_replica(own_replica: &Replica) -> Self {
         let mut requests = Self::default();
-        for RequestSlot { slot, owner, id, expires_at: until, .. } in RequestEntry::occupied_slots(own) {
-            requests.insert_pending(slot, PendingRequest { owner, id, deadline: until });
+        for RequestSlot { slot, owner, id, expires_at: deadline, .. } in
+            RequestEntry::occupied_slots(own_replica)
+        {
+            requests.insert_pending(slot, PendingRequest { owner, id, deadline });
         }
         requests
     }
 
-    /// The entry that asks `owner` for a change, and the free slot that it takes.
+    /// Validates `request` and assigns it a free slot and an id. Returns the slot, the pending request and
+    /// the entry to write, without changing any state.
     pub(super) fn prepare_request(
         &self,
         cluster: &Cluster,
         owner: &NodeName,
         request: Request,
-        wait: Duration,
+        timeout: Duration,
         now: Time,
     ) -> Result<(u8, PendingRequest, (Key, Entry)), RequestError> {
-        let to = owner.id();
-        let Some(known) = cluster.endpoint(to).filter(|_| to != cluster.local_id()) else {
+        let owner_id = owner.id();
+        let Some(owner_endpoint) = cluster.endpoint(owner_id).filter(|_| owner_id != cluster.local_id())
+        else {
             return Err(RequestError::UnknownOwner { owner: owner.clone() });
         };
         if request.key.is_reserved() {
             return Err(WriteError::Reserved { key: request.key }.into());
         }
         request.lifetime.validate()?;
-        let slots = 0..u8::try_from(MAX_PENDING_REQUESTS).expect("it is a small number");
+        let slot_count = u8::try_from(MAX_PENDING_REQUESTS).expect("the request limit fits into a u8");
         let is_free = |slot: &u8| !self.pending.contains_key(slot);
-        let slot = slots.into_iter().find(is_free).ok_or(RequestError::TooMany)?;
-        // The owner may remember requests from a life that this node has forgotten.
-        let heard = Acknowledgement::find(known.replica(), cluster.own_endpoint().name())
-            .map(|known| known.watermark);
-        let highest = plausibility::max_plausible_generation(now.wall);
-        let heard = heard.filter(|id| id.is_plausible(highest)).unwrap_or_default();
-        let id = self.last_id.max(heard).next(cluster.own_endpoint().generation());
+        let slot = (0..slot_count).find(is_free).ok_or(RequestError::TooMany)?;
+        // The owner may remember requests from an incarnation that this node has no record of, and the new id
+        // must be above those.
+        let watermark = Acknowledgement::find(owner_endpoint.replica(), cluster.own_endpoint().name())
+            .map(|acknowledgement| acknowledgement.watermark);
+        let max_generation = plausibility::max_plausible_generation(now.wall);
+        let watermark = watermark.filter(|id| id.is_plausible(max_generation)).unwrap_or_default();
+        let id = self.last_id.max(watermark).next(cluster.own_endpoint().generation());
         let key = request.key.clone();
-        let len = request.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        let value = RequestEntry { owner: to, id, request }.encode();
-        let besides = value.as_bytes().len() - len;
-        if len + besides > Value::MAX_LEN {
-            return Err(WriteError::ValueTooLong { key, len, most: Value::MAX_LEN - besides }.into());
+        let value_len = request.value.as_ref().map_or(0, |value| value.as_bytes().len());
+        let encoded = RequestEntry { owner: owner_id, id, request }.encode();
+        let overhead = encoded.as_bytes().len() - value_len;
+        if value_len + overhead > Value::MAX_LEN {
+            return Err(
+                WriteError::ValueTooLong { key, len: value_len, most: Value::MAX_LEN - overhead }.into()
+            );
         }
-        let wait = wait.clamp(Lifetime::MIN_TTL, Lifetime::MAX_TTL);
-        let entry = Entry::new_unversioned(Some(value), Lifetime::ttl(wait), now.moment);
-        let waiting = PendingRequest { owner: to, id, deadline: entry.expires };
-        Ok((slot, waiting, (RequestEntry::slot_key(slot), entry)))
+        let timeout = timeout.clamp(Lifetime::MIN_TTL, Lifetime::MAX_TTL);
+        let entry = Entry::new_unversioned(Some(encoded), Lifetime::ttl(timeout), now.moment);
+        let pending = PendingRequest { owner: owner_id, id, deadline: entry.expires };
+        Ok((slot, pending, (RequestEntry::slot_key(slot), entry)))
     }
 
-    /// The request in `slot` stands in this node's state.
-    pub(super) fn insert_pending(&mut self, slot: u8, waiting: PendingRequest) {
-        self.last_id = self.last_id.max(waiting.id);
-        self.pending.insert(slot, waiting);
+    /// Records that the request in `slot` has been written to this node's state.
+    pub(super) fn insert_pending(&mut self, slot: u8, pending: PendingRequest) {
+        self.last_id = self.last_id.max(pending.id);
+        self.pending.insert(slot, pending);
     }
 
-    /// `owner` answered some node of this name.
+    /// Records that `owner` has changed its acknowledgement for this node's name.
     pub(super) fn on_outcomes_changed(&mut self, owner: NodeId) {
         self.owners_with_new_outcomes.insert(owner);
     }
 
-    /// The owners that answered something since the last call of this.
+    /// Removes and returns the owners whose acknowledgement has changed since the last call.
     pub(super) fn take_owners_with_new_outcomes(&mut self) -> Vec<NodeId> {
         drain_ids(&mut self.owners_with_new_outcomes)
     }
 
-    /// The requests that `owner` has answered.
+    /// Returns the pending requests that `owner` has answered, with their results.
     pub(super) fn find_answered(&self, cluster: &Cluster, owner: NodeId) -> Vec<FinishedRequest> {
-        let known = cluster.endpoint(owner);
-        let Some(known) =
-            known.and_then(|known| Acknowledgement::find(known.replica(), cluster.own_endpoint().name()))
+        let Some(endpoint) = cluster.endpoint(owner) else { return Vec::new() };
+        let Some(acknowledgement) = Acknowledgement::find(endpoint.replica(), cluster.own_endpoint().name())
         else {
             return Vec::new();
         };
-        let answer = |(&slot, waiting): (&u8, &PendingRequest)| {
-            let told = known.outcome(waiting.id).cloned().map(Ok);
-            // The watermark passed this request without an outcome. It was answered, and the answer was lost.
-            let lost = (waiting.id <= known.watermark).then_some(Err(UnansweredReason::Late));
-            Some((slot, told.or(lost)?))
+        let answer = |(&slot, pending): (&u8, &PendingRequest)| match acknowledgement.outcome(pending.id) {
+            Some(outcome) => Some((slot, Ok(outcome.clone()))),
+            // The watermark has passed this request, but its outcome is no longer held.
+            None if pending.id <= acknowledgement.watermark => Some((slot, Err(UnansweredReason::Late))),
+            None => None,
         };
-        self.pending.iter().filter(|(_, waiting)| waiting.owner == owner).filter_map(answer).collect()
+        self.pending.iter().filter(|(_, pending)| pending.owner == owner).filter_map(answer).collect()
     }
 
-    /// The requests whose time is over.
+    /// Returns the pending requests that have timed out.
     pub(super) fn find_expired(&self, now: Moment) -> Vec<FinishedRequest> {
-        let late = self.pending.iter().filter(|(_, waiting)| waiting.deadline <= now);
-        late.map(|(&slot, _)| (slot, Err(UnansweredReason::Late))).collect()
+        let expired = self.pending.iter().filter(|(_, pending)| pending.deadline <= now);
+        expired.map(|(&slot, _)| (slot, Err(UnansweredReason::Late))).collect()
     }
 
-    /// The request `id`, if it is under way.
+    /// Returns request `id` as unanswered, or an empty list if it is not pending.
     pub(super) fn find_by_id(&self, id: RequestId) -> Vec<FinishedRequest> {
-        let slot = self.pending.iter().find(|(_, waiting)| waiting.id == id).map(|(&slot, _)| slot);
+        let slot = self.pending.iter().find(|(_, pending)| pending.id == id).map(|(&slot, _)| slot);
         slot.map(|slot| (slot, Err(UnansweredReason::Late))).into_iter().collect()
     }
 
-    /// Ends requests. Returns what deletes them from the state `own` of this node. Expired ones are gone already.
-    pub(super) fn finish_requests(&mut self, own: &Replica, ends: Vec<FinishedRequest>) -> WriteBatch {
+    /// Queues the results of the `finished` requests, and returns the write that deletes their entries.
+    /// Entries that have already expired are left out.
+    pub(super) fn finish_requests(
+        &mut self,
+        own_replica: &Replica,
+        finished: Vec<FinishedRequest>,
+    ) -> WriteBatch {
         let mut write = WriteBatch::new();
-        for (slot, answer) in ends {
-            let Some(waiting) = self.pending.remove(&slot) else { continue };
-            self.unpolled_outcomes.push_back((waiting.id, answer));
+        for (slot, result) in finished {
+            let Some(pending) = self.pending.remove(&slot) else { continue };
+            self.unpolled_outcomes.push_back((pending.id, result));
             write.push((RequestEntry::slot_key(slot), Entry::new_tombstone()));
         }
-        write.retain(|(key, _)| own.has_value(key));
+        write.retain(|(key, _)| own_replica.has_value(key));
         write
     }
 
-    /// This node goes on in the life of `generation`, which may be lower than before. Other nodes did not believe the
-    /// higher one, nor its requests.
+    /// Resets the request ids if the new `generation` is below their epoch. Peers refused the higher
+    /// generation, and therefore its requests too.
     pub(super) fn begin_incarnation(&mut self, generation: Generation) {
         if self.last_id.epoch > generation {
             self.last_id = RequestId::default();
         }
     }
 
-    /// Gives up requests that were to be saved and are lost. (A request whose withdrawal is lost is over all the same.
-    /// It stands until it expires.)
-    pub(super) fn drop_unsaved(&mut self, own: &Replica, now: Moment) {
-        let posted: BTreeMap<_, _> =
-            RequestEntry::occupied_slots(own).map(|place| (place.slot, place.id)).collect();
-        let answers = &mut self.unpolled_outcomes;
-        self.pending.retain(|slot, PendingRequest { id, deadline: until, .. }| {
-            let is_posted = posted.get(slot) == Some(&*id);
-            // A request that has just expired may have been told to others.
-            let is_kept = is_posted || *until <= now;
-            answers.extend((!is_kept).then_some((*id, Err(UnansweredReason::Unsaved))));
+    /// Finishes the requests whose entries a failed save has lost as [`UnansweredReason::Unsaved`]. A request
+    /// whose withdrawal was lost stays finished, and its entry remains until it expires.
+    pub(super) fn drop_unsaved(&mut self, own_replica: &Replica, now: Moment) {
+        let stored_ids: BTreeMap<_, _> =
+            RequestEntry::occupied_slots(own_replica).map(|slot| (slot.slot, slot.id)).collect();
+        self.pending.retain(|slot, pending| {
+            let is_stored = stored_ids.get(slot) == Some(&pending.id);
+            // A request that has just expired is missing too, but it may have been sent.
+            let is_kept = is_stored || pending.deadline <= now;
+            if !is_kept {
+                self.unpolled_outcomes.push_back((pending.id, Err(UnansweredReason::Unsaved)));
+            }
             is_kept
         });
     }
 
-    /// How many requests are under way.
+    /// Returns the number of pending requests.
     pub(super) fn len(&self) -> usize {
         self.pending.len()
     }
 
-    /// How many answers wait to be polled.
+    /// Returns the number of results that have not been polled yet.
     pub(super) fn unpolled_count(&self) -> usize {
         self.unpolled_outcomes.len()
     }
 
-    /// When the next request is to be withdrawn.
+    /// Returns when the next pending request times out, or `None` if there is none.
     pub(super) fn next_expiry(&self) -> Option<Moment> {
-        self.pending.values().map(|waiting| waiting.deadline).min()
+        self.pending.values().map(|pending| pending.deadline).min()
     }
 }
 
@@ -190,19 +206,19 @@ impl OwnRequests {
 mod tests {
     use super::*;
 
-    /// Numbers go on from life to life, unless they are from a life that no other node believed.
+    /// Request ids continue across incarnations, unless their epoch is above the new generation.
     #[test]
-    fn numbers_beyond_belief_are_given_up() {
-        let life = Generation(1_800_000_000);
-        let last = |epoch| RequestId { epoch: Generation(epoch), sequence: 7 };
-        for (last, kept) in [
-            (last(life.0 - 1), last(life.0 - 1)),
-            (last(life.0), last(life.0)),
-            (last(life.0 + 1), RequestId::default()),
+    fn resets_request_ids_from_a_refused_generation() {
+        let generation = Generation(1_800_000_000);
+        let id_in_epoch = |epoch| RequestId { epoch: Generation(epoch), sequence: 7 };
+        for (last_id, expected_id) in [
+            (id_in_epoch(generation.0 - 1), id_in_epoch(generation.0 - 1)),
+            (id_in_epoch(generation.0), id_in_epoch(generation.0)),
+            (id_in_epoch(generation.0 + 1), RequestId::default()),
         ] {
-            let mut requests = OwnRequests { last_id: last, ..OwnRequests::default() };
-            requests.begin_incarnation(life);
-            assert_eq!(requests.last_id, kept, "{last}");
+            let mut requests = OwnRequests { last_id, ..OwnRequests::default() };
+            requests.begin_incarnation(generation);
+            assert_eq!(requests.last_id, expected_id, "{last_id}");
         }
     }
 }

@@ -1,4 +1,7 @@
-//! What the protocol tells of requests: entries that changed, lives that began, and the end of each call.
+//! The local state of the request program.
+//!
+//! It combines the requester's side and the owner's side, and passes the state machine's lifecycle
+//! notifications to them.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +15,7 @@ use crate::types::name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Version};
 
-/// What this node keeps of requests, its own and those to it.
+/// The state of the request program: this node's own requests and those that other nodes sent to it.
 #[derive(Debug, Default)]
 pub(crate) struct RequestsState {
     pub(super) own: OwnRequests,
@@ -20,60 +23,65 @@ pub(crate) struct RequestsState {
 }
 
 impl RequestsState {
-    /// The requests of a node whose state begins as `own`.
-    pub(crate) fn from_replica(own: &Replica) -> Self {
-        Self { own: OwnRequests::from_replica(own), incoming: IncomingRequests::default() }
+    /// Restores the state of a node that starts with `own_replica`.
+    pub(crate) fn from_replica(own_replica: &Replica) -> Self {
+        Self { own: OwnRequests::from_replica(own_replica), incoming: IncomingRequests::default() }
     }
 
-    /// `id` became known, or is in a new life, and had state up to version `max` then.
+    /// Records that node `id` is new or has restarted, with state up to `target_version`.
     pub(crate) fn on_remote_incarnation(
         &mut self,
         cluster: &Cluster,
-        own: &Replica,
+        own_replica: &Replica,
         id: NodeId,
-        max: Version,
+        target_version: Version,
     ) {
-        self.incoming.on_remote_incarnation(cluster, own, id, max);
+        self.incoming.on_remote_incarnation(cluster, own_replica, id, target_version);
     }
 
-    /// `id` is forgotten.
+    /// Drops the bookkeeping for the forgotten node `id`.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.incoming.forget_node(id);
     }
 
-    /// This node begins the life of `generation`.
+    /// Records that this node has started a new incarnation with the given `generation`.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         self.own.begin_incarnation(generation);
     }
 
-    /// Writes that were to be saved are lost. This node's state is `own` again.
-    pub(crate) fn on_writes_lost(&mut self, cluster: &Cluster, own: &Replica, now: Moment) {
-        self.own.drop_unsaved(own, now);
+    /// Recovers from a failed save, after which this node's state has reverted to `own_replica`.
+    pub(crate) fn on_writes_lost(&mut self, cluster: &Cluster, own_replica: &Replica, now: Moment) {
+        self.own.drop_unsaved(own_replica, now);
         self.incoming.recheck_all_requesters(cluster);
     }
 
-    /// How many requests of this node are under way.
+    /// Returns the number of this node's pending requests.
     pub(crate) fn len(&self) -> usize {
         self.own.len()
     }
 
-    /// How many answers and questions wait to be polled.
+    /// Returns the number of results and incoming requests that have not been polled yet.
     pub(crate) fn unpolled_count(&self) -> usize {
         self.own.unpolled_count() + self.incoming.unpolled_count()
     }
 
-    /// When the next request is to be withdrawn.
+    /// Returns when this node's next pending request times out, or `None` if there is none.
     pub(crate) fn next_expiry(&self) -> Option<Moment> {
         self.own.next_expiry()
     }
 }
 
-/// The `value` of an entry with answers, where writes of this `life` have the new versions in `moved`.
+/// Re-encodes the acknowledgement in `value` with its revisions of this `generation` updated according to
+/// `renumbered_versions`. Returns `value` unchanged if it is malformed.
 pub(crate) fn remap_acknowledged_versions(
     value: Value,
-    life: Generation,
-    moved: &BTreeMap<Version, Version>,
+    generation: Generation,
+    renumbered_versions: &BTreeMap<Version, Version>,
 ) -> Value {
-    let told = Acknowledgement::decode(&value);
-    told.map_or(value, |told| told.with_remapped_versions(life, moved).encode())
+    match Acknowledgement::decode(&value) {
+        Ok(acknowledgement) => {
+            acknowledgement.with_remapped_versions(generation, renumbered_versions).encode()
+        }
+        Err(_) => value,
+    }
 }

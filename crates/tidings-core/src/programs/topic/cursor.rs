@@ -1,58 +1,70 @@
-//! How far a reader has read one publisher.
+//! The cursor that records how far a topic reader has read one publisher.
+//!
+//! Cursors are encoded into a reader's position, so that reading can resume on any node.
 
 use super::CleanShutdowns;
 use crate::types::time::WallClock;
 use crate::types::version::Generation;
 use crate::wire::{Reader, WireError, Writer};
 
-/// How far a reader has read one publisher.
+/// A reader's position in the messages of one publisher on one topic.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TopicCursor {
-    /// The row of numbers that it reads, by its first one, and the last number that it read.
+    /// The first sequence number of the range being read.
     pub range_start: u64,
     pub last_read_seq: u64,
-    /// The life of the publisher in which that was.
+    /// The publisher's generation when the cursor was last advanced.
     pub generation: Generation,
-    /// Whether the reader was told of a gap of an unknown number since.
+    /// Whether the reader has been given a gap of unknown size since `last_read_seq`.
     pub is_gap_reported: bool,
-    /// When this reader's node read the last message.
+    /// When the last message was read, by the wall clock of the reader's node.
     pub last_read_at: WallClock,
 }
 
 impl TopicCursor {
-    /// Begins with a publisher that is in `life`. If the row is of an earlier life that crashed, some of it may be lost.
-    pub(super) fn init_generation(&mut self, lives: &CleanShutdowns, life: Generation) {
-        self.generation =
-            if self.range_start < lives.earliest_generation(life).0 { Generation(0) } else { life };
+    /// Sets the cursor's generation when reading starts from a publisher that is in `generation`. If the
+    /// range belongs to an earlier incarnation that crashed, it is set to 0, so that the possible loss is
+    /// reported as a gap.
+    pub(super) fn init_generation(&mut self, clean_shutdowns: &CleanShutdowns, generation: Generation) {
+        self.generation = if self.range_start < clean_shutdowns.earliest_generation(generation).0 {
+            Generation(0)
+        } else {
+            generation
+        };
     }
 
-    /// The bytes of a place in a position, at least.
+    /// The minimum size of an encoded cursor, in bytes.
     pub(super) const MIN_ENCODED_BYTES: usize = 3;
 
-    /// Writes the place, whose numbers are above `lowest`.
-    pub(super) fn encode(&self, lowest: u64, out: &mut Writer) {
-        out.write_varint(self.last_read_seq - lowest);
-        out.write_varint((self.last_read_seq + 1 - self.range_start) << 1 | u64::from(self.is_gap_reported));
-        out.write_varint(self.generation.0);
+    /// Encodes the cursor, with its sequence number as an offset from `base_seq`.
+    pub(super) fn encode(&self, base_seq: u64, writer: &mut Writer) {
+        writer.write_varint(self.last_read_seq - base_seq);
+        writer
+            .write_varint((self.last_read_seq + 1 - self.range_start) << 1 | u64::from(self.is_gap_reported));
+        writer.write_varint(self.generation.0);
     }
 
-    pub(super) fn decode(lowest: u64, bytes: &mut Reader<'_>) -> Result<Self, WireError> {
-        let last = lowest.checked_add(bytes.read_varint()?).filter(|last| *last < 1 << 62);
-        let read = bytes.read_varint()?;
-        let first = last.and_then(|last| (last + 1).checked_sub(read >> 1));
-        let (last, first) = last.zip(first).ok_or(WireError::Malformed("a place out of bounds"))?;
-        let life = Generation(bytes.read_varint()?);
+    pub(super) fn decode(base_seq: u64, reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        let last_read_seq =
+            base_seq.checked_add(reader.read_varint()?).filter(|last_read_seq| *last_read_seq < 1 << 62);
+        let length_and_flag = reader.read_varint()?;
+        let range_start =
+            last_read_seq.and_then(|last_read_seq| (last_read_seq + 1).checked_sub(length_and_flag >> 1));
+        let (last_read_seq, range_start) =
+            last_read_seq.zip(range_start).ok_or(WireError::Malformed("a place out of bounds"))?;
+        let generation = Generation(reader.read_varint()?);
         Ok(Self {
-            range_start: first,
-            last_read_seq: last,
-            generation: life,
-            is_gap_reported: read & 1 != 0,
+            range_start,
+            last_read_seq,
+            generation,
+            is_gap_reported: length_and_flag & 1 != 0,
             last_read_at: WallClock(0),
         })
     }
 }
 
-/// Where a reader is behind a delivery. It is no part of what the delivery says, so it makes no two of them different.
+/// The position of a reader just after a delivery. All values compare equal, so that the position does not
+/// affect the equality of deliveries.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DeliveryCursor(pub TopicCursor);
 

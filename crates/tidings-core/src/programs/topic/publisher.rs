@@ -1,4 +1,7 @@
-//! What this node published: which slots of its state that takes, and when they may be used again.
+//! The publishing side of topics: allocates slots and sequence numbers for this node's publications.
+//!
+//! Each publication occupies a numbered key, called a slot, until it expires. Slots are then reused, which
+//! keeps the number of keys bounded.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,37 +15,38 @@ use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
 
-/// The publications of this node.
+/// The slots and sequence numbers of this node's publications.
 ///
-/// Invariant: a slot is in `kept` or in `free`, if it is below `slots`, and in neither of them twice.
+/// Invariant: each index below `slot_count` appears exactly once in either `occupied_slots` or `free_slots`.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
-    /// What is kept, the oldest first.
+    /// The slots that hold retained publications, oldest first.
     occupied_slots: VecDeque<PublicationSlot>,
     free_slots: BTreeSet<u32>,
     slot_count: u32,
-    /// The topics of this node, and when each last had a publication.
+    /// The topics that this node has published on, each with the time of its last publication.
     topics: BTreeMap<Topic, TopicActivity>,
-    /// Keys to delete with the next publication, to make room, and how many bytes they take.
+    /// The keys to delete with the next publication in order to free space, each with its size in bytes.
     pending_deletes: Vec<(Key, usize)>,
-    /// The highest number that was given on any topic, or one below this life's generation.
+    /// The highest sequence number used on any topic, or this incarnation's generation minus one if that is
+    /// higher.
     highest_seq: u64,
-    /// A row of numbers that begins below this one has ended.
+    /// The lowest start of a sequence range that may be continued. Ranges that start below it are closed.
     min_open_range_start: u64,
-    /// The length of all keys and values of topics, in bytes.
+    /// The total size of the keys and values of all publications and sequence ranges, in bytes.
     total_bytes: usize,
-    /// The same of the entry that names lives which ended well.
+    /// The size of the entry that lists clean shutdowns, in bytes, or 0 if there is none.
     clean_shutdowns_bytes: usize,
 }
 
-/// When a topic last had a publication, and how many bytes its numbers take with their key.
+/// The time of a topic's last publication, and the size of its sequence range entry including the key.
 #[derive(Debug, Clone, Copy)]
 struct TopicActivity {
     last_published_at: Moment,
     entry_bytes: usize,
 }
 
-/// A slot with a publication.
+/// A slot that holds a publication.
 #[derive(Debug, Clone, Copy)]
 struct PublicationSlot {
     index: u32,
@@ -50,83 +54,91 @@ struct PublicationSlot {
     entry_bytes: usize,
 }
 
-/// How far above its generation a life may have begun its rows, that this node does not know. They are that far above
-/// after as many publications since a clock went back.
+/// How far sequence numbers are raised after an incarnation that this node has no record of. That
+/// incarnation's ranges may start above its generation, by as many messages as were published since a clock
+/// went back.
 const UNKNOWN_INCARNATION_SEQ_MARGIN: u64 = 1 << 20;
 
 impl Publisher {
-    /// What is known of the publications in `entries`, which an earlier life of this node saved, and the entries with which
-    /// the life of `generation` begins. If the earlier life ended in a crash, it may have given more numbers than were
-    /// saved. Then no topic goes on.
+    /// Restores the publisher from the `entries` that an earlier incarnation saved. Returns it with the
+    /// entries that the new incarnation starts with.
+    ///
+    /// After a crash, more sequence numbers may have been used than were saved, so every topic then starts a
+    /// new range.
     pub(crate) fn from_saved(
         saved: &SavedState,
         mut entries: Vec<(Key, Entry)>,
         generation: Generation,
     ) -> (Self, Vec<(Key, Entry)>) {
         let mut publisher = Self::default();
-        // Earlier releases said in the entry of all lives that the last one ended well, too.
-        let of_lives =
+        // Earlier releases recorded the last clean shutdown under the key that lists all of them, so both
+        // keys are checked.
+        let is_shutdown_entry =
             |(key, _): &&(Key, Entry)| [Key::TOPIC_PREFIX, Key::TOPICS_ENDED_KEY].contains(&key.as_str());
-        let mut lives = entries.iter().filter(of_lives).filter_map(|(_, entry)| entry.value.clone());
-        let is_of_last = |lives: CleanShutdowns| lives.0.first() == Some(&saved.generation);
-        let ended = lives.rfind(|value| CleanShutdowns::decode(value).is_ok_and(is_of_last));
+        let mut shutdown_values =
+            entries.iter().filter(is_shutdown_entry).filter_map(|(_, entry)| entry.value.clone());
+        let ends_with_saved_generation =
+            |shutdowns: CleanShutdowns| shutdowns.0.first() == Some(&saved.generation);
+        let clean_shutdowns = shutdown_values
+            .rfind(|value| CleanShutdowns::decode(value).is_ok_and(ends_with_saved_generation));
         entries.retain(|(key, _)| key.as_str() != Key::TOPICS_ENDED_KEY);
         for (key, entry) in &entries {
             publisher.restore_entry(key, entry);
         }
         publisher.begin_incarnation(generation);
-        if let Some(lives) = ended {
+        if let Some(encoded_shutdowns) = clean_shutdowns {
             publisher.min_open_range_start = 0;
-            // Others learn of a state by its versions. So they know from the start that the numbers go on.
+            // Version 1 is replicated first, so peers know from the start that the ranges continue.
             entries.retain(|(key, _)| key.as_str() != Key::TOPIC_PREFIX);
-            publisher.clean_shutdowns_bytes = key_value_bytes(&CleanShutdowns::key(), Some(&lives));
-            let at = entries.partition_point(|(key, _)| key.as_str() < Key::TOPIC_PREFIX);
-            entries.insert(at, (CleanShutdowns::key(), Entry::new(Some(lives), Version(1))));
+            publisher.clean_shutdowns_bytes =
+                key_value_bytes(&CleanShutdowns::key(), Some(&encoded_shutdowns));
+            let index = entries.partition_point(|(key, _)| key.as_str() < Key::TOPIC_PREFIX);
+            entries.insert(index, (CleanShutdowns::key(), Entry::new(Some(encoded_shutdowns), Version(1))));
         } else {
             entries.retain(|(key, _)| !key.as_str().starts_with(Key::TOPIC_PREFIX));
-            publisher.total_bytes -= publisher.topics.values().map(|last| last.entry_bytes).sum::<usize>();
+            publisher.total_bytes -=
+                publisher.topics.values().map(|activity| activity.entry_bytes).sum::<usize>();
             publisher.topics.clear();
         }
         publisher.occupied_slots.make_contiguous().sort_unstable_by_key(|slot| slot.published_at);
-        let used: BTreeSet<_> = publisher.occupied_slots.iter().map(|slot| slot.index).collect();
-        publisher.slot_count = used.last().map_or(0, |last| last + 1);
-        publisher.free_slots = (0..publisher.slot_count).filter(|slot| !used.contains(slot)).collect();
+        let used_slots: BTreeSet<_> = publisher.occupied_slots.iter().map(|slot| slot.index).collect();
+        publisher.slot_count = used_slots.last().map_or(0, |last_index| last_index + 1);
+        publisher.free_slots = (0..publisher.slot_count).filter(|slot| !used_slots.contains(slot)).collect();
         (publisher, entries)
     }
 
     fn restore_entry(&mut self, key: &Key, entry: &Entry) {
-        let bytes = key_value_bytes(key, entry.value.as_ref());
-        let number =
-            key.as_str().strip_prefix(Key::PUBLICATION_PREFIX).and_then(|number| number.parse().ok());
-        if let (Some(number), Some((post, at))) = (number, PublicationEntry::from_entry(entry)) {
-            self.occupied_slots.push_back(PublicationSlot {
-                index: number,
-                published_at: at,
-                entry_bytes: bytes,
-            });
-            self.highest_seq = self.highest_seq.max(post.seq);
-            self.total_bytes += bytes;
-        } else if let (Some(topic), Some(numbers)) = (Topic::from_key(key), SequenceRange::from_entry(entry))
+        let entry_bytes = key_value_bytes(key, entry.value.as_ref());
+        let slot_index =
+            key.as_str().strip_prefix(Key::PUBLICATION_PREFIX).and_then(|digits| digits.parse().ok());
+        if let (Some(index), Some((publication, published_at))) =
+            (slot_index, PublicationEntry::from_entry(entry))
         {
-            self.topics
-                .insert(topic, TopicActivity { last_published_at: Moment::default(), entry_bytes: bytes });
-            self.highest_seq = self.highest_seq.max(numbers.last);
-            self.total_bytes += bytes;
+            self.occupied_slots.push_back(PublicationSlot { index, published_at, entry_bytes });
+            self.highest_seq = self.highest_seq.max(publication.seq);
+            self.total_bytes += entry_bytes;
+        } else if let (Some(topic), Some(range)) = (Topic::from_key(key), SequenceRange::from_entry(entry)) {
+            self.topics.insert(topic, TopicActivity { last_published_at: Moment::default(), entry_bytes });
+            self.highest_seq = self.highest_seq.max(range.last);
+            self.total_bytes += entry_bytes;
         }
     }
 
-    /// How many keys and bytes of this node's state topics take at `now`. `ttl` is how long a publication is kept.
+    /// Returns how many keys and bytes of this node's state are used by topics at `now`. `ttl` is how long a
+    /// publication is retained.
     pub(crate) fn state_usage(&self, ttl: Duration, now: Moment) -> StateSize {
-        let expired = self.occupied_slots.partition_point(|slot| now.since(slot.published_at) >= ttl);
-        let keys = self.occupied_slots.len() - expired + self.topics.len() + self.pending_deletes.len();
-        let dropped: usize = self.pending_deletes.iter().map(|(_, bytes)| bytes).sum();
+        let expired_count = self.occupied_slots.partition_point(|slot| now.since(slot.published_at) >= ttl);
+        let keys = self.occupied_slots.len() - expired_count + self.topics.len() + self.pending_deletes.len();
+        let pending_delete_bytes: usize =
+            self.pending_deletes.iter().map(|(_, entry_bytes)| entry_bytes).sum();
         StateSize {
             keys: keys + usize::from(self.clean_shutdowns_bytes > 0),
-            bytes: self.total_bytes + dropped + self.clean_shutdowns_bytes,
+            bytes: self.total_bytes + pending_delete_bytes + self.clean_shutdowns_bytes,
         }
     }
 
-    /// The life of `generation` begins, and nobody knows which numbers earlier ones gave. So each topic begins a new row.
+    /// Makes every topic start a new sequence range in the incarnation `generation`, because the numbers that
+    /// earlier incarnations used are unknown.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         self.highest_seq = self.highest_seq.max(generation.0.saturating_sub(1));
         if planted!(ReusesSequenceNumbers) {
@@ -135,45 +147,51 @@ impl Publisher {
         self.min_open_range_start = self.highest_seq + 1;
     }
 
-    /// The life of `generation` begins, because other nodes know of one that this node does not know. That one may have
-    /// begun its rows above its generation.
+    /// Starts new sequence ranges after peers reported an incarnation that this node has no record of. The
+    /// ranges start well above `generation`, because that incarnation's ranges may be above its own
+    /// generation.
     pub(crate) fn begin_after_unknown_incarnation(&mut self, generation: Generation) {
         self.begin_incarnation(Generation(generation.0.saturating_add(UNKNOWN_INCARNATION_SEQ_MARGIN)));
     }
 
-    /// Makes room for a publication of `len` bytes on `topic`.
+    /// Frees space for a publication of `payload_len` bytes on `topic`, by dropping old publications and idle
+    /// topics.
     ///
     /// # Errors
-    /// All that is in its way is younger than the retention.
+    /// Returns [`PublishError::Full`] if everything that could be dropped is younger than the retention time.
     pub(crate) fn ensure_capacity(
         &mut self,
         config: &Config,
         topic: &Topic,
-        len: usize,
+        payload_len: usize,
         now: Moment,
     ) -> Result<(), PublishError> {
-        let most = config.topic_limits();
-        let len = len + PublicationEntry::MAX_OVERHEAD_BYTES + 2 * Key::MAX_LEN;
-        let is_new = !self.topics.contains_key(topic);
+        let limits = config.topic_limits();
+        let needed_bytes = payload_len + PublicationEntry::MAX_OVERHEAD_BYTES + 2 * Key::MAX_LEN;
+        let is_new_topic = !self.topics.contains_key(topic);
         loop {
-            let keys = self.occupied_slots.len() + self.topics.len() + 1 + usize::from(is_new);
-            let is_full = keys > most.keys || self.total_bytes + len > most.bytes;
+            let keys = self.occupied_slots.len() + self.topics.len() + 1 + usize::from(is_new_topic);
+            let is_full = keys > limits.keys || self.total_bytes + needed_bytes > limits.bytes;
             let oldest = self.occupied_slots.front().map(|slot| (slot.published_at, slot.index));
             match oldest {
-                Some((at, number)) if now.since(at) >= config.retention_with_margin() => {
-                    self.release_oldest_slot(number);
+                Some((published_at, slot_index))
+                    if now.since(published_at) >= config.retention_with_margin() =>
+                {
+                    self.release_oldest_slot(slot_index);
                 }
-                Some((at, number)) if is_full && now.since(at) >= config.retention => {
-                    let bytes = self.release_oldest_slot(number);
-                    self.pending_deletes.push((PublicationEntry::slot_key(number), bytes));
+                Some((published_at, slot_index))
+                    if is_full && now.since(published_at) >= config.retention =>
+                {
+                    let entry_bytes = self.release_oldest_slot(slot_index);
+                    self.pending_deletes.push((PublicationEntry::slot_key(slot_index), entry_bytes));
                 }
-                Some((_, number)) if planted!(ReusesTopicSlotEarly) && self.occupied_slots.len() > 2 => {
-                    self.release_oldest_slot(number);
+                Some((_, slot_index)) if planted!(ReusesTopicSlotEarly) && self.occupied_slots.len() > 2 => {
+                    self.release_oldest_slot(slot_index);
                 }
                 _ if !is_full => return Ok(()),
                 _ if self.drop_idle_topic(topic, config.retention, now) => {}
                 oldest => {
-                    let free_at = oldest.map_or(now, |(at, _)| at) + config.retention;
+                    let free_at = oldest.map_or(now, |(published_at, _)| published_at) + config.retention;
                     return Err(PublishError::Full {
                         wait: free_at.since(now).max(Duration::from_millis(1)),
                     });
@@ -182,105 +200,110 @@ impl Publisher {
         }
     }
 
-    /// Frees the slot of the oldest publication. Returns how many bytes it takes.
-    fn release_oldest_slot(&mut self, number: u32) -> usize {
-        let bytes = self.occupied_slots.pop_front().map_or(0, |slot| slot.entry_bytes);
-        self.total_bytes -= bytes;
-        self.free_slots.insert(number);
-        bytes
+    /// Frees the slot of the oldest publication, which must be `slot_index`, and returns the size of its
+    /// entry in bytes.
+    fn release_oldest_slot(&mut self, slot_index: u32) -> usize {
+        let entry_bytes = self.occupied_slots.pop_front().map_or(0, |slot| slot.entry_bytes);
+        self.total_bytes -= entry_bytes;
+        self.free_slots.insert(slot_index);
+        entry_bytes
     }
 
-    /// Drops the numbers of the topic that had no publication for the longest time, if that is longer than `retention`.
-    fn drop_idle_topic(&mut self, but: &Topic, retention: Duration, now: Moment) -> bool {
-        let idle = |(topic, last): &(&Topic, &TopicActivity)| {
-            *topic != but && now.since(last.last_published_at) >= retention
+    /// Drops the sequence range of the topic, other than `except`, that has been idle longest, if it has been
+    /// idle for at least `retention`. Returns whether a topic was dropped.
+    fn drop_idle_topic(&mut self, except: &Topic, retention: Duration, now: Moment) -> bool {
+        let is_idle = |(topic, activity): &(&Topic, &TopicActivity)| {
+            *topic != except && now.since(activity.last_published_at) >= retention
         };
-        let idle = self.topics.iter().filter(idle).min_by_key(|(_, last)| last.last_published_at);
-        let Some((idle, TopicActivity { entry_bytes: bytes, .. })) =
-            idle.map(|(topic, last)| (topic.clone(), *last))
+        let longest_idle =
+            self.topics.iter().filter(is_idle).min_by_key(|(_, activity)| activity.last_published_at);
+        let Some((idle_topic, TopicActivity { entry_bytes, .. })) =
+            longest_idle.map(|(topic, activity)| (topic.clone(), *activity))
         else {
             return false;
         };
-        self.topics.remove(&idle);
-        self.total_bytes -= bytes;
-        self.pending_deletes.push((idle.sequence_key().clone(), bytes));
+        self.topics.remove(&idle_topic);
+        self.total_bytes -= entry_bytes;
+        self.pending_deletes.push((idle_topic.sequence_key().clone(), entry_bytes));
         true
     }
 
-    /// The entries for a publication of `value`, and its number. `own` is this node's state.
+    /// Allocates a slot and a sequence number for `value`. Returns the write that publishes it, and the
+    /// sequence number.
     pub(crate) fn publish(
         &mut self,
-        own: &Replica,
+        own_replica: &Replica,
         topic: &Topic,
         value: Value,
         ttl: Duration,
         now: Time,
     ) -> (WriteBatch, u64) {
-        let known = own.entry(topic.sequence_key().as_str()).and_then(SequenceRange::from_entry);
-        let numbers = self.allocate_sequence_number(known);
-        let SequenceRange { first, last: seq } = numbers;
-        let number = self.free_slots.pop_first().unwrap_or_else(|| {
+        let current_range =
+            own_replica.entry(topic.sequence_key().as_str()).and_then(SequenceRange::from_entry);
+        let range = self.allocate_sequence_number(current_range);
+        let SequenceRange { first: first_seq, last: seq } = range;
+        let slot_index = self.free_slots.pop_first().unwrap_or_else(|| {
             self.slot_count += 1;
             self.slot_count - 1
         });
-        let kept = PublicationEntry {
-            topic: topic.clone(),
-            first_seq: first,
-            seq,
-            ttl,
-            published_at: now.wall,
-            value,
-        };
-        let key = PublicationEntry::slot_key(number);
-        let value = kept.encode();
-        let bytes = key_value_bytes(&key, Some(&value));
+        let publication =
+            PublicationEntry { topic: topic.clone(), first_seq, seq, ttl, published_at: now.wall, value };
+        let key = PublicationEntry::slot_key(slot_index);
+        let value = publication.encode();
+        let entry_bytes = key_value_bytes(&key, Some(&value));
         self.occupied_slots.push_back(PublicationSlot {
-            index: number,
+            index: slot_index,
             published_at: now.moment,
-            entry_bytes: bytes,
+            entry_bytes,
         });
-        let numbers = numbers.encode();
-        let last = TopicActivity {
+        let encoded_range = range.encode();
+        let activity = TopicActivity {
             last_published_at: now.moment,
-            entry_bytes: key_value_bytes(topic.sequence_key(), Some(&numbers)),
+            entry_bytes: key_value_bytes(topic.sequence_key(), Some(&encoded_range)),
         };
-        let was = self.topics.insert(topic.clone(), last).map_or(0, |last| last.entry_bytes);
-        self.total_bytes = self.total_bytes + bytes + last.entry_bytes - was;
-        let dropped = std::mem::take(&mut self.pending_deletes).into_iter();
-        let dropped =
-            dropped.filter(|(old, _)| *old != key && old != topic.sequence_key() && own.has_value(old));
-        let mut write: WriteBatch = dropped.map(|(old, _)| (old, Entry::new_tombstone())).collect();
+        let previous_entry_bytes =
+            self.topics.insert(topic.clone(), activity).map_or(0, |previous| previous.entry_bytes);
+        self.total_bytes = self.total_bytes + entry_bytes + activity.entry_bytes - previous_entry_bytes;
+        let deletes = std::mem::take(&mut self.pending_deletes).into_iter();
+        let deletes = deletes.filter(|(deleted_key, _)| {
+            *deleted_key != key && deleted_key != topic.sequence_key() && own_replica.has_value(deleted_key)
+        });
+        let mut write: WriteBatch =
+            deletes.map(|(deleted_key, _)| (deleted_key, Entry::new_tombstone())).collect();
         write.push((key, Entry::new_unversioned(Some(value), Lifetime::ttl(ttl), now.moment)));
         write.push((
             topic.sequence_key().clone(),
-            Entry::new_unversioned(Some(numbers), Lifetime::default(), now.moment),
+            Entry::new_unversioned(Some(encoded_range), Lifetime::default(), now.moment),
         ));
         (write, seq)
     }
 
-    /// The numbers of a topic with the next one. `known` are those that this node's state has.
-    fn allocate_sequence_number(&mut self, known: Option<SequenceRange>) -> SequenceRange {
-        let next = self.highest_seq + 1;
-        let goes_on = known.filter(|known| known.first >= self.min_open_range_start);
-        let numbers = goes_on
-            .map_or(SequenceRange { first: next, last: next }, |SequenceRange { first, last }| {
+    /// Extends a topic's `current_range` by one sequence number, or starts a new range if there is none or it
+    /// is closed.
+    fn allocate_sequence_number(&mut self, current_range: Option<SequenceRange>) -> SequenceRange {
+        let next_seq = self.highest_seq + 1;
+        let range = match current_range {
+            Some(SequenceRange { first, last }) if first >= self.min_open_range_start => {
                 SequenceRange { first, last: last + 1 }
-            });
-        self.highest_seq = self.highest_seq.max(numbers.last);
-        numbers
+            }
+            _ => SequenceRange { first: next_seq, last: next_seq },
+        };
+        self.highest_seq = self.highest_seq.max(range.last);
+        range
     }
 
-    /// The entry that says that this life ended well.
-    pub(crate) fn clean_shutdown_write(&self, own: &Replica, now: Moment) -> WriteBatch {
+    /// Returns the write that records a clean shutdown of this incarnation. It is empty if this node has no
+    /// topics.
+    pub(crate) fn clean_shutdown_write(&self, own_replica: &Replica, now: Moment) -> WriteBatch {
         if self.topics.is_empty() {
             return Vec::new();
         }
-        let mut lives = CleanShutdowns::from_replica(own);
-        lives.0.insert(0, own.generation());
-        lives.0.truncate(CleanShutdowns::MAX_GENERATIONS);
+        let mut shutdowns = CleanShutdowns::from_replica(own_replica);
+        shutdowns.0.insert(0, own_replica.generation());
+        shutdowns.0.truncate(CleanShutdowns::MAX_GENERATIONS);
         vec![(
             Key::new_reserved(Key::TOPICS_ENDED_KEY),
-            Entry::new_unversioned(Some(lives.encode()), Lifetime::default(), now),
+            Entry::new_unversioned(Some(shutdowns.encode()), Lifetime::default(), now),
         )]
     }
 }
@@ -289,26 +312,34 @@ impl Publisher {
 mod tests {
     use super::*;
 
-    /// Earlier releases name the last life under the key that names all lives.
+    /// Earlier releases record the last clean shutdown under the key that lists all of them.
     #[test]
-    fn numbers_go_on_after_a_life_that_ended_well_whichever_key_says_so() {
+    fn continues_sequence_numbers_after_a_clean_shutdown_under_either_key() {
         let topic = Topic::new("news").unwrap();
-        let numbers = SequenceRange { first: 5, last: 7 }.encode();
-        let entry = |value| Entry::new(Some(value), Version(9));
-        for (key, goes_on) in
+        let encoded_range = SequenceRange { first: 5, last: 7 }.encode();
+        let new_entry = |value| Entry::new(Some(value), Version(9));
+        for (key, should_continue) in
             [(Some(Key::TOPIC_PREFIX), true), (Some(Key::TOPICS_ENDED_KEY), true), (None, false)]
         {
             let saved = SavedState { generation: Generation(4), ..SavedState::default() };
-            let lives =
-                key.map(|key| (Key::new_reserved(key), entry(CleanShutdowns(vec![Generation(4)]).encode())));
-            let mut entries: Vec<_> = lives.into_iter().collect();
-            entries.push((topic.sequence_key().clone(), entry(numbers.clone())));
+            let shutdown_entry = key
+                .map(|key| (Key::new_reserved(key), new_entry(CleanShutdowns(vec![Generation(4)]).encode())));
+            let mut entries: Vec<_> = shutdown_entry.into_iter().collect();
+            entries.push((topic.sequence_key().clone(), new_entry(encoded_range.clone())));
             let (mut publisher, entries) = Publisher::from_saved(&saved, entries, Generation(6));
-            let named = entries.iter().find(|(key, _)| key.as_str() == Key::TOPIC_PREFIX);
-            assert_eq!(named.map(|(_, entry)| entry.version), goes_on.then_some(Version(1)), "{key:?}");
+            let shutdown_record = entries.iter().find(|(key, _)| key.as_str() == Key::TOPIC_PREFIX);
+            assert_eq!(
+                shutdown_record.map(|(_, entry)| entry.version),
+                should_continue.then_some(Version(1)),
+                "{key:?}"
+            );
             assert!(entries.iter().all(|(key, _)| key.as_str() != Key::TOPICS_ENDED_KEY));
-            let next = publisher.allocate_sequence_number(Some(SequenceRange { first: 5, last: 7 }));
-            assert_eq!((next.first, next.last), if goes_on { (5, 8) } else { (8, 8) }, "{key:?}");
+            let next_range = publisher.allocate_sequence_number(Some(SequenceRange { first: 5, last: 7 }));
+            assert_eq!(
+                (next_range.first, next_range.last),
+                if should_continue { (5, 8) } else { (8, 8) },
+                "{key:?}"
+            );
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Reads a topic out of the nodes' states: each publication once, by the order of its publisher, and what is missing.
+//! The reading side of topics: turns the replicas of publishers into a sequence of messages and gaps.
+//!
+//! A [`TopicReader`] keeps a cursor per publisher. It delivers each publication at most once and in the
+//! publisher's order, and reports a gap wherever publications may be missing (PROTOCOL.md, "Topics").
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,184 +16,194 @@ use crate::types::time::{Moment, Time, WallClock, saturating_millis};
 use crate::types::version::{Generation, Version};
 use crate::wire::{Reader, WireError, Writer};
 
-/// What a reader of a topic gets.
+/// One item that a [`TopicReader`] produces: a message or a gap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Delivery {
-    /// A publication.
+    /// A published message.
     Message(Publication),
-    /// Publications that this reader does not get.
+    /// A notice that the reader has missed, or may have missed, some messages.
     Gap(Gap),
 }
 
-/// Publications of one node that a reader does not get: it was away for longer than they were kept, or their node
-/// crashed before any other one had them.
+/// A run of one node's messages that a reader will never get. Either they expired before the reader's node
+/// received them, or the publisher crashed before replicating them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
-    /// The node that published them.
+    /// The node that published the missed messages.
     pub node: NodeName,
-    /// How many there are. `None` if nobody knows that, which includes that there may be none.
+    /// The number of missed messages. `None` if the number is unknown, in which case it may be zero.
     pub missed: Option<u64>,
     pub(crate) cursor: DeliveryCursor,
 }
 
-/// How far one reader has read a topic.
+/// One subscriber's position in a topic. Create it with
+/// [`Gossiper::topic_reader`](crate::Gossiper::topic_reader) and advance it with
+/// [`Gossiper::read_topic`](crate::Gossiper::read_topic).
 #[derive(Debug, Clone)]
 pub struct TopicReader {
     topic: Topic,
-    /// When this reader began. What was published before `from` is not read, of nodes that it has not read yet.
+    /// When this reader was created.
     started_at: Time,
+    /// The start of the replay window. Earlier messages are skipped for publishers that have not been read
+    /// yet.
     replay_from: Moment,
-    /// How long this node keeps what is published.
+    /// How long this node retains publications.
     retention: Duration,
     publishers: BTreeMap<NodeId, PublisherProgress>,
-    /// The nodes that were known when this reader began, and had not published on the topic, in rising order.
+    /// The nodes that were known when this reader was created and had not published on the topic, in
+    /// ascending order.
     initial_non_publishers: Arc<Vec<NodeId>>,
 }
 
-/// How far a reader has read one publisher at its present node.
+/// A reader's cursor for one publisher, together with state that is valid only on this node.
 #[derive(Debug, Clone, Copy, Default)]
 struct PublisherProgress {
     cursor: TopicCursor,
-    /// Up to where the publisher's state was looked through, in the life of `place`.
+    /// The version up to which the publisher's replica has been scanned, in the cursor's generation.
     scanned_through: Version,
-    /// Whether nothing was read yet. Then what was published before `from` is passed over.
+    /// Whether nothing has been read from this publisher yet. If so, messages from before the replay window
+    /// are skipped.
     is_unread: bool,
 }
 
-/// How many places a position names at most. As text, they make up a header that every web server takes.
+/// The maximum number of cursors in an encoded position. It keeps a position, as text, small enough for an
+/// HTTP header that every web server accepts.
 const MAX_CURSORS_PER_POSITION: usize = 280;
-/// By how much of its age a message may seem too old, since clocks differ.
+/// The tolerance for clock drift: a measured duration may be wrong by one part in this many.
 const CLOCK_DRIFT_DIVISOR: u32 = 50;
 
-/// How long it is from `then` to `now`, as far as clocks say. If they went back, nobody knows. Then it counts as longer
-/// than messages are kept, so that a reader is told of a gap where there may be one.
-fn elapsed_wall_time(then: WallClock, now: WallClock, retention: Duration) -> Duration {
-    let went_back = then.since(now) > retention / CLOCK_DRIFT_DIVISOR;
-    if went_back { retention * 2 } else { now.since(then) }
+/// Returns the wall clock time from `earlier` to `now`. If the clock went back, the true duration is unknown,
+/// so the result is longer than `retention` and a reader is told of any possible gap.
+fn elapsed_wall_time(earlier: WallClock, now: WallClock, retention: Duration) -> Duration {
+    let went_back = earlier.since(now) > retention / CLOCK_DRIFT_DIVISOR;
+    if went_back { retention * 2 } else { now.since(earlier) }
 }
 
 impl TopicReader {
-    /// A reader of `topic` that gets what is published after `now`, and what was published in the last `since` before.
-    pub(crate) fn new(topic: Topic, since: Duration, retention: Duration, now: Time) -> Self {
-        let places = BTreeMap::new();
-        let silent = Arc::default();
+    /// Creates a reader of `topic` that gets the messages published after `now`, and those from the last
+    /// `replay` before it.
+    pub(crate) fn new(topic: Topic, replay: Duration, retention: Duration, now: Time) -> Self {
         Self {
             topic,
             started_at: now,
-            replay_from: now.moment - since,
+            replay_from: now.moment - replay,
             retention,
-            publishers: places,
-            initial_non_publishers: silent,
+            publishers: BTreeMap::new(),
+            initial_non_publishers: Arc::default(),
         }
     }
 
-    /// The topic that is read.
+    /// Returns the topic that this reader reads.
     #[must_use]
     pub fn topic(&self) -> &Topic {
         &self.topic
     }
 
-    /// How far this reader has read at `wall`, as bytes with which
-    /// [`resume_topic_reader`](crate::Gossiper::resume_topic_reader) goes on at any node.
+    /// Encodes how far this reader has read, so that
+    /// [`resume_topic_reader`](crate::Gossiper::resume_topic_reader) can continue from there on any node.
+    /// `wall` is the current wall clock time.
     #[must_use]
     pub fn position(&self, wall: WallClock) -> Vec<u8> {
-        let mut places: Vec<_> = self.publishers.iter().map(|(id, reached)| (reached.cursor, *id)).collect();
-        // Those that were read last are the ones that matter.
-        places.sort_by_key(|(place, id)| (std::cmp::Reverse(place.last_read_at), *id));
-        let left_out =
-            places.get(MAX_CURSORS_PER_POSITION).map_or(WallClock(0), |(place, _)| place.last_read_at);
-        places.truncate(MAX_CURSORS_PER_POSITION);
-        let lowest = places.iter().map(|(place, _)| place.last_read_seq).min().unwrap_or(0);
-        let age = elapsed_wall_time(self.started_at.wall, wall, self.retention);
-        let wanted = age + self.started_at.moment.since(self.replay_from);
-        let mut out = Writer::default();
-        out.write_varint(wall.0);
-        out.write_varint(saturating_millis(age));
-        // What was read of the publishers that are left out must not come again. Otherwise something older does no harm, and
-        // the clocks of two nodes may differ.
-        let is_whole = left_out == WallClock(0);
-        out.write_varint(saturating_millis(if is_whole {
-            wanted + self.retention
-        } else {
-            wall.since(left_out)
-        }));
-        out.write_varint(places.len() as u64);
-        out.write_varint(lowest);
-        for (place, id) in places {
-            out.write_u64(id.0);
-            place.encode(lowest, &mut out);
+        let mut cursors: Vec<_> =
+            self.publishers.iter().map(|(id, progress)| (progress.cursor, *id)).collect();
+        // If not all cursors fit, the most recently used ones are kept.
+        cursors.sort_by_key(|(cursor, id)| (std::cmp::Reverse(cursor.last_read_at), *id));
+        let newest_omitted_read_at =
+            cursors.get(MAX_CURSORS_PER_POSITION).map_or(WallClock(0), |(cursor, _)| cursor.last_read_at);
+        cursors.truncate(MAX_CURSORS_PER_POSITION);
+        let base_seq = cursors.iter().map(|(cursor, _)| cursor.last_read_seq).min().unwrap_or(0);
+        let reader_age = elapsed_wall_time(self.started_at.wall, wall, self.retention);
+        let replay_window = reader_age + self.started_at.moment.since(self.replay_from);
+        let mut writer = Writer::default();
+        writer.write_varint(wall.0);
+        writer.write_varint(saturating_millis(reader_age));
+        // If cursors are omitted, the window must exclude what was already read from those publishers.
+        // Otherwise a longer window does no harm, and it allows for clocks that differ between nodes.
+        let has_all_cursors = newest_omitted_read_at == WallClock(0);
+        let resumed_window =
+            if has_all_cursors { replay_window + self.retention } else { wall.since(newest_omitted_read_at) };
+        writer.write_varint(saturating_millis(resumed_window));
+        writer.write_varint(cursors.len() as u64);
+        writer.write_varint(base_seq);
+        for (cursor, id) in cursors {
+            writer.write_u64(id.0);
+            cursor.encode(base_seq, &mut writer);
         }
-        out.into_bytes()
+        writer.into_bytes()
     }
 
-    /// Goes on behind `delivery`, which another reader of the topic read.
+    /// Moves this reader to just after `delivery`, which another reader of the same topic produced.
     pub fn advance_past(&mut self, delivery: &Delivery) {
-        let (node, place) = match delivery {
+        let (node, cursor) = match delivery {
             Delivery::Message(message) => (&message.node, message.cursor.0),
             Delivery::Gap(gap) => (&gap.node, gap.cursor.0),
         };
-        self.publishers
-            .insert(node.id(), PublisherProgress { cursor: place, ..PublisherProgress::default() });
+        self.publishers.insert(node.id(), PublisherProgress { cursor, ..PublisherProgress::default() });
     }
 
-    /// A reader that goes on at a [`position`](Self::position).
+    /// Creates a reader that continues from an encoded [`position`](Self::position).
     pub(crate) fn resume(
         topic: Topic,
         position: &[u8],
         retention: Duration,
         now: Time,
     ) -> Result<Self, WireError> {
-        let bytes = &mut Reader::new(position);
-        let then = WallClock(bytes.read_varint()?);
-        let age = bytes.read_varint()?;
-        let wanted = Duration::from_millis(bytes.read_varint()?);
-        let count = bytes.read_item_count(size_of::<u64>() + TopicCursor::MIN_ENCODED_BYTES)?;
-        let lowest = bytes.read_varint()?;
-        let mut places = BTreeMap::new();
-        for _ in 0..count {
-            let id = NodeId(bytes.read_u64()?);
-            let place = TopicCursor::decode(lowest, bytes)?;
-            places.insert(id, PublisherProgress { cursor: place, ..PublisherProgress::default() });
+        let reader = &mut Reader::new(position);
+        let position_wall_time = WallClock(reader.read_varint()?);
+        let reader_age_millis = reader.read_varint()?;
+        let replay_window = Duration::from_millis(reader.read_varint()?);
+        let cursor_count = reader.read_item_count(size_of::<u64>() + TopicCursor::MIN_ENCODED_BYTES)?;
+        let base_seq = reader.read_varint()?;
+        let mut publishers = BTreeMap::new();
+        for _ in 0..cursor_count {
+            let id = NodeId(reader.read_u64()?);
+            let cursor = TopicCursor::decode(base_seq, reader)?;
+            publishers.insert(id, PublisherProgress { cursor, ..PublisherProgress::default() });
         }
-        if !bytes.is_empty() {
+        if !reader.is_empty() {
             return Err(WireError::Malformed("a position with a rest"));
         }
-        let age = Duration::from_millis(age);
-        let away = elapsed_wall_time(then, now.wall, retention);
-        let then = now.moment - away;
-        let wall = WallClock(now.wall.0.saturating_sub(saturating_millis(away + age)));
-        let began = Time { moment: then - age, wall };
+        let reader_age = Duration::from_millis(reader_age_millis);
+        let time_away = elapsed_wall_time(position_wall_time, now.wall, retention);
+        let position_taken_at = now.moment - time_away;
+        let started_wall_time =
+            WallClock(now.wall.0.saturating_sub(saturating_millis(time_away + reader_age)));
+        let started_at = Time { moment: position_taken_at - reader_age, wall: started_wall_time };
         Ok(Self {
             topic,
-            started_at: began,
-            replay_from: then - wanted,
+            started_at,
+            replay_from: position_taken_at - replay_window,
             retention,
-            publishers: places,
+            publishers,
             initial_non_publishers: Arc::default(),
         })
     }
 
-    /// Begins with a node that is known when the reader begins. These come in rising order.
+    /// Sets the starting cursor for a node that is already known when the reader is created. Nodes must be
+    /// added in ascending order of id.
     pub(crate) fn add_initial_publisher(&mut self, id: NodeId, replica: &Replica) {
         let Some(SequenceRange { first, last }) = self.sequence_range(replica) else {
-            return Arc::make_mut(&mut self.initial_non_publishers).push(id);
+            Arc::make_mut(&mut self.initial_non_publishers).push(id);
+            return;
         };
-        let posts = self.publications_after(replica, Version(0));
-        let wanted = posts.iter().find(|(_, at)| *at >= self.replay_from);
-        let (first, last) = wanted.map_or((first, last), |(post, _)| (post.first_seq, post.seq - 1));
-        let mut place = TopicCursor {
+        let publications = self.publications_after(replica, Version(0));
+        let first_replayed = publications.iter().find(|(_, published_at)| *published_at >= self.replay_from);
+        let (first, last) = first_replayed
+            .map_or((first, last), |(publication, _)| (publication.first_seq, publication.seq - 1));
+        let mut cursor = TopicCursor {
             range_start: first,
             last_read_seq: last,
             last_read_at: self.started_at.wall,
             ..TopicCursor::default()
         };
-        place.init_generation(&CleanShutdowns::from_replica(replica), replica.generation());
-        self.publishers.insert(id, PublisherProgress { cursor: place, ..PublisherProgress::default() });
+        cursor.init_generation(&CleanShutdowns::from_replica(replica), replica.generation());
+        self.publishers.insert(id, PublisherProgress { cursor, ..PublisherProgress::default() });
     }
 
-    /// Reads on in the state of `name`, which `is_own` if it is of this reader's node.
+    /// Returns the new messages and gaps in the `replica` of the publisher `name`, and advances its cursor.
+    /// `is_own` says whether the publisher is the node that this reader runs on.
     pub(crate) fn read(
         &mut self,
         name: &NodeName,
@@ -199,152 +212,162 @@ impl TopicReader {
         is_own: bool,
     ) -> Vec<Delivery> {
         let id = name.id();
-        let life = replica.generation();
-        let known = self.publishers.get(&id).copied();
-        let numbers = self.sequence_range(replica);
-        // This node may know less than the one where the reader was before. Numbers only rise, also if the publisher took
-        // back a life that others did not believe.
-        let has_read_on = |place: &TopicCursor| {
-            life < place.generation
+        let generation = replica.generation();
+        let progress = self.publishers.get(&id).copied();
+        let range = self.sequence_range(replica);
+        // This node may be behind the node on which the reader ran before. Sequence numbers only rise, even
+        // if the publisher withdrew a generation that its peers refused.
+        let is_ahead_of_replica = |cursor: &TopicCursor| {
+            generation < cursor.generation
                 && !is_own
-                && numbers.is_none_or(|given| given.last <= place.last_read_seq)
+                && range.is_none_or(|range| range.last <= cursor.last_read_seq)
         };
-        if known.is_some_and(|known| has_read_on(&known.cursor)) {
+        if progress.is_some_and(|progress| is_ahead_of_replica(&progress.cursor)) {
             return Vec::new();
         }
-        let seen = known
-            .filter(|known| known.cursor.generation == life)
-            .map_or(Version(0), |known| known.scanned_through);
-        let posts = self.publications_after(replica, seen);
-        if known.is_none() && numbers.is_none() && posts.is_empty() {
+        let scanned_through = progress
+            .filter(|progress| progress.cursor.generation == generation)
+            .map_or(Version(0), |progress| progress.scanned_through);
+        let publications = self.publications_after(replica, scanned_through);
+        if progress.is_none() && range.is_none() && publications.is_empty() {
             return Vec::new();
         }
-        let new = || {
-            // All that a node publishes is news, if it had not published when the reader began.
-            let is_new = self.initial_non_publishers.binary_search(&id).is_err();
-            PublisherProgress {
-                cursor: TopicCursor { generation: life, ..TopicCursor::default() },
-                is_unread: is_new,
-                ..PublisherProgress::default()
-            }
-        };
-        let PublisherProgress { cursor: place, is_unread: is_new, .. } = known.unwrap_or_else(new);
-        let mut reading = DeliveryCollector {
+        let PublisherProgress { cursor, is_unread, .. } = progress.unwrap_or_else(|| PublisherProgress {
+            cursor: TopicCursor { generation, ..TopicCursor::default() },
+            // Nothing is skipped for a node that had not published when the reader was created.
+            is_unread: self.initial_non_publishers.binary_search(&id).is_err(),
+            ..PublisherProgress::default()
+        });
+        let mut collector = DeliveryCollector {
             publisher: name,
-            cursor: place,
-            is_unread: is_new,
+            cursor,
+            is_unread,
             clean_shutdowns: CleanShutdowns::from_replica(replica),
             now,
             deliveries: Vec::new(),
         };
-        // After a crash, each topic begins another row. So where the row goes on, the life before ended well, even if the
-        // entry that says so is still on its way.
-        let goes_on = numbers.is_some_and(|numbers| numbers.first == place.range_start);
-        if goes_on || reading.clean_shutdowns.0.contains(&place.generation) {
-            reading.cursor.generation = life;
+        // After a crash, each topic starts a new range. If the range continues, the previous incarnation
+        // therefore shut down cleanly, even if the record of that has not arrived yet.
+        let range_continues = range.is_some_and(|range| range.first == cursor.range_start);
+        if range_continues || collector.clean_shutdowns.0.contains(&cursor.generation) {
+            collector.cursor.generation = generation;
         }
-        if let Some(given) = numbers.filter(|given| is_own && given.last < reading.cursor.last_read_seq) {
-            // This node lost its memory, and its clock went back. So it gives lower numbers than those that were read.
-            reading.advance_generation(life);
-            let before = given.first - 1;
-            reading.cursor.range_start = before;
-            reading.cursor.last_read_seq = before;
+        if let Some(range) = range.filter(|range| is_own && range.last < collector.cursor.last_read_seq) {
+            // This node lost its state and its clock went back, so its sequence numbers are lower than those
+            // already read.
+            collector.advance_generation(generation);
+            let before_range = range.first - 1;
+            collector.cursor.range_start = before_range;
+            collector.cursor.last_read_seq = before_range;
         }
-        let may_be_gone = now.moment.since(self.started_at.moment) > self.retention;
-        for (post, at) in posts {
-            // What is left of the row that was read comes first.
-            if post.first_seq > reading.cursor.range_start {
-                reading.advance_generation(life);
+        let may_have_expired = now.moment.since(self.started_at.moment) > self.retention;
+        for (publication, published_at) in publications {
+            // The rest of the range being read is delivered before the gap for a crash.
+            if publication.first_seq > collector.cursor.range_start {
+                collector.advance_generation(generation);
             }
-            let is_wanted = at + now.moment.since(at) / CLOCK_DRIFT_DIVISOR >= self.replay_from;
-            reading.deliver_publication(post, is_wanted, may_be_gone);
+            let is_in_replay_window =
+                published_at + now.moment.since(published_at) / CLOCK_DRIFT_DIVISOR >= self.replay_from;
+            collector.deliver_publication(publication, is_in_replay_window, may_have_expired);
         }
-        reading.advance_generation(life);
-        match numbers {
-            Some(numbers) => reading.report_trailing_gap(numbers, may_be_gone),
-            // The publisher had no room for the topic. A life that began a moment ago may just not be known so far.
-            None if replica.entry(self.topic.sequence_key().as_str()).is_some() => reading.close_range(),
+        collector.advance_generation(generation);
+        match range {
+            Some(range) => collector.report_trailing_gap(range, may_have_expired),
+            // The publisher dropped the topic to free space. An absent entry proves nothing, because a new
+            // incarnation may not be fully replicated yet.
+            None if replica.entry(self.topic.sequence_key().as_str()).is_some() => collector.close_range(),
             None => {}
         }
-        let DeliveryCollector { cursor: place, is_unread: is_new, deliveries: all, .. } = reading;
-        self.publishers.insert(
-            id,
-            PublisherProgress { cursor: place, scanned_through: replica.max_version(), is_unread: is_new },
-        );
-        all
+        let DeliveryCollector { cursor, is_unread, deliveries, .. } = collector;
+        self.publishers
+            .insert(id, PublisherProgress { cursor, scanned_through: replica.max_version(), is_unread });
+        deliveries
     }
 
-    /// The node `name` was forgotten, and had not left. So nobody knows whether it published more.
+    /// Returns a gap of unknown size for the publisher `name`, which was forgotten without a clean shutdown
+    /// and may have published more. Returns `None` if the reader does not follow it or has already had such a
+    /// gap.
     pub(crate) fn on_publisher_forgotten(&mut self, name: &NodeName) -> Option<Delivery> {
-        let reached =
-            self.publishers.get_mut(&name.id()).filter(|reached| !reached.cursor.is_gap_reported)?;
-        reached.cursor.is_gap_reported = true;
-        Some(Delivery::Gap(Gap { node: name.clone(), missed: None, cursor: DeliveryCursor(reached.cursor) }))
+        let progress =
+            self.publishers.get_mut(&name.id()).filter(|progress| !progress.cursor.is_gap_reported)?;
+        progress.cursor.is_gap_reported = true;
+        Some(Delivery::Gap(Gap { node: name.clone(), missed: None, cursor: DeliveryCursor(progress.cursor) }))
     }
 
     fn sequence_range(&self, replica: &Replica) -> Option<SequenceRange> {
         SequenceRange::from_entry(replica.entry(self.topic.sequence_key().as_str())?)
     }
 
-    /// What is kept of the topic above version `after`, by number. Also when each was published.
+    /// Returns the retained publications on this topic with a version above `after`, sorted by sequence
+    /// number, each with its publication time.
     fn publications_after(&self, replica: &Replica, after: Version) -> Vec<(PublicationEntry, Moment)> {
-        let of_topic =
-            |entry: &Entry| PublicationEntry::from_entry(entry).filter(|(post, _)| post.topic == self.topic);
-        let messages = replica.entries_after(after).filter(|(key, _)| key.is_publication());
-        let mut posts: Vec<_> = messages.filter_map(|(_, entry)| of_topic(entry)).collect();
-        posts.sort_unstable_by_key(|(post, _)| (post.first_seq, post.seq));
-        posts
+        let decode_if_on_topic = |entry: &Entry| {
+            PublicationEntry::from_entry(entry).filter(|(publication, _)| publication.topic == self.topic)
+        };
+        let publication_entries = replica.entries_after(after).filter(|(key, _)| key.is_publication());
+        let mut publications: Vec<_> =
+            publication_entries.filter_map(|(_, entry)| decode_if_on_topic(entry)).collect();
+        publications.sort_unstable_by_key(|(publication, _)| (publication.first_seq, publication.seq));
+        publications
     }
 }
 
-/// What one call of [`TopicReader::read`] finds.
+/// Collects the deliveries and advances the cursor during one call of [`TopicReader::read`].
 struct DeliveryCollector<'a> {
     publisher: &'a NodeName,
     cursor: TopicCursor,
     is_unread: bool,
-    /// The lives of the publisher before this one that ended well.
+    /// The publisher's earlier incarnations that shut down cleanly.
     clean_shutdowns: CleanShutdowns,
     now: Time,
     deliveries: Vec<Delivery>,
 }
 
 impl DeliveryCollector<'_> {
-    /// Goes on to another life of the publisher, after one that did not end well. So messages may be lost.
-    fn advance_generation(&mut self, life: Generation) {
-        if self.cursor.generation != life {
-            self.cursor.generation = life;
+    /// Moves the cursor to the publisher's `generation`. If that is a change, the previous incarnation did
+    /// not shut down cleanly, so a gap is reported.
+    fn advance_generation(&mut self, generation: Generation) {
+        if self.cursor.generation != generation {
+            self.cursor.generation = generation;
             self.report_unknown_gap();
         }
     }
 
-    /// Reads a message that is kept, unless it was read.
-    fn deliver_publication(&mut self, post: PublicationEntry, is_wanted: bool, may_be_gone: bool) {
-        if (post.first_seq, post.seq) <= (self.cursor.range_start, self.cursor.last_read_seq) {
+    /// Delivers a retained publication, preceded by a gap if sequence numbers were skipped. Does nothing if
+    /// it has been read already.
+    fn deliver_publication(
+        &mut self,
+        publication: PublicationEntry,
+        is_in_replay_window: bool,
+        may_have_expired: bool,
+    ) {
+        if (publication.first_seq, publication.seq) <= (self.cursor.range_start, self.cursor.last_read_seq) {
             return;
         }
-        if self.is_unread && !is_wanted {
-            self.cursor.range_start = post.first_seq;
-            self.cursor.last_read_seq = post.seq;
+        if self.is_unread && !is_in_replay_window {
+            self.cursor.range_start = publication.first_seq;
+            self.cursor.last_read_seq = publication.seq;
             return;
         }
         if self.is_unread {
-            self.init_cursor(post.first_seq, post.seq - 1, may_be_gone);
+            self.init_cursor(publication.first_seq, publication.seq - 1, may_have_expired);
         }
-        self.advance_to_range(post.first_seq);
-        self.skip_missed_publications(post.seq - self.cursor.last_read_seq - 1);
-        self.cursor.last_read_seq = post.seq;
+        self.advance_to_range(publication.first_seq);
+        self.skip_missed_publications(publication.seq - self.cursor.last_read_seq - 1);
+        self.cursor.last_read_seq = publication.seq;
         self.cursor.is_gap_reported = false;
         self.cursor.last_read_at = self.now.wall;
-        let PublicationEntry { seq, published_at: at, value, .. } = post;
+        let PublicationEntry { seq, published_at, value, .. } = publication;
         let node = self.publisher.clone();
-        let mark = DeliveryCursor(self.cursor);
-        self.deliveries.push(Delivery::Message(Publication { node, seq, at, value, cursor: mark }));
+        let cursor = DeliveryCursor(self.cursor);
+        self.deliveries.push(Delivery::Message(Publication { node, seq, at: published_at, value, cursor }));
     }
 
-    /// The publisher gave these numbers. Those of messages that are not kept are missing.
-    fn report_trailing_gap(&mut self, SequenceRange { first, last }: SequenceRange, may_be_gone: bool) {
+    /// Reports a gap for the numbers at the end of the publisher's range whose messages are no longer
+    /// retained.
+    fn report_trailing_gap(&mut self, SequenceRange { first, last }: SequenceRange, may_have_expired: bool) {
         if self.is_unread {
-            self.init_cursor(first, last, may_be_gone);
+            self.init_cursor(first, last, may_have_expired);
         }
         if first >= self.cursor.range_start {
             self.advance_to_range(first);
@@ -352,39 +375,40 @@ impl DeliveryCollector<'_> {
         }
     }
 
-    /// Begins to read behind the number `last`. If nothing older is kept, there may have been more since this reader
-    /// began.
-    fn init_cursor(&mut self, first: u64, last: u64, may_be_gone: bool) {
-        if self.cursor.last_read_seq == 0 && last >= first && may_be_gone {
+    /// Starts reading just after `last_read_seq`, in the range that begins at `range_start`. Reports a gap if
+    /// earlier messages may have been published and expired since this reader was created.
+    fn init_cursor(&mut self, range_start: u64, last_read_seq: u64, may_have_expired: bool) {
+        if self.cursor.last_read_seq == 0 && last_read_seq >= range_start && may_have_expired {
             self.report_unknown_gap();
         }
-        self.cursor.range_start = first;
-        self.cursor.last_read_seq = last;
+        self.cursor.range_start = range_start;
+        self.cursor.last_read_seq = last_read_seq;
         self.is_unread = false;
         self.cursor.init_generation(&self.clean_shutdowns, self.cursor.generation);
     }
 
-    /// Goes on to the row of numbers that begins with `first`, if it is later than that of the place.
+    /// Moves the cursor to the range that begins at `range_start`, if that is later than its current range.
     ///
-    /// A row ends with a crash, or because there was no room for the topic. Either way its last messages may be lost, so
-    /// the reader gets a gap here unless it has had one since the last message.
-    fn advance_to_range(&mut self, first: u64) {
-        if first <= self.cursor.range_start {
+    /// A range ends with a crash, or when the publisher drops the topic to free space. Either way its last
+    /// messages may be lost, so the reader gets a gap here unless it has had one since the last message.
+    fn advance_to_range(&mut self, range_start: u64) {
+        if range_start <= self.cursor.range_start {
             return;
         }
-        let has_begun = self.cursor.range_start > 0;
-        if has_begun {
+        let has_started_reading = self.cursor.range_start > 0;
+        if has_started_reading {
             self.close_range();
         }
-        self.cursor.range_start = first;
-        self.cursor.last_read_seq = first - 1;
+        self.cursor.range_start = range_start;
+        self.cursor.last_read_seq = range_start - 1;
         self.cursor.is_gap_reported = false;
-        if !has_begun {
+        if !has_started_reading {
             self.cursor.init_generation(&self.clean_shutdowns, self.cursor.generation);
         }
     }
 
-    /// The publisher no longer has the numbers of the topic.
+    /// Ends the current range with a gap of unknown size, unless one was already reported or nothing has been
+    /// read.
     fn close_range(&mut self) {
         if !self.cursor.is_gap_reported && !self.is_unread {
             self.report_unknown_gap();

@@ -1,5 +1,7 @@
-//! What a node does with topics. It publishes, and notes where other nodes published something that its readers have not
-//! seen.
+//! The local state of the topics program.
+//!
+//! It wraps this node's [`Publisher`], and tracks which nodes have published something that local readers
+//! have not been notified of.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,98 +18,107 @@ use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
 
-/// The topics of a node.
+/// This node's publisher, and the pending notifications for its topic readers.
 #[derive(Debug)]
 pub(crate) struct TopicsState {
     publisher: Publisher,
-    /// Where something new was published.
+    /// The publishers and topics with new publications that have not been polled yet.
     updated_topics: BTreeSet<(NodeId, Topic)>,
-    /// Nodes in a new incarnation, at which readers of all topics have to look. They may have lost what they published.
+    /// The nodes with a new incarnation that has not been polled yet. Readers of all topics must check them,
+    /// because a restart may have lost publications.
     new_incarnations: BTreeSet<NodeId>,
-    /// Nodes of whose new incarnation not all has come that was there when it was first heard of. The part that says how the
-    /// incarnations before it ended may be missing. Each has the version up to which that is, and the round since which
-    /// readers wait for it.
+    /// The nodes whose new incarnation has not been fully replicated yet, so that the record of their clean
+    /// shutdowns may still be missing. Each has the version that readers are waiting for, and the round in
+    /// which the wait began.
     partially_synced: BTreeMap<NodeId, (Version, u64)>,
 }
 
-/// For how many rounds readers wait at most. After that, there may be no such state.
+/// The maximum number of rounds for which readers wait for a new incarnation's state, which may never arrive.
 const MAX_SYNC_WAIT_ROUNDS: u64 = 12;
 
 impl TopicsState {
-    /// The topics of a node that starts, and the entries with which its state begins: see [`Publisher::from_saved`].
+    /// Restores the state of a starting node, and returns it with the entries that the node starts with. See
+    /// [`Publisher::from_saved`].
     pub(crate) fn from_saved(
         saved: &SavedState,
         entries: Vec<(Key, Entry)>,
         generation: Generation,
     ) -> (Self, Vec<(Key, Entry)>) {
         let (publisher, entries) = Publisher::from_saved(saved, entries, generation);
-        let published = BTreeSet::new();
-        let begun = BTreeSet::new();
-        let partial = BTreeMap::new();
-        (
-            Self { publisher, updated_topics: published, new_incarnations: begun, partially_synced: partial },
-            entries,
-        )
+        let state = Self {
+            publisher,
+            updated_topics: BTreeSet::new(),
+            new_incarnations: BTreeSet::new(),
+            partially_synced: BTreeMap::new(),
+        };
+        (state, entries)
     }
 
-    /// How many keys and bytes of this node's state they take.
+    /// Returns how many keys and bytes of this node's state are used by topics.
     pub(crate) fn state_usage(&self, config: &Config, now: Moment) -> StateSize {
         self.publisher.state_usage(config.retention_with_margin(), now)
     }
 
-    /// This node begins another incarnation.
+    /// Starts new sequence ranges, because this node has begun a new incarnation while running.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         self.publisher.begin_after_unknown_incarnation(generation);
     }
 
-    /// Makes room for a publication of `value` by the node whose state is `own`.
+    /// Checks that `value` can be published on `topic`, and frees space for it.
     ///
     /// # Errors
-    /// It is too long, or there is room only in the place of something younger than the retention.
+    /// Fails if the value is too long, if no version is available, or if the space is full of publications
+    /// younger than the retention time.
     pub(crate) fn ensure_capacity(
         &mut self,
         config: &Config,
-        own: &Replica,
+        own_replica: &Replica,
         topic: &Topic,
         value: &Value,
         now: Time,
     ) -> Result<(), PublishError> {
         let len = value.as_bytes().len();
-        let most = config.max_value.min(Value::MAX_LEN - PublicationEntry::MAX_OVERHEAD_BYTES);
-        if len > most {
-            return Err(PublishError::TooLong { len, most });
+        let max_len = config.max_value.min(Value::MAX_LEN - PublicationEntry::MAX_OVERHEAD_BYTES);
+        if len > max_len {
+            return Err(PublishError::TooLong { len, most: max_len });
         }
-        let next = Version(own.max_version().0.saturating_add(1));
-        if next > plausibility::max_plausible_version(now.wall) {
+        let next_version = Version(own_replica.max_version().0.saturating_add(1));
+        if next_version > plausibility::max_plausible_version(now.wall) {
             return Err(WriteError::TooManyWrites.into());
         }
         self.publisher.ensure_capacity(config, topic, len, now.moment)
     }
 
-    /// What to write to publish `value`, for which there is [room](Self::ensure_capacity), and its number.
+    /// Returns the write that publishes `value`, and its sequence number. Call
+    /// [`ensure_capacity`](Self::ensure_capacity) first.
     pub(crate) fn publish(
         &mut self,
         config: &Config,
-        own: &Replica,
+        own_replica: &Replica,
         topic: &Topic,
         value: Value,
         now: Time,
     ) -> (WriteBatch, u64) {
-        self.publisher.publish(own, topic, value, config.retention_with_margin(), now)
+        self.publisher.publish(own_replica, topic, value, config.retention_with_margin(), now)
     }
 
-    /// What to write to say that all that was published is in the state `own`.
-    pub(crate) fn clean_shutdown_write(&self, own: &Replica, now: Moment) -> WriteBatch {
-        self.publisher.clean_shutdown_write(own, now)
+    /// Returns the write that records a clean shutdown, meaning that `own_replica` accounts for every
+    /// publication.
+    pub(crate) fn clean_shutdown_write(&self, own_replica: &Replica, now: Moment) -> WriteBatch {
+        self.publisher.clean_shutdown_write(own_replica, now)
     }
 
-    /// The next node with something new to read, and the topic; `None` for all topics.
+    /// Returns the next publisher with something new to read, and the topic. A topic of `None` stands for all
+    /// topics.
     pub(crate) fn poll_update(&mut self) -> Option<(NodeId, Option<Topic>)> {
-        let begun = self.new_incarnations.pop_first().map(|id| (id, None));
-        begun.or_else(|| self.updated_topics.pop_first().map(|(id, topic)| (id, Some(topic))))
+        if let Some(id) = self.new_incarnations.pop_first() {
+            return Some((id, None));
+        }
+        self.updated_topics.pop_first().map(|(id, topic)| (id, Some(topic)))
     }
 
-    /// Reads on in what `publisher` published.
+    /// Returns the deliveries from `publisher` that `reader` has not had yet. Returns none while the
+    /// publisher's new incarnation is only partly replicated.
     pub(crate) fn read(
         &self,
         cluster: &Cluster,
@@ -118,53 +129,63 @@ impl TopicsState {
         if self.partially_synced.contains_key(&publisher) {
             return Vec::new();
         }
-        if let Some(known) = cluster.endpoint(publisher) {
+        if let Some(endpoint) = cluster.endpoint(publisher) {
             let is_own = publisher == cluster.local_id();
-            return reader.read(known.name(), known.replica(), now, is_own);
+            return reader.read(endpoint.name(), endpoint.replica(), now, is_own);
         }
-        let forgotten = cluster.certificates().get(publisher);
-        forgotten.and_then(|held| reader.on_publisher_forgotten(&held.certificate.name)).into_iter().collect()
+        let Some(stored) = cluster.certificates().get(publisher) else { return Vec::new() };
+        reader.on_publisher_forgotten(&stored.certificate.name).into_iter().collect()
     }
 
-    /// `id` published on `topic`.
+    /// Records that node `id` has published on `topic`.
     pub(crate) fn record_publication(&mut self, id: NodeId, topic: Topic) {
         self.updated_topics.insert((id, topic));
     }
 
-    /// `id` is in an incarnation that is new here, and had state up to version `max` then. Readers look at that once it is
-    /// here.
-    pub(crate) fn on_remote_incarnation(&mut self, cluster: &Cluster, id: NodeId, max: Version) {
-        self.partially_synced.insert(id, (max.max(Version(1)), cluster.round()));
+    /// Records that node `id` has a new incarnation. Readers are notified once its state has arrived up to
+    /// `target_version`.
+    pub(crate) fn on_remote_incarnation(&mut self, cluster: &Cluster, id: NodeId, target_version: Version) {
+        self.partially_synced.insert(id, (target_version.max(Version(1)), cluster.round()));
         self.on_replica_updated(cluster, id);
     }
 
-    /// Lets readers look at nodes of which they have waited for state for long enough.
+    /// Notifies readers of the new incarnations whose state they have waited for too long.
     pub(crate) fn begin_round(&mut self, round: u64) {
-        let begun = &mut self.new_incarnations;
-        self.partially_synced.retain(|id, (_, since)| {
-            let is_over = *since + MAX_SYNC_WAIT_ROUNDS <= round;
-            begun.extend(is_over.then_some(*id));
-            !is_over
+        self.partially_synced.retain(|id, (_, start_round)| {
+            let has_timed_out = *start_round + MAX_SYNC_WAIT_ROUNDS <= round;
+            if has_timed_out {
+                self.new_incarnations.insert(*id);
+            }
+            !has_timed_out
         });
     }
 
-    /// State of `id` came in.
+    /// Notifies readers of the new incarnation of node `id`, if its replica has now reached the awaited
+    /// version.
     pub(crate) fn on_replica_updated(&mut self, cluster: &Cluster, id: NodeId) {
-        if self.partially_synced.get(&id).is_some_and(|(max, _)| cluster.digest_entry(id).max >= *max) {
+        if self
+            .partially_synced
+            .get(&id)
+            .is_some_and(|(target_version, _)| cluster.digest_entry(id).max >= *target_version)
+        {
             self.partially_synced.remove(&id);
             self.new_incarnations.insert(id);
         }
     }
 
-    /// `id` is forgotten. Readers look at the topics that were [open](Self::unfinished_topics) there.
-    pub(crate) fn forget_node(&mut self, id: NodeId, open: Vec<Topic>) {
+    /// Drops the state for the forgotten node `id`, and notifies the readers of its [unfinished
+    /// topics](Self::unfinished_topics).
+    pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
         self.partially_synced.remove(&id);
-        self.updated_topics.extend(open.into_iter().map(|topic| (id, topic)));
+        self.updated_topics.extend(unfinished_topics.into_iter().map(|topic| (id, topic)));
     }
 
-    /// The topics on which `id` may have published more than is known here. There are none if it left.
+    /// Returns the topics on which node `id` may have published more than this node knows of. There are none
+    /// if it shut down cleanly.
     pub(crate) fn unfinished_topics(cluster: &Cluster, id: NodeId) -> Vec<Topic> {
-        let Some(replica) = cluster.endpoint(id).map(|known| known.replica()) else { return Vec::new() };
+        let Some(replica) = cluster.endpoint(id).map(|endpoint| endpoint.replica()) else {
+            return Vec::new();
+        };
         if CleanShutdowns::from_replica(replica).0.first() == Some(&replica.generation()) {
             return Vec::new();
         }

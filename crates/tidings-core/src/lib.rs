@@ -1,49 +1,82 @@
-//! The Tidings gossip protocol as one state machine, without clock, socket, thread or file.
+//! The Tidings gossip protocol as a state machine that performs no I/O.
 //!
-//! A [`Gossiper`] is one node. A driver gives it the time and the messages that arrive. The gossiper says what to send,
-//! what to save, what happened, and when to call it next. A run is a function of (configuration, seed, inputs): whoever
-//! records the inputs can replay it.
+//! Each node owns a set of keys and replicates the keys of all other nodes. Updates spread through
+//! Scuttlebutt anti-entropy and rumor mongering. Failure detection combines a phi accrual detector with
+//! SWIM's indirect probes.
 //!
-//! # The drive loop: input, output, sleep
+//! A [`Gossiper`] is one node. It has no clock, socket, thread or file: your code, the *driver*, passes in
+//! the time and the received messages, and the gossiper returns what to send, what to save, what happened,
+//! and when to call it next. A run depends only on the configuration, the random seed and the inputs, so
+//! recorded inputs replay exactly.
 //!
-//! After each `handle_` method or command, empty all `poll_` queues. Then wait until
-//! [`poll_timeout`](Gossiper::poll_timeout), or for the next input.
+//! If you use tokio, the `tidings` crate provides a ready-made driver. Use this crate directly for another
+//! runtime, another transport or a simulator.
+//!
+//! # Where to start
+//!
+//! - [`Gossiper`] has an overview of its methods, grouped by purpose.
+//! - [`Config`] and [`Identity`] describe a new node.
+//! - [`MessageCodec`] converts between [`Message`]s and bytes.
+//! - [`Transmit`] and [`Event`] are the main outputs.
+//!
+//! # The drive loop
+//!
+//! After each call that takes input, such as a `handle_` method or a write, call every `poll_` method that
+//! returns queued output until it returns `None`. Then wait for the next input, or until the time that
+//! [`poll_timeout`](Gossiper::poll_timeout) returns.
+//!
+//! This example connects two nodes in memory, and runs them until a write has reached the second one.
 //!
 //! ```
 //! use std::net::SocketAddr;
 //! use tidings_core::{
-//!     Config, Gossiper, Identity, Key, Moment, NodeName, Peer, Seal, Time, Transmit, Value, WallClock,
+//!     Config, Gossiper, Identity, Key, MessageCodec, MessageSource, Moment, NodeName, Time, Transmit, Value,
+//!     WallClock,
 //! };
 //!
-//! // Two nodes; the second has the first as its seed.
-//! let at = |micros: i64| Time { moment: Moment::from_micros(micros), wall: WallClock(1_800_000_000_000) };
-//! let place = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
+//! let mut now = Time { moment: Moment::from_micros(0), wall: WallClock(1_800_000_000_000) };
+//! let address_of = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
 //! let mut nodes = [("ann", 1), ("bob", 2)].map(|(name, port)| {
-//!     let me = Identity { name: NodeName::new(name).unwrap(), address: place(port), saved: None };
-//!     Gossiper::new(Config::new("example"), me, port.into(), at(0)).unwrap()
+//!     let name = NodeName::new(name).unwrap();
+//!     let identity = Identity { name, address: address_of(port), saved: None };
+//!     let rng_seed = u64::from(port);
+//!     Gossiper::new(Config::new("example"), identity, rng_seed, now).unwrap()
 //! });
-//! nodes[1].handle_seeds(at(0), vec![place(1)]);
-//! nodes[0].set(at(0), [(Key::new("color").unwrap(), Value::from("green"))]).unwrap();
 //!
-//! let seal = Seal::new("example");
-//! let mut now = at(0);
-//! while nodes[1].value(&NodeName::new("ann").unwrap(), "color").is_none() {
-//!     // Sleep: nothing happens before the earliest time-out.
-//!     now.moment = nodes.iter().map(Gossiper::poll_timeout).min().unwrap().max(now.moment);
-//!     nodes.iter_mut().for_each(|node| node.handle_timeout(now));
-//!     // Drain, and tell the other side, until both are silent.
-//!     loop {
-//!         let (from, sent) = match (nodes[0].poll_transmit(), nodes[1].poll_transmit()) {
-//!             (Some(sent), _) => (place(1), sent),
-//!             (None, Some(sent)) => (place(2), sent),
-//!             (None, None) => break,
-//!         };
-//!         // Hardly anything takes a stream: see `Transmit` for those.
-//!         let Transmit::Datagram { to, message } = sent else { continue };
-//!         let bytes = seal.encode(&message);
-//!         let receiver = &mut nodes[usize::from(to.port()) - 1];
-//!         let peer = Peer::Datagram { from, len: bytes.len() };
-//!         receiver.handle_message(now, peer, seal.decode(&bytes).unwrap()).unwrap();
+//! // Bob uses Ann as his seed, and Ann writes a key.
+//! nodes[1].handle_seeds(now, vec![address_of(1)]);
+//! nodes[0].set(now, [(Key::new("color").unwrap(), Value::from("green"))]).unwrap();
+//!
+//! let codec = MessageCodec::new("example");
+//! let ann = NodeName::new("ann").unwrap();
+//! while nodes[1].value(&ann, "color").is_none() {
+//!     // A real driver would sleep here. Nothing happens before the earliest timeout.
+//!     let next_timeout = nodes.iter().map(Gossiper::poll_timeout).min().unwrap();
+//!     now.moment = now.moment.max(next_timeout);
+//!     for node in &mut nodes {
+//!         node.handle_timeout(now);
+//!     }
+//!
+//!     // Deliver datagrams until neither node has anything left to send.
+//!     while let Some((from, transmit)) =
+//!         nodes.iter_mut().find_map(|node| Some((node.address(), node.poll_transmit()?)))
+//!     {
+//!         // Only large transfers use streams. See `Transmit` for those.
+//!         let Transmit::Datagram { to, message } = transmit else { continue };
+//!         let bytes = codec.encode(&message);
+//!         let receiver = nodes.iter_mut().find(|node| node.address() == to).unwrap();
+//!         let source = MessageSource::Datagram { from, len: bytes.len() };
+//!         let received = codec.decode(&bytes).unwrap();
+//!         if let Err(error) = receiver.handle_message(now, source, received) {
+//!             println!("dropped a message from {from}: {error}");
+//!         }
+//!     }
+//!
+//!     // A real driver would pass these events to the application.
+//!     for node in &mut nodes {
+//!         while let Some(event) = node.poll_event() {
+//!             println!("{}: {event:?}", node.name());
+//!         }
 //!     }
 //! }
 //! ```

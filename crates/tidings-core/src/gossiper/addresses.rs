@@ -1,4 +1,8 @@
-//! The addresses of nodes: where they answer, whatever others say.
+//! Chooses the address and the datagram size for each peer.
+//!
+//! A node is normally contacted at the address that it advertises. If it stops responding there, for example
+//! behind NAT, the source address of its messages is tried too, and replaces the advertised address if it
+//! works. [`RouteTable`] reads this state and [`AddressTracker`] updates it.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -9,17 +13,18 @@ use crate::protocol::peers::address_book::{AddressBook, AddressDoubt};
 use crate::protocol::peers::displaced_addresses::DisplacedAddresses;
 use crate::protocol::peers::path_mtu::PathMtus;
 use crate::state::cluster::Cluster;
-use crate::types::config::{AddressFamily, Config};
-use crate::types::name::{NodeId, NodeName};
+use crate::types::config::Config;
+use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::wire::message::Sender;
 
-/// How often a node is missed at its address before another address is tried.
+/// The number of missed responses at a node's known address after which its observed source address is tried
+/// too.
 const MISSES_BEFORE_FALLBACK: u8 = 2;
 
 impl Gossiper {
-    /// Borrows what address tracking may change.
+    /// Returns the handler that updates the addresses of peers.
     pub(super) fn address_tracker(&mut self) -> AddressTracker<'_> {
         AddressTracker {
             config: &self.config,
@@ -29,7 +34,7 @@ impl Gossiper {
         }
     }
 
-    /// Returns the routes to other nodes.
+    /// Returns a read-only view of the routes to other nodes.
     pub(super) fn routes(&self) -> RouteTable<'_> {
         RouteTable {
             now: self.schedule.now,
@@ -41,30 +46,8 @@ impl Gossiper {
         }
     }
 
-    /// Says that others reach the node `name` at `address` from now on: this node itself, or another one that told so.
-    pub fn handle_address_changed(&mut self, now: Time, name: &NodeName, address: SocketAddr) {
-        self.begin_call(now);
-        self.cluster.set_address(name.id(), address);
-        self.displaced_addresses.remove(name.id());
-        if *name == *self.name() {
-            self.start_round_if_alone(now);
-        } else {
-            self.address_tracker().update_routability(name.id());
-        }
-        self.end_call(now);
-    }
-
-    /// Says that this node's socket now sends to these addresses, and to no others.
-    pub fn handle_reach(&mut self, now: Time, reach: AddressFamily) {
-        self.begin_call(now);
-        self.config.reach = reach;
-        for id in self.cluster.endpoints().ids().to_vec() {
-            self.address_tracker().update_routability(id);
-        }
-        self.end_call(now);
-    }
-
-    /// Tries an advertised address that another one has replaced. A missing answer counts against no node.
+    /// Sends a SYN to one advertised address that an observed address has replaced, in case it works again. A
+    /// missing response does not count as a failed probe of any node.
     pub(super) fn retry_advertised_address(&mut self, now: Time) {
         if self.contacts.has_neighbours() {
             return; // Only the configured addresses may be contacted.
@@ -75,7 +58,7 @@ impl Gossiper {
     }
 }
 
-/// Answers where messages for a node go, and how long they may be.
+/// A read-only view that gives the destination address and the maximum datagram size for each node.
 pub(super) struct RouteTable<'a> {
     pub now: Moment,
     pub config: &'a Config,
@@ -86,31 +69,36 @@ pub(super) struct RouteTable<'a> {
 }
 
 impl<'a> RouteTable<'a> {
-    /// The live nodes that this node may gossip with.
+    /// Returns the live nodes that this node may gossip with.
     pub(super) fn gossip_partners(&self) -> Cow<'a, [NodeId]> {
         self.contacts.partners_in(self.cluster, MemberState::Live)
     }
 
-    /// The address at which to try `id`. If it does not answer at its known address, that one and the one that it was
-    /// heard from take turns. `None` if `id` is not known, or nothing can be sent there.
+    /// Returns the address at which to contact node `id` now, or `None` if the node is unknown or the address
+    /// is unroutable. While the node does not respond at its known address, this alternates between that
+    /// address and the source address of its messages.
     pub(super) fn address_to_try(&self, id: NodeId) -> Option<SocketAddr> {
         let endpoint = self.cluster.endpoint(id)?;
-        let AddressDoubt { observed_address: seen_at, missed_answers: missed } =
-            self.contacts.address_doubt(id);
-        let elsewhere = seen_at.map(|(address, _)| address).filter(|_| missed >= MISSES_BEFORE_FALLBACK);
-        // Whatever a round adds to the misses, both have their turn soon. So this is as good as random.
-        let draw = (self.cluster.round() << 8 | u64::from(missed)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        let address = elsewhere.filter(|_| draw >> 63 == 0).unwrap_or(endpoint.address());
+        let AddressDoubt { observed_address, missed_answers } = self.contacts.address_doubt(id);
+        // A hash picks the address, because strict alternation could lock onto one address for some numbers
+        // of misses per round.
+        let hash =
+            (self.cluster.round() << 8 | u64::from(missed_answers)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let address = match observed_address {
+            Some((observed, _)) if missed_answers >= MISSES_BEFORE_FALLBACK && hash >> 63 == 0 => observed,
+            _ => endpoint.address(),
+        };
         self.contacts.is_routable(self.cluster, self.config.reach, id, address).then_some(address)
     }
 
-    /// The address of `id`, if anything can be sent there.
+    /// Returns the known address of node `id`, or `None` if the node is unknown or the address is unroutable.
     pub(super) fn sendable_address(&self, id: NodeId) -> Option<SocketAddr> {
         self.contacts.routable_address(self.cluster, self.config.reach, id)
     }
 
-    /// The address to which streams to `id` go. If only the port differs from the advertised one, NAT chose that port
-    /// for a UDP flow, and TCP does not get through there.
+    /// Returns the address for opening a stream to node `id`. If the known address differs from the
+    /// advertised one only in its port, this is the advertised address, because NAT chose that port for a UDP
+    /// flow and would not let TCP through.
     pub(super) fn stream_address(&self, id: NodeId) -> Option<SocketAddr> {
         let address = self.cluster.endpoint(id)?.address();
         Some(
@@ -121,44 +109,52 @@ impl<'a> RouteTable<'a> {
         )
     }
 
-    /// How many bytes a datagram to `id` may have. There are fewer after some that did not arrive.
+    /// Returns the maximum size of a datagram to node `id`, in bytes. The size shrinks after missed
+    /// responses, in case large datagrams are being dropped.
     pub(super) fn max_datagram_bytes(&self, id: Option<NodeId>) -> usize {
         const MAX_BYTES_AFTER_MISSES: [(u8, usize); 2] = [(6, 512), (3, 1_200)];
         let Some(id) = id else { return self.config.datagram };
-        let missed = self.contacts.address_doubt(id).missed_answers;
-        let fewer = MAX_BYTES_AFTER_MISSES
+        let missed_answers = self.contacts.address_doubt(id).missed_answers;
+        let limit_after_misses = MAX_BYTES_AFTER_MISSES
             .into_iter()
-            .find(|(misses, _)| missed >= *misses)
-            .map_or(usize::MAX, |(_, room)| room);
-        self.config.datagram.min(self.path_mtus.max_datagram_size(id, self.now)).min(fewer)
+            .find(|(min_misses, _)| missed_answers >= *min_misses)
+            .map_or(usize::MAX, |(_, max_bytes)| max_bytes);
+        self.config.datagram.min(self.path_mtus.max_datagram_size(id, self.now)).min(limit_after_misses)
     }
 
-    /// Whether `id` is live here, and known to be at `address`.
+    /// Returns whether node `id` is live and its known address is `address`.
     pub(super) fn is_live_at(&self, id: NodeId, address: SocketAddr) -> bool {
-        let known = self.cluster.endpoint(id);
-        known.is_some_and(|known| known.address() == address)
+        let endpoint = self.cluster.endpoint(id);
+        endpoint.is_some_and(|endpoint| endpoint.address() == address)
             && self.cluster.member_state(id) == Some(MemberState::Live)
     }
 
-    /// How many addresses this node could ask for a second opinion, including `asked`.
-    pub(super) fn count_known_addresses(&self, asked: SocketAddr) -> usize {
-        let live =
+    /// Counts the distinct addresses that this node could ask for a second opinion, including
+    /// `extra_address`. At most 64 are considered.
+    pub(super) fn count_known_addresses(&self, extra_address: SocketAddr) -> usize {
+        let live_addresses =
             self.cluster.live_members().iter().filter_map(|&id| Some(self.cluster.endpoint(id)?.address()));
-        let told = self.contacts.usable_seeds().iter().chain(self.contacts.remembered_addresses()).copied();
-        live.chain(told).chain([asked]).take(64).collect::<BTreeSet<_>>().len()
+        let configured_addresses =
+            self.contacts.usable_seeds().iter().chain(self.contacts.remembered_addresses()).copied();
+        live_addresses
+            .chain(configured_addresses)
+            .chain([extra_address])
+            .take(64)
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 
-    /// `addresses` in order, each once, and without this node's own.
+    /// Returns `addresses` sorted, without duplicates and without this node's own address.
     pub(super) fn dedup_without_self(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        let own = self.cluster.own_endpoint().address();
+        let own_address = self.cluster.own_endpoint().address();
         addresses.sort_unstable();
         addresses.dedup();
-        addresses.retain(|address| *address != own);
+        addresses.retain(|address| *address != own_address);
         addresses
     }
 }
 
-/// Updates the address of a node from where it answers and where it does not.
+/// Updates the addresses of peers according to where they respond and where they do not.
 pub(super) struct AddressTracker<'a> {
     config: &'a Config,
     cluster: &'a mut Cluster,
@@ -167,77 +163,81 @@ pub(super) struct AddressTracker<'a> {
 }
 
 impl AddressTracker<'_> {
-    /// `sender` sent a message from `from`. That address is worth a try if the node does not answer at its known one. A
-    /// sender in an earlier life is another process, which will soon be gone.
+    /// Records `from` as the source address of `sender`, to try if the node stops responding at its known
+    /// address. A sender from an earlier incarnation is ignored, because it is an old process that will soon
+    /// stop.
     pub(super) fn record_source_address(&mut self, sender: Sender, from: SocketAddr) {
-        let Sender { id, head, .. } = sender;
-        let known = self.cluster.endpoint(id).filter(|known| known.generation() <= head.generation);
-        if known.is_none() {
+        let Sender { id, head: heartbeat_state, .. } = sender;
+        let generation = heartbeat_state.generation;
+        if self.cluster.endpoint(id).is_none_or(|endpoint| endpoint.generation() > generation) {
             return;
         }
         if from.ip().is_loopback() && self.contacts.record_same_host(id) {
             self.update_routability(id);
         }
         let Some(endpoint) = self.cluster.endpoint(id) else { return };
-        let seen_at = Some((from, head.generation)).filter(|(from, _)| *from != endpoint.address());
-        if seen_at.is_none() {
+        let observed_address = if from == endpoint.address() {
             self.contacts.record_neighbour_id(from, id);
-        }
-        self.contacts.set_address_doubt(
-            id,
-            AddressDoubt { observed_address: seen_at, ..self.contacts.address_doubt(id) },
-        );
+            None
+        } else {
+            Some((from, generation))
+        };
+        self.contacts
+            .set_address_doubt(id, AddressDoubt { observed_address, ..self.contacts.address_doubt(id) });
     }
 
-    /// `id` did not answer at `address`.
+    /// Counts a missed response of node `id`, if `address` is its known address.
     pub(super) fn on_address_failed(&mut self, id: NodeId, address: SocketAddr) {
         if self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.address() == address) {
-            let AddressDoubt { observed_address: seen_at, missed_answers: missed } =
-                self.contacts.address_doubt(id);
+            let AddressDoubt { observed_address, missed_answers } = self.contacts.address_doubt(id);
             self.contacts.set_address_doubt(
                 id,
-                AddressDoubt { observed_address: seen_at, missed_answers: missed.saturating_add(1) },
+                AddressDoubt { observed_address, missed_answers: missed_answers.saturating_add(1) },
             );
         }
     }
 
-    /// `id` answered at `address`. If it lately did not answer at its known address, that was wrong, and this is its
-    /// address now. The address that it advertises takes precedence whenever it answers there.
+    /// Records that node `id` responded at `address`. If the node has been missing responses at its known
+    /// address, `address` replaces that one. The advertised address takes precedence whenever the node
+    /// responds there.
     pub(super) fn on_address_answered(&mut self, id: NodeId, address: SocketAddr) {
         let Some(endpoint) = self.cluster.endpoint(id) else { return };
-        let AddressDoubt { observed_address: seen_at, missed_answers: missed } =
-            self.contacts.address_doubt(id);
-        let is_home = endpoint.address() == address;
+        let AddressDoubt { observed_address, missed_answers } = self.contacts.address_doubt(id);
+        let is_current_address = endpoint.address() == address;
         let is_advertised = self.displaced_addresses.advertised_address(id) == Some(address);
         if is_advertised {
             self.displaced_addresses.remove(id);
-        } else if !is_home && missed >= MISSES_BEFORE_FALLBACK {
+        } else if !is_current_address && missed_answers >= MISSES_BEFORE_FALLBACK {
             self.displaced_addresses.insert(id, endpoint.address(), self.cluster.round());
         }
-        if is_advertised || !is_home && missed >= MISSES_BEFORE_FALLBACK {
+        if is_advertised || !is_current_address && missed_answers >= MISSES_BEFORE_FALLBACK {
             self.cluster.set_address(id, address);
             self.update_routability(id);
         }
-        if is_home || is_advertised || missed >= MISSES_BEFORE_FALLBACK {
-            self.contacts
-                .set_address_doubt(id, AddressDoubt { observed_address: seen_at, missed_answers: 0 });
+        if is_current_address || is_advertised || missed_answers >= MISSES_BEFORE_FALLBACK {
+            self.contacts.set_address_doubt(id, AddressDoubt { observed_address, missed_answers: 0 });
         }
     }
 
-    /// Checks whether anything can be sent to `id`, since its address may have changed.
+    /// Re-evaluates whether this node's socket can send to node `id`, after an address has changed.
     pub(super) fn update_routability(&mut self, id: NodeId) {
-        let is_beyond = self.cluster.endpoint(id).is_some()
+        let is_unroutable = self.cluster.endpoint(id).is_some()
             && self.contacts.routable_address(self.cluster, self.config.reach, id).is_none();
-        self.contacts.set_unroutable(id, is_beyond);
+        self.contacts.set_unroutable(id, is_unroutable);
     }
 
-    /// `id` is in a new life. What this node knows of its addresses from earlier lives is dropped.
+    /// Discards the address observations from earlier incarnations of node `id`, which has restarted.
     pub(super) fn reset_addresses_on_restart(&mut self, id: NodeId) {
-        let Some(life) = self.cluster.endpoint(id).map(|endpoint| endpoint.generation()) else { return };
+        let Some(generation) = self.cluster.endpoint(id).map(|endpoint| endpoint.generation()) else {
+            return;
+        };
         self.displaced_addresses.remove(id);
-        let seen_at =
-            self.contacts.address_doubt(id).observed_address.filter(|(_, seen_in)| *seen_in >= life);
-        self.contacts.set_address_doubt(id, AddressDoubt { observed_address: seen_at, missed_answers: 0 });
+        let observed_address = self
+            .contacts
+            .address_doubt(id)
+            .observed_address
+            .filter(|(_, observed_generation)| *observed_generation >= generation);
+        self.contacts.set_address_doubt(id, AddressDoubt { observed_address, missed_answers: 0 });
         self.update_routability(id);
     }
 }
@@ -248,26 +248,32 @@ mod tests {
 
     use super::*;
     use crate::gossiper::Identity;
-    use crate::types::config::Config;
+    use crate::types::config::AddressFamily;
     use crate::types::delta::{Delta, DeltaSpan, Introduction};
+    use crate::types::name::NodeName;
     use crate::types::time::{Moment, WallClock};
     use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 
     const NOW: Time = Time { moment: Moment::from_micros(0), wall: WallClock(1_800_000_000_000) };
 
-    fn place(last: u8) -> SocketAddr {
-        ([10, 0, 0, last], 1).into()
+    fn test_address(last_octet: u8) -> SocketAddr {
+        ([10, 0, 0, last_octet], 1).into()
     }
 
-    /// Tells ann that bob is in life `life`, at the address that ends in `last`.
-    fn introduce(ann: &mut Gossiper, life: u64, last: u8) -> NodeId {
+    /// Introduces bob to ann with the given `generation`, at the address that ends in `last_octet`.
+    fn introduce_bob(ann: &mut Gossiper, generation: u64, last_octet: u8) -> NodeId {
         let name = NodeName::new("bob").unwrap();
         let owner = name.id();
         let age = Duration::ZERO;
-        let introduction =
-            Introduction { name, address: place(last), heartbeat: Heartbeat(1), age, is_unreachable: false };
-        let generation = Generation(life);
-        let nothing = Version(0);
+        let introduction = Introduction {
+            name,
+            address: test_address(last_octet),
+            heartbeat: Heartbeat(1),
+            age,
+            is_unreachable: false,
+        };
+        let generation = Generation(generation);
+        let no_version = Version(0);
         let span = DeltaSpan::Reset;
         let introduction = Some(introduction);
         let entries = Vec::new();
@@ -276,101 +282,122 @@ mod tests {
             generation,
             introduction,
             span,
-            through: nothing,
-            gc: nothing,
-            max: nothing,
+            through: no_version,
+            gc: no_version,
+            max: no_version,
             entries,
         };
         ann.apply_deltas(NOW, owner, crate::ArrivalPath::Round, &[delta]);
         owner
     }
 
-    /// The first and the last of the addresses at which ann tries bob, in order. If he does not answer, there are two.
-    fn tried(ann: &mut Gossiper, bob: NodeId) -> [SocketAddr; 2] {
-        let all = [(); 8].map(|()| {
+    /// Returns the lowest and the highest address at which ann tries bob over eight rounds. They differ only
+    /// if she falls back to a second address.
+    fn tried_address_range(ann: &mut Gossiper, bob: NodeId) -> [SocketAddr; 2] {
+        let addresses = [(); 8].map(|()| {
             ann.cluster.begin_round();
             ann.routes().address_to_try(bob).unwrap()
         });
-        [*all.iter().min().unwrap(), *all.iter().max().unwrap()]
+        [*addresses.iter().min().unwrap(), *addresses.iter().max().unwrap()]
     }
 
-    fn hear(ann: &mut Gossiper, bob: NodeId, life: u64, last: u8) {
-        let head = HeartbeatState { generation: Generation(life), heartbeat: Heartbeat(2) };
-        ann.address_tracker().record_source_address(Sender { id: bob, head, max: Version(0) }, place(last));
+    fn receive_from(ann: &mut Gossiper, bob: NodeId, generation: u64, last_octet: u8) {
+        let heartbeat_state = HeartbeatState { generation: Generation(generation), heartbeat: Heartbeat(2) };
+        ann.address_tracker().record_source_address(
+            Sender { id: bob, head: heartbeat_state, max: Version(0) },
+            test_address(last_octet),
+        );
     }
 
-    fn ann() -> Gossiper {
-        let me = Identity { name: NodeName::new("ann").unwrap(), address: place(1), saved: None };
-        Gossiper::new(Config::new("test"), me, 7, NOW).unwrap()
-    }
-
-    #[test]
-    fn a_node_that_moved_is_tried_there_and_introduced_so() {
-        let mut ann = ann();
-        let bob = introduce(&mut ann, 1, 2);
-        for (name, last) in [("bob", 3), ("ann", 4), ("stranger", 5)] {
-            ann.handle_address_changed(NOW, &NodeName::new(name).unwrap(), place(last));
+    /// Records enough missed responses at `address` for ann to try bob's observed address too.
+    fn miss_until_fallback(ann: &mut Gossiper, bob: NodeId, address: SocketAddr) {
+        for _ in 0..MISSES_BEFORE_FALLBACK {
+            ann.address_tracker().on_address_failed(bob, address);
         }
-        assert_eq!((tried(&mut ann, bob), ann.address()), ([place(3); 2], place(4)));
-        let told = [bob, ann.cluster.local_id()]
-            .map(|id| ann.cluster.endpoint(id).unwrap().introduction(NOW.moment));
-        assert_eq!(told.map(|who| who.address), [place(3), place(4)]);
-        let moved: Vec<_> =
-            std::iter::from_fn(|| ann.poll_address_change()).map(|name| name.to_string()).collect();
-        assert!(moved.len() == 2 && moved.contains(&"bob".to_owned()), "{moved:?}");
     }
 
-    /// However many attempts a round makes at the known address, the other one has its turn within twelve rounds.
+    fn new_ann() -> Gossiper {
+        let identity =
+            Identity { name: NodeName::new("ann").unwrap(), address: test_address(1), saved: None };
+        Gossiper::new(Config::new("test"), identity, 7, NOW).unwrap()
+    }
+
     #[test]
-    fn both_addresses_have_their_turn_however_often_a_node_is_missed() {
-        for misses in 1..=4 {
-            let mut ann = ann();
-            let bob = introduce(&mut ann, 1, 2);
-            (0..MISSES_BEFORE_FALLBACK).for_each(|_| ann.address_tracker().on_address_failed(bob, place(2)));
-            hear(&mut ann, bob, 1, 3);
-            for start in 0..10 {
+    fn contacts_and_introduces_a_moved_node_at_its_new_address() {
+        let mut ann = new_ann();
+        let bob = introduce_bob(&mut ann, 1, 2);
+        for (name, last_octet) in [("bob", 3), ("ann", 4), ("stranger", 5)] {
+            ann.handle_address_changed(NOW, &NodeName::new(name).unwrap(), test_address(last_octet));
+        }
+        assert_eq!(
+            (tried_address_range(&mut ann, bob), ann.address()),
+            ([test_address(3); 2], test_address(4))
+        );
+        let introductions = [bob, ann.cluster.local_id()]
+            .map(|id| ann.cluster.endpoint(id).unwrap().introduction(NOW.moment));
+        assert_eq!(
+            introductions.map(|introduction| introduction.address),
+            [test_address(3), test_address(4)]
+        );
+        let moved_nodes: Vec<_> =
+            std::iter::from_fn(|| ann.poll_address_change()).map(|name| name.to_string()).collect();
+        assert!(moved_nodes.len() == 2 && moved_nodes.contains(&"bob".to_owned()), "{moved_nodes:?}");
+    }
+
+    /// The observed address is tried within twelve rounds, however many attempts each round makes at the
+    /// known one.
+    #[test]
+    fn tries_the_observed_address_at_any_miss_rate() {
+        for misses_per_round in 1..=4 {
+            let mut ann = new_ann();
+            let bob = introduce_bob(&mut ann, 1, 2);
+            miss_until_fallback(&mut ann, bob, test_address(2));
+            receive_from(&mut ann, bob, 1, 3);
+            for window in 0..10 {
                 let is_found = (0..12).any(|_| {
                     ann.cluster.begin_round();
-                    (0..misses).any(|_| {
-                        let tried = ann.routes().address_to_try(bob).unwrap();
-                        ann.address_tracker().on_address_failed(bob, tried);
-                        tried == place(3)
+                    (0..misses_per_round).any(|_| {
+                        let address = ann.routes().address_to_try(bob).unwrap();
+                        ann.address_tracker().on_address_failed(bob, address);
+                        address == test_address(3)
                     })
                 });
-                assert!(is_found, "{misses} misses a round, from round {}", 12 * start);
+                assert!(is_found, "{misses_per_round} misses a round, from round {}", 12 * window);
             }
         }
     }
 
     #[test]
-    fn a_node_is_tried_again_once_the_socket_reaches_it() {
-        let mut ann = ann();
-        let bob = introduce(&mut ann, 1, 2);
-        for (reach, tried) in [(AddressFamily::V6, None), (AddressFamily::V4, Some(place(2)))] {
-            ann.handle_reach(NOW, reach);
-            assert_eq!(ann.routes().address_to_try(bob), tried);
+    fn contacts_a_node_only_while_the_socket_supports_its_address_family() {
+        let mut ann = new_ann();
+        let bob = introduce_bob(&mut ann, 1, 2);
+        for (family, expected_address) in
+            [(AddressFamily::V6, None), (AddressFamily::V4, Some(test_address(2)))]
+        {
+            ann.handle_reach(NOW, family);
+            assert_eq!(ann.routes().address_to_try(bob), expected_address);
         }
     }
 
-    /// A3: addresses from a life that is over do not count. The address of the present life may be heard before that
-    /// life is known.
+    /// Rule A3 (address fallback): addresses observed in an earlier incarnation do not count. The address of
+    /// a new incarnation may be observed before that incarnation is introduced.
     #[test]
-    fn a_node_in_a_new_life_is_looked_for_where_that_one_is() {
-        let mut ann = ann();
-        let bob = introduce(&mut ann, 1, 2);
-        hear(&mut ann, bob, 1, 3);
-        (0..MISSES_BEFORE_FALLBACK).for_each(|_| ann.address_tracker().on_address_failed(bob, place(2)));
-        assert_eq!(tried(&mut ann, bob), [place(2), place(3)]);
+    fn ignores_addresses_observed_in_an_earlier_incarnation() {
+        let mut ann = new_ann();
+        let bob = introduce_bob(&mut ann, 1, 2);
+        receive_from(&mut ann, bob, 1, 3);
+        miss_until_fallback(&mut ann, bob, test_address(2));
+        assert_eq!(tried_address_range(&mut ann, bob), [test_address(2), test_address(3)]);
 
-        introduce(&mut ann, 2, 4);
-        hear(&mut ann, bob, 1, 3);
-        (0..MISSES_BEFORE_FALLBACK).for_each(|_| ann.address_tracker().on_address_failed(bob, place(4)));
-        assert_eq!(tried(&mut ann, bob), [place(4); 2]);
+        introduce_bob(&mut ann, 2, 4);
+        receive_from(&mut ann, bob, 1, 3);
+        miss_until_fallback(&mut ann, bob, test_address(4));
+        assert_eq!(tried_address_range(&mut ann, bob), [test_address(4); 2]);
 
-        hear(&mut ann, bob, 3, 5);
-        introduce(&mut ann, 3, 6);
-        assert_eq!(tried(&mut ann, bob), [place(6); 2]);
-        (0..MISSES_BEFORE_FALLBACK).for_each(|_| ann.address_tracker().on_address_failed(bob, place(6)));
-        assert!(tried(&mut ann, bob).contains(&place(5)));
+        receive_from(&mut ann, bob, 3, 5);
+        introduce_bob(&mut ann, 3, 6);
+        assert_eq!(tried_address_range(&mut ann, bob), [test_address(6); 2]);
+        miss_until_fallback(&mut ann, bob, test_address(6));
+        assert!(tried_address_range(&mut ann, bob).contains(&test_address(5)));
     }
 }

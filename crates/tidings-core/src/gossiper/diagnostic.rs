@@ -1,4 +1,7 @@
-//! Answers those who ask how their datagrams arrive: `tidings doctor`, from a socket that is no node's.
+//! Responds to the CHECK message, with which `tidings doctor` tests connectivity.
+//!
+//! The requester need not be a node. The response carries this node's wall clock and the source address that
+//! it saw, and is padded to the size of the request so that it also tests the return path.
 
 use super::Gossiper;
 use crate::state::outbox;
@@ -7,24 +10,24 @@ use crate::wire::padding_to;
 use crate::wire::transport::{Envelope, RejectedMessageError};
 
 impl Gossiper {
-    /// Says how `received` arrived. The answer goes to where it came from, and is never longer than it. Nothing that the
-    /// asker says of itself is heeded: not even a clock that is years ahead keeps the answer from it.
+    /// Responds to a CHECK at its source address, with a datagram no longer than the request. The sender's
+    /// claims about itself are ignored, so it gets a response even if its clock is years ahead.
     pub(super) fn receive_diagnostic_check(
         &mut self,
         received: &Envelope,
     ) -> Result<(), RejectedMessageError> {
-        let &Envelope { now, from, len, exchange_id: exchange, .. } = received;
+        let &Envelope { now, from, len, exchange_id, .. } = received;
         if !self.owner.is_generation_durable {
             return Err(RejectedMessageError::Absent);
         }
         if !self.address_validator.try_spend_budget(from, 4, now.moment) {
             return Err(RejectedMessageError::Flood);
         }
-        let seen = |padding| Body::Seen(CheckResponse { clock: now.wall, from, padding });
-        let bare = outbox::build_message(&self.cluster, exchange, seen(Padding(0)));
+        let response_with_padding = |padding| Body::Seen(CheckResponse { clock: now.wall, from, padding });
+        let unpadded = outbox::build_message(&self.cluster, exchange_id, response_with_padding(Padding(0)));
         let padding =
-            padding_to(len.min(self.config.datagram), &bare).ok_or(RejectedMessageError::Unproved)?;
-        self.send_datagram(from, exchange, seen(padding));
+            padding_to(len.min(self.config.datagram), &unpadded).ok_or(RejectedMessageError::Unproved)?;
+        self.send_datagram(from, exchange_id, response_with_padding(padding));
         Ok(())
     }
 }

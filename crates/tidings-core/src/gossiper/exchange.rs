@@ -1,4 +1,9 @@
-//! What each kind of message does.
+//! Dispatches incoming messages, and handles those of a gossip exchange.
+//!
+//! An exchange is Scuttlebutt's three-way handshake, named as in Cassandra: SYN, ACK and ACK2. Unlike there,
+//! a SYN carries a hash of the whole state and only part of the digest, and a deeper digest follows if that
+//! does not explain the difference. The messages also piggyback heartbeats and failure evidence. Responses to
+//! unvalidated addresses are limited in size, as in QUIC, to prevent amplification.
 
 use std::cmp::Ordering;
 use std::net::SocketAddr;
@@ -17,47 +22,23 @@ use crate::types::name::NodeId;
 use crate::types::plausibility;
 use crate::types::summary::Summary;
 use crate::types::time::Time;
-use crate::wire::message::{Ack, Body, DeltaBatch, GenerationRefusal, Message, Push, Sender, Syn};
+use crate::wire::message::{Ack, Body, DeltaBatch, GenerationRefusal, Push, Sender, Syn};
 use crate::wire::size;
-use crate::wire::transport::{Envelope, MessageSource, RejectedMessageError};
+use crate::wire::transport::{Envelope, RejectedMessageError};
 
 impl Gossiper {
-    /// Takes `message`, which came from `peer`. Answers to it go there, and nowhere else.
-    ///
-    /// # Errors
-    /// The message was refused as a whole. Nothing has changed, and the message was counted.
-    pub fn handle_message(
+    /// Handles a message that arrived as a datagram, or returns the reason for dropping it.
+    pub(super) fn receive_datagram(
         &mut self,
-        now: Time,
-        peer: MessageSource,
-        message: Message,
+        received: &Envelope,
+        body: Body,
     ) -> Result<(), RejectedMessageError> {
-        self.begin_call(now);
-        let refused = match peer {
-            MessageSource::Datagram { from, len } => {
-                let Message { sender, exchange, body } = message;
-                let taken =
-                    self.receive_datagram(&Envelope { now, from, len, sender, exchange_id: exchange }, body);
-                self.name_checker().query_name_before_refuting(now, from);
-                taken
-            }
-            MessageSource::Stream { stream, len } => self.receive_frame(now, stream, len, message),
-        };
-        if let Err(rejected) = refused {
-            self.count_drop(rejected.reason());
+        // Name checks and diagnostic checks are handled even before this node has started.
+        if let Body::Who(process_id) = body {
+            return self.name_checker().receive_name_query(received, process_id);
         }
-        self.join_tracker().join_if_caught_up();
-        self.end_call(now);
-        refused
-    }
-
-    fn receive_datagram(&mut self, received: &Envelope, body: Body) -> Result<(), RejectedMessageError> {
-        // A node answers these even before its own life begins.
-        if let Body::Who(instance) = body {
-            return self.name_checker().receive_name_query(received, instance);
-        }
-        if let Body::Namesake(namesake) = body {
-            return self.name_checker().receive_name_reply(received, namesake);
+        if let Body::Namesake(name_holder) = body {
+            return self.name_checker().receive_name_reply(received, name_holder);
         }
         if let Body::Check(_) = body {
             return self.receive_diagnostic_check(received);
@@ -66,7 +47,7 @@ impl Gossiper {
             return Err(RejectedMessageError::Absent);
         }
         if received.sender.id == self.cluster.local_id() {
-            // The refusal may come from another process of this name. Its clock counts all the same.
+            // The refusal may come from another process with this name. Its clock reading is still valid.
             if let Body::Refusal(refusal) = body {
                 return self.receive_refusal(received, refusal);
             }
@@ -77,10 +58,11 @@ impl Gossiper {
 
     fn receive_from_peer(&mut self, received: &Envelope, body: Body) -> Result<(), RejectedMessageError> {
         let &Envelope { now, from, sender, .. } = received;
-        let answered = self.exchanges.get(received.exchange_id).filter(|_| matches!(body, Body::Ack(_)));
-        self.socket_backlog.check_datagram(now.moment, answered, &self.config)?;
-        let quarters = rate_limit_cost(&body);
-        if quarters > 0 && !self.address_validator.try_spend_budget(from, quarters, now.moment) {
+        let answered_exchange =
+            self.exchanges.get(received.exchange_id).filter(|_| matches!(body, Body::Ack(_)));
+        self.socket_backlog.check_datagram(now.moment, answered_exchange, &self.config)?;
+        let cost = rate_limit_cost(&body);
+        if cost > 0 && !self.address_validator.try_spend_budget(from, cost, now.moment) {
             return Err(RejectedMessageError::Flood);
         }
         if !plausibility::is_plausible(now.wall, sender.head, sender.max) {
@@ -92,10 +74,10 @@ impl Gossiper {
         match body {
             Body::Syn(syn) => self.receive_syn(received, &syn),
             Body::Ack(mut ack) => self.receive_ack(received, &mut ack)?,
-            Body::Ack2(news) => self.receive_ack2(received, &news),
+            Body::Ack2(batch) => self.receive_ack2(received, &batch),
             Body::Push(push) => self.receive_push(received, &push),
             Body::Rumor(rumor) => self.receive_rumor(received, &rumor),
-            Body::Ask(lines) => self.receive_rumor_pull(received, &lines),
+            Body::Ask(digest_entries) => self.receive_rumor_pull(received, &digest_entries),
             Body::Refusal(refusal) => self.receive_refusal(received, refusal)?,
             Body::Help(evidence) => self.receive_indirect_probe_request(received, evidence),
             Body::Report(evidence) => self.receive_probe_report(received, evidence),
@@ -111,46 +93,52 @@ impl Gossiper {
         Ok(())
     }
 
-    /// Refuses a SYN whose generation no node can have by now, and names this node's clock. Returns whether it did.
+    /// Sends a refusal with this node's wall clock if `body` is a SYN whose generation is implausibly high.
+    /// Returns whether it sent one.
     fn refuse_implausible_generation(&mut self, received: &Envelope, body: &Body) -> bool {
-        let &Envelope { now, from, sender, exchange_id: exchange, .. } = received;
-        let refuses = matches!(body, Body::Syn(_))
+        let &Envelope { now, from, sender, exchange_id, .. } = received;
+        let should_refuse = matches!(body, Body::Syn(_))
             && sender.head.generation > plausibility::max_plausible_generation(now.wall);
-        if refuses {
-            let others = self.partner_chooser().sample_live_addresses(3);
-            self.send_datagram(from, exchange, Body::Refusal(GenerationRefusal { clock: now.wall, others }));
+        if should_refuse {
+            let other_addresses = self.partner_chooser().sample_live_addresses(3);
+            self.send_datagram(
+                from,
+                exchange_id,
+                Body::Refusal(GenerationRefusal { clock: now.wall, others: other_addresses }),
+            );
         }
-        refuses
+        should_refuse
     }
 
-    /// A message came in this node's own name. Either this node sent it to a seed's address that is its own, or another
-    /// process has the name.
+    /// Handles a message whose sender has this node's name, and returns the reason for rejecting it. Either
+    /// this node sent the message to a seed address that leads back to itself, or another process uses the
+    /// name.
     fn on_message_with_own_name(&mut self, received: &Envelope, body: &Body) -> RejectedMessageError {
         let &Envelope { now, from, .. } = received;
         let Some(exchange) = self.exchanges.remove(received.exchange_id) else {
             if !self.address_validator.try_spend_budget(from, 4, now.moment) {
                 return RejectedMessageError::Flood;
             }
-            // One of the two, not both: together they might exceed what an address gets before it has shown that it is
-            // there.
+            // Send a refusal or a name query, but not both: together they might exceed the allowance of an
+            // unvalidated address.
             if !self.refuse_implausible_generation(received, body) {
                 self.name_checker().query_name_at(now, from);
             }
             return RejectedMessageError::OwnName;
         };
         self.contacts.block_address(exchange.peer_address, now.moment + 30 * self.config.interval);
-        // This node has the address now, so the node that was expected there did not answer.
+        // The address now belongs to this node, so the node that was expected there did not respond.
         self.record_failed_probe(now, &exchange);
         RejectedMessageError::Echo
     }
 
-    /// How many bytes an answer to `received` may have.
+    /// Returns the maximum size of the response to `received`, in bytes.
     pub(super) fn max_reply_bytes(&self, received: &Envelope) -> usize {
         self.address_validator.max_response_bytes(received.from, received.len, received.now.moment)
     }
 
     fn receive_syn(&mut self, received: &Envelope, syn: &Syn) {
-        let &Envelope { now, from, sender, exchange_id: exchange, .. } = received;
+        let &Envelope { now, from, sender, exchange_id, .. } = received;
         if let Some(cookie) = syn.cookie {
             self.address_validator.validate_with_cookie(from, cookie, now.moment);
         }
@@ -158,93 +146,109 @@ impl Gossiper {
         self.merge_heartbeats(now, &syn.heads);
         self.merge_evidence(now, sender.id, &syn.evidence);
         self.check_digest_for_self(now, &syn.lines);
-        let window = syn.window.iter().flat_map(|window| &window.lines);
-        self.staleness_tracker().compare_with_peer(now, sender.id, window.chain(&syn.lines));
+        let window_entries = syn.window.iter().flat_map(|window_entries| &window_entries.lines);
+        self.staleness_tracker().compare_with_peer(now, sender.id, window_entries.chain(&syn.lines));
         self.on_reported_rejections(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
             self.maintain_sketch();
         }
-        // A partner that relays heartbeats waits for some, too.
+        // A peer that relays heartbeats expects heartbeats in return.
         let is_idle = syn.summary == self.cluster.summary() && syn.heads.is_empty();
-        let mut signs = if is_idle {
+        let mut piggyback = if is_idle {
             self.in_sync_piggyback(now, sender)
         } else {
             self.liveness_piggyback(now, Some(sender))
         };
-        signs
+        piggyback
             .evidence
             .splice(..0, self.detection_rules(now.moment).evidence_missed_by_peer(&syn.unreachable));
-        let is_proved = self.address_validator.is_validated(from, now.moment);
-        let is_peer = is_proved && self.routes().is_live_at(sender.id, from);
-        if is_peer {
-            signs.write_quota = self.flow_control.exchange_quotas(syn.share, now.moment);
+        let is_validated = self.address_validator.is_validated(from, now.moment);
+        let is_trusted_peer = is_validated && self.routes().is_live_at(sender.id, from);
+        if is_trusted_peer {
+            piggyback.write_quota = self.flow_control.exchange_quotas(syn.share, now.moment);
         }
-        let line = sender_digest_entry(sender);
-        let datagram = self.routes().max_datagram_bytes(Some(sender.id));
-        let allowed = if is_proved { usize::MAX } else { self.max_reply_bytes(received) };
-        // A node that knows no other one and was never answered cannot tell two cases apart: no node runs, or none
-        // believes its generation (G3).
+        let sender_entry = sender_digest_entry(sender);
+        let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
+        let reply_allowance = if is_validated { usize::MAX } else { self.max_reply_bytes(received) };
+        // A node that knows no peer and has never had a response cannot tell whether no node is running or
+        // none accepts its generation (rule G3: a clock that is ahead).
         let is_alone = self.cluster.live_members().is_empty() && !self.is_generation_accepted();
-        // This node may have to ask the sender in turn. Both messages together must not exceed the allowance.
-        let asks = syn.is_pull || is_alone;
-        let room = datagram.min(if asks { allowed - allowed / 3 } else { allowed });
-        let before = if is_proved { self.round_budget.extra_datagrams } else { 0 };
-        let (outdated, remaining) = self.missing_updates().outdated_to_report(now.moment, room);
-        let sizes =
-            AckLimits { max_ack_bytes: remaining, datagram_size: datagram, max_preceding_datagrams: before };
+        // If this node may send a SYN of its own, the ACK must leave part of the allowance for it.
+        let may_send_syn = syn.is_pull || is_alone;
+        let max_bytes = datagram_size.min(if may_send_syn {
+            reply_allowance - reply_allowance / 3
+        } else {
+            reply_allowance
+        });
+        let max_preceding_datagrams = if is_validated { self.round_budget.extra_datagrams } else { 0 };
+        let (outdated, max_ack_bytes) = self.missing_updates().outdated_to_report(now.moment, max_bytes);
+        let limits = AckLimits { max_ack_bytes, datagram_size, max_preceding_datagrams };
         let SynResponse {
-            preceding_batches: before,
+            preceding_batches,
             mut ack,
-            is_responder_behind: is_behind,
-            is_truncated: is_cut,
-            is_initiator_lagging: is_late,
-        } = digest::build_ack(&self.cluster, &line, syn, signs, &mut self.rng, now.moment, sizes);
-        if (is_cut || !ack.large.is_empty()) && room < datagram {
+            is_responder_behind,
+            is_truncated,
+            is_initiator_lagging,
+        } = digest::build_ack(
+            &self.cluster,
+            &sender_entry,
+            syn,
+            piggyback,
+            &mut self.rng,
+            now.moment,
+            limits,
+        );
+        if (is_truncated || !ack.large.is_empty()) && max_bytes < datagram_size {
             ack.cookie = Some(self.address_validator.cookie(from, now.moment));
         }
-        // The room kept for the greeting is an upper bound that leaves enough for this section.
+        // The space reserved for the message header is an upper bound, which leaves enough for this section.
         ack.newcomer = self.join_tracker().join_status_for_ack(now);
         ack.outdated = outdated;
-        if is_peer {
-            self.flow_control.record_delivery(sender.id, is_late);
+        if is_trusted_peer {
+            self.flow_control.record_delivery(sender.id, is_initiator_lagging);
         }
         self.record_deltas_sent(now, sender.id, &ack.deltas);
-        self.round_budget.extra_datagrams -= before.len();
-        before.into_iter().for_each(|news| self.send_datagram(from, exchange, Body::Ack2(news)));
-        self.send_datagram(from, exchange, Body::Ack(ack));
-        let is_new = || self.cluster.digest_entry(sender.id).generation < sender.head.generation;
-        let pulls = syn.is_pull && (is_new() || self.config.mode == Mode::Push);
-        if is_behind && (pulls || is_alone) {
-            self.send_repair_syn(now, from, sender.id, datagram.min(allowed / 3));
+        self.round_budget.extra_datagrams -= preceding_batches.len();
+        for batch in preceding_batches {
+            self.send_datagram(from, exchange_id, Body::Ack2(batch));
+        }
+        self.send_datagram(from, exchange_id, Body::Ack(ack));
+        let is_new_incarnation = || self.cluster.digest_entry(sender.id).generation < sender.head.generation;
+        let should_pull = syn.is_pull && (is_new_incarnation() || self.config.mode == Mode::Push);
+        if is_responder_behind && (should_pull || is_alone) {
+            self.send_repair_syn(now, from, sender.id, datagram_size.min(reply_allowance / 3));
         }
     }
 
-    /// Whether this node has forgotten the node that `line` is of, and `line` does not show that it is back.
-    pub(super) fn has_forgotten(&self, line: &DigestEntry) -> bool {
-        self.cluster.certificates().get(line.id).is_some()
-            && self.cluster.compare_digest_entry(line) == Ordering::Greater
+    /// Returns whether this node holds a death certificate for the owner of `digest_entry` that is newer than
+    /// the entry.
+    pub(super) fn has_forgotten(&self, digest_entry: &DigestEntry) -> bool {
+        self.cluster.certificates().get(digest_entry.id).is_some()
+            && self.cluster.compare_digest_entry(digest_entry) == Ordering::Greater
     }
 
-    /// Compares the summary of `id` with this node's. Returns whether both nodes hold the same.
-    fn compare_summaries(&mut self, id: NodeId, theirs: Summary) -> bool {
-        let equal = theirs == self.cluster.summary();
-        self.cluster.record_summary_comparison(id, equal);
-        self.has_caught_up |= equal;
-        equal
+    /// Compares the state summary of peer `id` with this node's, and records the result. Returns whether they
+    /// are equal.
+    fn compare_summaries(&mut self, id: NodeId, peer_summary: Summary) -> bool {
+        let is_in_sync = peer_summary == self.cluster.summary();
+        self.cluster.record_summary_comparison(id, is_in_sync);
+        self.has_caught_up |= is_in_sync;
+        is_in_sync
     }
 
-    /// Pulls, beside the rounds, state that a message showed to be missing here and did not bring.
-    fn send_repair_syn(&mut self, now: Time, from: SocketAddr, id: NodeId, room: usize) {
-        if self.round_budget.repair_pulls == 0 || room < size::MESSAGE_OVERHEAD {
+    /// Sends an extra SYN, outside the regular rounds, to pull state that a message showed to be missing.
+    /// Does nothing if the round's repair budget is used up or `max_bytes` is too small.
+    fn send_repair_syn(&mut self, now: Time, from: SocketAddr, id: NodeId, max_bytes: usize) {
+        if self.round_budget.repair_pulls == 0 || max_bytes < size::MESSAGE_OVERHEAD {
             return;
         }
         self.round_budget.repair_pulls -= 1;
         self.schedule.repair_count += 1;
-        // If `from` is not the known address of `id`, a missing answer does not make `id` suspected.
-        let known = self.cluster.endpoint(id).filter(|known| known.address() == from);
-        let with = known.map(|_| id);
-        self.send_syn(now, from, with, None, room);
+        // If `from` is not the known address of `id`, a missing response must not make `id` suspected.
+        let is_known_address = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.address() == from);
+        let expected_peer = is_known_address.then_some(id);
+        self.send_syn(now, from, expected_peer, None, max_bytes);
     }
 
     fn receive_push(&mut self, received: &Envelope, push: &Push) {
@@ -254,62 +258,80 @@ impl Gossiper {
         self.merge_evidence(now, sender.id, &push.evidence);
         self.check_digest_for_self(now, &push.lines);
         self.anticipate_unknown_nodes(now, &push.deltas, &[], !self.has_caught_up);
-        let MergeSummary { has_gap: gap, .. } =
+        let MergeSummary { has_gap, .. } =
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &push.deltas);
-        let is_proved = self.address_validator.is_validated(from, now.moment);
-        let own = sender_digest_entry(sender);
-        let allowed = self.config.datagram.min(self.max_reply_bytes(received));
-        let is_outdone =
-            self.cluster.digest_entry(sender.id).generation > own.generation || self.has_forgotten(&own);
-        if is_outdone && self.round_budget.repair_pulls > 0 && allowed >= size::MESSAGE_OVERHEAD {
-            // If no node knows that the sender is here, no other one tells it of the later life of its name.
+        let is_validated = self.address_validator.is_validated(from, now.moment);
+        let sender_entry = sender_digest_entry(sender);
+        let reply_allowance = self.config.datagram.min(self.max_reply_bytes(received));
+        let is_sender_superseded = self.cluster.digest_entry(sender.id).generation > sender_entry.generation
+            || self.has_forgotten(&sender_entry);
+        if is_sender_superseded
+            && self.round_budget.repair_pulls > 0
+            && reply_allowance >= size::MESSAGE_OVERHEAD
+        {
+            // No other node may know the sender's address, so only this one can tell the sender that it has
+            // been superseded.
             self.round_budget.repair_pulls -= 1;
-            self.send_push(now, from, Some(sender), allowed);
+            self.send_push(now, from, Some(sender), reply_allowance);
         }
-        let shown = push.window.iter().flat_map(|window| &window.lines).chain(&push.lines).chain([&own]);
-        let is_large = |line: &DigestEntry| push.large.iter().any(|large| large.id == line.id);
-        let lacks = |line: &&DigestEntry| {
-            let is_mine = line.id == self.cluster.local_id()
-                || self.streams.is_fetch_backed_off((line.id, FetchScope::Owner), now.moment);
-            !is_mine
-                && self.cluster.compare_digest_entry(line) == Ordering::Less
-                && !(is_proved && is_large(line))
+        let listed_entries =
+            push.window.iter().flat_map(|window| &window.lines).chain(&push.lines).chain([&sender_entry]);
+        let is_large = |digest_entry: &DigestEntry| {
+            push.large.iter().any(|large_entry| large_entry.id == digest_entry.id)
         };
-        let lacking: Vec<DigestEntry> = shown.filter(lacks).copied().collect();
-        self.staleness_tracker().compare_with_peer(now, sender.id, &lacking);
+        let is_missing = |digest_entry: &&DigestEntry| {
+            let is_skipped = digest_entry.id == self.cluster.local_id()
+                || self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::Owner), now.moment);
+            !is_skipped
+                && self.cluster.compare_digest_entry(digest_entry) == Ordering::Less
+                && !(is_validated && is_large(digest_entry))
+        };
+        let missing_entries: Vec<DigestEntry> = listed_entries.filter(is_missing).copied().collect();
+        self.staleness_tracker().compare_with_peer(now, sender.id, &missing_entries);
         self.compare_summaries(sender.id, push.summary);
-        if gap || !lacking.is_empty() {
-            lacking.iter().for_each(|line| self.schedule_pull_if_behind(line));
-            self.send_repair_syn(now, from, sender.id, if is_outdone { 0 } else { allowed });
+        if has_gap || !missing_entries.is_empty() {
+            for digest_entry in &missing_entries {
+                self.schedule_pull_if_behind(digest_entry);
+            }
+            self.send_repair_syn(
+                now,
+                from,
+                sender.id,
+                if is_sender_superseded { 0 } else { reply_allowance },
+            );
         } else if self.config.mode == Mode::Push {
             self.schedule.last_caught_up_at = now.moment;
         }
-        if is_proved {
+        if is_validated {
             self.transfer_handler().start_fetch(now, from, sender.id, &push.large, false);
         }
     }
 
     fn receive_ack(&mut self, received: &Envelope, ack: &mut Ack) -> Result<(), RejectedMessageError> {
         let &Envelope { now, sender, .. } = received;
-        let ended = self.exchanges.remove(received.exchange_id);
-        assert!(!planted!(PanicsOnUnsolicitedAck) || ended.is_some(), "an answer to nothing that was asked");
-        let exchange = ended.ok_or(RejectedMessageError::Unsolicited)?;
+        let pending_exchange = self.exchanges.remove(received.exchange_id);
+        assert!(
+            !planted!(PanicsOnUnsolicitedAck) || pending_exchange.is_some(),
+            "an answer to nothing that was asked"
+        );
+        let exchange = pending_exchange.ok_or(RejectedMessageError::Unsolicited)?;
         ack.lines.extend(digest::resolve_missing_fingerprints(&self.cluster, exchange.summary, ack));
-        // A node that knows the number got what was sent to that address, even if it answers from another one.
+        // Knowing the exchange id proves that the peer received the SYN at that address, even if it responds
+        // from another one.
         self.address_validator.mark_validated(exchange.peer_address, now.moment);
         self.contacts.record_neighbour_id(exchange.peer_address, sender.id);
         self.owner.on_generation_accepted(exchange.own_generation);
         self.on_exchange_answered(now, sender.id, &exchange);
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, &ack.heads);
-        if let Some(beats) = ack.beats.as_ref().filter(|_| ack.summary == self.cluster.summary()) {
-            self.merge_short_heartbeats(now, beats);
+        if let Some(short_heartbeats) = ack.beats.as_ref().filter(|_| ack.summary == self.cluster.summary()) {
+            self.merge_short_heartbeats(now, short_heartbeats);
         }
         self.merge_evidence(now, sender.id, &ack.evidence);
         self.check_digest_for_self(now, &ack.lines);
         self.staleness_tracker().compare_with_peer(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow_control.on_quota_reply(ack.share, now.moment);
-        let besides = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
+        let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
         self.has_caught_up |= !self.needs_deep_digest;
         let needs_everything = self.join_tracker().on_ack(now, sender, &exchange, ack);
         self.rejections.on_owner_answer(&sender_digest_entry(sender));
@@ -317,36 +339,38 @@ impl Gossiper {
             self.deep_digest_attempts = 0;
         }
         if self.config.mode == Mode::PushPull || self.leave_state.is_some() {
-            // The deltas may show that the sender lacks something, too: what was written since, or of a forgotten node.
-            let told: Vec<_> = ack.deltas.iter().map(Delta::digest_entry).collect();
-            let lines = [ack.lines.as_slice(), &besides, &told].concat();
-            self.send_ack2(received, &lines);
+            // The deltas may also show that the sender is behind: on later writes, or on a node that has been
+            // forgotten.
+            let delta_entries: Vec<_> = ack.deltas.iter().map(Delta::digest_entry).collect();
+            let digest_entries = [ack.lines.as_slice(), &unlisted_entries, &delta_entries].concat();
+            self.send_ack2(received, &digest_entries);
         }
         self.anticipate_unknown_nodes(now, &ack.deltas, &ack.lines, ack.has_much);
-        let MergeSummary { has_gap: gap, .. } =
-            self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
+        let MergeSummary { has_gap, .. } = self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
         self.staleness_tracker().on_reported_outdated(now, &ack.outdated);
-        for line in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
-            self.schedule_pull_if_behind(line);
+        for digest_entry in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
+            self.schedule_pull_if_behind(digest_entry);
         }
         self.leave_handler().check_leave_confirmation(&sender_digest_entry(sender), &exchange, ack);
-        let large = self.missing_updates().owners_to_stream(ack);
-        let fetches = self.transfer_handler().start_fetch(
+        let large_owners = self.missing_updates().owners_to_stream(ack);
+        let has_started_fetch = self.transfer_handler().start_fetch(
             now,
             exchange.peer_address,
             sender.id,
-            &large,
+            &large_owners,
             ack.has_much || needs_everything,
         );
-        // Of several datagrams, the last may come first. In the modes push and pull, it may take many rounds until this
-        // node asks there again.
-        let is_left = |line: &DigestEntry| self.cluster.compare_digest_entry(line) == Ordering::Less;
-        let lacks = gap || ack.lines.iter().any(is_left);
-        if !lacks && !self.needs_deep_digest && !ack.has_much {
+        // The last of several datagrams may overtake the others. In push mode and pull mode, many rounds may
+        // pass before this node asks the same peer again.
+        let is_still_missing =
+            |digest_entry: &DigestEntry| self.cluster.compare_digest_entry(digest_entry) == Ordering::Less;
+        let is_behind = has_gap || ack.lines.iter().any(is_still_missing);
+        if !is_behind && !self.needs_deep_digest && !ack.has_much {
             self.schedule.last_caught_up_at = now.moment;
         }
-        let is_cut = self.needs_deep_digest || self.config.mode != Mode::PushPull && lacks;
-        let has_more = ack.cookie.is_some() || (is_cut && !ack.deltas.is_empty() && !fetches);
+        let is_incomplete = self.needs_deep_digest || (self.config.mode != Mode::PushPull && is_behind);
+        let has_more =
+            ack.cookie.is_some() || (is_incomplete && !ack.deltas.is_empty() && !has_started_fetch);
         if has_more && self.round_budget.repeat_exchanges > 0 {
             self.round_budget.repeat_exchanges -= 1;
             self.send_syn(
@@ -360,77 +384,92 @@ impl Gossiper {
         Ok(())
     }
 
-    fn receive_ack2(&mut self, received: &Envelope, news: &DeltaBatch) {
-        let &Envelope { now, from, sender, exchange_id: exchange, .. } = received;
+    fn receive_ack2(&mut self, received: &Envelope, batch: &DeltaBatch) {
+        let &Envelope { now, from, sender, exchange_id, .. } = received;
         self.on_direct_contact(now, sender);
-        let owner = news.deltas.first().map(|delta| delta.owner);
-        let is_offered = owner.is_some_and(|id| self.rumors.has_offer(id, exchange));
-        self.anticipate_unknown_nodes(now, &news.deltas, &[], !self.has_caught_up);
-        let way = if is_offered { ArrivalPath::Rumor } else { ArrivalPath::Round };
-        self.apply_deltas(now, sender.id, way, &news.deltas);
-        news.large.iter().for_each(|line| self.rumors.stop_awaiting(line.id));
+        let owner = batch.deltas.first().map(|delta| delta.owner);
+        let is_offered = owner.is_some_and(|id| self.rumors.has_offer(id, exchange_id));
+        self.anticipate_unknown_nodes(now, &batch.deltas, &[], !self.has_caught_up);
+        let arrival_path = if is_offered { ArrivalPath::Rumor } else { ArrivalPath::Round };
+        self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
+        for digest_entry in &batch.large {
+            self.rumors.stop_awaiting(digest_entry.id);
+        }
         if self.address_validator.is_validated(from, now.moment) {
-            let has_much = news.has_much
+            let has_much = batch.has_much
                 && self.routes().is_live_at(sender.id, from)
                 && self.address_validator.try_spend_budget(from, 4, now.moment);
-            self.transfer_handler().start_fetch(now, from, sender.id, &news.large, has_much);
+            self.transfer_handler().start_fetch(now, from, sender.id, &batch.large, has_much);
         } else if self.round_budget.repair_pulls > 0
-            && news.large.iter().any(|line| self.transfer_handler().should_fetch(now, line))
+            && batch.large.iter().any(|digest_entry| self.transfer_handler().should_fetch(now, digest_entry))
             && self.address_validator.try_spend_budget(from, 4, now.moment)
         {
-            // The answer to this repair will show that the sender is at its address. The repair is charged like a
-            // question of the sender's own.
-            let allowed = self.max_reply_bytes(received);
-            self.send_repair_syn(now, from, sender.id, self.config.datagram.min(allowed));
+            // The response to this repair will validate the sender's address. The repair is charged to that
+            // address like a request from it.
+            let reply_allowance = self.max_reply_bytes(received);
+            self.send_repair_syn(now, from, sender.id, self.config.datagram.min(reply_allowance));
         }
     }
 
-    /// Notes that `id` is sent `deltas`. If it lacks the same next time, they did not arrive.
+    /// Records for path MTU discovery that `deltas` are being sent to node `id`. If the node lacks the same
+    /// updates at the next exchange, the datagram was lost.
     pub(super) fn record_deltas_sent(&mut self, now: Time, id: NodeId, deltas: &[Delta]) {
-        let apart = self.round_trips.smoothed_rtt().unwrap_or_default() * 2;
-        self.path_mtus.on_deltas_sent(id, deltas, now.moment, apart.max(MIN_PROBE_SPACING / 5));
+        let min_spacing = self.round_trips.smoothed_rtt().unwrap_or_default() * 2;
+        self.path_mtus.on_deltas_sent(id, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5));
     }
 
-    /// Finds out whether both nodes hold the same once all that `ack` names is settled. If not, the next SYN has to go
-    /// deeper. Returns digest entries of what the responder lacks besides.
+    /// Determines whether the differences that `ack` lists account for the whole difference between the two
+    /// summaries. If not, the next SYN carries a deeper digest. Returns the responder's inferred digest
+    /// entries for owners on which it is behind but which the ACK does not list.
     fn reconcile_summaries(
         &mut self,
         exchange: &PendingExchange,
         sender: &DigestEntry,
         ack: &Ack,
     ) -> Vec<DigestEntry> {
-        let equal = self.compare_summaries(sender.id, ack.summary);
-        // It is as good if the summary equals that of this node's SYN. What changed since is young, and is listed next
-        // time.
-        if equal || ack.summary == exchange.summary {
+        let is_in_sync = self.compare_summaries(sender.id, ack.summary);
+        // Matching the summary of this node's SYN is enough: anything that has changed since is recent, so
+        // the next SYN lists it.
+        if is_in_sync || ack.summary == exchange.summary {
             self.needs_deep_digest = false;
             return Vec::new();
         }
-        let listed = exchange.last_listed_owner.filter(|_| self.config.mode == Mode::PushPull);
-        let besides = digest::infer_unlisted_differences(&self.cluster, sender, ack, listed);
-        self.needs_deep_digest = besides.is_none();
-        besides.unwrap_or_default()
+        let last_listed_owner = exchange.last_listed_owner.filter(|_| self.config.mode == Mode::PushPull);
+        let unlisted_entries =
+            digest::infer_unlisted_differences(&self.cluster, sender, ack, last_listed_owner);
+        self.needs_deep_digest = unlisted_entries.is_none();
+        unlisted_entries.unwrap_or_default()
     }
 
-    /// Sends what the responder lacks, which is at `lines`.
-    fn send_ack2(&mut self, received: &Envelope, lines: &[DigestEntry]) {
-        let &Envelope { now, from: to, sender: Sender { id: with, .. }, exchange_id: exchange, .. } =
-            received;
-        if lines.is_empty() {
-            return self.flow_control.record_delivery(with, false); // As mostly: both hold the same.
+    /// Sends the responder the deltas that it lacks, given its `digest_entries`.
+    fn send_ack2(&mut self, received: &Envelope, digest_entries: &[DigestEntry]) {
+        let &Envelope { now, from: to, sender: Sender { id: peer_id, .. }, exchange_id, .. } = received;
+        if digest_entries.is_empty() {
+            self.flow_control.record_delivery(peer_id, false);
+            return;
         }
-        // The node that is to confirm the departure of this one gets all that it lacks.
-        let confirms = self.leave_state.as_ref().is_some_and(|farewell| farewell.is_most_current_peer(with));
-        let parts =
-            if confirms { RoundBudget::FULL.extra_datagrams } else { self.round_budget.extra_datagrams };
-        let more = if self.address_validator.is_validated(to, now.moment) { parts } else { 0 };
-        let room = self.routes().max_datagram_bytes(Some(with));
-        let (all, is_late) = digest::build_ack2s(&self.cluster, lines, now.moment, room, 1 + more);
-        all.last().into_iter().for_each(|news| self.record_deltas_sent(now, with, &news.deltas));
-        self.flow_control.record_delivery(with, is_late);
+        // The peer that is to confirm this node's departure gets the full budget, so that it can catch up.
+        let is_confirming_leave =
+            self.leave_state.as_ref().is_some_and(|leave| leave.is_most_current_peer(peer_id));
+        let datagram_budget = if is_confirming_leave {
+            RoundBudget::FULL.extra_datagrams
+        } else {
+            self.round_budget.extra_datagrams
+        };
+        let extra_datagrams =
+            if self.address_validator.is_validated(to, now.moment) { datagram_budget } else { 0 };
+        let max_bytes = self.routes().max_datagram_bytes(Some(peer_id));
+        let (batches, is_peer_lagging) =
+            digest::build_ack2s(&self.cluster, digest_entries, now.moment, max_bytes, 1 + extra_datagrams);
+        if let Some(last_batch) = batches.last() {
+            self.record_deltas_sent(now, peer_id, &last_batch.deltas);
+        }
+        self.flow_control.record_delivery(peer_id, is_peer_lagging);
         self.round_budget.extra_datagrams =
-            self.round_budget.extra_datagrams.saturating_sub(all.len().saturating_sub(1));
-        all.into_iter().for_each(|news| self.send_datagram(to, exchange, Body::Ack2(news)));
+            self.round_budget.extra_datagrams.saturating_sub(batches.len().saturating_sub(1));
+        for batch in batches {
+            self.send_datagram(to, exchange_id, Body::Ack2(batch));
+        }
     }
 
     fn receive_refusal(
@@ -442,37 +481,44 @@ impl Gossiper {
         let exchange =
             self.exchanges.remove(received.exchange_id).ok_or(RejectedMessageError::Unsolicited)?;
         self.contacts.remember_addresses(self.routes().dedup_without_self(refusal.others));
-        // Two nodes have to agree on it, or all that can be asked if there are fewer.
-        let enough = self
+        // Two peers must refuse the generation, unless only one can be asked.
+        let required_refusals = self
             .contacts
             .neighbour_count()
             .unwrap_or_else(|| self.routes().count_known_addresses(exchange.peer_address))
             .min(2);
-        let own = self.cluster.own_endpoint().generation();
-        if exchange.own_generation != own {
+        let own_generation = self.cluster.own_endpoint().generation();
+        if exchange.own_generation != own_generation {
             return Ok(());
         }
-        let believable =
-            self.owner.on_generation_refused(exchange.peer_address, refusal.clock, enough, own, now);
-        self.stage_generation(now, believable);
+        let plausible_generation = self.owner.on_generation_refused(
+            exchange.peer_address,
+            refusal.clock,
+            required_refusals,
+            own_generation,
+            now,
+        );
+        self.stage_generation(now, plausible_generation);
         Ok(())
     }
 
-    /// Lists an owner in the next exchange, if `theirs` shows that there is more of it than came.
-    pub(super) fn schedule_pull_if_behind(&mut self, theirs: &DigestEntry) {
-        if self.cluster.compare_digest_entry(theirs) != Ordering::Less || theirs.id == self.cluster.local_id()
+    /// Makes the next exchange pull an owner's updates, if `peer_entry` is newer than this node's replica of
+    /// that owner.
+    pub(super) fn schedule_pull_if_behind(&mut self, peer_entry: &DigestEntry) {
+        if self.cluster.compare_digest_entry(peer_entry) != Ordering::Less
+            || peer_entry.id == self.cluster.local_id()
         {
             return;
         }
-        match self.cluster.digest_entry(theirs.id).known_revision() {
-            Some((_, max)) => self.cluster.mark_changed(theirs.id, max),
+        match self.cluster.digest_entry(peer_entry.id).known_revision() {
+            Some((_, max_version)) => self.cluster.mark_changed(peer_entry.id, max_version),
             None => self.needs_deep_digest = true,
         }
     }
 }
 
-/// What a message takes from the budget of its sender's address, in quarters. Answers cost nothing. Otherwise a stranger
-/// could use up the budget of a node by speaking in its name.
+/// Returns the cost of a message against its source address's rate limit, in quarters of a request. Responses
+/// are free, because otherwise an attacker could use up a node's budget by spoofing its address.
 fn rate_limit_cost(body: &Body) -> u32 {
     match body {
         Body::Syn(_) | Body::Push(_) | Body::Help(_) => 4,
@@ -484,6 +530,7 @@ fn rate_limit_cost(body: &Body) -> u32 {
     }
 }
 
+/// Returns the digest entry that a message header gives for the sender's own state.
 pub(super) fn sender_digest_entry(sender: Sender) -> DigestEntry {
     DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max }
 }

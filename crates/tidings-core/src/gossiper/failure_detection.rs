@@ -1,4 +1,8 @@
-//! What failure detection is told, and the probes that it wants.
+//! Connects failure detection to the rest of the state machine.
+//!
+//! The decisions are made in `protocol::failure`. This module passes it heartbeats, responses, timeouts and
+//! the evidence from peers, and sends the probes that it asks for. It also handles SWIM's indirect probes
+//! (ping-req). Unlike in SWIM, a probe is an ordinary gossip message rather than a separate ping.
 
 use super::Gossiper;
 use crate::protocol::failure::detection::FailureDetection;
@@ -13,13 +17,13 @@ use crate::wire::message::{Evidence, Rumor};
 use crate::wire::transport::Envelope;
 
 impl Gossiper {
-    /// What the rules of failure detection read.
+    /// Returns a read-only view of the failure detector at `now`.
     pub(super) fn detection_rules(&self, now: Moment) -> DetectionRules<'_> {
         let Self { config, cluster, contacts, detector, .. } = self;
         DetectionRules { now, config, cluster, contacts, detector }
     }
 
-    /// Failure detection, to be told something within a call.
+    /// Returns the handler that updates the failure detector during a call.
     pub(super) fn detection(&mut self, now: Time) -> FailureDetection<'_> {
         FailureDetection {
             now,
@@ -33,47 +37,50 @@ impl Gossiper {
         }
     }
 
-    /// Notices that this node slept: it was told the time long after its next exchange was due.
+    /// Advances the clock, and detects a pause of this process: a call that comes long after the next
+    /// exchange was due.
     pub(super) fn detect_local_pause(&mut self, now: Time) {
-        let last_call = self.schedule.now;
+        let last_call_at = self.schedule.now;
         self.advance_clock(now);
         if now.moment <= self.schedule.next_exchange_at {
-            return; // As mostly.
+            return;
         }
-        let slept = now.moment.since(self.schedule.next_exchange_at);
-        if planted!(IgnoresLocalPause) || slept <= self.config.pause_threshold() {
+        let pause = now.moment.since(self.schedule.next_exchange_at);
+        if planted!(IgnoresLocalPause) || pause <= self.config.pause_threshold() {
             return;
         }
         self.schedule.next_exchange_at = self.schedule.next_exchange_at.max(now.moment);
-        self.leave_handler().extend_leave_deadline(slept);
-        self.socket_backlog.on_resume(now.moment, now.moment.since(last_call), &self.config);
-        self.detection(now).on_resume_after_pause(slept);
+        self.leave_handler().extend_leave_deadline(pause);
+        self.socket_backlog.on_resume(now.moment, now.moment.since(last_call_at), &self.config);
+        self.detection(now).on_resume_after_pause(pause);
     }
 
-    /// Takes a heartbeat of `id` that was authored at `authored`. Returns whether it is a newer one of the known life.
+    /// Handles a heartbeat that node `id` produced at `authored_at`. Returns whether it is a newer heartbeat
+    /// of the known incarnation.
     pub(super) fn on_heartbeat(
         &mut self,
         now: Time,
         id: NodeId,
-        head: HeartbeatState,
-        authored: Moment,
+        heartbeat_state: HeartbeatState,
+        authored_at: Moment,
     ) -> bool {
-        let heard = self.detection(now).on_heartbeat(id, head, authored);
-        if heard.is_none() && self.cluster.on_forgotten_node_heartbeat(id, head, authored) {
+        let is_newer = self.detection(now).on_heartbeat(id, heartbeat_state, authored_at);
+        if is_newer.is_none() && self.cluster.on_forgotten_node_heartbeat(id, heartbeat_state, authored_at) {
             self.streams.on_owner_updated(id);
         }
-        heard.unwrap_or(false)
+        is_newer.unwrap_or(false)
     }
 
-    /// `id` announced its departure.
+    /// Marks node `id` as departed, after it announced that it is leaving.
     pub(super) fn on_leave(&mut self, now: Time, id: NodeId) {
         self.detection(now).on_leave(id);
     }
 
-    /// `id` answered `exchange`.
+    /// Records that node `id` responded to `exchange`, and updates its address, round-trip time and
+    /// suspicion.
     pub(super) fn on_exchange_answered(&mut self, now: Time, id: NodeId, exchange: &PendingExchange) {
         if !self.cluster.live_members().is_empty() {
-            // The addresses of an earlier life have served.
+            // The addresses remembered from an earlier incarnation are no longer needed.
             self.contacts.clear_remembered_addresses();
         }
         self.contacts.record_seed_answer(exchange.peer_address, now.moment);
@@ -87,11 +94,11 @@ impl Gossiper {
         self.detection(now).on_probe_answered(id, exchange);
     }
 
-    /// Counts exchanges without an answer in time as failed probes of the nodes that should have answered.
+    /// Counts each timed-out exchange as a failed probe of the node that should have responded.
     pub(super) fn fail_overdue_exchanges(&mut self, now: Time) {
-        let failed = self.exchanges.mark_timed_out(now.moment);
-        self.detector.local_health.record_missed_answers(failed.len());
-        for exchange in failed {
+        let timed_out = self.exchanges.mark_timed_out(now.moment);
+        self.detector.local_health.record_missed_answers(timed_out.len());
+        for exchange in timed_out {
             self.record_failed_probe(now, &exchange);
         }
     }
@@ -104,7 +111,7 @@ impl Gossiper {
         }
     }
 
-    /// Probes suspected nodes again that are due for it, beside the rounds.
+    /// Sends an extra probe, outside the regular rounds, to each suspected node whose retry is due.
     pub(super) fn reprobe_suspects(&mut self, now: Time) {
         for id in self.detector.suspected().clone() {
             if self.detection(now).claim_due_retry(id) {
@@ -113,14 +120,15 @@ impl Gossiper {
         }
     }
 
-    /// Probes nodes without recent contact, if several others do not answer.
+    /// Probes nodes without recent contact, when several other nodes are failing to respond.
     pub(super) fn probe_quiet_nodes(&mut self, now: Time) {
         for id in self.detection(now).select_quiet_nodes_to_probe() {
             self.send_probe(now, id, self.config.datagram);
         }
     }
 
-    /// Drops evidence that has served, and finds out about nodes of which others say no more.
+    /// Drops expired evidence and refutations, and probes the suspected nodes on which peers have stopped
+    /// reporting.
     pub(super) fn expire_evidence(&mut self, now: Time) {
         self.detection(now).expire_refutations();
         for id in self.detector.suspected().clone() {
@@ -130,58 +138,64 @@ impl Gossiper {
         }
     }
 
-    /// `sender` asks for help with a node. If this node had contact with it since, it says so. Otherwise it probes the node.
-    /// Half of the bytes that the request may cost go into that probe, since the request may come from a stranger in
-    /// a member's name.
+    /// Handles a request to probe a suspected node on the sender's behalf (SWIM's ping-req). If this node has
+    /// had more recent contact with the suspect, it reports that instead. The probe may use only half of the
+    /// request's byte allowance, because the request could be spoofed.
     pub(super) fn receive_indirect_probe_request(&mut self, received: &Envelope, evidence: Evidence) {
         let &Envelope { now, sender, .. } = received;
-        let allowed = self.max_reply_bytes(received);
-        let id = evidence.head.id;
-        let since = evidence.since;
+        let reply_allowance = self.max_reply_bytes(received);
+        let suspect_id = evidence.head.id;
+        let first_failure_age = evidence.since;
         self.on_direct_contact(now, sender);
         if self.cluster.member_state(sender.id) != Some(MemberState::Live) {
-            return self.count_drop("stranger");
+            self.count_drop("stranger");
+            return;
         }
         self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
         if self.detection(now).try_report_without_probing(sender.id, &evidence) {
             return;
         }
         self.merge_evidence(now, sender.id, &[evidence]);
-        if self.detection(now).accept_indirect_probe(sender.id, id, since) {
-            self.send_probe(now, id, self.config.datagram.min(allowed / 2));
+        if self.detection(now).accept_indirect_probe(sender.id, suspect_id, first_failure_age) {
+            self.send_probe(now, suspect_id, self.config.datagram.min(reply_allowance / 2));
         }
     }
 
-    /// Takes a report. A helper reports on its probes, or a node that asked for help passes on that another helper
-    /// got an answer.
+    /// Handles the result of an indirect probe. Either a helper reports on its own probes, or the requester
+    /// passes on that another helper got a response.
     pub(super) fn receive_probe_report(&mut self, received: &Envelope, evidence: Evidence) {
         let &Envelope { now, sender, .. } = received;
-        let id = evidence.head.id;
+        let suspect_id = evidence.head.id;
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
-        if !self.detection(now).accept_report_from(sender.id, id) {
+        if !self.detection(now).accept_report_from(sender.id, suspect_id) {
             return;
         }
-        if !evidence.accusers.is_empty() {
-            return self.merge_evidence(now, sender.id, &[evidence]);
+        if evidence.accusers.is_empty() {
+            self.detection(now).refute_by_report(suspect_id, now.moment - evidence.since);
+        } else {
+            self.merge_evidence(now, sender.id, &[evidence]);
         }
-        self.detection(now).refute_by_report(id, now.moment - evidence.since);
     }
 
-    /// Adds the evidence that `from` sent to what is known.
+    /// Merges the failure reports and refutations that node `from` sent. They are dropped unless `from` is
+    /// live.
     pub(super) fn merge_evidence(&mut self, now: Time, from: NodeId, evidence: &[Evidence]) {
         if evidence.is_empty() || self.socket_backlog.is_pending(now.moment, &self.config) {
             return;
         }
         if self.cluster.member_state(from) != Some(MemberState::Live) {
-            return evidence.iter().for_each(|_| self.count_drop("stranger"));
+            for _ in evidence {
+                self.count_drop("stranger");
+            }
+            return;
         }
-        // Refutations come first, so that no node that runs is marked as unreachable for a moment.
+        // Refutations come first, so that a running node is never briefly marked as unreachable.
         let (reports, refutations): (Vec<_>, Vec<_>) =
             evidence.iter().partition(|evidence| !evidence.accusers.is_empty());
-        for Evidence { head, since, .. } in refutations {
-            self.merge_heartbeats(now, std::slice::from_ref(head));
-            self.detection(now).refute_by_report(head.id, now.moment - *since);
+        for Evidence { head: heartbeat_entry, since: contact_age, .. } in refutations {
+            self.merge_heartbeats(now, std::slice::from_ref(heartbeat_entry));
+            self.detection(now).refute_by_report(heartbeat_entry.id, now.moment - *contact_age);
         }
         for report in reports {
             // A heartbeat that comes with evidence against its node must not bring that node back.
@@ -192,18 +206,19 @@ impl Gossiper {
         }
     }
 
-    /// Tells new evidence to the nodes that pass it on to all, if it is time.
+    /// Sends new evidence as a rumor if a broadcast is due, so that it reaches all nodes.
     pub(super) fn broadcast_evidence(&mut self, now: Time) {
         let evidence = self.detection(now).poll_evidence_broadcast();
         if evidence.is_empty() {
             return;
         }
-        let few = self.cluster.live_members().len() <= HELPER_COUNT;
-        for id in if few {
+        let is_small_cluster = self.cluster.live_members().len() <= HELPER_COUNT;
+        let targets = if is_small_cluster {
             self.routes().gossip_partners().into_owned()
         } else {
             self.rumor_handler().rumor_targets()
-        } {
+        };
+        for id in targets {
             let rumor = Rumor { evidence: evidence.clone(), ..Rumor::default() };
             self.rumor_handler().send_rumor(now, id, RumorClass::State, rumor);
         }

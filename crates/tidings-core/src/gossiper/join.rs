@@ -1,4 +1,8 @@
 //! Decides when this node has joined its cluster (PROTOCOL.md, "Joining").
+//!
+//! A node has joined once it holds the state of a peer that had already joined, or once it founds the
+//! cluster. Until then its view may be incomplete, and its ACKs say so. This module applies the rules of
+//! [`JoinProgress`] to rounds and ACKs.
 
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
@@ -16,7 +20,7 @@ use crate::types::time::Time;
 use crate::wire::message::{Ack, JoinStatus, Sender};
 
 impl Gossiper {
-    /// Borrows what joining may change.
+    /// Returns the handler that tracks this node's progress in joining.
     pub(super) fn join_tracker(&mut self) -> JoinTracker<'_> {
         JoinTracker {
             config: &self.config,
@@ -29,39 +33,25 @@ impl Gossiper {
         }
     }
 
-    /// Sets whether this node founds a cluster by itself, so that newcomers may take its state for complete. By default
-    /// it does if it has no seeds, neighbours or remembered addresses. A driver may know better, for example while the
-    /// names of the seeds are not resolved. This has no effect once the node has joined.
-    pub fn set_founder(&mut self, is_founder: bool) {
-        self.joining.is_founder = Some(is_founder);
-    }
-
-    /// Whether an informed node has answered, and this node has not [joined](Self::has_joined) only because it still
-    /// has to fetch that node's state.
-    #[must_use]
-    pub fn is_joining(&self) -> bool {
-        self.joining.is_fetching()
-    }
-
-    /// Asks some seeds in turn, while only newcomers answer. A round's own partners would find the few informed nodes
-    /// among many newcomers too late.
+    /// Contacts several seeds per round for as long as only nodes that have not joined respond. Regular
+    /// rounds would take too long to find the few joined nodes among many new ones.
     pub(super) fn search_for_joined_node(&mut self, now: Time) {
         let Some(round) = self.joining.begin_round(now.moment, &self.config) else { return };
         let seeds = [self.contacts.usable_seeds(), self.contacts.remembered_addresses()].concat();
-        // Each newcomer starts at another seed, so that together they cover a long list soon.
+        // Each new node starts at a different seed, so that together they cover a long list quickly.
         let offset =
             usize::try_from(self.cluster.local_id().0 >> 48).unwrap_or_default() + round * SEEDS_PER_ROUND;
-        for turn in 0..seeds.len().min(SEEDS_PER_ROUND) {
-            let seed = seeds[(offset + turn) % seeds.len()];
+        for index in 0..seeds.len().min(SEEDS_PER_ROUND) {
+            let seed = seeds[(offset + index) % seeds.len()];
             // A SYN to a known live node is much shorter than one to a bare address.
-            let is_there = |id: &NodeId| self.routes().sendable_address(*id) == Some(seed);
-            let node = self.cluster.live_members().iter().copied().find(is_there);
-            self.begin_exchange(now, seed, node);
+            let is_at_seed = |id: &NodeId| self.routes().sendable_address(*id) == Some(seed);
+            let expected_peer = self.cluster.live_members().iter().copied().find(is_at_seed);
+            self.begin_exchange(now, seed, expected_peer);
         }
     }
 }
 
-/// Tracks a newcomer's progress towards an informed node's state.
+/// Tracks a new node's progress in fetching the state of a node that has joined.
 pub(super) struct JoinTracker<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
@@ -73,7 +63,8 @@ pub(super) struct JoinTracker<'a> {
 }
 
 impl JoinTracker<'_> {
-    /// What this node's ACKs say while it has not joined. A founder joins with its first ACK.
+    /// Returns the join status to put in an ACK, or `None` once this node has joined. A founder joins when it
+    /// sends its first ACK.
     pub(super) fn join_status_for_ack(&mut self, now: Time) -> Option<JoinStatus> {
         let has_no_contacts =
             || self.contacts.usable_seeds().is_empty() && self.contacts.remembered_addresses().is_empty();
@@ -86,8 +77,8 @@ impl JoinTracker<'_> {
         self.joining.join_status(now.moment, self.config)
     }
 
-    /// Takes an ACK whose deltas are not applied yet, after `explain` has looked at it. Returns whether to fetch
-    /// everything from its sender by stream.
+    /// Updates the join progress from an ACK. Call it after `reconcile_summaries` and before the ACK's deltas
+    /// are applied. Returns whether to fetch the sender's whole state over a stream.
     pub(super) fn on_ack(
         &mut self,
         now: Time,
@@ -99,14 +90,14 @@ impl JoinTracker<'_> {
             return false;
         }
         let source = (sender.id, sender.head.generation);
-        if let Some(newcomer) = ack.newcomer {
-            let seeds = self.contacts.usable_seeds().len() + self.contacts.remembered_addresses().len();
+        if let Some(join_status) = ack.newcomer {
+            let seed_count = self.contacts.usable_seeds().len() + self.contacts.remembered_addresses().len();
             if !self.joining.on_unjoined_peer_answer(
                 source,
-                newcomer,
+                join_status,
                 exchange.sent_at,
                 now.moment,
-                seeds,
+                seed_count,
                 self.config,
             ) {
                 return false;
@@ -114,31 +105,34 @@ impl JoinTracker<'_> {
         } else {
             self.joining.on_joined_peer_answer(source, now.moment);
         }
-        // If the ACK explains the difference of the summaries, it names every owner in which the sender is ahead.
+        // An ACK that accounts for the difference between the summaries lists every owner for which the
+        // sender is ahead.
         if !self.needs_deep_digest {
-            let of_deltas =
+            let delta_entries =
                 ack.deltas.iter().map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() });
-            let named = ack
+            let listed_entries = ack
                 .lines
                 .iter()
                 .chain(&ack.large)
                 .copied()
-                .chain(of_deltas)
+                .chain(delta_entries)
                 .chain([sender_digest_entry(sender)]);
-            let is_needed = |entry: &DigestEntry| {
-                entry.id != self.cluster.local_id()
-                    && entry.certificate_heartbeat().is_none()
-                    && plausibility::is_plausible_digest_entry(now.wall, entry)
+            let is_needed = |digest_entry: &DigestEntry| {
+                digest_entry.id != self.cluster.local_id()
+                    && digest_entry.certificate_heartbeat().is_none()
+                    && plausibility::is_plausible_digest_entry(now.wall, digest_entry)
             };
-            self.joining.add_sync_target(named.filter(is_needed).collect());
+            self.joining.add_sync_target(listed_entries.filter(is_needed).collect());
         }
         self.joining.is_sync_overdue(now.moment, self.config) && self.streams.is_idle()
     }
 
-    /// Joins if this node holds all that a source held. Owners that it rejects do not keep it from that.
+    /// Marks this node as joined once it holds everything that one of its sources held. Owners that this node
+    /// rejects do not block the join.
     pub(super) fn join_if_caught_up(&mut self) {
-        self.joining.prune_reached_targets(|entry| {
-            self.cluster.compare_digest_entry(entry).is_ge() || self.rejections.is_rejected_locally(entry.id)
+        self.joining.prune_reached_targets(|digest_entry| {
+            self.cluster.compare_digest_entry(digest_entry).is_ge()
+                || self.rejections.is_rejected_locally(digest_entry.id)
         });
     }
 }

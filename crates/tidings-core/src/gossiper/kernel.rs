@@ -1,7 +1,9 @@
-//! The interface through which programs use the protocol.
+//! The interface between the gossip protocol and the programs built on it: requests, queries, topics and node
+//! descriptions.
 //!
-//! A program starts to act with [`run_program`](Gossiper::run_program), and `programs.rs` tells it which of its keys changed at any node.
-//! The fields of [`Gossiper`] are private to this folder, so a program can reach nothing else.
+//! A program acts through a [`ProgramKernel`], which it gets from [`run_program`](Gossiper::run_program), and
+//! `program_dispatch.rs` notifies it when one of its reserved keys changes at any node. The fields of
+//! [`Gossiper`] are private to this folder, so a program can reach nothing else.
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
@@ -23,58 +25,58 @@ use crate::wire::message::Body;
 use crate::wire::size;
 use crate::wire::transport::Envelope;
 
-/// The protocol, as the program with the data `P` sees it while it acts.
+/// A handle through which the program with state `P` writes keys and sends messages during one call.
 #[derive(Debug)]
 pub(crate) struct ProgramKernel<'a, P> {
-    /// The present time.
+    /// The time of the current call.
     pub now: Time,
     gossiper: &'a mut Gossiper,
     program: PhantomData<P>,
 }
 
-/// What a program may read, and its own data.
+/// Read access to the node, together with mutable access to one program's state `P`.
 #[derive(Debug)]
 pub(crate) struct ProgramContext<'a, P> {
-    /// The last time that this node was told.
+    /// The latest time that the driver passed in.
     pub now: Moment,
     pub config: &'a Config,
     pub rng: &'a mut Rng,
-    /// The states of all nodes, and which nodes are live.
+    /// The replicas and member states of all known nodes.
     pub cluster: &'a Cluster,
-    /// This node's own state, as it will be once all that waits for the disk shows.
+    /// This node's own state, including the writes that still wait for the disk.
     pub own_replica: &'a Replica,
     pub state: &'a mut P,
 }
 
-/// The way to a node.
+/// The address and size limit for sending a datagram to a peer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerRoute {
     address: SocketAddr,
-    /// How many bytes the body of a message may have.
+    /// The maximum size of a message body, in bytes.
     pub max_body_bytes: usize,
-    /// Whether the node has shown that it is at its address.
+    /// Whether the peer has proved that it receives datagrams at this address.
     pub is_validated: bool,
 }
 
 impl Gossiper {
-    /// Lets a program `act`, as a call of its own.
+    /// Runs a program's `action` as one complete call, between `begin_call` and `end_call`.
     pub(crate) fn run_program<P, T>(
         &mut self,
         now: Time,
-        act: impl FnOnce(&mut ProgramKernel<'_, P>) -> T,
+        action: impl FnOnce(&mut ProgramKernel<'_, P>) -> T,
     ) -> T {
         self.begin_call(now);
-        let done = act(&mut self.program_kernel(now));
+        let result = action(&mut self.program_kernel(now));
         self.end_call(now);
-        done
+        result
     }
 
-    /// The protocol, for a program that is told something within a call.
+    /// Returns a kernel for notifying a program during a call that has already begun.
     pub(super) fn program_kernel<P>(&mut self, now: Time) -> ProgramKernel<'_, P> {
         ProgramKernel { now, gossiper: self, program: PhantomData }
     }
 
-    /// What a program may read, and its own data.
+    /// Returns the state of program `P`, together with read access to the node.
     pub(crate) fn program_context<P: ProgramState>(&mut self) -> ProgramContext<'_, P> {
         ProgramContext {
             now: self.schedule.now,
@@ -86,122 +88,134 @@ impl Gossiper {
         }
     }
 
-    /// The states of all nodes, and which nodes are live.
+    /// Returns the replicas and member states of all known nodes.
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// What the program for topics keeps.
+    /// Returns the state of the topics program.
     pub(crate) fn topics(&self) -> &TopicsState {
         &self.programs.topics
     }
 }
 
 impl<P: ProgramState> ProgramKernel<'_, P> {
-    /// What the program may read, and its own data.
+    /// Returns the program's own state, together with read access to the node.
     pub(crate) fn context(&mut self) -> ProgramContext<'_, P> {
         self.gossiper.program_context()
     }
 
     // Writing keys of this node.
 
-    /// Refuses if this node leaves, and may not write any more.
+    /// Fails with [`WriteError::Leaving`] if this node is leaving and therefore accepts no more writes.
     pub(crate) fn check_writable(&self) -> Result<(), WriteError> {
         if self.gossiper.leave_state.is_some() { Err(WriteError::Leaving) } else { Ok(()) }
     }
 
-    /// Refuses if `key` does not show the `expected` write: see [`Request::expected`](crate::Request::expected).
+    /// Fails with [`WriteError::Conflict`] unless `key` is at the `expected` revision. See
+    /// [`Request::expected`](crate::Request::expected).
     pub(crate) fn check_revision(&self, key: &Key, expected: Option<Revision>) -> Result<(), WriteError> {
         self.gossiper.own_state().check_revision(key, expected)
     }
 
-    /// Makes room for `write`, if it lacks some and tombstones can be collected. That takes a version.
+    /// Checks that `write` fits within this node's limits, and collects tombstones first if that makes it
+    /// fit. A collection uses up one version.
     pub(crate) fn ensure_capacity(&mut self, write: &WriteBatch) -> Result<(), WriteError> {
         self.gossiper.ensure_capacity(self.now, write, Headroom::None)
     }
 
-    /// The revision of the next write.
+    /// Returns the revision that this node's next write will get.
     pub(crate) fn next_revision(&self) -> Revision {
         self.gossiper.own_state().next_revision()
     }
 
-    /// Writes keys. What has to last shows once it is on disk.
+    /// Writes keys of this node, including reserved ones. A durable write becomes visible once it is on disk.
     pub(crate) fn write_keys(&mut self, write: WriteBatch) -> Result<Version, WriteError> {
         self.gossiper.write_keys(self.now, write)
     }
 
-    /// Refuses if this node has to wait before it says `len` bytes to all nodes.
+    /// Charges a publication of `len` bytes to flow control, or fails with [`WriteError::Busy`] if this node
+    /// must wait first.
     pub(crate) fn check_publish_rate(&mut self, len: usize) -> Result<(), WriteError> {
-        let admitted = self.gossiper.flow_control.admit_publication(len, self.now.moment);
-        admitted.map_err(|wait| WriteError::Busy { wait })
+        let admission = self.gossiper.flow_control.admit_publication(len, self.now.moment);
+        admission.map_err(|wait| WriteError::Busy { wait })
     }
 
-    /// Writes keys that show at once, whatever the disk does. What bounds them comes [before](Self::check_publish_rate).
+    /// Writes keys that become visible immediately, without waiting for the disk. This checks no limit, so
+    /// call [`check_publish_rate`](Self::check_publish_rate) first.
     pub(crate) fn write_immediately(&mut self, write: WriteBatch) {
         self.gossiper.stage_write(self.now, StateChange::VolatileWrite(write));
     }
 
-    /// Deletes what is over, even while writes are limited, since that makes room. Keys that are gone already, and a lack of
-    /// versions, do no harm.
+    /// Deletes keys that the program no longer needs. Flow control does not apply, because deleting frees
+    /// space. Does nothing if the write is invalid, for example because a key is already gone or no version
+    /// is available.
     pub(crate) fn delete_keys(&mut self, write: WriteBatch) {
-        if self.gossiper.own_state().check_write_limits(self.now, &write, Headroom::None, false).is_ok() {
-            let step = if self.gossiper.own_state().is_ephemeral(&write) {
-                StateChange::VolatileWrite
-            } else {
-                StateChange::DurableWrite
-            };
-            self.gossiper.stage_write(self.now, step(write));
+        let own_state = self.gossiper.own_state();
+        if own_state.check_write_limits(self.now, &write, Headroom::None, false).is_err() {
+            return;
         }
+        let change = if own_state.is_ephemeral(&write) {
+            StateChange::VolatileWrite(write)
+        } else {
+            StateChange::DurableWrite(write)
+        };
+        self.gossiper.stage_write(self.now, change);
     }
 
-    // Messages.
+    // Sending and receiving messages.
 
-    /// The way to `id`. `None` if the node is not known, or nothing can be sent there.
+    /// Returns the route to node `id`, or `None` if the node is unknown or its address is unroutable.
     pub(crate) fn route_to(&self, id: NodeId) -> Option<PeerRoute> {
-        let to = self.gossiper.routes().address_to_try(id)?;
-        let room = self.gossiper.routes().max_datagram_bytes(Some(id)) - size::MESSAGE_OVERHEAD;
+        let address = self.gossiper.routes().address_to_try(id)?;
+        let max_body_bytes = self.gossiper.routes().max_datagram_bytes(Some(id)) - size::MESSAGE_OVERHEAD;
         Some(PeerRoute {
-            address: to,
-            max_body_bytes: room,
-            is_validated: self.gossiper.address_validator.is_validated(to, self.now.moment),
+            address,
+            max_body_bytes,
+            is_validated: self.gossiper.address_validator.is_validated(address, self.now.moment),
         })
     }
 
-    /// How long an answer takes, once there was one.
+    /// Returns the smoothed round-trip time to peers, or `None` before the first measurement.
     pub(crate) fn smoothed_rtt(&self) -> Option<Duration> {
         self.gossiper.round_trips.smoothed_rtt()
     }
 
-    /// Sends messages to a node. What goes to an address that is not proved counts as if it had come from there, so it may
-    /// be too much. The answer to a message [proves](Self::validate_sender_address) the address.
-    pub(crate) fn send(
-        &mut self,
-        PeerRoute { address: to, is_validated: is_proved, .. }: PeerRoute,
-        bodies: Vec<Body>,
-    ) {
+    /// Sends each of `bodies` as a datagram along `route`.
+    ///
+    /// Sending to an unvalidated address is charged to that address's rate limit, and nothing is sent if the
+    /// limit is exhausted. A response to one of the messages [validates](Self::validate_sender_address) the
+    /// address.
+    pub(crate) fn send(&mut self, route: PeerRoute, bodies: Vec<Body>) {
         let now = self.now.moment;
-        if bodies.is_empty() || !is_proved && !self.gossiper.address_validator.try_spend_budget(to, 4, now) {
+        if bodies.is_empty() {
             return;
         }
-        let number = self.gossiper.address_validator.offer_token(to, now);
-        bodies.into_iter().for_each(|body| self.gossiper.send_datagram(to, number, body));
+        if !route.is_validated && !self.gossiper.address_validator.try_spend_budget(route.address, 4, now) {
+            return;
+        }
+        let token = self.gossiper.address_validator.offer_token(route.address, now);
+        for body in bodies {
+            self.gossiper.send_datagram(route.address, token, body);
+        }
     }
 
-    /// Answers a message.
+    /// Sends `body` to the source address of `received`, with the same exchange id.
     pub(crate) fn send_response(&mut self, received: &Envelope, body: Body) {
         self.gossiper.send_datagram(received.from, received.exchange_id, body);
     }
 
-    /// This message was expected. So its sender runs.
+    /// Records an expected message as evidence that its sender is running.
     pub(crate) fn on_direct_contact(&mut self, received: &Envelope) {
         self.gossiper.on_direct_contact(self.now, received.sender);
     }
 
-    /// This message answers one that was [sent](Self::send) to its sender. It may come from another address.
+    /// Validates the sender's address if `received` echoes the token of a message [sent](Self::send) there.
+    /// Both the known address and the source address are tried, because a node may respond from a different
+    /// one.
     pub(crate) fn validate_sender_address(&mut self, received: &Envelope) {
-        for address in
-            self.gossiper.routes().address_to_try(received.sender.id).into_iter().chain([received.from])
-        {
+        let known_address = self.gossiper.routes().address_to_try(received.sender.id);
+        for address in known_address.into_iter().chain([received.from]) {
             self.gossiper.address_validator.validate_with_offer_token(
                 address,
                 received.exchange_id,
@@ -210,13 +224,13 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
         }
     }
 
-    /// Counts something that was dropped, by the `reason`.
+    /// Increments the counter of messages, or parts of messages, dropped for `reason`.
     pub(crate) fn count_drop(&mut self, reason: &'static str) {
         self.gossiper.count_drop(reason);
     }
 
-    /// Gossips with `id` at the end of the call, since it waits for what was written. There may be too many such nodes in
-    /// a round. Then it hears of that as all nodes do.
+    /// Schedules an exchange with node `id` at the end of the call, because that node is waiting for a write.
+    /// If the round's budget is used up, the write reaches the node through ordinary gossip instead.
     pub(crate) fn schedule_gossip_with(&mut self, id: NodeId) {
         self.gossiper.outbox.nodes_awaiting_writes.insert(id);
     }

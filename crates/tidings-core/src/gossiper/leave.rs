@@ -1,8 +1,8 @@
-//! The departure of this node: it is announced, and a node that stays confirms it.
+//! Announces this node's graceful departure until a node that stays has confirmed it.
 //!
-//! A message may get lost, and a node that answers may be leaving, too. So the departure is over once a node that stays
-//! holds it, together with all departures that this node may have confirmed before. In this way, what a leaving node
-//! confirmed is handed on, and each chain ends at a node that stays.
+//! Messages can be lost, and the responding node may be leaving too. The departure is therefore complete only
+//! once a staying node holds it, together with every departure that this node may have confirmed earlier. A
+//! leaving node thus hands on what it confirmed, and each chain of confirmations ends at a node that stays.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -28,15 +28,16 @@ use crate::types::version::Version;
 use crate::wire::message::{Ack, Syn};
 use crate::wire::size;
 
-/// How many nodes are told at a time.
+/// The number of nodes that each announcement of the departure is sent to.
 const LEAVE_FANOUT: usize = 4;
-/// How long the last writes may take to be on disk.
+/// How long a leaving node waits for its last writes to be saved.
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Shortest and longest time for which a departure is announced. Between these limits, it is two intervals.
+/// The minimum and maximum time for which a departure is announced. Within this range, the time is two
+/// intervals.
 const ANNOUNCE_DURATION_RANGE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(5));
 
 impl Gossiper {
-    /// Borrows what the confirmation of a departure may change.
+    /// Returns the handler that chooses the targets of the departure and checks their confirmations.
     pub(super) fn leave_handler(&mut self) -> LeaveHandler<'_> {
         LeaveHandler {
             config: &self.config,
@@ -55,70 +56,44 @@ impl Gossiper {
         }
     }
 
-    /// Withdraws this node's requests, and announces that it leaves. The announcement begins when the last writes are
-    /// on disk, or when the disk has been [late](Self::handle_persist_late) with them for 2.5 seconds. It ends when a node
-    /// that stays has confirmed it. [`has_left`](Self::has_left) says when that is done.
-    /// It takes eight seconds at most, without the time that this node slept.
-    pub fn leave(&mut self, now: Time) {
-        self.begin_call(now);
-        if self.leave_state.is_none() {
-            self.shut_down_programs(now);
-            // No other node knows of a life that has not begun.
-            let until = now.moment + FINAL_SAVE_TIMEOUT;
-            let is_confirmed = !self.has_started();
-            let next = Moment::NEVER;
-            let wait = MIN_PROBE_SPACING;
-            self.leave_state = Some(LeaveState {
-                deadline: until,
-                next_announce_at: next,
-                retry_delay: wait,
-                is_confirmed,
-                most_current_peer: None,
-            });
-            self.commit_leave_if_ready(now);
-        }
-        self.end_call(now);
+    /// Stops the programs and starts the departure, which is announced once the last writes are saved.
+    pub(super) fn begin_leave(&mut self, now: Time) {
+        self.shut_down_programs(now);
+        self.leave_state = Some(LeaveState {
+            deadline: now.moment + FINAL_SAVE_TIMEOUT,
+            next_announce_at: Moment::NEVER,
+            retry_delay: MIN_PROBE_SPACING,
+            // No peer knows of an incarnation that has not started, so none has to confirm.
+            is_confirmed: !self.has_started(),
+            most_current_peer: None,
+        });
+        self.commit_leave_if_ready(now);
     }
 
-    /// Whether the departure is over: the node may stop now.
-    #[must_use]
-    pub fn has_left(&self) -> bool {
-        let is_over = |farewell: &LeaveState| {
-            farewell.is_confirmed
-                || self.schedule.now >= farewell.deadline && !self.is_leave_blocked_on_disk()
-        };
-        self.leave_state.as_ref().is_some_and(is_over)
-    }
-
-    /// Whether nobody was told of the departure yet, since a disk that fails or is late has to save the last writes.
-    fn is_leave_blocked_on_disk(&self) -> bool {
+    /// Returns whether the departure is still unannounced because a slow or failing disk has not saved the
+    /// last writes.
+    pub(super) fn is_leave_blocked_on_disk(&self) -> bool {
         self.has_started()
             && !self.cluster.own_endpoint().has_departed()
             && self.owner.persistence.is_disk_slow()
     }
 
-    /// Departs without the last writes, if the disk had enough time for them.
+    /// Discards the unsaved writes and announces the departure, if the final save has timed out.
     pub(super) fn leave_if_save_timed_out(&mut self, now: Time) {
-        let is_due = self.leave_state.as_ref().is_some_and(|farewell| now.moment >= farewell.deadline);
+        let is_due = self.leave_state.as_ref().is_some_and(|leave| now.moment >= leave.deadline);
         if is_due && self.is_leave_blocked_on_disk() {
             self.owner.persistence.discard_pending_changes();
             self.commit_leave_if_ready(now);
         }
     }
 
-    /// Whether a node that stays has confirmed the departure of this one, or no node is left to confirm it.
-    #[must_use]
-    pub fn is_departure_confirmed(&self) -> bool {
-        self.leave_state.as_ref().is_some_and(|farewell| farewell.is_confirmed)
-    }
-
-    /// When the next step of the departure is due.
+    /// Returns when the next step of the departure is due, or `None` if this node is not leaving.
     pub(super) fn next_leave_deadline(&self) -> Option<Moment> {
-        self.leave_state.as_ref().map(|farewell| farewell.next_announce_at.min(farewell.deadline))
+        self.leave_state.as_ref().map(|leave| leave.next_announce_at.min(leave.deadline))
     }
 
-    /// Writes that this node departs, if it is time. It is the last write, so that no other one comes after the
-    /// departure.
+    /// Writes the departure key once no other write waits for the disk. The departure must be the last write
+    /// of the incarnation.
     pub(super) fn commit_leave_if_ready(&mut self, now: Time) {
         if !self.is_active()
             || self.leave_state.is_none()
@@ -127,46 +102,44 @@ impl Gossiper {
         {
             return;
         }
-        // This entry does not go to disk, so that the next life does not begin as departed.
+        // This entry is not saved, so that the next incarnation does not start as departed.
         let entry = Entry::new(Some(Value::from(b"")), Version(0));
         let version = self.cluster.own_endpoint().replica().next_version();
         self.commit_write(now, version, &StateChange::DurableWrite(vec![(Key::departed_key(), entry)]));
         self.drop_ephemeral_keys(now, self.cluster.local_id());
         self.emit_event(now, self.cluster.local_id(), EventKind::Departed);
-        let span = (2 * self.config.interval).clamp(ANNOUNCE_DURATION_RANGE.0, ANNOUNCE_DURATION_RANGE.1);
-        if let Some(farewell) = &mut self.leave_state {
-            farewell.deadline = now.moment + span;
-            farewell.next_announce_at = now.moment;
+        let announce_duration =
+            (2 * self.config.interval).clamp(ANNOUNCE_DURATION_RANGE.0, ANNOUNCE_DURATION_RANGE.1);
+        if let Some(leave) = &mut self.leave_state {
+            leave.deadline = now.moment + announce_duration;
+            leave.next_announce_at = now.moment;
         }
         self.announce_leave(now);
     }
 
-    /// Tells some nodes that this one leaves, and asks them whether they hold that, if it is time.
+    /// Starts exchanges with a few nodes to announce the departure, if an announcement is due. Their ACKs
+    /// show whether they hold it.
     pub(super) fn announce_leave(&mut self, now: Time) {
-        let Some(farewell) =
-            self.leave_state.as_mut().filter(|farewell| farewell.next_announce_at <= now.moment)
-        else {
+        let Some(leave) = &mut self.leave_state else { return };
+        if leave.next_announce_at > now.moment {
             return;
-        };
-        let least = self.round_trips.smoothed_rtt().unwrap_or_default().max(farewell.retry_delay);
-        farewell.next_announce_at = now.moment + least;
-        farewell.retry_delay = farewell.retry_delay * 3 / 2;
-        let told = self.leave_handler().choose_leave_targets();
-        if told.is_empty()
-            && let Some(farewell) = &mut self.leave_state
+        }
+        let delay = self.round_trips.smoothed_rtt().unwrap_or_default().max(leave.retry_delay);
+        leave.next_announce_at = now.moment + delay;
+        leave.retry_delay = leave.retry_delay * 3 / 2;
+        let targets = self.leave_handler().choose_leave_targets();
+        if (targets.is_empty() || planted!(SkipsLeaveConfirmation))
+            && let Some(leave) = &mut self.leave_state
         {
-            farewell.is_confirmed = true;
+            leave.is_confirmed = true;
         }
-        if let Some(farewell) = self.leave_state.as_mut().filter(|_| planted!(SkipsLeaveConfirmation)) {
-            farewell.is_confirmed = true;
-        }
-        for (address, with) in told {
-            self.begin_exchange(now, address, with);
+        for (address, expected_peer) in targets {
+            self.begin_exchange(now, address, expected_peer);
         }
     }
 }
 
-/// Chooses whom to tell of this node's departure, and judges their answers.
+/// Chooses the nodes to which this node announces its departure, and checks whether their ACKs confirm it.
 pub(super) struct LeaveHandler<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
@@ -177,42 +150,51 @@ pub(super) struct LeaveHandler<'a> {
 }
 
 impl LeaveHandler<'_> {
-    /// Gives the departure `span` more time, since this node slept for as long: it told nobody meanwhile.
-    pub(super) fn extend_leave_deadline(&mut self, span: Duration) {
+    /// Extends the departure's deadline by the length of a `pause` of this process, during which nothing was
+    /// announced.
+    pub(super) fn extend_leave_deadline(&mut self, pause: Duration) {
         let has_departed = self.cluster.own_endpoint().has_departed();
-        if let Some(farewell) = self.leave_state.as_mut().filter(|_| has_departed) {
-            farewell.deadline = farewell.deadline + span;
+        if let Some(leave) = self.leave_state.as_mut().filter(|_| has_departed) {
+            leave.deadline = leave.deadline + pause;
         }
     }
 
-    /// Nodes that may stay, to tell them of the departure. These are live nodes. If there are none, they are
-    /// unreachable nodes, and addresses at which no node is known.
+    /// Chooses the addresses to announce the departure to, each with the node expected there. These are live
+    /// nodes or, if there are none, unreachable nodes plus seeds and remembered addresses.
     fn choose_leave_targets(&mut self) -> Vec<(SocketAddr, Option<NodeId>)> {
-        let mut ids = self.routes.gossip_partners().into_owned();
-        let is_alone = ids.is_empty();
+        let mut candidates = self.routes.gossip_partners().into_owned();
+        let is_alone = candidates.is_empty();
         if is_alone {
-            ids = self.contacts.partners_in(self.cluster, MemberState::Unreachable).into_owned();
+            candidates = self.contacts.partners_in(self.cluster, MemberState::Unreachable).into_owned();
         }
-        self.rng.shuffle(&mut ids);
-        let nearest = self.leave_state.as_ref().and_then(|farewell| farewell.most_current_peer);
-        if let Some(place) = nearest.and_then(|(_, id)| ids.iter().position(|other| *other == id)) {
-            ids.swap(0, place);
+        self.rng.shuffle(&mut candidates);
+        let most_current_peer = self.leave_state.as_ref().and_then(|leave| leave.most_current_peer);
+        if let Some(index) =
+            most_current_peer.and_then(|(_, id)| candidates.iter().position(|candidate| *candidate == id))
+        {
+            candidates.swap(0, index);
         }
-        let known = ids.into_iter().filter_map(|id| Some((self.routes.address_to_try(id)?, Some(id))));
-        let mut told: Vec<_> = known.take(LEAVE_FANOUT).collect();
+        let known_targets =
+            candidates.into_iter().filter_map(|id| Some((self.routes.address_to_try(id)?, Some(id))));
+        let mut targets: Vec<_> = known_targets.take(LEAVE_FANOUT).collect();
         if is_alone {
-            let gone = self.cluster.members_in(MemberState::Departed).iter();
-            let gone: Vec<_> = gone.filter_map(|&id| Some(self.cluster.endpoint(id)?.address())).collect();
-            let mut others = [self.contacts.usable_seeds(), self.contacts.remembered_addresses()].concat();
-            others
-                .retain(|address| !gone.contains(address) && told.iter().all(|(known, _)| known != address));
-            self.rng.shuffle(&mut others);
-            told.extend(others.into_iter().take(LEAVE_FANOUT).map(|address| (address, None)));
+            let departed_ids = self.cluster.members_in(MemberState::Departed).iter();
+            let departed_addresses: Vec<_> =
+                departed_ids.filter_map(|&id| Some(self.cluster.endpoint(id)?.address())).collect();
+            let mut extra_addresses =
+                [self.contacts.usable_seeds(), self.contacts.remembered_addresses()].concat();
+            extra_addresses.retain(|address| {
+                !departed_addresses.contains(address)
+                    && targets.iter().all(|(target_address, _)| target_address != address)
+            });
+            self.rng.shuffle(&mut extra_addresses);
+            targets.extend(extra_addresses.into_iter().take(LEAVE_FANOUT).map(|address| (address, None)));
         }
-        told
+        targets
     }
 
-    /// `sender` answered. The departure is over if `sender` stays, and holds this departure and those of other nodes.
+    /// Checks whether an ACK confirms the departure. It does if `sender` is staying, and holds both this
+    /// departure and the other departures that this node knows of.
     pub(super) fn check_leave_confirmation(
         &mut self,
         sender: &DigestEntry,
@@ -223,46 +205,47 @@ impl LeaveHandler<'_> {
             return;
         }
         // The exchange may have begun before the departure.
-        let own = self.cluster.own_endpoint();
-        let is_old =
-            exchange.own_generation != own.generation() || exchange.own_max_version < own.max_version();
-        let stays = self.cluster.member_state(sender.id) == Some(MemberState::Live);
-        let is_of_the_gone = |line: &DigestEntry| {
-            line.id == self.cluster.local_id()
-                || self.cluster.member_state(line.id) == Some(MemberState::Departed)
+        let own_endpoint = self.cluster.own_endpoint();
+        let predates_departure = exchange.own_generation != own_endpoint.generation()
+            || exchange.own_max_version < own_endpoint.max_version();
+        let is_sender_staying = self.cluster.member_state(sender.id) == Some(MemberState::Live);
+        let is_departed_owner = |digest_entry: &DigestEntry| {
+            digest_entry.id == self.cluster.local_id()
+                || self.cluster.member_state(digest_entry.id) == Some(MemberState::Departed)
         };
-        let lacks_none = exchange.includes_departures
+        let lacks_no_departure = exchange.includes_departures
             && size::has_all_digest_entries(ack, self.config.datagram)
             && ack.cookie.is_none()
-            && !ack.lines.iter().any(is_of_the_gone);
-        let holds_it = ack.summary == self.cluster.summary() || lacks_none;
-        let is_confirmed = !is_old && stays && holds_it;
-        let held = ack
+            && !ack.lines.iter().any(is_departed_owner);
+        let holds_departures = ack.summary == self.cluster.summary() || lacks_no_departure;
+        let is_confirmed = !predates_departure && is_sender_staying && holds_departures;
+        let held_version = ack
             .lines
             .iter()
-            .find(|line| line.id == self.cluster.local_id())
-            .map_or(exchange.own_max_version, |line| line.max);
-        if let Some(farewell) = self.leave_state.as_mut().filter(|_| stays) {
-            farewell.is_confirmed |= is_confirmed;
-            farewell.most_current_peer = farewell.most_current_peer.max(Some((held, sender.id)));
+            .find(|digest_entry| digest_entry.id == self.cluster.local_id())
+            .map_or(exchange.own_max_version, |digest_entry| digest_entry.max);
+        if let Some(leave) = self.leave_state.as_mut().filter(|_| is_sender_staying) {
+            leave.is_confirmed |= is_confirmed;
+            leave.most_current_peer = leave.most_current_peer.max(Some((held_version, sender.id)));
         }
     }
 
-    /// Whether `syn` names all nodes that departed lately. If it lacks one, the answer does not say who holds that.
+    /// Returns whether this node is leaving and `syn` lists every recently departed node. If the SYN omits
+    /// one, the ACK cannot show whether the peer holds that departure.
     pub(super) fn lists_recent_departures(&self, syn: &Syn) -> bool {
-        let young = recent_changes::propagation_rounds(self.cluster.endpoints().len());
-        let news = self.cluster.recent_changes().newest_first();
-        let mut gone = news
-            .take_while(|item| item.last_change_round + young > self.cluster.round())
-            .filter(|item| self.cluster.member_state(item.id) == Some(MemberState::Departed));
-        let is_marked = |item: &RecentChange| {
-            item.is_new_owner() && syn.marks.as_ref().is_some_and(|marks| marks.is_whole)
+        let propagation_rounds = recent_changes::propagation_rounds(self.cluster.endpoints().len());
+        let changes = self.cluster.recent_changes().newest_first();
+        let mut recent_departures = changes
+            .take_while(|change| change.last_change_round + propagation_rounds > self.cluster.round())
+            .filter(|change| self.cluster.member_state(change.id) == Some(MemberState::Departed));
+        let has_fingerprint = |change: &RecentChange| {
+            change.is_new_owner() && syn.marks.as_ref().is_some_and(|fingerprints| fingerprints.is_whole)
         };
-        let is_told = |item: &RecentChange| {
-            item.id == self.cluster.local_id()
-                || is_marked(item)
-                || syn.lines.iter().any(|line| line.id == item.id)
+        let is_listed = |change: &RecentChange| {
+            change.id == self.cluster.local_id()
+                || has_fingerprint(change)
+                || syn.lines.iter().any(|digest_entry| digest_entry.id == change.id)
         };
-        self.leave_state.is_some() && gone.all(is_told)
+        self.leave_state.is_some() && recent_departures.all(is_listed)
     }
 }

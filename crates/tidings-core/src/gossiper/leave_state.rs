@@ -1,4 +1,6 @@
-//! The progress of this node's departure.
+//! The progress of this node's graceful departure.
+//!
+//! `leave.rs` creates and advances this state.
 
 use std::time::Duration;
 
@@ -6,24 +8,24 @@ use crate::types::name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 
-/// This node's departure, while it is announced.
+/// The progress of this node's departure, from the call to `leave` onwards.
 #[derive(Debug)]
 pub(super) struct LeaveState {
-    /// When the node has left, even without a confirmation.
+    /// When the current phase times out: first the final save, then the wait for a confirmation.
     pub(super) deadline: Moment,
-    /// When the next nodes are told, and how long after that the ones after them are. This begins when the departure
-    /// shows.
+    /// When the departure is next announced. [`Moment::NEVER`] until the departure has been written.
     pub(super) next_announce_at: Moment,
+    /// The minimum delay between the next announcement and the one after it. It grows with each attempt.
     pub(super) retry_delay: Duration,
-    /// Whether no other node has to be told any more.
+    /// Whether the departure is confirmed, or there is no node to announce it to.
     pub(super) is_confirmed: bool,
-    /// The node that answered with most of this node's state, and up to which version that was. It is told each time, so
-    /// that one node comes to hold all.
+    /// The highest version of this node's state that any responding peer held, and that peer. Every
+    /// announcement includes this peer, so that one node ends up with the whole state.
     pub(super) most_current_peer: Option<(Version, NodeId)>,
 }
 
 impl LeaveState {
     pub(super) fn is_most_current_peer(&self, id: NodeId) -> bool {
-        self.most_current_peer.is_some_and(|(_, nearest)| nearest == id)
+        self.most_current_peer.is_some_and(|(_, peer_id)| peer_id == id)
     }
 }

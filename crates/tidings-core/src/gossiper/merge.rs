@@ -1,4 +1,8 @@
-//! What a node learns of other nodes and their states, whichever message brings it.
+//! Merges received deltas and heartbeats into the cluster state, whichever message carried them.
+//!
+//! This is the receiving half of Scuttlebutt. It checks that versions are plausible, applies deltas to the
+//! replicas, and notifies events, rumors and failure detection. Claims about this node's own state are never
+//! applied, but refuted.
 
 use super::Gossiper;
 use crate::programs::query::ArrivalPath;
@@ -14,178 +18,209 @@ use crate::types::time::Time;
 use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 use crate::wire::message::{Sender, ShortHeartbeats};
 
-/// What deltas brought.
+/// The outcome of applying a batch of deltas.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct MergeSummary {
-    /// Whether something was not known before.
+    /// Whether any delta contained something new.
     pub has_updates: bool,
-    /// Whether a delta builds upon versions that are missing here.
+    /// Whether a delta builds on versions that this node lacks.
     pub has_gap: bool,
     /// Whether a delta was rejected because of this node's limits.
     pub is_rejected: bool,
 }
 
 impl Gossiper {
-    /// A message came from `sender` itself. This is the freshest sign of life there can be.
+    /// Records that a message came directly from `sender`, which is the freshest possible evidence that it is
+    /// running.
     pub(super) fn on_direct_contact(&mut self, now: Time, sender: Sender) {
         self.detector.recent_contacts.set_current_sender(sender.id);
-        if !self.socket_backlog.is_pending(now.moment, &self.config)
-            && !self.on_heartbeat(now, sender.id, sender.head, now.moment)
-        {
+        if self.socket_backlog.is_pending(now.moment, &self.config) {
+            return;
+        }
+        let is_newer_heartbeat = self.on_heartbeat(now, sender.id, sender.head, now.moment);
+        if !is_newer_heartbeat {
             self.detection(now).on_direct_contact(sender.id, sender.head);
         }
     }
 
-    pub(super) fn merge_heartbeats(&mut self, now: Time, heads: &[HeartbeatEntry]) {
-        self.detector.count_heartbeats(heads.len());
-        for line in heads {
-            let head = HeartbeatState { generation: line.generation, heartbeat: line.heartbeat };
-            if !plausibility::is_plausible(now.wall, head, Version(0)) {
+    pub(super) fn merge_heartbeats(&mut self, now: Time, heartbeats: &[HeartbeatEntry]) {
+        self.detector.count_heartbeats(heartbeats.len());
+        for heartbeat_entry in heartbeats {
+            let heartbeat_state = HeartbeatState {
+                generation: heartbeat_entry.generation,
+                heartbeat: heartbeat_entry.heartbeat,
+            };
+            if !plausibility::is_plausible(now.wall, heartbeat_state, Version(0)) {
                 self.count_drop("unbelievable");
-            } else if line.id == self.cluster.local_id() {
-                self.on_own_heartbeat_claim(now, head);
+            } else if heartbeat_entry.id == self.cluster.local_id() {
+                self.on_own_heartbeat_claim(now, heartbeat_state);
             } else if !self.socket_backlog.is_pending(now.moment, &self.config) {
-                self.on_heartbeat(now, line.id, head, now.moment - line.age);
+                self.on_heartbeat(now, heartbeat_entry.id, heartbeat_state, now.moment - heartbeat_entry.age);
             }
         }
     }
 
-    /// Takes short heartbeats from a node that holds the same as this one.
-    pub(super) fn merge_short_heartbeats(&mut self, now: Time, run: &ShortHeartbeats) {
-        for (place, beat) in (run.first as usize..).zip(&run.beats) {
-            if let Some(head) = self.heartbeat_relay().expand_short_heartbeat(place, beat) {
-                self.merge_heartbeats(now, std::slice::from_ref(&head));
+    /// Merges short heartbeats, which must come from a peer that is in sync with this node.
+    pub(super) fn merge_short_heartbeats(&mut self, now: Time, short_heartbeats: &ShortHeartbeats) {
+        for (node_index, short_heartbeat) in (short_heartbeats.first as usize..).zip(&short_heartbeats.beats)
+        {
+            if let Some(heartbeat_entry) =
+                self.heartbeat_relay().expand_short_heartbeat(node_index, short_heartbeat)
+            {
+                self.merge_heartbeats(now, std::slice::from_ref(&heartbeat_entry));
             }
         }
     }
 
-    /// Looks for this node's own state in `lines`. An entry that is further than this node's own one is of writes that
-    /// it never made.
-    pub(super) fn check_digest_for_self(&mut self, now: Time, lines: &[DigestEntry]) {
-        let me = self.cluster.local_id();
-        for line in lines.iter().filter(|line| line.id == me) {
-            if !plausibility::is_plausible_digest_entry(now.wall, line) {
+    /// Checks a peer's digest for claims about this node: a death certificate, or writes that this
+    /// incarnation never made. Either is refuted.
+    pub(super) fn check_digest_for_self(&mut self, now: Time, digest_entries: &[DigestEntry]) {
+        let local_id = self.cluster.local_id();
+        for digest_entry in digest_entries.iter().filter(|digest_entry| digest_entry.id == local_id) {
+            if !plausibility::is_plausible_digest_entry(now.wall, digest_entry) {
                 self.count_drop("unbelievable");
-            } else if let Some(end) = line.certificate_heartbeat() {
-                self.refute_removal(now, end);
+            } else if let Some(certificate_heartbeat) = digest_entry.certificate_heartbeat() {
+                self.refute_removal(now, certificate_heartbeat);
             } else {
-                self.on_own_state_claim(line.generation, line.max);
+                self.on_own_state_claim(digest_entry.generation, digest_entry.max);
             }
         }
     }
 
-    /// Another node claims a heartbeat of this node. That changes nothing here, except that this node goes on above it.
+    /// Handles a peer's claim about this node's heartbeat. A higher heartbeat makes this node continue above
+    /// it, and a higher generation is recorded for refutation.
     fn on_own_heartbeat_claim(&mut self, now: Time, claim: HeartbeatState) {
-        let own = self.cluster.own_endpoint().heartbeat_state();
-        if claim.generation > own.generation {
+        let own_heartbeat = self.cluster.own_endpoint().heartbeat_state();
+        if claim.generation > own_heartbeat.generation {
             self.owner.record_generation_claim(claim.generation);
-        } else if claim.generation == own.generation && claim.heartbeat > own.heartbeat {
-            let highest = plausibility::max_plausible_heartbeat(now.wall, own.generation);
-            self.cluster.own_endpoint_mut().heartbeat = Heartbeat(claim.heartbeat.0 + 1).min(highest);
+        } else if claim.generation == own_heartbeat.generation && claim.heartbeat > own_heartbeat.heartbeat {
+            let max_heartbeat = plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
+            self.cluster.own_endpoint_mut().heartbeat = Heartbeat(claim.heartbeat.0 + 1).min(max_heartbeat);
         }
     }
 
-    /// Takes `deltas`, which `from` sent by `way`.
+    /// Applies the `deltas` that node `from` sent, and summarises the outcome. `arrival_path` is recorded for
+    /// write tracing.
     pub(super) fn apply_deltas(
         &mut self,
         now: Time,
         from: NodeId,
-        way: ArrivalPath,
+        arrival_path: ArrivalPath,
         deltas: &[Delta],
     ) -> MergeSummary {
-        let mut brought = MergeSummary::default();
+        let mut summary = MergeSummary::default();
         for delta in deltas {
-            let heartbeat = delta.introduction.as_ref().map_or(Heartbeat(0), |who| who.heartbeat);
-            let head = HeartbeatState { generation: delta.generation, heartbeat };
-            let line = delta.digest_entry();
-            let end = line.certificate_heartbeat();
-            let (head, max) = if end.is_some() { line.claimed_progress() } else { (head, delta.max) };
-            if !plausibility::is_plausible(now.wall, head, max) {
+            let heartbeat =
+                delta.introduction.as_ref().map_or(Heartbeat(0), |introduction| introduction.heartbeat);
+            let heartbeat_state = HeartbeatState { generation: delta.generation, heartbeat };
+            let digest_entry = delta.digest_entry();
+            let certificate_heartbeat = digest_entry.certificate_heartbeat();
+            let (heartbeat_state, max_version) = if certificate_heartbeat.is_some() {
+                digest_entry.claimed_progress()
+            } else {
+                (heartbeat_state, delta.max)
+            };
+            if !plausibility::is_plausible(now.wall, heartbeat_state, max_version) {
                 self.count_drop("unbelievable");
-            } else if let Some(end) = end.filter(|_| delta.owner == self.cluster.local_id()) {
-                self.refute_removal(now, end);
+            } else if let Some(certificate_heartbeat) =
+                certificate_heartbeat.filter(|_| delta.owner == self.cluster.local_id())
+            {
+                self.refute_removal(now, certificate_heartbeat);
             } else if delta.owner == self.cluster.local_id() {
-                if let Some(who) = &delta.introduction {
-                    self.name_checker().on_own_name_introduced(now, delta.generation, who.address);
+                if let Some(introduction) = &delta.introduction {
+                    self.name_checker().on_own_name_introduced(now, delta.generation, introduction.address);
                 }
                 if planted!(AppliesDeltaToOwnState) {
                     let limits = StateSize { keys: self.config.max_keys, bytes: self.config.max_bytes };
-                    self.cluster.update_own_replica(|own| drop(own.apply(delta, now.moment, limits)));
+                    self.cluster
+                        .update_own_replica(|own_replica| drop(own_replica.apply(delta, now.moment, limits)));
                 }
                 self.on_own_state_claim(delta.generation, delta.through);
             } else {
-                self.apply_remote_delta(now, from, delta, &mut brought);
-                self.programs.queries.count_traced_copies(delta, way);
+                self.apply_remote_delta(now, from, delta, &mut summary);
+                self.programs.queries.count_traced_copies(delta, arrival_path);
                 self.staleness_tracker().compare_with_peer(
                     now,
                     from,
-                    [&DigestEntry { max: delta.max, ..line }],
+                    [&DigestEntry { max: delta.max, ..digest_entry }],
                 );
             }
         }
-        brought
+        summary
     }
 
-    /// `deltas` came in, and `lines` of what else there is. Some may be of unknown nodes. If there are `many` more, it is
-    /// not known yet how large the cluster is.
+    /// Tells the failure detector how many unknown nodes a message mentions, so that it expects a larger
+    /// cluster. `expects_many_more` means that further nodes are still to come, so the cluster's size is not
+    /// known yet.
     pub(super) fn anticipate_unknown_nodes(
         &mut self,
         now: Time,
         deltas: &[Delta],
-        lines: &[DigestEntry],
-        many: bool,
+        digest_entries: &[DigestEntry],
+        expects_many_more: bool,
     ) {
         let is_unknown = |id: &NodeId| self.cluster.endpoint(*id).is_none();
-        let told = deltas.iter().map(|delta| delta.owner).filter(is_unknown).count();
-        let named = lines.iter().map(|line| line.id).filter(is_unknown).count();
-        self.detection(now).expect_unknown_nodes(told + named, many && told > 0);
+        let unknown_in_deltas = deltas.iter().map(|delta| delta.owner).filter(is_unknown).count();
+        let unknown_in_digest =
+            digest_entries.iter().map(|digest_entry| digest_entry.id).filter(is_unknown).count();
+        self.detection(now).expect_unknown_nodes(
+            unknown_in_deltas + unknown_in_digest,
+            expects_many_more && unknown_in_deltas > 0,
+        );
     }
 
-    /// Another node holds state of this node up to version `max` of `generation`. If this node never wrote that in its
-    /// present life, it is from another life, and this node begins one above that.
-    fn on_own_state_claim(&mut self, generation: Generation, max: Version) {
-        let own = self.cluster.own_endpoint().replica();
-        if (generation, max) > (own.generation(), own.max_version()) {
+    /// Handles a peer's claim to hold this node's state up to `max_version` of `generation`. If this
+    /// incarnation never wrote that much, the state is from another incarnation, and this node must start a
+    /// new one above it.
+    fn on_own_state_claim(&mut self, generation: Generation, max_version: Version) {
+        let own_replica = self.cluster.own_endpoint().replica();
+        if (generation, max_version) > (own_replica.generation(), own_replica.max_version()) {
             self.owner.record_generation_claim(generation);
         }
     }
 
-    /// Whether `delta` introduces a node that all others have forgotten by now. A node that slept for days still has it.
+    /// Returns whether `delta` introduces an unknown node that the cluster has forgotten by now. A peer that
+    /// was paused for days can still hold such a node.
     fn is_expired_introduction(&self, delta: &Delta) -> bool {
-        let is_old = |who: &Introduction| who.age >= self.config.effective_forget_after();
-        delta.introduction.as_ref().is_some_and(is_old)
+        let is_expired =
+            |introduction: &Introduction| introduction.age >= self.config.effective_forget_after();
+        delta.introduction.as_ref().is_some_and(is_expired)
             && self.cluster.endpoint(delta.owner).is_none()
             && !planted!(AcceptsExpiredIntroduction)
     }
 
-    fn apply_remote_delta(&mut self, now: Time, from: NodeId, delta: &Delta, brought: &mut MergeSummary) {
+    fn apply_remote_delta(&mut self, now: Time, from: NodeId, delta: &Delta, summary: &mut MergeSummary) {
         let id = delta.owner;
-        let before = self.cluster.digest_entry(id);
-        let floor = self.detection_rules(now.moment).expected_heartbeat_interval();
-        let learned = if self.is_expired_introduction(delta) {
+        let previous_digest_entry = self.cluster.digest_entry(id);
+        let expected_interval = self.detection_rules(now.moment).expected_heartbeat_interval();
+        let result = if self.is_expired_introduction(delta) {
             MergeResult::Rejected("forgotten")
         } else {
             self.cluster.apply_delta(
                 &self.retention_rules().cap_certificate_lifetime(delta),
                 now.moment,
-                floor,
+                expected_interval,
             )
         };
-        let is_unreachable = delta.introduction.as_ref().is_some_and(|who| who.is_unreachable);
-        let changes = match learned {
+        let is_unreachable =
+            delta.introduction.as_ref().is_some_and(|introduction| introduction.is_unreachable);
+        let changes = match result {
             MergeResult::Unchanged if delta.digest_entry().certificate_heartbeat().is_some() => {
                 self.rumors.stop_awaiting(id);
-                return self.on_certificate_for_known_node(now, from, delta);
+                self.on_certificate_for_known_node(now, from, delta);
+                return;
             }
             MergeResult::Unchanged => return,
             MergeResult::Rejected(reason) => {
                 self.rumors.stop_awaiting(id);
-                brought.is_rejected |= self.rejection_tracker().on_refused_delta(now, delta, reason);
-                return self.count_drop(reason);
+                summary.is_rejected |= self.rejection_tracker().on_refused_delta(now, delta, reason);
+                self.count_drop(reason);
+                return;
             }
             MergeResult::VersionGap => {
-                brought.has_gap = true;
-                return self.schedule_pull(id);
+                summary.has_gap = true;
+                self.schedule_pull(id);
+                return;
             }
             MergeResult::NewNode(changes) => {
                 self.emit_event(now, id, EventKind::Joined);
@@ -207,25 +242,28 @@ impl Gossiper {
                 self.programs.topics.on_replica_updated(&self.cluster, id);
                 changes
             }
-            MergeResult::ShouldForget(certificate) => return self.forget_node(now, id, certificate),
+            MergeResult::ShouldForget(certificate) => {
+                self.forget_node(now, id, certificate);
+                return;
+            }
         };
         self.streams.on_owner_updated(id);
         self.rejections.on_update(&self.cluster, id);
-        brought.has_updates = true;
-        self.rumor_handler().queue_rumor(now, &before, from);
+        summary.has_updates = true;
+        self.rumor_handler().queue_rumor(now, &previous_digest_entry, from);
         self.dispatch_changes(now, id, changes);
-        let departed = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed());
-        if departed && self.cluster.member_state(id) != Some(MemberState::Departed) {
+        let has_departed = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed());
+        if has_departed && self.cluster.member_state(id) != Some(MemberState::Departed) {
             self.on_leave(now, id);
         }
-        if departed && !planted!(KeepsEphemeralKeysAfterLeave) {
+        if has_departed && !planted!(KeepsEphemeralKeysAfterLeave) {
             self.drop_ephemeral_keys(now, id);
         }
     }
 
     fn schedule_pull(&mut self, id: NodeId) {
         match self.cluster.digest_entry(id).known_revision() {
-            Some((_, max)) => self.cluster.mark_changed(id, max),
+            Some((_, max_version)) => self.cluster.mark_changed(id, max_version),
             None => self.needs_deep_digest = true,
         }
     }

@@ -1,4 +1,8 @@
-//! This node's own state: how it is written, what expires of it, and its lives.
+//! Changes this node's own state: writes, new incarnations, expiry and tombstone collection.
+//!
+//! As in Scuttlebutt, only the owner writes its keys, and each write gets the next version. A write is first
+//! *staged*, which assigns its version, and then *committed*, which makes it visible and starts a rumor.
+//! Durable writes wait for the disk between the two steps.
 
 use super::Gossiper;
 use crate::programs::topic::state::TopicsState;
@@ -15,7 +19,7 @@ use crate::types::version::{ABSENT_REVISION, Generation, Heartbeat, Revision, Ve
 use crate::types::{plausibility, state_size};
 
 impl Gossiper {
-    /// Returns this node's own state.
+    /// Returns a read-only view of this node's own state.
     pub(super) fn own_state(&self) -> OwnState<'_> {
         OwnState {
             config: &self.config,
@@ -26,25 +30,25 @@ impl Gossiper {
         }
     }
 
-    /// Writes what the protocol may write, which includes reserved keys. What ends with this life of the node need not
-    /// be on disk, and does not wait for it.
+    /// Checks limits and flow control, then stages `write`, which may include reserved keys. A purely
+    /// ephemeral write is never saved, so it does not wait for the disk.
     pub(super) fn write_keys(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
         if self.leave_state.is_some() {
             return Err(WriteError::Leaving);
         }
-        let is_present = self.own_state().is_ephemeral(&write) && !planted!(AnnouncementWaitsForDisk);
-        let reserve = if is_present { Headroom::Ephemeral } else { Headroom::None };
-        self.ensure_capacity(now, &write, reserve)?;
+        let is_ephemeral = self.own_state().is_ephemeral(&write) && !planted!(AnnouncementWaitsForDisk);
+        let headroom = if is_ephemeral { Headroom::Ephemeral } else { Headroom::None };
+        self.ensure_capacity(now, &write, headroom)?;
         let bytes =
             write.iter().map(|(key, entry)| state_size::key_value_bytes(key, entry.value.as_ref())).sum();
         self.flow_control.admit_write(bytes, now.moment).map_err(|wait| WriteError::Busy { wait })?;
-        Ok(self.stage_write(
-            now,
-            if is_present { StateChange::VolatileWrite(write) } else { StateChange::DurableWrite(write) },
-        ))
+        let change =
+            if is_ephemeral { StateChange::VolatileWrite(write) } else { StateChange::DurableWrite(write) };
+        Ok(self.stage_write(now, change))
     }
 
-    /// Says something of this node's present. That shows at once, and is saved as soon as the disk takes it.
+    /// Stages a write that becomes visible without waiting for the disk and is saved afterwards. Flow control
+    /// counts the write but never refuses it.
     pub(super) fn write_announcement(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
         if self.leave_state.is_some() {
             return Err(WriteError::Leaving);
@@ -53,138 +57,148 @@ impl Gossiper {
         let bytes =
             write.iter().map(|(key, entry)| state_size::key_value_bytes(key, entry.value.as_ref())).sum();
         self.flow_control.charge_write(bytes, now.moment);
-        let step = if planted!(AnnouncementWaitsForDisk) {
+        let change = if planted!(AnnouncementWaitsForDisk) {
             StateChange::DurableWrite(write)
         } else {
             StateChange::VolatileWrite(write)
         };
-        let version = self.stage_write(now, step);
+        let version = self.stage_write(now, change);
         self.owner.persistence.mark_dirty();
         Ok(version)
     }
 
-    /// Checks `write`, and collects tombstones first if that makes room for it.
+    /// Checks `write` against the limits, and collects tombstones first if that makes it fit.
     pub(super) fn ensure_capacity(
         &mut self,
         now: Time,
         write: &WriteBatch,
-        reserve: Headroom,
+        headroom: Headroom,
     ) -> Result<(), WriteError> {
-        let checked = self.own_state().check_write_limits(now, write, reserve, false);
-        let is_full =
-            checked.as_ref().err().is_some_and(|refused| self.own_state().should_collect_early(now, refused));
-        if !is_full
-            || self.leave_state.is_some()
-            || self.own_state().check_write_limits(now, write, reserve, true).is_err()
-        {
-            return checked;
+        let own_state = self.own_state();
+        let Err(error) = own_state.check_write_limits(now, write, headroom, false) else { return Ok(()) };
+        let would_collection_help = own_state.should_collect_early(now, &error)
+            && self.leave_state.is_none()
+            && own_state.check_write_limits(now, write, headroom, true).is_ok();
+        if !would_collection_help {
+            return Err(error);
         }
         self.collect_tombstones(now);
-        self.own_state().check_write_limits(now, write, reserve, false)
+        self.own_state().check_write_limits(now, write, headroom, false)
     }
 
-    /// Makes `step` show once it is saved, or at once if it need not wait for that. Returns its version.
-    pub(super) fn stage_write(&mut self, now: Time, step: StateChange) -> Version {
-        let (version, safe) =
-            self.owner.persistence.stage_change(self.cluster.own_endpoint().replica(), step);
-        if let Some(step) = safe {
-            self.commit_write(now, version, &step);
+    /// Assigns the next version to `change` and returns it. The change is committed now, unless it must wait
+    /// for the disk.
+    pub(super) fn stage_write(&mut self, now: Time, change: StateChange) -> Version {
+        let (version, ready_change) =
+            self.owner.persistence.stage_change(self.cluster.own_endpoint().replica(), change);
+        if let Some(change) = ready_change {
+            self.commit_write(now, version, &change);
         }
         version
     }
 
-    /// Makes `step` show as `version`.
-    pub(super) fn commit_write(&mut self, now: Time, version: Version, step: &StateChange) {
-        let before = self.cluster.digest_entry(self.cluster.local_id());
-        let own = self.cluster.own_endpoint().replica();
-        let changes = match step {
+    /// Applies `change` to this node's replica as `version`, then queues a rumor and emits the events.
+    pub(super) fn commit_write(&mut self, now: Time, version: Version, change: &StateChange) {
+        let previous_digest_entry = self.cluster.digest_entry(self.cluster.local_id());
+        let own_replica = self.cluster.own_endpoint().replica();
+        let changes = match change {
             StateChange::CollectTombstones => Vec::new(),
-            // A value that expired meanwhile need not be deleted.
+            // Deleting a value that has expired in the meantime produces no event.
             StateChange::DurableWrite(write) | StateChange::VolatileWrite(write) => {
-                let news = write.iter().filter(|(key, entry)| entry.value.is_some() || own.has_value(key));
-                news.map(|(key, entry)| (key.clone(), entry.value.clone(), version)).collect()
+                let effective_entries =
+                    write.iter().filter(|(key, entry)| entry.value.is_some() || own_replica.has_value(key));
+                effective_entries.map(|(key, entry)| (key.clone(), entry.value.clone(), version)).collect()
             }
         };
-        self.cluster.update_own_replica(|own| step.apply_to(own, version));
-        self.rumor_handler().queue_rumor(now, &before, before.id);
+        self.cluster.update_own_replica(|replica| change.apply_to(replica, version));
+        self.rumor_handler().queue_rumor(now, &previous_digest_entry, previous_digest_entry.id);
         self.dispatch_changes(now, self.cluster.local_id(), changes);
         let has_tombstones = self.cluster.own_endpoint().replica().tombstone_count() > 0;
         self.tombstone_collector.on_write(has_tombstones, now.moment);
     }
 
-    /// Begins another life of this node, with all its state.
+    /// Starts a new incarnation of this node with the given `generation`, keeping all its keys.
     pub(super) fn begin_incarnation(&mut self, now: Time, generation: Generation) {
-        let me = self.cluster.local_id();
-        let before = self.cluster.digest_entry(me);
-        let own = self.cluster.own_endpoint().replica();
-        let last = (own.generation(), own.max_version());
-        self.cluster.update_own_replica(|own| own.begin_incarnation(generation));
-        self.owner.begin_incarnation(generation, last);
+        let local_id = self.cluster.local_id();
+        let previous_digest_entry = self.cluster.digest_entry(local_id);
+        let own_replica = self.cluster.own_endpoint().replica();
+        let previous_revision = (own_replica.generation(), own_replica.max_version());
+        self.cluster.update_own_replica(|replica| replica.begin_incarnation(generation));
+        self.owner.begin_incarnation(generation, previous_revision);
         self.track_tombstones(now);
         self.programs.begin_incarnation(generation);
-        self.rumor_handler().queue_rumor(now, &before, me);
-        let own = self.cluster.own_endpoint_mut();
-        own.heartbeat = Heartbeat(0);
-        own.heartbeat_authored_at = now.moment;
-        self.emit_event(now, me, EventKind::Restarted);
+        self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);
+        let own_endpoint = self.cluster.own_endpoint_mut();
+        own_endpoint.heartbeat = Heartbeat(0);
+        own_endpoint.heartbeat_authored_at = now.moment;
+        self.emit_event(now, local_id, EventKind::Restarted);
     }
 
-    /// Begins a life above the generation that others claim of this node, if there is such a claim and it is time.
-    /// Claims can wait while this node looks for another process of its name, which may be making them.
+    /// Starts a new incarnation above the generation that peers claim for this node, if such a claim is due
+    /// to be refuted. Refutation is deferred while the name check looks for another process with this name,
+    /// which may be the source of the claim.
     pub(super) fn refute_generation_claims(&mut self, now: Time) {
         if self.name_check.should_defer_claims(now.moment) {
             return;
         }
-        let own = self.cluster.own_endpoint().generation();
-        let unclaimed =
+        let own_generation = self.cluster.own_endpoint().generation();
+        let bumps_without_claim =
             planted!(BumpsGenerationWithoutClaim) && self.cluster.own_endpoint().heartbeat.0 == 20;
-        let claimed = self.owner.refute_claim(own, now);
-        let answer = if unclaimed { Some(Generation(own.0 + 1)) } else { claimed };
-        self.stage_generation(now, answer);
+        let refuting_generation = self.owner.refute_claim(own_generation, now);
+        let next_generation =
+            if bumps_without_claim { Some(Generation(own_generation.0 + 1)) } else { refuting_generation };
+        self.stage_generation(now, next_generation);
     }
 
-    /// Begins the life of `generation`, if one is given, once it is saved.
+    /// Starts the incarnation `generation` as soon as that number is saved. Does nothing if `generation` is
+    /// `None`.
     pub(super) fn stage_generation(&mut self, now: Time, generation: Option<Generation>) {
-        let safe = generation.and_then(|generation| self.owner.persistence.stage_generation(generation));
-        if let Some(generation) = safe {
+        let Some(generation) = generation else { return };
+        if let Some(generation) = self.owner.persistence.stage_generation(generation) {
             self.begin_incarnation(now, generation);
         }
     }
-}
-
-impl Gossiper {
-    /// Drops the values of all owners that have expired by now, and death certificates. Only this node's monotonic
-    /// clock decides.
+    /// Drops expired death certificates, and the expired values of all owners. Expiry depends only on this
+    /// node's monotonic clock.
     pub(super) fn drop_expired(&mut self, now: Time) {
         self.cluster.expire_certificates(now.moment);
         if self.own_state().next_expiry() > now.moment {
-            return; // As mostly.
+            return;
         }
-        let gone = self.cluster.expire_values(now.moment);
-        let me = self.cluster.local_id();
-        let own = gone.iter().filter(|(id, _)| *id == me).flat_map(|(_, gone)| gone);
-        self.owner.persistence.expire(now.moment, own.map(|(key, ..)| key));
-        // This comes first, since later writes follow it.
-        gone.iter().for_each(|(id, gone)| self.dispatch_changes(now, *id, gone.clone()));
+        let expired_by_owner = self.cluster.expire_values(now.moment);
+        let local_id = self.cluster.local_id();
+        let own_expired =
+            expired_by_owner.iter().filter(|(id, _)| *id == local_id).flat_map(|(_, expired)| expired);
+        self.owner.persistence.expire(now.moment, own_expired.map(|(key, ..)| key));
+        // Expiry is reported first, because later writes follow it.
+        for (id, expired) in &expired_by_owner {
+            self.dispatch_changes(now, *id, expired.clone());
+        }
         self.track_tombstones(now);
     }
 
-    /// Drops the ephemeral values of `id`, whose life is over.
+    /// Drops the ephemeral values of node `id`, whose incarnation has ended.
     pub(super) fn drop_ephemeral_keys(&mut self, now: Time, id: NodeId) {
-        let gone = self.cluster.drop_ephemeral_values(id);
-        self.dispatch_changes(now, id, gone);
+        let dropped_keys = self.cluster.drop_ephemeral_values(id);
+        self.dispatch_changes(now, id, dropped_keys);
     }
 
-    /// Collects this node's tombstones, if it is time.
+    /// Collects this node's tombstones if their grace period is over.
     pub(super) fn collect_tombstones_if_due(&mut self, now: Time) {
-        let young = u32::try_from(recent_changes::propagation_rounds(self.cluster.endpoints().len()))
-            .unwrap_or(u32::MAX);
-        let spread = self.config.interval * young;
-        let is_due = self.tombstone_collector.is_collection_due(now.moment, self.config.grace, spread);
-        let next = self.owner.persistence.next_version(self.cluster.own_endpoint().replica());
-        // While a disk fails, one collection waits for it, and not one more every quarter of the grace.
+        let propagation_rounds =
+            u32::try_from(recent_changes::propagation_rounds(self.cluster.endpoints().len()))
+                .unwrap_or(u32::MAX);
+        let propagation_time = self.config.interval * propagation_rounds;
+        let is_due =
+            self.tombstone_collector.is_collection_due(now.moment, self.config.grace, propagation_time);
+        let next_version = self.owner.persistence.next_version(self.cluster.own_endpoint().replica());
+        // While the disk is failing, at most one collection waits for it, rather than one more for every
+        // quarter of the grace period.
         let is_due = is_due && !self.owner.persistence.has_pending_collection();
-        if is_due && self.leave_state.is_none() && next <= plausibility::max_plausible_version(now.wall) {
+        if is_due
+            && self.leave_state.is_none()
+            && next_version <= plausibility::max_plausible_version(now.wall)
+        {
             self.collect_tombstones(now);
         }
     }
@@ -194,14 +208,14 @@ impl Gossiper {
         self.stage_write(now, StateChange::CollectTombstones);
     }
 
-    /// Checks whether there are tombstones. New ones age from now on.
+    /// Tells the tombstone collector whether this node has tombstones, so that new ones start to age.
     pub(super) fn track_tombstones(&mut self, now: Time) {
-        let has_some = self.cluster.own_endpoint().replica().tombstone_count() > 0;
-        self.tombstone_collector.track_tombstones(has_some, now.moment);
+        let has_tombstones = self.cluster.own_endpoint().replica().tombstone_count() > 0;
+        self.tombstone_collector.track_tombstones(has_tombstones, now.moment);
     }
 }
 
-/// Answers questions about this node's own state, including writes that still wait for the disk.
+/// A read-only view of this node's own state, including the writes that still wait for the disk.
 pub(super) struct OwnState<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
@@ -211,69 +225,73 @@ pub(super) struct OwnState<'a> {
 }
 
 impl<'a> OwnState<'a> {
-    /// Whether all that `write` changes is ephemeral, before and after. So the disk has nothing of it.
+    /// Returns whether `write` sets, replaces and deletes only ephemeral values, so that the saved state is
+    /// unaffected.
     pub(super) fn is_ephemeral(&self, write: &WriteBatch) -> bool {
-        let own = self.staged_replica();
+        let own_replica = self.staged_replica();
         write.iter().all(|(key, entry)| {
-            let before = own.entry(key.as_str()).filter(|before| before.value.is_some());
+            let previous = own_replica.entry(key.as_str()).filter(|previous| previous.value.is_some());
             match &entry.value {
-                Some(_) => entry.is_ephemeral && before.is_none_or(|before| before.is_ephemeral),
-                None => before.is_some_and(|before| before.is_ephemeral),
+                Some(_) => entry.is_ephemeral && previous.is_none_or(|previous| previous.is_ephemeral),
+                None => previous.is_some_and(|previous| previous.is_ephemeral),
             }
         })
     }
 
-    /// Checks `write` against all bounds but flow control. If `collects`, it comes after a collection of tombstones.
+    /// Checks `write` against every limit except flow control. With `after_collection`, the check assumes
+    /// that tombstones have been collected first.
     pub(super) fn check_write_limits(
         &self,
         now: Time,
         write: &WriteBatch,
-        reserve: Headroom,
-        collects: bool,
+        headroom: Headroom,
+        after_collection: bool,
     ) -> Result<(), WriteError> {
-        let own = OwnUsage {
+        let usage = OwnUsage {
             replica: self.cluster.own_endpoint().replica(),
             topic_usage: self.topics.state_usage(self.config, now.moment),
         };
-        self.owner.validate_write(self.config, own, write, reserve, collects, now.wall)
+        self.owner.validate_write(self.config, usage, write, headroom, after_collection, now.wall)
     }
 
-    /// Refuses if `key` of this node does not show the `expected` write. With [`ABSENT_REVISION`], the key must show nothing.
-    /// With `None`, it may show anything. A write of an earlier life counts if this one began with it: whoever holds a
-    /// lease keeps it while its owner restarts.
+    /// Fails with [`WriteError::Conflict`] unless this node's `key` is at the `expected` revision.
+    ///
+    /// [`ABSENT_REVISION`] requires the key to be absent, and `None` matches anything. A revision from an
+    /// earlier incarnation matches if this incarnation started with that write, so that the holder of a lease
+    /// keeps it while the owner restarts.
     pub(super) fn check_revision(&self, key: &Key, expected: Option<Revision>) -> Result<(), WriteError> {
-        let own = self.staged_replica();
-        let shown = own.entry(key.as_str()).filter(|entry| entry.value.is_some());
-        let current = shown.map(|entry| (own.generation(), entry.version));
-        let is_shown = |expected: Revision| {
-            let still = current.is_some_and(|(_, version)| version == expected.1);
+        let own_replica = self.staged_replica();
+        let current_entry = own_replica.entry(key.as_str()).filter(|entry| entry.value.is_some());
+        let current = current_entry.map(|entry| (own_replica.generation(), entry.version));
+        let matches_current = |expected: Revision| {
+            let has_same_version = current.is_some_and(|(_, version)| version == expected.1);
             expected == current.unwrap_or(ABSENT_REVISION)
-                || (still && self.owner.has_inherited_revision(expected))
+                || (has_same_version && self.owner.has_inherited_revision(expected))
         };
-        if expected.is_none_or(is_shown) {
+        if expected.is_none_or(matches_current) {
             return Ok(());
         }
         Err(WriteError::Conflict { key: key.clone(), current })
     }
 
-    /// The revision of this node's next write.
+    /// Returns the revision that this node's next write will get.
     pub(super) fn next_revision(&self) -> Revision {
-        let own = self.cluster.own_endpoint().replica();
-        (own.generation(), self.owner.persistence.next_version(own))
+        let own_replica = self.cluster.own_endpoint().replica();
+        (own_replica.generation(), self.owner.persistence.next_version(own_replica))
     }
 
-    /// This node's own state, as it will be once all that waits for the disk shows.
+    /// Returns this node's replica as it will be once all writes that wait for the disk are visible.
     pub(super) fn staged_replica(&self) -> &'a Replica {
         self.owner.persistence.staged_state(self.cluster.own_endpoint().replica())
     }
 
-    /// Whether `refused` is for lack of room, and tombstones may be collected now to make some.
-    pub(super) fn should_collect_early(&self, now: Time, refused: &WriteError) -> bool {
-        let is_full = matches!(refused, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
+    /// Returns whether `error` reports a full node, and tombstones may be collected early to free space.
+    pub(super) fn should_collect_early(&self, now: Time, error: &WriteError) -> bool {
+        let is_full = matches!(error, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
         is_full && self.tombstone_collector.can_collect_early(now.moment, 10 * self.config.interval)
     }
 
-    /// When the next value expires.
+    /// Returns when the next value expires, whether it is visible or still waits for the disk.
     pub(super) fn next_expiry(&self) -> Moment {
         self.cluster.next_expiry().min(self.owner.persistence.next_expiry())
     }

@@ -1,6 +1,7 @@
-//! What the protocol tells the programs on it: requests, topics, queries, and what nodes say of themselves.
+//! Notifies the programs built on the protocol (requests, topics, queries and node descriptions) of key
+//! changes, messages and lifecycle events.
 //!
-//! Each of them stands in keys of the nodes' states. [`ProgramKey::parse`] says which program a key belongs to.
+//! Each program stores its shared state in reserved keys. [`ProgramKey::parse`] maps a key to its program.
 
 use std::collections::BTreeMap;
 
@@ -21,47 +22,53 @@ use crate::wire::transport::{Envelope, RejectedMessageError};
 /// The program that a reserved key belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ProgramKey<'a> {
-    /// What the node says of itself.
+    /// The node's description of itself.
     Description,
-    /// What the node published on a topic.
+    /// A key that holds the node's publications on this topic.
     Topic(Topic),
-    /// What the node asks all nodes, in this slot.
+    /// The node's query in the slot with this number.
     Query(u8),
-    /// What the node asks an owner.
+    /// A request from the node to the owner of a key.
     Request,
-    /// What the node answers to the requester of this name.
+    /// The outcomes that the node reports to the requester with this name.
     RequestOutcomes(&'a str),
 }
 
 impl<'a> ProgramKey<'a> {
-    /// `None` if the key belongs to the protocol itself, or to a later release.
+    /// Returns the program that `key` belongs to, or `None` if the key belongs to the protocol itself or to a
+    /// later release.
     fn parse(key: &'a Key) -> Option<Self> {
         match key.as_str() {
             Key::DESCRIPTION_KEY => Some(Self::Description),
-            text if text.starts_with(Key::TOPIC_PREFIX) => Topic::from_key(key).map(Self::Topic),
-            text if text.starts_with(Key::QUERY_PREFIX) => QueryEntry::parse_slot(key).map(Self::Query),
-            text if text.starts_with(Key::REQUEST_PREFIX) => Some(Self::Request),
-            text => text.strip_prefix(Key::ACK_PREFIX).map(Self::RequestOutcomes),
+            key_text if key_text.starts_with(Key::TOPIC_PREFIX) => Topic::from_key(key).map(Self::Topic),
+            key_text if key_text.starts_with(Key::QUERY_PREFIX) => {
+                QueryEntry::parse_slot(key).map(Self::Query)
+            }
+            key_text if key_text.starts_with(Key::REQUEST_PREFIX) => Some(Self::Request),
+            key_text => key_text.strip_prefix(Key::ACK_PREFIX).map(Self::RequestOutcomes),
         }
     }
 }
 
-/// Corrects `write`, which waits for the disk, where it tells of writes of this `life` that have other versions now.
+/// Updates the request outcomes in a `write` that waits for the disk, after the writes of this `generation`
+/// that they refer to have been renumbered.
 pub(super) fn remap_outcome_versions(
     write: &mut WriteBatch,
-    life: Generation,
-    moved: &BTreeMap<Version, Version>,
+    generation: Generation,
+    renumbered_versions: &BTreeMap<Version, Version>,
 ) {
     for (key, entry) in write.iter_mut() {
         if let Some(ProgramKey::RequestOutcomes(_)) = ProgramKey::parse(key) {
-            entry.value =
-                entry.value.take().map(|value| request::remap_acknowledged_versions(value, life, moved));
+            entry.value = entry
+                .value
+                .take()
+                .map(|value| request::remap_acknowledged_versions(value, generation, renumbered_versions));
         }
     }
 }
 
 impl Gossiper {
-    /// These keys of `id` changed. Users hear of theirs, and programs of theirs.
+    /// Reports changed keys of node `id`: user keys become events, and reserved keys go to their program.
     pub(super) fn dispatch_changes(&mut self, now: Time, id: NodeId, changes: Vec<KeyChange>) {
         for (key, value, version) in changes {
             if !key.is_reserved() {
@@ -79,22 +86,22 @@ impl Gossiper {
                 Some(ProgramKey::Request) => {
                     self.program_kernel(now).on_request_entry_changed(id, value.as_ref());
                 }
-                Some(ProgramKey::RequestOutcomes(to)) => {
-                    self.program_kernel(now).on_acknowledgement_changed(id, to, value.as_ref());
+                Some(ProgramKey::RequestOutcomes(requester)) => {
+                    self.program_kernel(now).on_acknowledgement_changed(id, requester, value.as_ref());
                 }
                 None => {}
             }
         }
     }
 
-    /// `id` is new here, or in a new life, and had state up to version `max` then.
-    pub(super) fn notify_programs_of_incarnation(&mut self, id: NodeId, max: Version) {
-        self.programs.topics.on_remote_incarnation(&self.cluster, id, max);
-        let parts = self.program_context::<RequestsState>();
-        parts.state.on_remote_incarnation(parts.cluster, parts.own_replica, id, max);
+    /// Notifies the programs that node `id` is new or has restarted, with state up to `max_version`.
+    pub(super) fn notify_programs_of_incarnation(&mut self, id: NodeId, max_version: Version) {
+        self.programs.topics.on_remote_incarnation(&self.cluster, id, max_version);
+        let context = self.program_context::<RequestsState>();
+        context.state.on_remote_incarnation(context.cluster, context.own_replica, id, max_version);
     }
 
-    /// Takes a message for a program.
+    /// Passes a query reply or receipt to the query program, and rejects any other message as unsolicited.
     pub(super) fn dispatch_program_message(
         &mut self,
         received: &Envelope,
@@ -109,13 +116,14 @@ impl Gossiper {
         Err(RejectedMessageError::Unsolicited)
     }
 
-    /// Writes that were to be saved are lost.
+    /// Notifies the request program that a failed save has dropped the writes that waited for the disk.
     pub(super) fn notify_programs_of_lost_writes(&mut self, now: Time) {
-        let parts = self.program_context::<RequestsState>();
-        parts.state.on_writes_lost(parts.cluster, parts.own_replica, now.moment);
+        let context = self.program_context::<RequestsState>();
+        context.state.on_writes_lost(context.cluster, context.own_replica, now.moment);
     }
 
-    /// This node leaves.
+    /// Stops the programs because this node is leaving: withdraws requests, ends queries and records a clean
+    /// shutdown of its topics.
     pub(super) fn shut_down_programs(&mut self, now: Time) {
         self.program_kernel(now).withdraw_all_requests();
         self.program_kernel(now).end_all_queries();

@@ -1,4 +1,7 @@
-//! Notices owners whose updates exceed this node's limits, and tells peers of them (PROTOCOL.md, "Rejected owners").
+//! Tracks owners whose updates exceed this node's limits (PROTOCOL.md, "Rejected owners").
+//!
+//! This node's copy of such an owner stays out of date. It records the cause for diagnostics, and follows up
+//! on the rejections that peers report in their SYNs.
 
 use super::Gossiper;
 use crate::protocol::peers::joining::JoinProgress;
@@ -12,13 +15,14 @@ use crate::types::plausibility;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 
-/// How many rejected or outdated owners a message reports.
+/// The maximum number of rejected owners, or of outdated owners, that one message reports.
 pub(super) const MAX_REPORTED_OWNERS: usize = 4;
-/// For how many intervals this node tries to get an update that a peer rejects, before it calls its copy out of date.
+/// The number of intervals for which this node tries to fetch an update that a peer rejects, before it
+/// considers its own copy out of date.
 const REPORT_GRACE_INTERVALS: u32 = 10;
 
 impl Gossiper {
-    /// Borrows what the tracking of rejections may change.
+    /// Returns the handler that records rejected updates.
     pub(super) fn rejection_tracker(&mut self) -> RejectionTracker<'_> {
         RejectionTracker {
             config: &self.config,
@@ -28,45 +32,38 @@ impl Gossiper {
         }
     }
 
-    /// The owners whose updates this node rejects, sorted by name. What it shows of them is out of date.
-    #[must_use]
-    pub fn rejected_owners(&self) -> Vec<RejectedOwner> {
-        let current = self.rejections.active_rejections(&self.cluster, self.schedule.now);
-        let mut owners: Vec<_> = current.map(|(owner, _)| owner.clone()).collect();
-        owners.sort_by(|a, b| a.name.cmp(&b.name));
-        owners
-    }
-
-    /// Asks the owners for the updates that a peer rejects. This node then either has them, or rejects them itself.
+    /// Handles a peer's report of rejected updates by asking their owners directly. This node then either
+    /// receives the updates or rejects them too.
     pub(super) fn on_reported_rejections(&mut self, now: Time, reported: &[DigestEntry]) {
-        for entry in reported.iter().take(MAX_REPORTED_OWNERS) {
-            let is_live = self.cluster.member_state(entry.id) == Some(MemberState::Live);
+        for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
+            let is_live = self.cluster.member_state(digest_entry.id) == Some(MemberState::Live);
             if !is_live
-                || self.rejections.is_rejected_locally(entry.id)
-                || !is_replica_behind(&self.cluster, now, entry)
+                || self.rejections.is_rejected_locally(digest_entry.id)
+                || !is_replica_behind(&self.cluster, now, digest_entry)
             {
                 continue;
             }
-            let Some(name) = self.cluster.endpoint(entry.id).map(|owner| owner.name().clone()) else {
+            let Some(name) = self.cluster.endpoint(digest_entry.id).map(|owner| owner.name().clone()) else {
                 continue;
             };
             self.rejections.record_peer_rejection(
                 name,
-                *entry,
+                *digest_entry,
                 now.moment + REPORT_GRACE_INTERVALS * self.config.interval,
             );
-            self.schedule_pull_if_behind(entry);
-            self.outbox.nodes_awaiting_writes.insert(entry.id);
+            self.schedule_pull_if_behind(digest_entry);
+            self.outbox.nodes_awaiting_writes.insert(digest_entry.id);
         }
     }
 }
 
-/// Returns whether `entry` is a plausible state of another node, which `cluster` has not reached.
-pub(super) fn is_replica_behind(cluster: &Cluster, now: Time, entry: &DigestEntry) -> bool {
-    entry.id != cluster.local_id()
-        && entry.certificate_heartbeat().is_none()
-        && plausibility::is_plausible_digest_entry(now.wall, entry)
-        && cluster.compare_digest_entry(entry).is_lt()
+/// Returns whether `digest_entry` is a plausible state of another node that is newer than the replica in
+/// `cluster`. Death certificates do not count.
+pub(super) fn is_replica_behind(cluster: &Cluster, now: Time, digest_entry: &DigestEntry) -> bool {
+    digest_entry.id != cluster.local_id()
+        && digest_entry.certificate_heartbeat().is_none()
+        && plausibility::is_plausible_digest_entry(now.wall, digest_entry)
+        && cluster.compare_digest_entry(digest_entry).is_lt()
 }
 
 /// Records the updates that exceed this node's limits.
@@ -80,7 +77,7 @@ pub(super) struct RejectionTracker<'a> {
 impl RejectionTracker<'_> {
     /// Records that `delta` was refused for `reason`. Returns whether that was because of this node's limits.
     pub(super) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
-        self.joining.prune_reached_targets(|entry| entry.id == delta.owner);
+        self.joining.prune_reached_targets(|target| target.id == delta.owner);
         let cause = match reason {
             "full" if delta.digest_entry().certificate_heartbeat().is_none() => RejectionCause::Nodes,
             "too_large" if self.key_count_after(delta) > 2 * self.config.max_keys => RejectionCause::Keys,
@@ -92,24 +89,28 @@ impl RejectionTracker<'_> {
         true
     }
 
-    /// How many keys the owner of `delta` would have here if the delta were applied.
+    /// Returns how many keys the replica of `delta`'s owner would have after applying the delta.
     fn key_count_after(&self, delta: &Delta) -> usize {
-        let extended = self.cluster.endpoint(delta.owner).filter(|_| delta.introduction.is_none());
+        let extended_endpoint = self.cluster.endpoint(delta.owner).filter(|_| delta.introduction.is_none());
         let entries = delta.entries.iter().map(|(key, entry)| (key, entry.value.as_ref()));
-        extended.map_or(delta.entries.len(), |endpoint| endpoint.replica().size_after_writes(entries).keys)
+        extended_endpoint
+            .map_or(delta.entries.len(), |endpoint| endpoint.replica().size_after_writes(entries).keys)
     }
 
-    /// Records that this node cannot reach `missing`. `introduced` is the owner's name, if the update had it.
+    /// Records that this node rejects the state `missing` of an owner. `introduced_name` is the owner's name,
+    /// if the update included it.
     pub(super) fn record_rejection(
         &mut self,
         now: Time,
         missing: DigestEntry,
-        introduced: Option<NodeName>,
+        introduced_name: Option<NodeName>,
         cause: RejectionCause,
     ) {
-        let known = self.cluster.endpoint(missing.id).map(|endpoint| endpoint.name().clone());
-        let name = known.or(introduced).filter(|name| name.id() == missing.id);
-        if let Some(name) = name.filter(|_| is_replica_behind(self.cluster, now, &missing)) {
+        let known_name = self.cluster.endpoint(missing.id).map(|endpoint| endpoint.name().clone());
+        let name = known_name.or(introduced_name).filter(|name| name.id() == missing.id);
+        if let Some(name) = name
+            && is_replica_behind(self.cluster, now, &missing)
+        {
             self.rejections.record_local_rejection(
                 self.cluster,
                 RejectedOwner { name, cause },

@@ -1,5 +1,8 @@
-//! Forgetting nodes: by command, after a long absence, or because other nodes did. And how a running node refutes that
-//! it was forgotten.
+//! Forgets nodes: on an operator's command, after a long absence, or because peers have forgotten them.
+//!
+//! A forgotten node is replaced by a death certificate, as in Demers et al.'s epidemic algorithms, so that an
+//! old copy of its state cannot bring it back. A node that is still running refutes its own certificate by
+//! raising its heartbeat or generation.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -21,38 +24,38 @@ use crate::types::time::{Moment, Time};
 use crate::types::version::{Heartbeat, HeartbeatState};
 use crate::wire::message::{Body, Evidence, Push};
 
-/// What [`Gossiper::remove`] did.
+/// The result of a successful [`Gossiper::remove`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovedNode {
-    /// What was believed of the node. `None` if it was forgotten before.
+    /// The node's member state before the removal. `None` if it had already been forgotten.
     pub was: Option<MemberState>,
-    /// How long ago the last contact with it was.
+    /// The time since the node's last known heartbeat, or since it was forgotten if `was` is `None`.
     pub quiet: Duration,
-    /// How many of its keys are no longer shared.
+    /// The number of the node's keys that were dropped.
     pub keys: usize,
-    /// How long its death certificate is kept.
+    /// How much longer the node's death certificate is kept.
     pub remembered_for: Duration,
 }
 
-/// Why a node is not removed. Nothing has changed.
+/// The reason why [`Gossiper::remove`] refused to remove a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveError {
-    /// No node of that name is known.
+    /// No node with this name is known.
     #[error("no node named {node} is known here")]
     Unknown {
-        /// The name.
+        /// The name that was passed to `remove`.
         node: NodeName,
     },
-    /// The node to remove is the one that was asked.
+    /// The name is this node's own. Use [`Gossiper::leave`] instead.
     #[error("{node} is the node that was asked: to take it out of the cluster, let it leave")]
     Myself {
-        /// The name.
+        /// The name that was passed to `remove`.
         node: NodeName,
     },
-    /// The node is live here, and would refute its removal.
+    /// The node is live, so it would refute its removal.
     #[error("{node} is live, and would be back at once: stop it, or let it leave")]
     Live {
-        /// The name.
+        /// The name that was passed to `remove`.
         node: NodeName,
     },
 }
@@ -63,49 +66,43 @@ impl Gossiper {
         RetentionRules { config: &self.config, cluster: &self.cluster }
     }
 
-    /// Forgets a node that no longer runs: here, and everywhere as the death certificate spreads. If the node still
-    /// runs, it joins again.
-    ///
-    /// # Errors
-    /// The node is live, is this one, or is not known. Nothing has changed.
-    pub fn remove(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, RemoveError> {
-        self.begin_call(now);
-        let removed = self.remove_if_gone(now, name);
-        self.end_call(now);
-        removed
-    }
-
-    fn remove_if_gone(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, RemoveError> {
+    /// Forgets the node `name` on an operator's command, unless it is live, unknown or this node itself.
+    pub(super) fn remove_if_gone(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, RemoveError> {
         let id = name.id();
         let node = name.clone();
         if id == self.cluster.local_id() {
             return Err(RemoveError::Myself { node });
         }
-        if let Some(held) = self.cluster.certificates().get(id) {
-            let DeathCertificate { entered, until, .. } = held.certificate;
-            let quiet = now.moment.since(entered);
+        if let Some(stored) = self.cluster.certificates().get(id) {
+            let DeathCertificate { entered, until, .. } = stored.certificate;
+            let time_since_contact = now.moment.since(entered);
             let remembered_for = until.since(now.moment);
-            return Ok(RemovedNode { was: None, quiet, keys: 0, remembered_for });
+            return Ok(RemovedNode { was: None, quiet: time_since_contact, keys: 0, remembered_for });
         }
         let Some(member) = self.member(id, now.moment) else { return Err(RemoveError::Unknown { node }) };
         if member.standing == MemberState::Live {
             return Err(RemoveError::Live { node });
         }
-        let quiet = self
+        let time_since_contact = self
             .cluster
             .endpoint(id)
-            .map_or(Duration::ZERO, |known| now.moment.since(known.heartbeat_authored_at));
+            .map_or(Duration::ZERO, |endpoint| now.moment.since(endpoint.heartbeat_authored_at));
         let Some(certificate) = self.retention_rules().new_certificate(id, now.moment) else {
             return Err(RemoveError::Unknown { node });
         };
         self.forget_node(now, id, certificate);
         let remembered_for = self.retention_rules().certificate_lifetime();
-        Ok(RemovedNode { was: Some(member.standing), quiet, keys: member.keys, remembered_for })
+        Ok(RemovedNode {
+            was: Some(member.standing),
+            quiet: time_since_contact,
+            keys: member.keys,
+            remembered_for,
+        })
     }
 
-    /// Forgets nodes that have been gone for long.
+    /// Forgets the nodes that have been unreachable or departed for longer than the retention time.
     pub(super) fn forget_expired_nodes(&mut self, now: Time) {
-        // A node that slept first hears what happened meanwhile.
+        // After a pause, this node must first catch up on what happened in the meantime.
         if self.detector.are_verdicts_suspended(now.moment) {
             return;
         }
@@ -116,105 +113,104 @@ impl Gossiper {
         }
     }
 
-    /// Forgets the known node `id`, and all that is believed of it.
+    /// Replaces all state about the known node `id` with `certificate`, emits an event and queues a rumor.
     pub(super) fn forget_node(&mut self, now: Time, id: NodeId, certificate: DeathCertificate) {
-        let before = self.cluster.digest_entry(id);
+        let previous_digest_entry = self.cluster.digest_entry(id);
         let kind = EventKind::Forgotten { remembered_for: certificate.until.since(now.moment) };
-        let said = outbox::build_event(&self.cluster, now.wall, id, kind);
-        let open = TopicsState::unfinished_topics(&self.cluster, id);
+        let event = outbox::build_event(&self.cluster, now.wall, id, kind);
+        let unfinished_topics = TopicsState::unfinished_topics(&self.cluster, id);
         if !self.cluster.forget_node(id, certificate, now.moment) {
-            return self.count_drop("full");
+            self.count_drop("full");
+            return;
         }
-        self.outbox.events.extend(said);
+        self.outbox.events.extend(event);
         self.detector.forget_node(id);
-        self.programs.forget_node(id, open);
+        self.programs.forget_node(id, unfinished_topics);
         self.round_trips.forget_node(id);
         self.contacts.forget_node(id);
         self.path_mtus.forget_node(id);
-        let me = self.cluster.local_id();
-        self.rumor_handler().queue_rumor(now, &before, me);
+        let local_id = self.cluster.local_id();
+        self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);
     }
 
-    /// Another node has forgotten a node that is believed to run here. If that node departed, this was its own
-    /// decision, and it is forgotten here, too. Otherwise the certificate counts as much as the failed probes of one
-    /// reporting node can.
+    /// Handles a peer's death certificate for a node that this node believes to be running. If the
+    /// certificate records a departure, that was the node's own decision, so it is forgotten here too.
+    /// Otherwise the certificate counts as the strongest evidence that a single reporting node can give.
     pub(super) fn on_certificate_for_known_node(&mut self, now: Time, from: NodeId, delta: &Delta) {
-        let (id, DeltaSpan::Forgotten(told)) = (delta.owner, &delta.span) else { return };
-        let certificate = told.to_local_time(now.moment);
-        let Some(known) = self.cluster.endpoint(id) else { return };
-        if certificate.head.generation > known.generation() {
-            return self.send_certificate_to_subject(id, &certificate);
+        let (id, DeltaSpan::Forgotten(relative_certificate)) = (delta.owner, &delta.span) else { return };
+        let certificate = relative_certificate.to_local_time(now.moment);
+        let Some(endpoint) = self.cluster.endpoint(id) else { return };
+        if certificate.head.generation > endpoint.generation() {
+            self.send_certificate_to_subject(id, &certificate);
+            return;
         }
-        let standing = self.cluster.member_state(id);
-        let known_life = known.generation();
-        if standing == Some(MemberState::Live) && certificate.is_departure_in_generation(known_life) {
-            // The node itself said that it departed.
-            self.on_leave(now, id);
-            return self.forget_node(now, id, certificate);
-        }
-        if standing == Some(MemberState::Live)
-            && certificate.covers_heartbeat(known.heartbeat_state(), known.heartbeat_authored_at)
+        let member_state = self.cluster.member_state(id);
+        let known_generation = endpoint.generation();
+        if member_state == Some(MemberState::Live) && certificate.is_departure_in_generation(known_generation)
         {
-            let until = now.moment.since(certificate.entered);
-            let head = known.heartbeat_entry(id, now.moment);
-            let since = until + self.config.patience_duration();
+            // The node announced this departure itself.
+            self.on_leave(now, id);
+            self.forget_node(now, id, certificate);
+            return;
+        }
+        if member_state == Some(MemberState::Live)
+            && certificate.covers_heartbeat(endpoint.heartbeat_state(), endpoint.heartbeat_authored_at)
+        {
+            let certificate_age = now.moment.since(certificate.entered);
+            let heartbeat_entry = endpoint.heartbeat_entry(id, now.moment);
+            let first_failure_age = certificate_age + self.config.patience_duration();
             self.merge_evidence(
                 now,
                 from,
-                &[Evidence { head, since, until, accusers: vec![(from, MAX_REPORTED_FAILURES)] }],
+                &[Evidence {
+                    head: heartbeat_entry,
+                    since: first_failure_age,
+                    until: certificate_age,
+                    accusers: vec![(from, MAX_REPORTED_FAILURES)],
+                }],
             );
         }
     }
 
-    /// Tells the live node `id` that a later life of it was forgotten. Its clock went back, so it began in an earlier
-    /// life, and has to begin another one above the forgotten life. It may gossip with no node but this one.
+    /// Tells the live node `id` that a later incarnation of it was forgotten. This happens when its clock
+    /// went back, and it must then restart above the forgotten generation. This node may be its only gossip
+    /// partner.
     fn send_certificate_to_subject(&mut self, id: NodeId, certificate: &DeathCertificate) {
-        let Some(address) = self.routes().address_to_try(id).filter(|_| self.round_budget.repair_pulls > 0)
-        else {
+        if self.round_budget.repair_pulls == 0 {
             return;
-        };
+        }
+        let Some(address) = self.routes().address_to_try(id) else { return };
         self.round_budget.repair_pulls -= 1;
-        let lines = vec![DigestEntry::for_certificate(id, certificate.head)];
-        let push = Push { summary: self.cluster.summary(), lines, ..Push::default() };
+        let digest_entries = vec![DigestEntry::for_certificate(id, certificate.head)];
+        let push = Push { summary: self.cluster.summary(), lines: digest_entries, ..Push::default() };
         self.send_datagram(address, 0, Body::Push(push));
     }
 
-    /// Another node has forgotten this node, which runs. This node raises its heartbeat above that of the death
-    /// certificate, and tells all nodes.
-    pub(super) fn refute_removal(&mut self, now: Time, end: HeartbeatState) {
-        let own = self.cluster.own_endpoint().heartbeat_state();
-        if self.leave_state.is_some() || end < own {
+    /// Refutes a death certificate for this node by raising its heartbeat above the certificate's and
+    /// spreading a rumor. If no plausible heartbeat is high enough, records a claim so that a new incarnation
+    /// begins instead.
+    pub(super) fn refute_removal(&mut self, now: Time, certificate_heartbeat: HeartbeatState) {
+        let own_heartbeat = self.cluster.own_endpoint().heartbeat_state();
+        if self.leave_state.is_some() || certificate_heartbeat < own_heartbeat {
             return;
         }
-        let highest = plausibility::max_plausible_heartbeat(now.wall, own.generation);
-        if end.generation > own.generation || end.heartbeat >= highest {
-            return self.owner.record_generation_claim(end.generation);
+        let max_heartbeat = plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
+        if certificate_heartbeat.generation > own_heartbeat.generation
+            || certificate_heartbeat.heartbeat >= max_heartbeat
+        {
+            self.owner.record_generation_claim(certificate_heartbeat.generation);
+            return;
         }
-        let me = self.cluster.local_id();
-        let state = self.cluster.own_endpoint_mut();
-        state.heartbeat = Heartbeat(end.heartbeat.0 + 1);
-        state.heartbeat_authored_at = now.moment;
-        self.rumor_handler().queue_rumor(now, &DigestEntry::unknown(me), me);
-    }
-
-    /// How long the death certificate of `id` is still kept, if there is one.
-    #[must_use]
-    pub fn certificate_ttl(&self, id: NodeId, now: Moment) -> Option<Duration> {
-        self.cluster.certificates().get(id).map(|held| held.certificate.until.since(now))
-    }
-
-    /// The forgotten nodes whose death certificates are kept, sorted by name.
-    #[must_use]
-    pub fn forgotten_nodes(&self, now: Moment) -> Vec<ForgottenNode> {
-        let mut forgotten: Vec<_> =
-            self.cluster.certificates().iter().map(|one| one.to_forgotten_node(now)).collect();
-        forgotten.sort_by(|a, b| a.name.cmp(&b.name));
-        forgotten
+        let local_id = self.cluster.local_id();
+        let own_endpoint = self.cluster.own_endpoint_mut();
+        own_endpoint.heartbeat = Heartbeat(certificate_heartbeat.heartbeat.0 + 1);
+        own_endpoint.heartbeat_authored_at = now.moment;
+        self.rumor_handler().queue_rumor(now, &DigestEntry::unknown(local_id), local_id);
     }
 }
 
 impl DeathCertificate {
-    fn to_forgotten_node(&self, now: Moment) -> ForgottenNode {
+    pub(super) fn to_forgotten_node(&self, now: Moment) -> ForgottenNode {
         ForgottenNode {
             name: self.name.clone(),
             generation: self.head.generation,
@@ -226,7 +222,7 @@ impl DeathCertificate {
     }
 }
 
-/// Answers when a node is forgotten, and how long its death certificate lasts.
+/// The rules for when a node is forgotten and how long its death certificate lasts.
 pub(super) struct RetentionRules<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
@@ -234,25 +230,28 @@ pub(super) struct RetentionRules<'a> {
 
 impl RetentionRules<'_> {
     fn expired_nodes(&self, now: Moment) -> Vec<NodeId> {
-        let gone = [MemberState::Unreachable, MemberState::Departed]
-            .map(|standing| self.cluster.members_in(standing));
-        let is_over = |id: &NodeId| self.time_until_forgotten(*id, now).is_some_and(|left| left.is_zero());
-        gone.concat().into_iter().filter(is_over).collect()
+        let absent_members = [MemberState::Unreachable, MemberState::Departed]
+            .map(|member_state| self.cluster.members_in(member_state));
+        let is_expired =
+            |id: &NodeId| self.time_until_forgotten(*id, now).is_some_and(|remaining| remaining.is_zero());
+        absent_members.concat().into_iter().filter(is_expired).collect()
     }
 
-    /// How long it takes until `id` is forgotten, if nothing is heard of it. `None` if it is live or not known.
+    /// Returns the time until node `id` is forgotten, unless a newer heartbeat arrives. Returns `None` if the
+    /// node is live or unknown.
     pub(super) fn time_until_forgotten(&self, id: NodeId, now: Moment) -> Option<Duration> {
         let endpoint = self.cluster.endpoint(id)?;
-        let is_gone = matches!(
+        let is_absent = matches!(
             endpoint.list_position.member_state(),
             Some(MemberState::Unreachable | MemberState::Departed)
         );
-        is_gone.then(|| {
+        is_absent.then(|| {
             self.config.effective_forget_after().saturating_sub(now.since(endpoint.heartbeat_authored_at))
         })
     }
 
-    /// How long a death certificate lasts. Stale peers forget the node by themselves before it ends.
+    /// Returns how long a death certificate lasts. This is long enough for peers with stale state to forget
+    /// the node on their own first.
     fn certificate_lifetime(&self) -> Duration {
         2 * self.config.effective_forget_after()
     }
@@ -260,24 +259,29 @@ impl RetentionRules<'_> {
     fn new_certificate(&self, id: NodeId, now: Moment) -> Option<DeathCertificate> {
         let endpoint = self.cluster.endpoint(id)?;
         let name = endpoint.name().clone();
-        let head = endpoint.certificate_heartbeat();
-        let head = if planted!(BackdatesDeathCertificate) {
-            HeartbeatState { heartbeat: Heartbeat(0), ..head }
+        let heartbeat_state = endpoint.certificate_heartbeat();
+        let heartbeat_state = if planted!(BackdatesDeathCertificate) {
+            HeartbeatState { heartbeat: Heartbeat(0), ..heartbeat_state }
         } else {
-            head
+            heartbeat_state
         };
-        let entered =
+        let issued_at =
             if planted!(BackdatesDeathCertificate) { now - self.certificate_lifetime() } else { now };
-        Some(DeathCertificate { name, head, entered, until: now + self.certificate_lifetime() })
+        Some(DeathCertificate {
+            name,
+            head: heartbeat_state,
+            entered: issued_at,
+            until: now + self.certificate_lifetime(),
+        })
     }
 
-    /// `delta`, which is changed only if it is a death certificate. That then ends no later than this node's own ones
-    /// would.
+    /// Returns `delta` unchanged, unless it is a death certificate that would outlast one issued by this
+    /// node. Such a certificate is shortened to this node's lifetime.
     pub(super) fn cap_certificate_lifetime<'a>(&self, delta: &'a Delta) -> Cow<'a, Delta> {
-        let longest = Moment::default() + self.certificate_lifetime();
+        let max_expiry = Moment::default() + self.certificate_lifetime();
         match &delta.span {
-            DeltaSpan::Forgotten(certificate) if certificate.until > longest => {
-                let certificate = DeathCertificate { until: longest, ..certificate.clone() };
+            DeltaSpan::Forgotten(certificate) if certificate.until > max_expiry => {
+                let certificate = DeathCertificate { until: max_expiry, ..certificate.clone() };
                 Cow::Owned(Delta::forgotten(delta.owner, certificate))
             }
             DeltaSpan::Forgotten(_) | DeltaSpan::After(_) | DeltaSpan::Reset => Cow::Borrowed(delta),

@@ -1,4 +1,9 @@
-//! The steps of a round: raise the heartbeat, choose partners, begin exchanges.
+//! Runs the gossip rounds: increments the heartbeat, chooses partners and starts exchanges.
+//!
+//! Partners are chosen by Cassandra's three rules: a random live node, sometimes an unreachable node, and
+//! sometimes a seed. Unlike in Cassandra, a SYN lists only recently changed owners unless a deeper digest is
+//! needed, and only a rotating subset of heartbeats is relayed. Each round also drives periodic housekeeping
+//! such as expiry.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -30,7 +35,7 @@ use crate::wire::message::{
 use crate::wire::size;
 
 impl Gossiper {
-    /// Borrows what the choice of partners may change.
+    /// Returns the handler that chooses gossip partners.
     pub(super) fn partner_chooser(&mut self) -> PartnerChooser<'_> {
         PartnerChooser {
             config: &self.config,
@@ -56,7 +61,7 @@ impl Gossiper {
         }
     }
 
-    /// Borrows what the choice of relayed heartbeats may change.
+    /// Returns the handler that chooses which heartbeats a message relays.
     pub(super) fn heartbeat_relay(&mut self) -> HeartbeatRelay<'_> {
         HeartbeatRelay {
             config: &self.config,
@@ -69,25 +74,25 @@ impl Gossiper {
         }
     }
 
-    /// Begins the next exchange. `fanout` exchanges are evenly spread over an interval, and the first of them begins
-    /// the round.
+    /// Starts the next scheduled exchange. Each interval has `fanout` evenly spaced slots, and the first slot
+    /// begins a new round.
     pub(super) fn begin_fanout_slot(&mut self, now: Time) {
-        let pace = self.fanout_slot_duration();
-        let behind = now.moment.since(self.schedule.next_exchange_at);
+        let slot_duration = self.fanout_slot_duration();
+        let lateness = now.moment.since(self.schedule.next_exchange_at);
         self.schedule.next_exchange_at = match self.schedule.first_round_delay.take() {
-            Some(phase) => now.moment + phase,
-            None => self.schedule.next_exchange_at + pace,
+            Some(first_round_delay) => now.moment + first_round_delay,
+            None => self.schedule.next_exchange_at + slot_duration,
         };
         let slot = self.schedule.fanout_slot;
         self.schedule.fanout_slot = (slot + 1) % self.config.fanout;
         if slot == 0 {
-            let trip = self.round_trips.smoothed_rtt().unwrap_or_default();
-            self.detector.local_health.begin_round(behind, trip, self.config.interval);
+            let smoothed_rtt = self.round_trips.smoothed_rtt().unwrap_or_default();
+            self.detector.local_health.begin_round(lateness, smoothed_rtt, self.config.interval);
             self.rumors.set_backoff_level(self.detector.local_health.backoff_level());
             self.begin_round(now);
         } else if slot < self.routes().gossip_partners().len() {
-            let live = self.rng.pick(&self.contacts.partners_in(&self.cluster, MemberState::Live)).copied();
-            if let Some(id) = live {
+            let drawn = self.rng.pick(&self.contacts.partners_in(&self.cluster, MemberState::Live)).copied();
+            if let Some(id) = drawn {
                 let partner = self.partner_chooser().avoid_suspected(id);
                 self.gossip_with(now, partner);
             }
@@ -95,10 +100,12 @@ impl Gossiper {
     }
 
     fn fanout_slot_duration(&self) -> Duration {
-        self.config.interval / u32::try_from(self.config.fanout).expect("the fan-out is small")
+        self.config.interval
+            / u32::try_from(self.config.fanout).expect("the validated fanout fits into a u32")
     }
 
-    /// Raises the heartbeat, forgets what is over, and gossips with the partners that the three rules choose.
+    /// Begins a round: increments the heartbeat, expires old state, and gossips with a live node and possibly
+    /// with an unreachable node and a seed.
     fn begin_round(&mut self, now: Time) {
         self.bump_heartbeat(now);
         self.contacts.expire_blocks(now.moment);
@@ -118,9 +125,13 @@ impl Gossiper {
         self.detection(now).mark_all_unreachable_if_isolated();
         self.probe_quiet_nodes(now);
         self.detection(now).probe_unreachable_after_recovery();
-        let (ids, addresses) = self.partner_chooser().choose_partners();
-        ids.into_iter().flatten().for_each(|id| self.gossip_with(now, id));
-        addresses.into_iter().flatten().for_each(|address| self.gossip_with_address(now, address, None));
+        let (partner_ids, addresses) = self.partner_chooser().choose_partners();
+        for id in partner_ids.into_iter().flatten() {
+            self.gossip_with(now, id);
+        }
+        for address in addresses.into_iter().flatten() {
+            self.gossip_with_address(now, address, None);
+        }
         self.search_for_joined_node(now);
         self.retry_advertised_address(now);
         self.rejections.expire(&self.cluster, now.moment);
@@ -128,137 +139,153 @@ impl Gossiper {
     }
 
     fn bump_heartbeat(&mut self, now: Time) {
-        let highest =
+        let max_heartbeat =
             plausibility::max_plausible_heartbeat(now.wall, self.cluster.own_endpoint().generation());
-        let own = self.cluster.own_endpoint_mut();
+        let own_endpoint = self.cluster.own_endpoint_mut();
         if planted!(BumpsHeartbeatTwice) {
-            own.heartbeat = Heartbeat(own.heartbeat.0 + 1);
+            own_endpoint.heartbeat = Heartbeat(own_endpoint.heartbeat.0 + 1);
         }
-        if planted!(DecreasesHeartbeat) && own.heartbeat.0.is_multiple_of(16) {
-            own.heartbeat = Heartbeat(own.heartbeat.0 / 2);
+        if planted!(DecreasesHeartbeat) && own_endpoint.heartbeat.0.is_multiple_of(16) {
+            own_endpoint.heartbeat = Heartbeat(own_endpoint.heartbeat.0 / 2);
         }
         // The heartbeat never falls, even if the wall clock went back.
-        own.heartbeat = Heartbeat((own.heartbeat.0 + 1).min(highest.0)).max(own.heartbeat);
-        own.heartbeat_authored_at = now.moment;
+        own_endpoint.heartbeat =
+            Heartbeat((own_endpoint.heartbeat.0 + 1).min(max_heartbeat.0)).max(own_endpoint.heartbeat);
+        own_endpoint.heartbeat_authored_at = now.moment;
     }
 
-    /// Gossips with a known node, in the configured mode.
+    /// Gossips with the known node `id` in the configured mode, if its address is routable.
     pub(super) fn gossip_with(&mut self, now: Time, id: NodeId) {
         if let Some(address) = self.routes().address_to_try(id) {
             self.gossip_with_address(now, address, Some(id));
         }
     }
 
-    /// Gossips with the node at `address`, which should be `with`.
-    fn gossip_with_address(&mut self, now: Time, address: SocketAddr, with: Option<NodeId>) {
-        // Only an answer shows whether a node is informed, or has updates that others reject.
-        let needs_answer =
+    /// Gossips with `address` in the configured mode. `peer_id` is the node expected there, if one is known.
+    fn gossip_with_address(&mut self, now: Time, address: SocketAddr, peer_id: Option<NodeId>) {
+        // A push gets no response, but only a response shows whether the peer has joined or holds updates
+        // that others reject.
+        let needs_response =
             !self.is_generation_accepted() || !self.has_joined() || !self.rejections.is_empty();
         match self.config.mode {
-            Mode::Push if !needs_answer => {
-                self.send_push(now, address, None, self.routes().max_datagram_bytes(with));
+            Mode::Push if !needs_response => {
+                self.send_push(now, address, None, self.routes().max_datagram_bytes(peer_id));
             }
-            Mode::PushPull | Mode::Pull | Mode::Push => self.begin_exchange(now, address, with),
+            Mode::PushPull | Mode::Pull | Mode::Push => self.begin_exchange(now, address, peer_id),
         }
     }
 
-    /// Whether another node has answered in this life. Until then, others may not believe this node's generation, and a
-    /// push would never show that.
+    /// Returns whether any peer has responded to this incarnation. Until then, peers may be refusing this
+    /// node's generation, which a push would never reveal.
     pub(super) fn is_generation_accepted(&self) -> bool {
         self.owner.accepted_generation >= self.cluster.own_endpoint().generation()
     }
 
-    /// Begins an exchange with `id` in any mode, with a SYN of at most `room` bytes.
-    pub(super) fn send_probe(&mut self, now: Time, id: NodeId, room: usize) {
+    /// Probes node `id` with a SYN of at most `max_bytes`, whatever the configured mode.
+    pub(super) fn send_probe(&mut self, now: Time, id: NodeId, max_bytes: usize) {
         if let Some(address) = self.routes().address_to_try(id) {
-            self.send_syn(now, address, Some(id), None, room);
+            self.send_syn(now, address, Some(id), None, max_bytes);
         }
     }
 
-    /// Sends a push of at most `room` bytes. `back` is the sender of the push that this one answers, if it answers one.
-    pub(super) fn send_push(&mut self, now: Time, to: SocketAddr, back: Option<Sender>, room: usize) {
-        let signs = self.liveness_piggyback(now, back);
-        let outdone =
-            back.map(sender_digest_entry).filter(|line| self.cluster.compare_digest_entry(line).is_gt());
+    /// Sends a push of at most `max_bytes`. If it responds to another push, `reply_to` is the sender of that
+    /// push.
+    pub(super) fn send_push(
+        &mut self,
+        now: Time,
+        to: SocketAddr,
+        reply_to: Option<Sender>,
+        max_bytes: usize,
+    ) {
+        let piggyback = self.liveness_piggyback(now, reply_to);
+        // The peer may not know that a later incarnation or a death certificate has replaced it.
+        let superseded = reply_to
+            .map(sender_digest_entry)
+            .filter(|digest_entry| self.cluster.compare_digest_entry(digest_entry).is_gt());
         let push = digest::build_push(
             &self.cluster,
-            signs,
+            piggyback,
             self.window_start,
-            outdone,
+            superseded,
             now.moment,
-            room,
+            max_bytes,
             self.config.datagram,
         );
         self.advance_window(push.window.as_ref());
         self.send_datagram(to, 0, Body::Push(push));
     }
 
-    /// Makes the next window begin where `window` ends.
+    /// Makes the next digest window start just after `window`.
     fn advance_window(&mut self, window: Option<&DigestWindow>) {
         if let Some(window) = window {
             self.window_start = NodeId(window.last.0.wrapping_add(1));
         }
     }
 
-    pub(super) fn begin_exchange(&mut self, now: Time, to: SocketAddr, with: Option<NodeId>) {
-        self.send_syn(now, to, with, None, self.routes().max_datagram_bytes(with));
+    pub(super) fn begin_exchange(&mut self, now: Time, to: SocketAddr, peer_id: Option<NodeId>) {
+        self.send_syn(now, to, peer_id, None, self.routes().max_datagram_bytes(peer_id));
     }
 
-    /// Begins an exchange with a SYN of at most `room` bytes.
+    /// Starts an exchange by sending a SYN of at most `max_bytes`. If `peer_id` is a live node, a missing ACK
+    /// counts as a failed probe of that node.
     pub(super) fn send_syn(
         &mut self,
         now: Time,
         to: SocketAddr,
-        with: Option<NodeId>,
+        peer_id: Option<NodeId>,
         cookie: Option<Cookie>,
-        room: usize,
+        max_bytes: usize,
     ) {
-        let is_live = with.is_some_and(|id| self.cluster.member_state(id) == Some(MemberState::Live));
-        // A partner that holds the same answers with short heartbeats. So this SYN relays none, since no node waits for
-        // one.
+        let is_live = peer_id.is_some_and(|id| self.cluster.member_state(id) == Some(MemberState::Live));
+        // A partner that is in sync responds with short heartbeats. This SYN then relays no heartbeats,
+        // because no node is waiting for one.
         let is_idle = is_live
             && self.heartbeat_relay().can_use_short_heartbeats()
             && !self.cluster.in_sync_peers().is_empty();
-        let mut signs =
+        let mut piggyback =
             if is_idle { self.evidence_piggyback(now) } else { self.liveness_piggyback(now, None) };
-        signs.write_quota = self.flow_control.own_quota();
-        let depth = self.choose_digest_depth(is_live);
-        // A leaving node has to hear what the other one lacks of its departure.
+        piggyback.write_quota = self.flow_control.own_quota();
+        let digest_scope = self.choose_digest_depth(is_live);
+        // A leaving node needs a full exchange, to learn whether the peer lacks its departure.
         let is_pull = self.config.mode != Mode::PushPull && self.leave_state.is_none();
-        let (rejected, room) = self.missing_updates().rejections_to_report(room);
+        let (rejected_entries, remaining_bytes) = self.missing_updates().rejections_to_report(max_bytes);
         let mut syn = digest::build_syn(
             &self.cluster,
-            signs,
-            SynOptions { is_pull, cookie, digest_scope: depth },
-            room,
+            piggyback,
+            SynOptions { is_pull, cookie, digest_scope },
+            remaining_bytes,
         );
-        syn.rejected = rejected;
+        syn.rejected = rejected_entries;
         self.advance_window(syn.window.as_ref());
-        let fails = Some(now.moment + self.round_trips.response_timeout(with, self.config.interval));
-        let generation = self.cluster.own_endpoint().generation();
-        let expected = with.filter(|_| is_live);
+        let times_out_at =
+            Some(now.moment + self.round_trips.response_timeout(peer_id, self.config.interval));
+        let own_generation = self.cluster.own_endpoint().generation();
+        let expected_peer = peer_id.filter(|_| is_live);
         let summary = syn.summary;
-        let listed = syn.lines.last().map(|line| line.id);
-        let max = self.cluster.own_endpoint().max_version();
-        let tells_departures = self.leave_handler().lists_recent_departures(&syn);
+        let last_listed_owner = syn.lines.last().map(|digest_entry| digest_entry.id);
+        let own_max_version = self.cluster.own_endpoint().max_version();
+        let includes_departures = self.leave_handler().lists_recent_departures(&syn);
         let exchange = PendingExchange {
             peer_address: to,
-            expected_peer: expected,
+            expected_peer,
             sent_at: now.moment,
-            times_out_at: fails,
-            own_generation: generation,
-            own_max_version: max,
+            times_out_at,
+            own_generation,
+            own_max_version,
             summary,
-            last_listed_owner: listed,
-            includes_departures: tells_departures,
+            last_listed_owner,
+            includes_departures,
         };
-        let number = self.exchanges.insert(&mut self.rng, exchange);
-        self.send_datagram(to, number, Body::Syn(syn));
+        let exchange_id = self.exchanges.insert(&mut self.rng, exchange);
+        self.send_datagram(to, exchange_id, Body::Syn(syn));
     }
 
-    /// How deep the next SYN goes, to a partner that is live or not. Recent digest entries come first. What they do not
-    /// explain, a sketch tells: in a few hundred bytes where little differs, which is most likely, and in a datagram
-    /// where more differs. Where much differs, windows tell part after part of it, with a sketch in between.
+    /// Chooses the kind of digest for the next SYN. A partner that is not live always gets a window of the
+    /// full digest.
+    ///
+    /// Recently changed owners are tried first. If they do not explain the difference, a small sketch (an
+    /// invertible Bloom lookup table) follows, which suffices in the common case of few differences, and then
+    /// one that fills a datagram. Larger differences are covered window by window, with sketches in between.
     fn choose_digest_depth(&mut self, is_live: bool) -> DigestScope {
         if !is_live {
             return DigestScope::Window(self.window_start);
@@ -266,41 +293,43 @@ impl Gossiper {
         if !self.needs_deep_digest {
             return DigestScope::RecentChanges;
         }
-        // While much changes, marks settle most of it, and there is always something left.
-        let pause = if digest::has_marks(&self.cluster, self.config.datagram) {
+        // While many owners are changing, fingerprints resolve most differences but some always remain, so
+        // deep digests are sent less often.
+        let syns_per_deep_digest = if digest::has_marks(&self.cluster, self.config.datagram) {
             SYNS_PER_DEEP_DIGEST_WHEN_BUSY
         } else {
             1
         };
-        let tried = self.deep_digest_attempts;
-        self.deep_digest_attempts = (tried + 1) % (5 * pause);
-        if !(tried + 1).is_multiple_of(pause) {
+        let attempts = self.deep_digest_attempts;
+        self.deep_digest_attempts = (attempts + 1) % (5 * syns_per_deep_digest);
+        if !(attempts + 1).is_multiple_of(syns_per_deep_digest) {
             return DigestScope::RecentChanges;
         }
-        let most = match tried / pause {
+        let max_cells = match attempts / syns_per_deep_digest {
             0 => SMALL_SKETCH_CELLS,
             1 => Sketch::MAX_CELLS,
             _ if planted!(ReliesOnStaleSketch) => Sketch::MAX_CELLS,
             _ => return DigestScope::Window(self.window_start),
         };
         self.maintain_sketch();
-        DigestScope::Sketch(most)
+        DigestScope::Sketch(max_cells)
     }
 
-    /// Keeps a sketch that fills a datagram.
+    /// Makes the cluster state maintain a sketch that is large enough to fill a datagram.
     pub(super) fn maintain_sketch(&mut self) {
         self.cluster.enable_sketch(self.config.datagram / size::MIN_SKETCH_CELL_LEN);
     }
 
-    pub(super) fn send_datagram(&mut self, to: SocketAddr, exchange: u32, body: Body) {
-        self.outbox.send_datagram(&self.cluster, to, exchange, body);
+    pub(super) fn send_datagram(&mut self, to: SocketAddr, exchange_id: u32, body: Body) {
+        self.outbox.send_datagram(&self.cluster, to, exchange_id, body);
     }
 
-    /// The heartbeats and the evidence to send to `asker`, or to another node.
-    pub(super) fn liveness_piggyback(&mut self, now: Time, asker: Option<Sender>) -> LivenessPiggyback {
+    /// Returns the heartbeats and failure evidence to piggyback on a message. `requester` is the node being
+    /// responded to, if any.
+    pub(super) fn liveness_piggyback(&mut self, now: Time, requester: Option<Sender>) -> LivenessPiggyback {
         let count = self.config.heads;
         LivenessPiggyback {
-            heartbeats: self.heartbeat_relay().next_heartbeats(now.moment, asker, count),
+            heartbeats: self.heartbeat_relay().next_heartbeats(now.moment, requester, count),
             ..self.evidence_piggyback(now)
         }
     }
@@ -314,27 +343,29 @@ impl Gossiper {
         }
     }
 
-    /// The same for `asker` if it holds the same as this node.
-    pub(super) fn in_sync_piggyback(&mut self, now: Time, asker: Sender) -> LivenessPiggyback {
+    /// Returns the piggyback for a `requester` that is in sync with this node, using short heartbeats where
+    /// possible.
+    pub(super) fn in_sync_piggyback(&mut self, now: Time, requester: Sender) -> LivenessPiggyback {
         if !self.heartbeat_relay().can_use_short_heartbeats() {
-            return self.liveness_piggyback(now, Some(asker));
+            return self.liveness_piggyback(now, Some(requester));
         }
-        let heads = self.heartbeat_relay().next_heartbeats(now.moment, Some(asker), 0);
+        let heartbeats = self.heartbeat_relay().next_heartbeats(now.moment, Some(requester), 0);
         LivenessPiggyback {
-            heartbeats: heads,
+            heartbeats,
             short_heartbeats: self.heartbeat_relay().next_short_heartbeats(now.moment),
             ..self.evidence_piggyback(now)
         }
     }
 }
 
-/// How many SYNs in a row have marks alone while many owners change.
+/// While many owners are changing, only one in this many SYNs carries a deep digest. The others rely on
+/// fingerprints.
 const SYNS_PER_DEEP_DIGEST_WHEN_BUSY: u8 = 4;
-/// Cells that most of the time suffice for ten changed owners. Each such owner has two digest entries: one of each
-/// node.
+/// The size of the small sketch, which usually suffices for ten differing owners. Each such owner contributes
+/// two digest entries, one from each node.
 const SMALL_SKETCH_CELLS: usize = 40;
 
-/// Chooses which heartbeats a message relays, so that all nodes have their turn.
+/// Chooses which heartbeats a message relays, rotating through all nodes.
 pub(super) struct HeartbeatRelay<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
@@ -346,83 +377,105 @@ pub(super) struct HeartbeatRelay<'a> {
 }
 
 impl HeartbeatRelay<'_> {
-    /// Whether no node waits for heartbeats. That is so if all nodes are believed to run, there is no evidence against
-    /// any, and all gossip with all.
+    /// Returns whether short heartbeats are enough, because no node depends on full ones. That is the case if
+    /// no node is unreachable or suspected, and gossip is not restricted to neighbours.
     fn can_use_short_heartbeats(&self) -> bool {
         let is_unquestioned = self.cluster.members_in(MemberState::Unreachable).is_empty()
             && self.detector.suspected().is_empty();
         is_unquestioned && !self.contacts.has_neighbours()
     }
 
-    /// The short heartbeats to send. All nodes take turns, by id.
+    /// Returns the next batch of short heartbeats, rotating through all nodes in order of id.
     fn next_short_heartbeats(&mut self, now: Moment) -> Option<ShortHeartbeats> {
-        let all = self.cluster.endpoints();
-        let first = *self.short_heartbeat_cursor % all.len();
-        let run = all.iter_from_index(first).take(self.config.heads);
-        let beat = |(_, endpoint): (NodeId, &EndpointState)| {
-            #[allow(clippy::cast_possible_truncation)] // Its lowest half.
+        let endpoints = self.cluster.endpoints();
+        let start_index = *self.short_heartbeat_cursor % endpoints.len();
+        let selected_nodes = endpoints.iter_from_index(start_index).take(self.config.heads);
+        let to_short_heartbeat = |(_, endpoint): (NodeId, &EndpointState)| {
+            #[allow(clippy::cast_possible_truncation)] // Only the low 16 bits are sent.
             let round = endpoint.heartbeat.0 as u16;
             ShortHeartbeat {
                 round,
                 age: CompactDuration::from_duration(now.since(endpoint.heartbeat_authored_at)),
             }
         };
-        let beats: Vec<_> = run.map(beat).collect();
-        *self.short_heartbeat_cursor = first + beats.len();
-        Some(ShortHeartbeats { first: u32::try_from(first).ok()?, beats })
+        let short_heartbeats: Vec<_> = selected_nodes.map(to_short_heartbeat).collect();
+        *self.short_heartbeat_cursor = start_index + short_heartbeats.len();
+        Some(ShortHeartbeats { first: u32::try_from(start_index).ok()?, beats: short_heartbeats })
     }
 
-    /// The heartbeat that `beat` stands for. It is of the node at `place` by id, and comes from a node that holds the
-    /// same as this one. `None` if it is not newer than the known one.
+    /// Reconstructs a full heartbeat from a short one. `node_index` is the node's position in order of id, so
+    /// the sender must be in sync with this node. Returns `None` if the heartbeat is not newer than the known
+    /// one, or is this node's own.
     pub(super) fn expand_short_heartbeat(
         &self,
-        place: usize,
-        beat: &ShortHeartbeat,
+        node_index: usize,
+        short_heartbeat: &ShortHeartbeat,
     ) -> Option<HeartbeatEntry> {
-        let (id, endpoint) = self.cluster.endpoints().iter_from_index(place).next()?;
-        let known = endpoint.heartbeat.0;
-        #[allow(clippy::cast_possible_truncation)] // Its lowest half.
-        let later = beat.round.wrapping_sub(known as u16).cast_signed();
-        let rounds = u64::try_from(later).ok().filter(|rounds| *rounds > 0)?;
-        let heartbeat = Heartbeat(known.checked_add(rounds)?);
-        let head =
-            HeartbeatEntry { id, generation: endpoint.generation(), heartbeat, age: beat.age.to_duration() };
-        (id != self.cluster.local_id()).then_some(head)
+        let (id, endpoint) = self.cluster.endpoints().iter_from_index(node_index).next()?;
+        let known_heartbeat = endpoint.heartbeat.0;
+        #[allow(clippy::cast_possible_truncation)] // Only the low 16 bits are compared.
+        let rounds_ahead = short_heartbeat.round.wrapping_sub(known_heartbeat as u16).cast_signed();
+        let rounds = u64::try_from(rounds_ahead).ok().filter(|rounds| *rounds > 0)?;
+        let heartbeat = Heartbeat(known_heartbeat.checked_add(rounds)?);
+        let heartbeat_entry = HeartbeatEntry {
+            id,
+            generation: endpoint.generation(),
+            heartbeat,
+            age: short_heartbeat.age.to_duration(),
+        };
+        (id != self.cluster.local_id()).then_some(heartbeat_entry)
     }
 
-    /// The heartbeats to send to `asker`, or to another node. First come those of nodes that others may suspect, though they run. Then come live nodes in turn, so that each is sent as often as
-    /// any other.
-    fn next_heartbeats(&mut self, now: Moment, asker: Option<Sender>, most: usize) -> Vec<HeartbeatEntry> {
-        let live = self.cluster.live_members();
-        let line = |id: NodeId| Some(self.cluster.endpoint(id)?.heartbeat_entry(id, now));
-        let count = most.min(live.len());
-        let refuted = self.detector.refutations();
-        let back = refuted.len().min(self.config.heads);
-        let mut heads = Vec::with_capacity(count + back);
-        let skipped = *self.heartbeat_cursor % refuted.len().max(1);
-        let refuted = refuted.keys().cycle().skip(skipped).take(back).copied();
-        heads.extend(refuted.filter(|&id| asker.is_none_or(|asker| asker.id != id)).filter_map(line));
-        let (before, from) = live.split_at(self.heartbeat_cursor.checked_rem(live.len()).unwrap_or(0));
-        let ids = from.iter().chain(before).take(count).copied();
-        heads.extend(ids.filter(|&id| asker.is_none_or(|asker| asker.id != id)).filter_map(line));
-        *self.heartbeat_cursor = self.next_cursor(live.len(), count, count.max(back));
-        heads
+    /// Returns the heartbeats to relay, omitting the `requester`'s own. First come nodes whose suspicion was
+    /// refuted, because others may still suspect them. Then come up to `max_live` live nodes in rotation, so
+    /// that each is relayed equally often.
+    fn next_heartbeats(
+        &mut self,
+        now: Moment,
+        requester: Option<Sender>,
+        max_live: usize,
+    ) -> Vec<HeartbeatEntry> {
+        let live_ids = self.cluster.live_members();
+        let heartbeat_entry_of = |id: NodeId| Some(self.cluster.endpoint(id)?.heartbeat_entry(id, now));
+        let live_to_send = max_live.min(live_ids.len());
+        let refutations = self.detector.refutations();
+        let refuted_to_send = refutations.len().min(self.config.heads);
+        let mut heartbeats = Vec::with_capacity(live_to_send + refuted_to_send);
+        let refuted_offset = *self.heartbeat_cursor % refutations.len().max(1);
+        let refuted_ids = refutations.keys().cycle().skip(refuted_offset).take(refuted_to_send).copied();
+        heartbeats.extend(
+            refuted_ids
+                .filter(|&id| requester.is_none_or(|requester| requester.id != id))
+                .filter_map(heartbeat_entry_of),
+        );
+        let (before_cursor, from_cursor) =
+            live_ids.split_at(self.heartbeat_cursor.checked_rem(live_ids.len()).unwrap_or(0));
+        let selected_ids = from_cursor.iter().chain(before_cursor).take(live_to_send).copied();
+        heartbeats.extend(
+            selected_ids
+                .filter(|&id| requester.is_none_or(|requester| requester.id != id))
+                .filter_map(heartbeat_entry_of),
+        );
+        *self.heartbeat_cursor =
+            self.next_cursor(live_ids.len(), live_to_send, live_to_send.max(refuted_to_send));
+        heartbeats
     }
 
-    /// The place among the `live` nodes where the next heartbeats begin. `count` live nodes were sent now, and the
-    /// place moves on by `told`. About every fourth lap begins one place further than the one before. Otherwise nodes
-    /// that gossip with this one in a fixed order, as the leaves of a star do, could get the same few heartbeats for
-    /// ever.
-    fn next_cursor(&mut self, live: usize, count: usize, told: usize) -> usize {
-        let next = self.heartbeat_cursor.wrapping_add(told);
-        if count == live || *self.heartbeat_cursor % live + told < live {
-            return next;
+    /// Returns the heartbeat cursor advanced by `step`, after `sent_count` of `live_count` live nodes were
+    /// relayed.
+    ///
+    /// About every fourth lap skips one extra position. Otherwise peers that gossip with this node in a fixed
+    /// order, such as the leaves of a star, could get the same few heartbeats forever.
+    fn next_cursor(&mut self, live_count: usize, sent_count: usize, step: usize) -> usize {
+        let next_position = self.heartbeat_cursor.wrapping_add(step);
+        if sent_count == live_count || *self.heartbeat_cursor % live_count + step < live_count {
+            return next_position;
         }
-        next.wrapping_add(usize::from(self.rng.random_below(4) == 0))
+        next_position.wrapping_add(usize::from(self.rng.random_below(4) == 0))
     }
 }
 
-/// Draws the nodes to gossip with.
+/// Randomly chooses the nodes to gossip with.
 pub(super) struct PartnerChooser<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
@@ -434,62 +487,73 @@ pub(super) struct PartnerChooser<'a> {
 }
 
 impl PartnerChooser<'_> {
-    /// The partners that the three rules choose: known nodes, and addresses.
+    /// Chooses the partners for a round. Returns the ids of a live and an unreachable node, and a remembered
+    /// address and a seed address. Any of the four may be absent.
     fn choose_partners(&mut self) -> ([Option<NodeId>; 2], [Option<SocketAddr>; 2]) {
         let contacts = &self.contacts;
-        let live = contacts.partners_in(self.cluster, MemberState::Live);
-        let lost = contacts.partners_in(self.cluster, MemberState::Unreachable);
-        // Addresses of an earlier life count until a live node is known.
-        let alone = live.is_empty() && !contacts.has_neighbours();
-        let remembered = if alone { contacts.remembered_addresses() } else { &[] };
-        let seeds =
-            if planted!(StopsContactingSeeds) && !live.is_empty() { &[] } else { contacts.usable_seeds() };
-        let among = PeerCounts {
-            live: live.len(),
-            unreachable: lost.len() + remembered.len(),
+        let live_ids = contacts.partners_in(self.cluster, MemberState::Live);
+        let unreachable_ids = contacts.partners_in(self.cluster, MemberState::Unreachable);
+        // Addresses remembered from an earlier incarnation are used only until a live node is known.
+        let is_alone = live_ids.is_empty() && !contacts.has_neighbours();
+        let remembered = if is_alone { contacts.remembered_addresses() } else { &[] };
+        let seeds = if planted!(StopsContactingSeeds) && !live_ids.is_empty() {
+            &[]
+        } else {
+            contacts.usable_seeds()
+        };
+        let peer_counts = PeerCounts {
+            live: live_ids.len(),
+            unreachable: unreachable_ids.len() + remembered.len(),
             seeds: seeds.len(),
             seed_rule: self.config.seed_rule,
         };
-        let is_seed = |place: usize| {
-            let endpoint = live.get(place).and_then(|&id| self.cluster.endpoint(id));
+        let is_seed = |index: usize| {
+            let endpoint = live_ids.get(index).and_then(|&id| self.cluster.endpoint(id));
             endpoint.is_some_and(|endpoint| seeds.contains(&endpoint.address()))
         };
-        let partners = selection::choose_partners(self.rng, among, is_seed);
-        let one = partners.live.and_then(|place| live.get(place));
-        let past = partners.unreachable.and_then(|place| remembered.get(place.checked_sub(lost.len())?));
-        let seed = partners.seed.and_then(|place| seeds.get(place));
-        let addresses = [past.copied(), seed.copied()];
-        let last_heard = |id| self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_authored_at);
-        let unreachable = partners
-            .unreachable
-            .filter(|place| *place < lost.len())
-            .map(|place| selection::choose_unreachable_favouring_recent(self.rng, &lost, place, last_heard));
-        let live = one.copied().map(|id| self.avoid_suspected(id));
+        let partners = selection::choose_partners(self.rng, peer_counts, is_seed);
+        let drawn_live = partners.live.and_then(|index| live_ids.get(index));
+        let remembered_address =
+            partners.unreachable.and_then(|index| remembered.get(index.checked_sub(unreachable_ids.len())?));
+        let seed = partners.seed.and_then(|index| seeds.get(index));
+        let addresses = [remembered_address.copied(), seed.copied()];
+        let last_heartbeat_at = |id| self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_authored_at);
+        let unreachable_partner =
+            partners.unreachable.filter(|index| *index < unreachable_ids.len()).map(|index| {
+                selection::choose_unreachable_favouring_recent(
+                    self.rng,
+                    &unreachable_ids,
+                    index,
+                    last_heartbeat_at,
+                )
+            });
+        let live_partner = drawn_live.copied().map(|id| self.avoid_suspected(id));
         self.round_targets.rounds += 1;
         self.round_targets.live += u64::from(partners.live.is_some());
         self.round_targets.unreachable += u64::from(partners.unreachable.is_some());
         self.round_targets.seed += u64::from(partners.seed.is_some());
-        ([live, unreachable], addresses)
+        ([live_partner, unreachable_partner], addresses)
     }
 
-    /// Replaces a drawn partner that has failed a probe by a random one that has not, if there is any.
+    /// Returns `drawn`, or a random unsuspected partner instead if `drawn` has failed a probe and there is
+    /// one.
     ///
-    /// Suspected nodes are probed beside the rounds. If they took up rounds as well, the survivors of a mass crash would
-    /// hardly ever gossip with each other.
+    /// Suspected nodes are probed outside the regular rounds. If they took up rounds as well, the survivors
+    /// of a mass crash would hardly ever gossip with each other.
     fn avoid_suspected(&mut self, drawn: NodeId) -> NodeId {
         let rules = self.rules;
         if rules.is_unsuspected(drawn) {
             return drawn;
         }
-        let others: Vec<_> =
+        let unsuspected: Vec<_> =
             self.routes.gossip_partners().iter().copied().filter(|&id| rules.is_unsuspected(id)).collect();
-        self.rng.pick(&others).copied().unwrap_or(drawn)
+        self.rng.pick(&unsuspected).copied().unwrap_or(drawn)
     }
 
-    /// Addresses of some random live nodes.
+    /// Returns the addresses of up to `count` random live nodes.
     pub(super) fn sample_live_addresses(&mut self, count: usize) -> Vec<SocketAddr> {
-        let picks = (0..count).filter_map(|_| self.rng.pick(self.cluster.live_members()).copied());
-        let picks: BTreeSet<NodeId> = picks.collect();
-        picks.into_iter().filter_map(|id| Some(self.cluster.endpoint(id)?.address())).collect()
+        let sampled_ids = (0..count).filter_map(|_| self.rng.pick(self.cluster.live_members()).copied());
+        let sampled_ids: BTreeSet<NodeId> = sampled_ids.collect();
+        sampled_ids.into_iter().filter_map(|id| Some(self.cluster.endpoint(id)?.address())).collect()
     }
 }

@@ -1,4 +1,9 @@
-//! Rumors: news that is told at once, to nodes on the ring that may lack it, or to random nodes.
+//! Spreads updates immediately by rumor mongering, instead of waiting for the next gossip round.
+//!
+//! An owner with updates that this node still has to spread is *hot*. In the ring mode, hot owners are
+//! offered to fixed targets on the ring of node ids: a few get the deltas (eager push), and the rest get
+//! digest entries and pull what they lack (lazy push). The random mode follows Demers et al., with their
+//! counter and coin rules for losing interest. Gossip rounds repair whatever rumors miss.
 
 use std::time::Duration;
 
@@ -27,25 +32,25 @@ use crate::wire::message::{Body, DeltaBatch, Rumor};
 use crate::wire::size;
 use crate::wire::transport::Envelope;
 
-/// How long an answer to a request may take at least, before another node is asked.
+/// The minimum time to wait for the response to a pull before asking another node.
 const MIN_PULL_TIMEOUT: Duration = Duration::from_millis(10);
-/// The same while no round trip is known.
+/// The pull timeout to use until a round-trip time has been measured.
 const INITIAL_PULL_TIMEOUT: Duration = Duration::from_millis(100);
-/// How much longer than it was late this node waits until it tells more.
+/// When rumors are sent late, the relay delay is raised to this multiple of the lateness.
 const LATENESS_BACKOFF_FACTOR: u32 = 20;
-/// How often this node asks for news that was offered.
+/// The maximum number of times that this node asks for an offered update.
 const MAX_PULL_ATTEMPTS: u32 = 12;
-/// How many nodes that are met in an interval are told of by rumors, at most and at least. If there are more, rounds
-/// tell of the others.
+/// The upper and the lower bound on how many newly discovered nodes are announced by rumor per interval.
+/// Gossip rounds spread any further ones.
 const JOIN_RUMOR_RATE_LIMITS: (u32, u32) = (16, 8);
-/// How many nodes hear of those by rumors, all in all. So a rumor of each newcomer costs a large cluster no more than a
-/// small one.
+/// The total number of recipients of rumors about new nodes per interval. The fixed total keeps such rumors
+/// from costing a large cluster more than a small one.
 const JOIN_RUMOR_RECIPIENT_BUDGET: u32 = 4096;
-/// For how many intervals an owner stays hot at most, if there is no room to tell its news.
+/// The maximum number of intervals that an owner stays hot while there is no budget to send its updates.
 const MAX_HOT_INTERVALS: u32 = 4;
 
 impl Gossiper {
-    /// Borrows what rumor mongering may change.
+    /// Returns the handler that queues, sends and pulls rumors.
     pub(super) fn rumor_handler(&mut self) -> RumorHandler<'_> {
         RumorHandler {
             config: &self.config,
@@ -77,108 +82,113 @@ impl Gossiper {
         }
     }
 
-    /// `sender` tells a rumor. This node takes what it brings, and asks for what it offers and is missing here.
+    /// Handles a rumor: applies its deltas, pulls the offered updates that this node lacks, and sends
+    /// feedback if the sender asked for it.
     pub(super) fn receive_rumor(&mut self, received: &Envelope, rumor: &Rumor) {
-        let &Envelope { now, from, sender, exchange_id: number, .. } = received;
+        let &Envelope { now, from, sender, exchange_id: offer_token, .. } = received;
         self.on_direct_contact(now, sender);
         self.merge_evidence(now, sender.id, &rumor.evidence);
         self.check_digest_for_self(now, &rumor.lines);
-        let line_of =
+        let digest_entry_of =
             |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
-        let brought: Vec<DigestEntry> = rumor.deltas.iter().map(line_of).collect();
-        let known = |line: &&DigestEntry| self.cluster.compare_digest_entry(line).is_ge();
-        let mut knew: Vec<DigestEntry> = brought.iter().filter(known).copied().collect();
+        let delivered: Vec<DigestEntry> = rumor.deltas.iter().map(digest_entry_of).collect();
+        let is_known = |digest_entry: &&DigestEntry| self.cluster.compare_digest_entry(digest_entry).is_ge();
+        let mut already_known: Vec<DigestEntry> = delivered.iter().filter(is_known).copied().collect();
         self.anticipate_unknown_nodes(now, &rumor.deltas, &[], !self.has_caught_up);
         self.apply_deltas(now, sender.id, ArrivalPath::Rumor, &rumor.deltas);
-        let own = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
-        let offered: Vec<DigestEntry> = rumor.lines.iter().chain(&brought).chain([&own]).copied().collect();
-        // A node that knew everything says so with digest entries alone.
+        let sender_entry = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
+        let offered: Vec<DigestEntry> =
+            rumor.lines.iter().chain(&delivered).chain([&sender_entry]).copied().collect();
+        // Feedback consists only of the digest entries of updates that the peer already had.
         let is_feedback = rumor.deltas.is_empty() && !rumor.wants_feedback;
         self.rumor_handler().record_peer_knowledge(
             sender.id,
             &offered,
             if is_feedback { &rumor.lines } else { &[] },
         );
-        let known = self.cluster.endpoint(sender.id).is_some_and(|endpoint| endpoint.address() == from);
-        let is_there = known || self.address_validator.is_validated(from, now.moment);
-        let subject = if rumor.is_of_topics { RumorClass::Topics } else { RumorClass::State };
+        let is_known_address =
+            self.cluster.endpoint(sender.id).is_some_and(|endpoint| endpoint.address() == from);
+        let is_validated = is_known_address || self.address_validator.is_validated(from, now.moment);
+        let class = if rumor.is_of_topics { RumorClass::Topics } else { RumorClass::State };
         self.rumor_handler().pull_offered_updates(
             now,
-            subject,
-            Offerer { address: from, offer_token: number, is_validated: is_there },
+            class,
+            Offerer { address: from, offer_token, is_validated },
             &offered,
         );
-        knew.truncate(max_digest_entries(self.config.datagram));
-        let of_lines: usize = knew.iter().map(size::digest_entry_len).sum();
-        let answers = rumor.wants_feedback && !knew.is_empty();
-        let answers = answers && {
-            let budget = self.rumors.queue_mut(subject).request_budget();
-            budget.try_spend(now.moment, size::MESSAGE_OVERHEAD + of_lines)
-        };
-        if answers {
-            let rumor = Rumor { lines: knew, ..Rumor::default() };
+        already_known.truncate(max_digest_entries(self.config.datagram));
+        let digest_bytes: usize = already_known.iter().map(size::digest_entry_len).sum();
+        let can_send_feedback = rumor.wants_feedback
+            && !already_known.is_empty()
+            && self
+                .rumors
+                .queue_mut(class)
+                .request_budget()
+                .try_spend(now.moment, size::MESSAGE_OVERHEAD + digest_bytes);
+        if can_send_feedback {
+            let rumor = Rumor { lines: already_known, ..Rumor::default() };
             self.send_datagram(from, 0, Body::Rumor(rumor));
         }
     }
 
-    /// `sender` asks for what it lacks above `lines`. The `number` is that of an offer to its address, which shows that
-    /// it is there.
-    pub(super) fn receive_rumor_pull(&mut self, received: &Envelope, lines: &[DigestEntry]) {
-        let &Envelope { now, from, sender, exchange_id: number, .. } = received;
-        self.address_validator.validate_with_offer_token(from, number, now.moment);
+    /// Responds to a peer's pull with the deltas that are newer than its `digest_entries`. The pull echoes
+    /// the token of this node's offer, which validates the peer's address.
+    pub(super) fn receive_rumor_pull(&mut self, received: &Envelope, digest_entries: &[DigestEntry]) {
+        let &Envelope { now, from, sender, exchange_id: offer_token, .. } = received;
+        self.address_validator.validate_with_offer_token(from, offer_token, now.moment);
         self.on_direct_contact(now, sender);
-        self.check_digest_for_self(now, lines);
-        let allowed = self.max_reply_bytes(received);
-        let datagram = self.routes().max_datagram_bytes(Some(sender.id));
-        let room = payload_capacity(datagram.min(allowed));
-        let (news, _) = digest::build_delta_batch(&self.cluster, lines, now.moment, room, datagram);
-        if news == DeltaBatch::default() {
+        self.check_digest_for_self(now, digest_entries);
+        let reply_allowance = self.max_reply_bytes(received);
+        let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
+        let max_bytes = payload_capacity(datagram_size.min(reply_allowance));
+        let (batch, _) =
+            digest::build_delta_batch(&self.cluster, digest_entries, now.moment, max_bytes, datagram_size);
+        if batch == DeltaBatch::default() {
             return;
         }
-        let deltas: usize = news.deltas.iter().map(size::delta_len).sum();
-        let mut entries = news.deltas.iter().flat_map(|delta| &delta.entries).peekable();
-        let published = entries.peek().is_some() && entries.all(|(key, _)| key.is_topic_or_query_key());
-        let subject = if published { RumorClass::Topics } else { RumorClass::State };
-        if !self
-            .rumors
-            .queue_mut(subject)
-            .request_budget()
-            .try_spend(now.moment, size::MESSAGE_OVERHEAD + deltas)
-        {
-            return self.count_drop("rumor_budget");
+        let delta_bytes: usize = batch.deltas.iter().map(size::delta_len).sum();
+        let mut entries = batch.deltas.iter().flat_map(|delta| &delta.entries).peekable();
+        let is_topic_traffic =
+            entries.peek().is_some() && entries.all(|(key, _)| key.is_topic_or_query_key());
+        let class = if is_topic_traffic { RumorClass::Topics } else { RumorClass::State };
+        let budget = self.rumors.queue_mut(class).request_budget();
+        if !budget.try_spend(now.moment, size::MESSAGE_OVERHEAD + delta_bytes) {
+            self.count_drop("rumor_budget");
+            return;
         }
-        self.record_deltas_sent(now, sender.id, &news.deltas);
-        for delta in &news.deltas {
+        self.record_deltas_sent(now, sender.id, &batch.deltas);
+        for delta in &batch.deltas {
             self.rumors.record_informed_peer(delta.owner, sender.id);
         }
-        self.send_datagram(from, number, Body::Ack2(news));
+        self.send_datagram(from, offer_token, Body::Ack2(batch));
     }
 }
 
 impl RumorStopRule {
     fn threshold(self) -> u32 {
         match self {
-            Self::Counter(k) | Self::Coin(k) => k,
+            Self::Counter(threshold) | Self::Coin(threshold) => threshold,
         }
     }
 
-    /// Whether a node loses interest, after `count` sends that count.
+    /// Returns whether a node stops spreading a rumor after `count` sends. With feedback, only redundant
+    /// sends are counted.
     fn is_reached(self, count: u32, rng: &mut Rng) -> bool {
         match self {
-            Self::Counter(k) => count >= k,
-            Self::Coin(k) => rng.random_ratio(1, k as usize),
+            Self::Counter(threshold) => count >= threshold,
+            Self::Coin(one_in) => rng.random_ratio(1, one_in as usize),
         }
     }
 }
 
-/// How many digest entries fit a datagram of `datagram` bytes, however long they are.
-fn max_digest_entries(datagram: usize) -> usize {
-    payload_capacity(datagram) / size::MAX_DIGEST_ENTRY_LEN
+/// Returns how many digest entries of the maximum length fit into a datagram of `datagram_size` bytes.
+fn max_digest_entries(datagram_size: usize) -> usize {
+    payload_capacity(datagram_size) / size::MAX_DIGEST_ENTRY_LEN
 }
 
-/// The room for digest entries and deltas in a message of `len` bytes.
-fn payload_capacity(len: usize) -> usize {
-    len.saturating_sub(size::MESSAGE_OVERHEAD + 3 * size::LIST_OVERHEAD + 2 * size::SECTION_OVERHEAD)
+/// Returns how many bytes are available for digest entries and deltas in a message of `message_len` bytes.
+fn payload_capacity(message_len: usize) -> usize {
+    message_len.saturating_sub(size::MESSAGE_OVERHEAD + 3 * size::LIST_OVERHEAD + 2 * size::SECTION_OVERHEAD)
 }
 
 /// Decides which updates become rumors, sends them, and requests the ones that others offer.
@@ -199,55 +209,76 @@ pub(super) struct RumorHandler<'a> {
 }
 
 impl RumorHandler<'_> {
-    /// There is news of an owner that was at `before` here, and the node `from` has it, too. A node that has not caught
-    /// up with the cluster yet passes on only news that it got as a rumor. All else that it learns is news to no other
-    /// node.
-    pub(super) fn queue_rumor(&mut self, now: Time, before: &DigestEntry, from: NodeId) {
-        let line = self.cluster.digest_entry(before.id);
-        let is_rumor = self.rumors.is_awaited(line.id);
-        self.rumors.on_update_applied(&line, now.moment);
-        let is_own = line.id == self.cluster.local_id();
-        self.new_nodes.this_round += u32::from(before.known_revision().is_none());
-        // Under strain, what came by a round or a stream goes on by rounds.
-        let passes_all = self.has_caught_up && self.detector.local_health.backoff_level() == 0;
-        if self.config.mongering == RumorSpread::Off || !(passes_all || is_rumor || is_own) {
+    /// Queues a rumor for an owner that has just advanced from the digest entry `previous`. The node `from`
+    /// already has the update.
+    ///
+    /// Until this node has caught up with the cluster, it relays only its own updates and those that it
+    /// received as rumors, because other nodes already know the rest.
+    pub(super) fn queue_rumor(&mut self, now: Time, previous: &DigestEntry, from: NodeId) {
+        let digest_entry = self.cluster.digest_entry(previous.id);
+        let was_offered = self.rumors.is_awaited(digest_entry.id);
+        self.rumors.on_update_applied(&digest_entry, now.moment);
+        let is_own = digest_entry.id == self.cluster.local_id();
+        self.new_nodes.this_round += u32::from(previous.known_revision().is_none());
+        // While local health is degraded, updates that came by a round or a stream are left to the rounds.
+        let relays_everything = self.has_caught_up && self.detector.local_health.backoff_level() == 0;
+        if self.config.mongering == RumorSpread::Off || !(relays_everything || was_offered || is_own) {
             return;
         }
-        // Many that come at once are news in most exchanges. So rounds tell of all of them together.
+        // When many nodes join at once, most exchanges carry them anyway, so the rounds spread them in
+        // batches.
         if !is_own
-            && before.known_revision().is_none()
+            && previous.known_revision().is_none()
             && self.new_nodes.this_round.max(self.new_nodes.last_round)
                 > self.detector.local_health.scale_budget(self.max_join_rumors())
         {
             return;
         }
-        let since = if before.generation == line.generation { before.max } else { Version(0) };
-        let subject = self.classify_update(before, since);
-        let relay = self.relay_delay();
-        let wait = if is_own { self.config.hold } else { self.rng.random_fraction_of(relay) };
-        let due = (now.moment + wait).max(self.rumors.queue_mut(subject).earliest_send_at(relay));
-        self.rumors.queue_rumor(subject, line.id, since, Some(from).filter(|_| !is_own), now.moment, due);
+        let base_version =
+            if previous.generation == digest_entry.generation { previous.max } else { Version(0) };
+        let class = self.classify_update(previous, base_version);
+        let relay_delay = self.relay_delay();
+        let delay = if is_own { self.config.hold } else { self.rng.random_fraction_of(relay_delay) };
+        let send_at = (now.moment + delay).max(self.rumors.queue_mut(class).earliest_send_at(relay_delay));
+        self.rumors.queue_rumor(
+            class,
+            digest_entry.id,
+            base_version,
+            Some(from).filter(|_| !is_own),
+            now.moment,
+            send_at,
+        );
     }
 
-    /// How many new nodes are told of by rumors in an interval.
+    /// Returns how many newly discovered nodes may be announced by rumor per interval.
     fn max_join_rumors(&self) -> u32 {
-        let nodes = u32::try_from(self.cluster.endpoints().len()).unwrap_or(u32::MAX);
-        (JOIN_RUMOR_RECIPIENT_BUDGET / nodes.max(1)).clamp(JOIN_RUMOR_RATE_LIMITS.1, JOIN_RUMOR_RATE_LIMITS.0)
+        let node_count = u32::try_from(self.cluster.endpoints().len()).unwrap_or(u32::MAX);
+        (JOIN_RUMOR_RECIPIENT_BUDGET / node_count.max(1))
+            .clamp(JOIN_RUMOR_RATE_LIMITS.1, JOIN_RUMOR_RATE_LIMITS.0)
     }
 
-    /// What the news is about that came after `before`, which is above version `since`.
-    fn classify_update(&self, before: &DigestEntry, since: Version) -> RumorClass {
-        let known = self.cluster.endpoint(before.id);
-        let goes_on = known.filter(|known| known.generation() == before.generation);
-        // What a publisher wrote may be gone already, since it uses its slots again. An update without entries can wait.
-        let published = goes_on.is_some_and(|known| {
-            known.replica().unordered_entries_after(since).all(|(key, _)| key.is_topic_or_query_key())
+    /// Returns whether the updates above `base_version` are pure topic and query traffic, which has its own
+    /// budget. `previous` is the owner's digest entry before them.
+    fn classify_update(&self, previous: &DigestEntry, base_version: Version) -> RumorClass {
+        let endpoint = self.cluster.endpoint(previous.id);
+        let same_incarnation = endpoint.filter(|endpoint| endpoint.generation() == previous.generation);
+        // An update without entries counts as topic traffic: a publisher reuses its slots, so what it wrote
+        // may already be gone, and such an update can wait.
+        let is_topic_traffic = same_incarnation.is_some_and(|endpoint| {
+            endpoint
+                .replica()
+                .unordered_entries_after(base_version)
+                .all(|(key, _)| key.is_topic_or_query_key())
         });
-        if published && !planted!(TopicsShareRumorBudget) { RumorClass::Topics } else { RumorClass::State }
+        if is_topic_traffic && !planted!(TopicsShareRumorBudget) {
+            RumorClass::Topics
+        } else {
+            RumorClass::State
+        }
     }
 
-    /// How long relays wait for more news. With random rumors, all nodes wait as long as each other, as in the cycles
-    /// of Demers et al.
+    /// Returns how long a relaying node waits to batch further updates. In the random mode all nodes wait
+    /// equally long, as in the cycles of Demers et al.
     fn relay_delay(&self) -> Duration {
         match self.config.mongering {
             RumorSpread::Random { .. } => self.config.hold.max(MIN_RELAY_DELAY),
@@ -255,98 +286,108 @@ impl RumorHandler<'_> {
         }
     }
 
-    /// If it is time: tells what is hot, and asks again for news that was offered and did not come.
+    /// Sends the rumors that are due, and retries the pulls of offered updates that have not arrived.
     pub(super) fn spread_rumors(&mut self, now: Time) {
         self.retry_pulls(now);
-        self.spread_subject(now, RumorClass::State);
-        self.spread_subject(now, RumorClass::Topics);
+        self.spread_class(now, RumorClass::State);
+        self.spread_class(now, RumorClass::Topics);
     }
 
-    fn spread_subject(&mut self, now: Time, subject: RumorClass) {
-        let behind = now.moment.since(self.rumors.queue_mut(subject).next_send_at());
-        if self.rumors.queue_mut(subject).next_send_at() > now.moment {
+    fn spread_class(&mut self, now: Time, class: RumorClass) {
+        let lateness = now.moment.since(self.rumors.queue_mut(class).next_send_at());
+        if self.rumors.queue_mut(class).next_send_at() > now.moment {
             return;
         }
         self.rumors.expire(now.moment - MAX_HOT_INTERVALS * self.config.interval);
-        let next = now.moment + self.config.hold.max(MIN_RELAY_DELAY);
+        let next_send_at = now.moment + self.config.hold.max(MIN_RELAY_DELAY);
         let interval = self.config.interval;
-        let lane = self.rumors.queue_mut(subject);
-        let free_at = lane.offer_budget().earliest_send_at();
-        if free_at > now.moment {
-            return lane.schedule_send(free_at);
+        let queue = self.rumors.queue_mut(class);
+        let budget_available_at = queue.offer_budget().earliest_send_at();
+        if budget_available_at > now.moment {
+            queue.schedule_send(budget_available_at);
+            return;
         }
-        // Long links delay news anyhow. So it may wait for as long as one of them takes.
-        let link = self.round_trips.smoothed_rtt().unwrap_or_default() / 2;
-        lane.record_send(now.moment, link.max(MAX_RELAY_DELAY));
-        // A busy machine is late with everything. It is less so if more is told at a time.
-        lane.raise_relay_delay(LATENESS_BACKOFF_FACTOR * behind, interval);
-        lane.schedule_send(next);
+        // Slow links delay updates anyway, so a rumor may be held back for up to one link latency.
+        let one_way_latency = self.round_trips.smoothed_rtt().unwrap_or_default() / 2;
+        queue.record_send(now.moment, one_way_latency.max(MAX_RELAY_DELAY));
+        // An overloaded machine runs late, and sending larger batches reduces its load.
+        queue.raise_relay_delay(LATENESS_BACKOFF_FACTOR * lateness, interval);
+        queue.schedule_send(next_send_at);
         match self.config.mongering {
             RumorSpread::Off => {}
-            // An offer and a request take a round trip more. On long links, messages are told without them.
-            RumorSpread::Ring { .. } if subject == RumorClass::Topics && link > MAX_RELAY_DELAY => {
-                self.offer_to_ring_targets(now, subject, usize::MAX);
+            // Offering and pulling costs an extra round trip, so on slow links publications are pushed to
+            // every target.
+            RumorSpread::Ring { .. } if class == RumorClass::Topics && one_way_latency > MAX_RELAY_DELAY => {
+                self.offer_to_ring_targets(now, class, usize::MAX);
             }
-            RumorSpread::Ring { eager } => self.offer_to_ring_targets(now, subject, eager),
+            RumorSpread::Ring { eager } => self.offer_to_ring_targets(now, class, eager),
             RumorSpread::Random { partners, feedback, stop } => {
-                self.push_to_random_peers(now, subject, partners, feedback, stop);
+                self.push_to_random_peers(now, class, partners, feedback, stop);
             }
         }
     }
 
-    /// Digest entries of hot owners, as nodes have them that have not heard the news. The owners that became hot first
-    /// come first. There are as many as fit a datagram.
-    fn hot_digest_entries(&mut self, subject: RumorClass) -> Vec<DigestEntry> {
-        let mut hot: Vec<_> = self
+    /// Returns the digest entries of the hot owners as they were before the updates, oldest rumor first.
+    /// Returns at most as many as fit into a datagram.
+    fn hot_digest_entries(&mut self, class: RumorClass) -> Vec<DigestEntry> {
+        let mut hot_owners: Vec<_> = self
             .rumors
-            .queue_mut(subject)
+            .queue_mut(class)
             .hot_rumors()
             .iter()
-            .map(|(&id, hot)| (hot.queued_at, id, hot.base_version))
+            .map(|(&id, hot_rumor)| (hot_rumor.queued_at, id, hot_rumor.base_version))
             .collect();
-        hot.sort_unstable();
-        let behind = |(_, id, since)| match since {
+        hot_owners.sort_unstable();
+        let entry_before_update = |(_, id, base_version)| match base_version {
             Version(0) => DigestEntry::unknown(id),
             max => DigestEntry { max, ..self.cluster.digest_entry(id) },
         };
-        hot.into_iter().take(max_digest_entries(self.config.datagram)).map(behind).collect()
+        hot_owners
+            .into_iter()
+            .take(max_digest_entries(self.config.datagram))
+            .map(entry_before_update)
+            .collect()
     }
 
-    fn offer_to_ring_targets(&mut self, now: Time, subject: RumorClass, eager: usize) {
-        let lines = self.hot_digest_entries(subject);
-        for (nth, target) in self.rumor_targets().into_iter().rev().enumerate() {
-            let is_told = |line: &&DigestEntry| {
-                let known =
-                    self.rumors.hot_rumor(line.id).is_some_and(|hot| hot.informed_peers.contains(&target));
-                line.id != target && !known
+    fn offer_to_ring_targets(&mut self, now: Time, class: RumorClass, eager_count: usize) {
+        let digest_entries = self.hot_digest_entries(class);
+        for (index, target) in self.rumor_targets().into_iter().rev().enumerate() {
+            let is_new_to_target = |digest_entry: &&DigestEntry| {
+                let is_informed = self
+                    .rumors
+                    .hot_rumor(digest_entry.id)
+                    .is_some_and(|hot_rumor| hot_rumor.informed_peers.contains(&target));
+                digest_entry.id != target && !is_informed
             };
-            let told: Vec<DigestEntry> = lines.iter().filter(is_told).copied().collect();
-            if !told.is_empty() {
-                let is_first = told
-                    .iter()
-                    .all(|line| self.rumors.hot_rumor(line.id).is_some_and(|hot| hot.send_count == 0));
-                let rumor = if nth < eager && is_first {
-                    self.build_eager_rumor(now, &told)
+            let entries_to_send: Vec<DigestEntry> =
+                digest_entries.iter().filter(is_new_to_target).copied().collect();
+            if !entries_to_send.is_empty() {
+                let is_first_send = entries_to_send.iter().all(|digest_entry| {
+                    self.rumors.hot_rumor(digest_entry.id).is_some_and(|hot_rumor| hot_rumor.send_count == 0)
+                });
+                let rumor = if index < eager_count && is_first_send {
+                    self.build_eager_rumor(now, &entries_to_send)
                 } else {
-                    self.build_lazy_rumor(told)
+                    self.build_lazy_rumor(entries_to_send)
                 };
-                self.send_rumor(now, target, subject, rumor);
+                self.send_rumor(now, target, class, rumor);
             }
         }
-        // Where many messages are lost, offers are lost, too.
-        let again = self.detector.probe_loss.is_lossy();
-        for line in &lines {
-            let Some(hot) = self.rumors.hot_rumor_mut(line.id) else { continue };
-            hot.send_count += 1;
-            if !again || hot.send_count > 1 {
-                self.rumors.retire_rumor(line.id);
+        // On a lossy network offers get lost too, so each is sent twice.
+        let should_repeat = self.detector.probe_loss.is_lossy();
+        for digest_entry in &digest_entries {
+            let Some(hot_rumor) = self.rumors.hot_rumor_mut(digest_entry.id) else { continue };
+            hot_rumor.send_count += 1;
+            if !should_repeat || hot_rumor.send_count > 1 {
+                self.rumors.retire_rumor(digest_entry.id);
             }
         }
-        let next = now.moment + 2 * self.pull_timeout();
-        self.rumors.queue_mut(subject).schedule_send(next);
+        let next_send_at = now.moment + 2 * self.pull_timeout();
+        self.rumors.queue_mut(class).schedule_send(next_send_at);
     }
 
-    /// The nodes to which this one offers news, the nearest first.
+    /// Returns the nodes to which this node offers rumors: its targets on the ring, nearest first, or its
+    /// neighbours in random order.
     pub(super) fn rumor_targets(&mut self) -> Vec<NodeId> {
         if self.contacts.has_neighbours() {
             let mut neighbours = self.routes.gossip_partners().into_owned();
@@ -354,134 +395,165 @@ impl RumorHandler<'_> {
             neighbours.truncate(usize::BITS as usize / 2);
             return neighbours;
         }
-        // A suspected node would most likely not pass the rumor on. If it runs, the probes bring it up to date.
+        // A suspected node would probably not pass the rumor on. If it is running, the probes bring it up to
+        // date.
         let rules = self.rules;
         ring::linked_nodes(self.cluster.endpoints().ids(), self.cluster.local_id(), |id| {
             rules.is_unsuspected(id)
         })
     }
 
-    /// A rumor that offers what this node has of the owners in `lines`. It need not list this node's own state, since
-    /// the message's sender tells its version.
-    fn build_lazy_rumor(&self, lines: Vec<DigestEntry>) -> Rumor {
-        let others = lines.into_iter().filter(|line| line.id != self.cluster.local_id());
-        Rumor { lines: others.map(|line| self.cluster.digest_entry(line.id)).collect(), ..Rumor::default() }
+    /// Builds a rumor that offers this node's current versions of the owners in `digest_entries`, without
+    /// deltas. This node itself is omitted, because the message header already has its version.
+    fn build_lazy_rumor(&self, digest_entries: Vec<DigestEntry>) -> Rumor {
+        let other_owners =
+            digest_entries.into_iter().filter(|digest_entry| digest_entry.id != self.cluster.local_id());
+        Rumor {
+            lines: other_owners.map(|digest_entry| self.cluster.digest_entry(digest_entry.id)).collect(),
+            ..Rumor::default()
+        }
     }
 
-    /// A rumor that brings what a node at `lines` lacks, and offers what it has no room for.
-    fn build_eager_rumor(&self, now: Time, lines: &[DigestEntry]) -> Rumor {
-        let of_lines: usize =
-            lines.iter().map(|line| size::digest_entry_len(&self.cluster.digest_entry(line.id))).sum();
-        let room = payload_capacity(self.config.datagram).saturating_sub(of_lines);
-        let (DeltaBatch { deltas, .. }, left) =
-            digest::build_delta_batch(self.cluster, lines, now.moment, room, self.config.datagram);
-        Rumor { deltas, ..self.build_lazy_rumor(left) }
+    /// Builds a rumor with the deltas that a peer at `digest_entries` lacks. Updates that do not fit are
+    /// offered as digest entries.
+    fn build_eager_rumor(&self, now: Time, digest_entries: &[DigestEntry]) -> Rumor {
+        let digest_bytes: usize = digest_entries
+            .iter()
+            .map(|digest_entry| size::digest_entry_len(&self.cluster.digest_entry(digest_entry.id)))
+            .sum();
+        let max_bytes = payload_capacity(self.config.datagram).saturating_sub(digest_bytes);
+        let (DeltaBatch { deltas, .. }, undelivered) = digest::build_delta_batch(
+            self.cluster,
+            digest_entries,
+            now.moment,
+            max_bytes,
+            self.config.datagram,
+        );
+        Rumor { deltas, ..self.build_lazy_rumor(undelivered) }
     }
 
     fn push_to_random_peers(
         &mut self,
         now: Time,
-        subject: RumorClass,
-        partners: usize,
-        feedback: bool,
-        stop: RumorStopRule,
+        class: RumorClass,
+        partner_count: usize,
+        wants_feedback: bool,
+        stop_rule: RumorStopRule,
     ) {
-        let lines = self.hot_digest_entries(subject);
-        let live = self.routes.gossip_partners().into_owned();
-        let most = 4 * (usize::BITS - live.len().leading_zeros()) + stop.threshold();
-        for _ in 0..partners.min(live.len()) {
-            let Some(&target) = self.rng.pick(&live) else { break };
-            let told: Vec<DigestEntry> = lines.iter().filter(|line| line.id != target).copied().collect();
-            if !told.is_empty() {
-                let rumor = Rumor { wants_feedback: feedback, ..self.build_eager_rumor(now, &told) };
-                self.send_rumor(now, target, subject, rumor);
+        let digest_entries = self.hot_digest_entries(class);
+        let live_ids = self.routes.gossip_partners().into_owned();
+        let max_sends = 4 * (usize::BITS - live_ids.len().leading_zeros()) + stop_rule.threshold();
+        for _ in 0..partner_count.min(live_ids.len()) {
+            let Some(&target) = self.rng.pick(&live_ids) else { break };
+            let entries_to_send: Vec<DigestEntry> =
+                digest_entries.iter().filter(|digest_entry| digest_entry.id != target).copied().collect();
+            if !entries_to_send.is_empty() {
+                let rumor = Rumor { wants_feedback, ..self.build_eager_rumor(now, &entries_to_send) };
+                self.send_rumor(now, target, class, rumor);
             }
-            for line in &lines {
-                let Some(hot) = self.rumors.hot_rumor_mut(line.id) else { continue };
-                hot.send_count += 1;
-                if (!feedback && stop.is_reached(hot.send_count, self.rng)) || hot.send_count > most {
-                    self.rumors.retire_rumor(line.id);
+            for digest_entry in &digest_entries {
+                let Some(hot_rumor) = self.rumors.hot_rumor_mut(digest_entry.id) else { continue };
+                hot_rumor.send_count += 1;
+                if (!wants_feedback && stop_rule.is_reached(hot_rumor.send_count, self.rng))
+                    || hot_rumor.send_count > max_sends
+                {
+                    self.rumors.retire_rumor(digest_entry.id);
                 }
             }
         }
-        if live.is_empty() {
-            lines.iter().for_each(|line| self.rumors.retire_rumor(line.id));
-        }
-    }
-
-    pub(super) fn send_rumor(&mut self, now: Time, to: NodeId, subject: RumorClass, mut rumor: Rumor) {
-        rumor.is_of_topics = subject == RumorClass::Topics;
-        let Some(address) = self.routes.sendable_address(to) else { return };
-        let lines: usize = rumor.lines.iter().map(size::digest_entry_len).sum();
-        let deltas: usize = rumor.deltas.iter().map(size::delta_len).sum();
-        let evidence: usize = rumor.evidence.iter().map(size::evidence_len).sum();
-        self.rumors
-            .queue_mut(subject)
-            .offer_budget()
-            .spend(now.moment, size::MESSAGE_OVERHEAD + evidence + lines + deltas);
-        let number = self.address_validator.offer_token(address, now.moment);
-        self.outbox.send_datagram(self.cluster, address, number, Body::Rumor(rumor));
-    }
-
-    /// `who` is at `lines`. It need not be told hot news that it has already. It had the news of the owners in `knew`
-    /// before this node told it.
-    fn record_peer_knowledge(&mut self, who: NodeId, lines: &[DigestEntry], knew: &[DigestEntry]) {
-        for line in lines {
-            if self.rumors.hot_rumor(line.id).is_some() && self.cluster.compare_digest_entry(line).is_le() {
-                self.rumors.record_informed_peer(line.id, who);
+        if live_ids.is_empty() {
+            for digest_entry in &digest_entries {
+                self.rumors.retire_rumor(digest_entry.id);
             }
         }
-        for line in knew {
-            let Some(hot) = self.rumors.hot_rumor_mut(line.id) else { continue };
-            if self.cluster.compare_digest_entry(line).is_gt() {
+    }
+
+    pub(super) fn send_rumor(&mut self, now: Time, to: NodeId, class: RumorClass, mut rumor: Rumor) {
+        rumor.is_of_topics = class == RumorClass::Topics;
+        let Some(address) = self.routes.sendable_address(to) else { return };
+        let digest_bytes: usize = rumor.lines.iter().map(size::digest_entry_len).sum();
+        let delta_bytes: usize = rumor.deltas.iter().map(size::delta_len).sum();
+        let evidence_bytes: usize = rumor.evidence.iter().map(size::evidence_len).sum();
+        self.rumors
+            .queue_mut(class)
+            .offer_budget()
+            .spend(now.moment, size::MESSAGE_OVERHEAD + evidence_bytes + digest_bytes + delta_bytes);
+        let offer_token = self.address_validator.offer_token(address, now.moment);
+        self.outbox.send_datagram(self.cluster, address, offer_token, Body::Rumor(rumor));
+    }
+
+    /// Records that `peer_id` holds `digest_entries`, so that it is not sent rumors that it already has.
+    /// `already_known` is the peer's feedback: the updates that it had before this node sent them, which
+    /// count towards the stop rule.
+    fn record_peer_knowledge(
+        &mut self,
+        peer_id: NodeId,
+        digest_entries: &[DigestEntry],
+        already_known: &[DigestEntry],
+    ) {
+        for digest_entry in digest_entries {
+            if self.rumors.hot_rumor(digest_entry.id).is_some()
+                && self.cluster.compare_digest_entry(digest_entry).is_le()
+            {
+                self.rumors.record_informed_peer(digest_entry.id, peer_id);
+            }
+        }
+        for digest_entry in already_known {
+            let Some(hot_rumor) = self.rumors.hot_rumor_mut(digest_entry.id) else { continue };
+            if self.cluster.compare_digest_entry(digest_entry).is_gt() {
                 continue;
             }
-            hot.redundant_sends += 1;
-            let misses = hot.redundant_sends;
+            hot_rumor.redundant_sends += 1;
+            let redundant_sends = hot_rumor.redundant_sends;
             if let RumorSpread::Random { feedback: true, stop, .. } = self.config.mongering
-                && stop.is_reached(misses, self.rng)
+                && stop.is_reached(redundant_sends, self.rng)
             {
-                self.rumors.retire_rumor(line.id);
+                self.rumors.retire_rumor(digest_entry.id);
             }
         }
     }
 
-    /// Asks for offered news that is missing here, unless another node was asked just now.
+    /// Pulls the offered updates that this node lacks, unless a pull from another node is already pending.
     fn pull_offered_updates(
         &mut self,
         now: Time,
-        subject: RumorClass,
-        from: Offerer,
+        class: RumorClass,
+        offerer: Offerer,
         offered: &[DigestEntry],
     ) {
-        let next = now.moment + self.pull_timeout();
-        let mut ids = Vec::new();
-        for line in offered {
-            let is_lacking = line.id != self.cluster.local_id()
-                && self.cluster.compare_digest_entry(line).is_lt()
-                && plausibility::is_plausible_digest_entry(now.wall, line);
-            if is_lacking && self.rumors.record_offer(subject, line, from, next) {
-                ids.push(line.id);
+        let retry_at = now.moment + self.pull_timeout();
+        let mut missing_owners = Vec::new();
+        for digest_entry in offered {
+            let is_lacking = digest_entry.id != self.cluster.local_id()
+                && self.cluster.compare_digest_entry(digest_entry).is_lt()
+                && plausibility::is_plausible_digest_entry(now.wall, digest_entry);
+            if is_lacking && self.rumors.record_offer(class, digest_entry, offerer, retry_at) {
+                missing_owners.push(digest_entry.id);
             }
         }
-        if !ids.is_empty() {
-            self.send_rumor_pull(now, subject, from, &ids);
+        if !missing_owners.is_empty() {
+            self.send_rumor_pull(now, class, offerer, &missing_owners);
         }
     }
 
-    fn send_rumor_pull(&mut self, now: Time, subject: RumorClass, to: Offerer, ids: &[NodeId]) {
-        for ids in ids.chunks(max_digest_entries(self.config.datagram)) {
-            // What is not asked for now is asked for later.
-            if self.rumors.queue_mut(subject).request_budget().earliest_send_at() > now.moment {
+    fn send_rumor_pull(&mut self, now: Time, class: RumorClass, offerer: Offerer, owners: &[NodeId]) {
+        for owners in owners.chunks(max_digest_entries(self.config.datagram)) {
+            // Updates that exceed the budget now are pulled by a later retry.
+            if self.rumors.queue_mut(class).request_budget().earliest_send_at() > now.moment {
                 return;
             }
-            let lines: Vec<_> = ids.iter().map(|&id| self.cluster.digest_entry(id)).collect();
-            let of_lines: usize = lines.iter().map(size::digest_entry_len).sum();
+            let digest_entries: Vec<_> = owners.iter().map(|&id| self.cluster.digest_entry(id)).collect();
+            let digest_bytes: usize = digest_entries.iter().map(size::digest_entry_len).sum();
             self.rumors
-                .queue_mut(subject)
+                .queue_mut(class)
                 .request_budget()
-                .spend(now.moment, size::MESSAGE_OVERHEAD + of_lines);
-            self.outbox.send_datagram(self.cluster, to.address, to.offer_token, Body::Ask(lines));
+                .spend(now.moment, size::MESSAGE_OVERHEAD + digest_bytes);
+            self.outbox.send_datagram(
+                self.cluster,
+                offerer.address,
+                offerer.offer_token,
+                Body::Ask(digest_entries),
+            );
         }
     }
 
@@ -491,15 +563,17 @@ impl RumorHandler<'_> {
             .map_or(INITIAL_PULL_TIMEOUT, |round_trip| (2 * round_trip).max(MIN_PULL_TIMEOUT))
     }
 
-    /// Asks other nodes for news that was offered and did not come. News that was asked for often enough is left to the
-    /// rounds.
+    /// Asks other nodes for offered updates that have not arrived. After too many attempts, an update is left
+    /// to the gossip rounds.
     fn retry_pulls(&mut self, now: Time) {
         if self.rumors.hot_and_awaited_counts().1 == 0 {
             return;
         }
-        let wait = self.pull_timeout();
-        for ((to, subject), ids) in self.rumors.poll_due_requests(now.moment, wait, MAX_PULL_ATTEMPTS) {
-            self.send_rumor_pull(now, subject, to, &ids);
+        let timeout = self.pull_timeout();
+        for ((offerer, class), owners) in
+            self.rumors.poll_due_requests(now.moment, timeout, MAX_PULL_ATTEMPTS)
+        {
+            self.send_rumor_pull(now, class, offerer, &owners);
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Answers for simulators, and for checkers that look at every step whether the promises are kept.
+//! The public hooks for simulators, and for checkers that verify the protocol's invariants at every step.
+//!
+//! They expose internal state by node id, and can start a large cluster without simulating each join.
 
 use std::time::Duration;
 
@@ -13,49 +15,55 @@ use crate::types::time::{Moment, Time};
 use crate::types::version::HeartbeatState;
 use crate::wire::message::{Body, Message};
 
-/// What a node keeps beside the states of nodes. All of it is bounded, and is dropped once it has served.
+/// The sizes of a node's internal tables and queues, apart from the replicas. Each is bounded and drains once
+/// its work is done, so a checker can use these numbers to detect leaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BookkeepingStats {
-    /// Exchanges that are not over.
+    /// The number of gossip exchanges that await a response.
     pub exchanges: usize,
-    /// How long ago the oldest of these exchanges began.
+    /// The age of the oldest pending exchange, or zero if there is none.
     pub oldest_exchange: Duration,
-    /// Nodes with evidence against them.
+    /// The number of suspected nodes.
     pub accused: usize,
-    /// Nodes that are no longer suspected, as long as other nodes are notified of that.
+    /// The number of nodes whose suspicion was refuted and whose refutation is still being spread.
     pub acquitted: usize,
-    /// Owners that changed here lately.
+    /// The number of owners in the list of recent changes.
     pub recent: usize,
-    /// Death certificates of forgotten nodes.
+    /// The number of death certificates held for forgotten nodes.
     pub certificates: usize,
-    /// Streams that this node opened.
+    /// The number of open streams that this node initiated.
     pub fetching: usize,
-    /// Streams that other nodes opened.
+    /// The number of open streams that other nodes initiated.
     pub serving: usize,
-    /// Messages, events, answers, questions and replies that wait to be polled.
+    /// The number of transmits, events, and request and query outputs that the driver has not polled yet.
     pub queued: usize,
-    /// Requests to owners that are under way.
+    /// The number of requests in progress.
     pub requests: usize,
-    /// Queries that are not over: of this node, and of others as far as it knows them.
+    /// The number of queries in progress, both this node's own and those received from other nodes.
     pub queries: usize,
-    /// Owners with updates that this node still has to spread.
+    /// The number of owners with updates that this node still has to spread as rumors.
     pub hot: usize,
-    /// Owners with updates that were offered to this node and have not arrived yet.
+    /// The number of owners with updates that a rumor offered to this node and that have not arrived yet.
     pub wanted: usize,
 }
 
+/// # Hooks for simulators
+///
+/// These methods serve simulators and invariant checkers. Applications do not need them.
 impl Gossiper {
-    /// Returns the rounds that this node has run since it started, with their targets.
+    /// Returns how many rounds this node has run since it started, counted by the kind of target they
+    /// contacted.
     #[must_use]
     pub fn round_targets(&self) -> RoundTargets {
         self.round_targets
     }
 
-    /// Returns whether `message`, which this node is about to handle, is a rumor or delivers what a rumor offered.
+    /// Returns whether `message`, which this node is about to handle, is a rumor or delivers updates that a
+    /// rumor offered.
     #[must_use]
     pub fn is_rumor_delivery(&self, message: &Message) -> bool {
-        if let Body::Ack2(news) = &message.body {
-            return news
+        if let Body::Ack2(batch) = &message.body {
+            return batch
                 .deltas
                 .first()
                 .is_some_and(|delta| self.rumors.has_offer(delta.owner, message.exchange));
@@ -63,51 +71,58 @@ impl Gossiper {
         matches!(message.body, Body::Rumor(_))
     }
 
-    /// The ids of all known nodes, this one included, in rising order.
+    /// Returns the ids of all known nodes, including this one, in ascending order.
     #[must_use]
     pub fn node_ids(&self) -> &[NodeId] {
         self.cluster.endpoints().ids()
     }
 
-    /// This node's replica of `id`. For this node's own id, its own state.
+    /// Returns this node's replica of node `id`, or `None` if that node is unknown. For this node's own id,
+    /// returns its own state.
     #[must_use]
     pub fn replica(&self, id: NodeId) -> Option<&Replica> {
         Some(self.cluster.endpoint(id)?.replica())
     }
 
-    /// The newest known heartbeat of `id`.
+    /// Returns the newest known generation and heartbeat of node `id`, or `None` if it is unknown.
     #[must_use]
     pub fn heartbeat_state(&self, id: NodeId) -> Option<HeartbeatState> {
         Some(self.cluster.endpoint(id)?.heartbeat_state())
     }
 
-    /// What is believed of `id`. `None` for this node itself, and for an unknown node.
+    /// Returns whether node `id` is live, unreachable or departed. Returns `None` for this node itself and
+    /// for an unknown node.
     #[must_use]
     pub fn member_state(&self, id: NodeId) -> Option<MemberState> {
         self.cluster.member_state(id)
     }
 
-    /// The latest time at which silence alone will have marked `id` as unreachable. This node may have reckoned with
-    /// half as many heartbeats when it last looked at `id`. It looks again once in three times the spacing of
-    /// heartbeats. After a pause, it first waits until it may mark nodes as unreachable again.
+    /// Returns the latest time by which missing heartbeats alone will have marked node `id` as unreachable.
+    ///
+    /// The bound is conservative. It allows for this node having expected half as many heartbeats when it
+    /// last evaluated `id`, for re-evaluation only once in three heartbeat intervals, and for the suspension
+    /// of verdicts after a local pause.
     #[must_use]
     pub fn silence_deadline(&self, id: NodeId) -> Option<Moment> {
         self.detection_rules(self.schedule.now).silence_verdict_deadline(id)
     }
 
-    /// Since when `id` had not answered when it was marked as unreachable, if it was. It is live again only if it ran
-    /// after that.
+    /// Returns the time from which node `id` had failed to respond when it was marked as unreachable, or
+    /// `None` if it was not marked. The node becomes live again only on evidence that it ran after this time.
     #[must_use]
     pub fn unanswered_since(&self, id: NodeId) -> Option<Moment> {
         self.detector.recent_contacts.unanswered_since(id)
     }
 
-    /// What this node keeps at `now` beside the states of nodes.
+    /// Returns the sizes of this node's internal tables and queues at `now`.
     #[must_use]
     pub fn bookkeeping_stats(&self, now: Moment) -> BookkeepingStats {
         BookkeepingStats {
             exchanges: self.exchanges.len(),
-            oldest_exchange: self.exchanges.oldest_sent_at().map_or(Duration::ZERO, |sent| now.since(sent)),
+            oldest_exchange: self
+                .exchanges
+                .oldest_sent_at()
+                .map_or(Duration::ZERO, |sent_at| now.since(sent_at)),
             accused: self.detector.suspected().len(),
             acquitted: self.detector.refutations().len(),
             recent: self.cluster.recent_changes().len(),
@@ -124,16 +139,14 @@ impl Gossiper {
             wanted: self.rumors.hot_and_awaited_counts().1,
         }
     }
-}
-
-impl Gossiper {
-    /// Lets this node share equal records of nodes with all cores in this process that have the same `interner`. This
-    /// saves memory, and changes nothing else. A core that has a process of its own does not need it.
+    /// Lets this node share identical node records with all gossipers in this process that use the same
+    /// `interner`. This saves memory and does not change behaviour. It has no benefit with one gossiper per
+    /// process.
     pub fn set_interner(&mut self, interner: Interner) {
         self.cluster.set_interner(interner);
     }
 
-    /// These nodes as they are now, to be made known to each of them: see [`acquaint`](Self::acquaint).
+    /// Captures the current state of `nodes`, to pass to [`warm_start`](Self::warm_start) on each of them.
     #[must_use]
     pub fn warm_start_nodes<'a>(nodes: impl IntoIterator<Item = &'a Self>) -> PreloadedMembers {
         PreloadedMembers::new(
@@ -141,18 +154,20 @@ impl Gossiper {
         )
     }
 
-    /// Makes all nodes in `with` known from `now` on, as if this node had known them for long. They are live for it,
-    /// and it has no events and no updates of them. Simulations that begin with a large cluster use this. Nodes that
-    /// are known already stay as they are.
-    pub fn warm_start(&mut self, now: Time, with: &PreloadedMembers) {
+    /// Adds all `members` as live nodes, as if this node had known them for a long time. This produces no
+    /// events and no rumors, and leaves already known nodes unchanged. Simulations use it to begin with a
+    /// large cluster.
+    pub fn warm_start(&mut self, now: Time, members: &PreloadedMembers) {
         self.begin_call(now);
-        let floor = self
+        let expected_interval = self
             .detection_rules(now.moment)
-            .expected_heartbeat_interval_for(self.cluster.live_members().len() + with.members().len());
-        let mut pulse = HeartbeatHistory::new(now.moment, floor);
-        pulse.next_check_at = pulse.silence_deadline(self.config.threshold, floor);
-        self.cluster.preload_members(with, now.moment, &pulse);
-        // All nodes have the same list of live nodes. Each should relay other heartbeats.
+            .expected_heartbeat_interval_for(self.cluster.live_members().len() + members.members().len());
+        let mut heartbeat_history = HeartbeatHistory::new(now.moment, expected_interval);
+        heartbeat_history.next_check_at =
+            heartbeat_history.silence_deadline(self.config.threshold, expected_interval);
+        self.cluster.preload_members(members, now.moment, &heartbeat_history);
+        // All nodes have the same list of live nodes, so a random start makes them relay different
+        // heartbeats.
         self.heartbeat_cursor = self.rng.random_below(self.cluster.live_members().len().max(1));
         self.short_heartbeat_cursor = self.heartbeat_cursor;
         self.needs_deep_digest = false;

@@ -1,8 +1,8 @@
-//! Datagrams that waited in the socket while this process was paused.
+//! Distrusts datagrams that waited in the socket while this process was paused.
 //!
-//! A datagram does not say when it was sent, so one that waited looks new. Its heartbeats would make a node that has
-//! crashed in the meantime look alive, first here and then at every node that this one tells. After a pause, this node
-//! therefore distrusts what it reads until it has worked through the backlog.
+//! A datagram carries no send time, so one that waited looks new. Its heartbeats would make a node that has
+//! since crashed look alive, first here and then at every node that this one gossips with. After a pause,
+//! this node therefore distrusts incoming datagrams until it has worked through the backlog.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::types::config::Config;
 use crate::types::time::Moment;
 use crate::wire::transport::RejectedMessageError;
 
-/// A pause of up to this many intervals leaves heartbeats fresh enough to be taken as usual.
+/// The longest pause, in intervals, after which queued heartbeats are still fresh enough to accept.
 const MAX_HARMLESS_PAUSE_INTERVALS: u32 = 2;
 
 /// Tracks the time after a pause during which incoming datagrams may be old.
@@ -22,7 +22,7 @@ pub(super) struct SocketBacklog(Option<ProcessPause>);
 struct ProcessPause {
     /// When the process resumed.
     resumed_at: Moment,
-    /// How long a datagram may have waited.
+    /// The longest time that a datagram may have waited in the socket.
     max_datagram_age: Duration,
 }
 
@@ -34,24 +34,26 @@ impl SocketBacklog {
         }
     }
 
-    /// Returns whether incoming datagrams may have waited. Their heartbeats and evidence are ignored if so.
+    /// Returns whether incoming datagrams may have waited through a pause. If so, their heartbeats and
+    /// evidence are ignored.
     pub(super) fn is_pending(&self, now: Moment, config: &Config) -> bool {
         self.recent_pause(now, config).is_some()
     }
 
-    /// Ends the backlog if a datagram proves that it is over, and otherwise refuses the datagram if it may be older than
-    /// any exchange. Its sender has given up on it then, and the nodes that it introduces may be long gone.
+    /// Clears the backlog if the datagram proves that the socket has been drained. Otherwise rejects the
+    /// datagram if it may be older than the lifetime of an exchange, because its sender has given up on it
+    /// and the nodes that it introduces may be long gone.
     ///
-    /// `answered` is the exchange that the datagram answers, if it is an ACK.
+    /// `answered_exchange` is the exchange that the datagram completes, if the datagram is an ACK.
     pub(super) fn check_datagram(
         &mut self,
         now: Moment,
-        answered: Option<&PendingExchange>,
+        answered_exchange: Option<&PendingExchange>,
         config: &Config,
     ) -> Result<(), RejectedMessageError> {
         let Some(pause) = self.recent_pause(now, config) else { return Ok(()) };
-        // The socket is a queue: an answer to a SYN from after the pause comes after everything that waited.
-        if answered.is_some_and(|exchange| exchange.sent_at >= pause.resumed_at) {
+        // The socket is a queue, so the ACK for a SYN sent after the pause arrives behind the whole backlog.
+        if answered_exchange.is_some_and(|exchange| exchange.sent_at >= pause.resumed_at) {
             self.0 = None;
         } else if pause.max_datagram_age > config.exchange_lifetime() {
             return Err(RejectedMessageError::Stale);
@@ -59,7 +61,8 @@ impl SocketBacklog {
         Ok(())
     }
 
-    /// The last pause, unless there has been enough time to read its backlog. No answer may ever come to end it sooner.
+    /// Returns the last pause, unless there has been enough time to read its backlog. This timeout is needed
+    /// because the ACK that would clear the backlog may never arrive.
     fn recent_pause(&self, now: Moment, config: &Config) -> Option<ProcessPause> {
         self.0.filter(|pause| now.since(pause.resumed_at) < config.pause_threshold())
     }

@@ -1,4 +1,8 @@
-//! Notices owners whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
+//! Tracks owners whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
+//!
+//! An owner can be live while this node's copy of it is stale, for example just after a partition heals or
+//! over a one-way link. This module records such gaps, asks the owners directly, and reports the gaps to
+//! peers and to the user.
 
 use super::Gossiper;
 use super::rejection::{MAX_REPORTED_OWNERS, is_replica_behind};
@@ -17,13 +21,14 @@ use crate::types::time::{Moment, Time};
 use crate::wire::message::Ack;
 use crate::wire::size;
 
-/// How many intervals gossip gets to bring an owner's updates, or to show that there are some.
+/// The number of intervals that gossip gets to deliver an owner's updates, or to reveal that some are
+/// missing.
 const GRACE_INTERVALS: u32 = 3;
-/// How many owners are asked for their missing updates in a round.
+/// The maximum number of owners that are asked for missing updates in one round.
 const MAX_PROBES_PER_ROUND: usize = 4;
 
 impl Gossiper {
-    /// Borrows what the tracking of outdated owners may change.
+    /// Returns the handler that records which updates this node has missed.
     pub(super) fn staleness_tracker(&mut self) -> StalenessTracker<'_> {
         StalenessTracker {
             config: &self.config,
@@ -34,7 +39,7 @@ impl Gossiper {
         }
     }
 
-    /// Returns the known gaps in this node's state.
+    /// Returns a read-only view of the updates that this node is known to lack.
     pub(super) fn missing_updates(&self) -> MissingUpdates<'_> {
         MissingUpdates {
             config: &self.config,
@@ -52,8 +57,8 @@ impl Gossiper {
         }
     }
 
-    /// Asks owners directly for updates that gossip has not brought. Either the updates arrive, or the failed probes show
-    /// that they can't.
+    /// Asks owners directly for updates that gossip has not delivered. Either the updates arrive, or the
+    /// failed probes show that they cannot.
     pub(super) fn probe_lagging_owners(&mut self, now: Time) {
         self.staleness.expire(&self.cluster, self.has_joined(), now.moment);
         let is_due = |&(id, lag): &(NodeId, ReplicaLag)| {
@@ -64,35 +69,38 @@ impl Gossiper {
             };
             is_overdue && self.contacts.can_gossip_with(id) && !self.missing_updates().is_one_way(id)
         };
-        let due = self.staleness.lagging_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
-        let due: Vec<_> = due.take(MAX_PROBES_PER_ROUND).collect();
-        for id in due {
+        let overdue_owners =
+            self.staleness.lagging_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
+        let probe_targets: Vec<_> = overdue_owners.take(MAX_PROBES_PER_ROUND).collect();
+        for id in probe_targets {
             self.detection(now).request_probe(id);
         }
     }
 
-    /// Takes an answer of `id`, before that resets its count of missed probes.
+    /// Records a response from owner `id`. Call it before the response resets the owner's count of missed
+    /// answers, which decides whether the owner was outdated.
     pub(super) fn on_lagging_owner_answer(&mut self, now: Time, id: NodeId) {
         if self.staleness.is_tracked(id) {
             let is_outdated =
-                self.missing_updates().outdated_lags(now.moment).any(|(outdated, _)| outdated == id);
+                self.missing_updates().outdated_lags(now.moment).any(|(outdated_id, _)| outdated_id == id);
             self.staleness.on_owner_answer(id, is_outdated);
         }
     }
 
-    /// Compares this node's copy of a message's sender with the sender's own digest entry, after the message was handled.
-    pub(super) fn compare_with_owner(&mut self, now: Time, entry: DigestEntry) {
-        self.staleness_tracker().compare_with_peer(now, entry.id, [&entry]);
-        if self.staleness.is_tracked(entry.id)
-            && self.cluster.compare_digest_entry(&entry).is_eq()
+    /// Compares this node's replica of a message's sender with the sender's own `digest_entry`. Call it after
+    /// the message has been handled.
+    pub(super) fn compare_with_owner(&mut self, now: Time, digest_entry: DigestEntry) {
+        self.staleness_tracker().compare_with_peer(now, digest_entry.id, [&digest_entry]);
+        if self.staleness.is_tracked(digest_entry.id)
+            && self.cluster.compare_digest_entry(&digest_entry).is_eq()
             && !self.socket_backlog.is_pending(now.moment, &self.config)
         {
-            self.staleness.confirm_up_to_date(entry.id);
+            self.staleness.confirm_up_to_date(digest_entry.id);
         }
     }
 }
 
-/// Answers which updates this node lacks because it rejects them or cannot request them.
+/// A read-only view of the updates that this node lacks because it rejects them or cannot request them.
 pub(super) struct MissingUpdates<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
@@ -103,7 +111,7 @@ pub(super) struct MissingUpdates<'a> {
 }
 
 impl MissingUpdates<'_> {
-    /// Returns the live owners whose copies can't be relied on at `now`, sorted by name.
+    /// Returns the live owners whose replicas may be out of date at `now`, sorted by name.
     pub(super) fn outdated_owners(&self, now: Moment) -> Vec<NodeName> {
         self.rules.sorted_names(self.outdated_lags(now).map(|(id, _)| id))
     }
@@ -119,64 +127,74 @@ impl MissingUpdates<'_> {
         })
     }
 
-    /// Returns the missing versions to report in an ACK of at most `room` bytes, and the room that they leave.
+    /// Returns the missing versions to report in an ACK of at most `max_bytes`, and the number of bytes left.
     ///
-    /// An owner that can't receive only shows its version to the nodes that it already knows. All others, and newcomers in
-    /// particular, get nothing but its relayed heartbeats.
-    pub(super) fn outdated_to_report(&self, now: Moment, room: usize) -> (Vec<DigestEntry>, usize) {
-        let missing = self.outdated_lags(now).filter_map(|(id, lag)| match lag {
+    /// An owner that cannot receive shows its version only to the nodes that it already knows. All other
+    /// nodes, new ones in particular, get only its relayed heartbeats, and depend on these reports.
+    pub(super) fn outdated_to_report(&self, now: Moment, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
+        let missing_entries = self.outdated_lags(now).filter_map(|(id, lag)| match lag {
             ReplicaLag::Unrequested { missing, .. } | ReplicaLag::Reported { missing } => Some(missing),
             ReplicaLag::CatchingUp { missing } => {
                 (self.contacts.address_doubt(id).missed_answers > 0).then_some(missing)
             }
             ReplicaLag::Unconfirmed { .. } => None,
         });
-        self.select_reports(missing.collect(), room)
+        self.select_reports(missing_entries.collect(), max_bytes)
     }
 
     fn is_one_way(&self, id: NodeId) -> bool {
         self.contacts.address_doubt(id).missed_answers >= ONE_WAY_MISSED_ANSWERS
     }
 
-    /// Returns those of `entries` whose turn it is, unless they would crowd a message of `room` bytes, and the room left.
+    /// Selects a few of `digest_entries`, rotating with each round, and returns them with the number of bytes
+    /// left of `max_bytes`. Selects none if they would take more than a third of the message.
     pub(super) fn select_reports(
         &self,
-        mut entries: Vec<DigestEntry>,
-        room: usize,
+        mut digest_entries: Vec<DigestEntry>,
+        max_bytes: usize,
     ) -> (Vec<DigestEntry>, usize) {
-        let Some(turn) = self.cluster.round().checked_rem(entries.len() as u64) else {
-            return (entries, room);
+        let Some(rotation) = self.cluster.round().checked_rem(digest_entries.len() as u64) else {
+            return (digest_entries, max_bytes);
         };
-        entries.rotate_left(usize::try_from(turn).unwrap_or_default());
-        entries.truncate(MAX_REPORTED_OWNERS);
-        let len = size::LIST_OVERHEAD + entries.iter().map(size::digest_entry_len).sum::<usize>();
-        if len <= room / 3 { (entries, room - len) } else { (Vec::new(), room) }
+        digest_entries.rotate_left(usize::try_from(rotation).unwrap_or_default());
+        digest_entries.truncate(MAX_REPORTED_OWNERS);
+        let section_len =
+            size::LIST_OVERHEAD + digest_entries.iter().map(size::digest_entry_len).sum::<usize>();
+        if section_len <= max_bytes / 3 {
+            (digest_entries, max_bytes - section_len)
+        } else {
+            (Vec::new(), max_bytes)
+        }
     }
 
-    /// The rejections to report in a SYN of at most `room` bytes, in turn, and the room that they leave.
+    /// Returns the rejected updates to report in a SYN of at most `max_bytes`, and the number of bytes left.
     ///
-    /// Nodes do not relay what they reject. Without these reports, a node would notice the fault only when it happens
-    /// to gossip with the owner, which takes minutes in a large cluster.
-    pub(super) fn rejections_to_report(&self, room: usize) -> (Vec<DigestEntry>, usize) {
-        let current =
+    /// Nodes do not relay what they reject. Without these reports, a node would notice the problem only when
+    /// it happens to gossip with the owner, which takes minutes in a large cluster.
+    pub(super) fn rejections_to_report(&self, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
+        let missing_entries =
             self.rejections.active_rejections(self.cluster, self.rules.now).map(|(_, missing)| missing);
-        self.select_reports(current.filter(|entry| self.cluster.endpoint(entry.id).is_some()).collect(), room)
+        self.select_reports(
+            missing_entries.filter(|digest_entry| self.cluster.endpoint(digest_entry.id).is_some()).collect(),
+            max_bytes,
+        )
     }
 
-    /// The owners to fetch by stream after `ack`. A rejected owner may fit again only as a whole, and not datagram by
-    /// datagram: see [`Backlog`](crate::protocol::transfer::backlog::Backlog).
+    /// Returns the owners to fetch over a stream after `ack`: the large ones, and rejected ones whose delta
+    /// was truncated. A rejected owner may fit the limits again only as a whole, not datagram by datagram.
+    /// See [`Backlog`](crate::protocol::transfer::backlog::Backlog).
     pub(super) fn owners_to_stream(&self, ack: &Ack) -> Vec<DigestEntry> {
         let is_rejected = |delta: &&Delta| {
             delta.through < delta.max
                 && self.rejections.is_rejected_locally(delta.owner)
                 && self.cluster.endpoint(delta.owner).is_some()
-                && ack.large.iter().all(|large| large.id != delta.owner)
+                && ack.large.iter().all(|large_entry| large_entry.id != delta.owner)
         };
-        let rejected = ack.deltas.iter().filter(is_rejected);
+        let rejected_deltas = ack.deltas.iter().filter(is_rejected);
         ack.large
             .iter()
             .copied()
-            .chain(rejected.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }))
+            .chain(rejected_deltas.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }))
             .collect()
     }
 }
@@ -191,41 +209,42 @@ pub(super) struct StalenessTracker<'a> {
 }
 
 impl StalenessTracker<'_> {
-    /// Takes the versions that a peer can't get.
+    /// Records the owner versions that a peer reports it cannot get, if this node lacks them too.
     pub(super) fn on_reported_outdated(&mut self, now: Time, reported: &[DigestEntry]) {
         self.track_returned_nodes(now);
-        for entry in reported.iter().take(MAX_REPORTED_OWNERS) {
-            if is_replica_behind(self.cluster, now, entry) {
-                self.staleness.on_peer_report(self.cluster, *entry);
+        for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
+            if is_replica_behind(self.cluster, now, digest_entry) {
+                self.staleness.on_peer_report(self.cluster, *digest_entry);
             }
         }
     }
 
-    /// Puts the copies of the nodes in doubt with which contact has just resumed.
+    /// Marks the replicas of nodes with which contact has just resumed as possibly out of date.
     pub(super) fn track_returned_nodes(&mut self, now: Time) {
         for id in std::mem::take(&mut self.outbox.reconnected_nodes) {
             self.staleness.on_contact_resumed(id, now.moment + GRACE_INTERVALS * self.config.interval);
         }
     }
 
-    /// Records which of the `entries` that `peer` holds are missing here, if there is a reason to doubt that they will come.
+    /// Records which of `peer`'s `digest_entries` are newer than this node's replicas. It does so only where
+    /// the updates might not arrive: the peer has missed a response, or the owner is already tracked.
     pub(super) fn compare_with_peer<'a>(
         &mut self,
         now: Time,
         peer: NodeId,
-        entries: impl IntoIterator<Item = &'a DigestEntry>,
+        digest_entries: impl IntoIterator<Item = &'a DigestEntry>,
     ) {
         self.track_returned_nodes(now);
         let is_unanswered = self.contacts.address_doubt(peer).missed_answers > 0;
         if !is_unanswered && self.staleness.is_empty() {
             return;
         }
-        for entry in entries {
-            if (is_unanswered || self.staleness.is_tracked(entry.id))
-                && self.cluster.endpoint(entry.id).is_some()
-                && is_replica_behind(self.cluster, now, entry)
+        for digest_entry in digest_entries {
+            if (is_unanswered || self.staleness.is_tracked(digest_entry.id))
+                && self.cluster.endpoint(digest_entry.id).is_some()
+                && is_replica_behind(self.cluster, now, digest_entry)
             {
-                self.staleness.on_missing_version(*entry, now.moment);
+                self.staleness.on_missing_version(*digest_entry, now.moment);
             }
         }
     }

@@ -1,4 +1,8 @@
-//! State that goes by stream, or in pieces where no stream works.
+//! Transfers state that is too large for a datagram.
+//!
+//! A node that lacks a large owner, or much of the cluster's state, opens a stream (TCP) and sends a FETCH.
+//! The peer responds with frames of deltas and ends with an empty frame. Where streams do not work, for
+//! example behind a firewall, the node instead fetches each delta in datagram-sized pieces.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -26,23 +30,25 @@ use crate::types::name::NodeId;
 use crate::types::plausibility;
 use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
-use crate::types::time::{Moment, Time};
+use crate::types::time::Time;
 use crate::types::version::{Heartbeat, HeartbeatState};
 use crate::wire::message::{Body, DeltaBatch, DigestWindow, Fetch, FetchPieces, Message, Piece, Sender};
 use crate::wire::size;
 use crate::wire::transport::{Envelope, RejectedMessageError, StreamEnd, StreamId, Transmit};
 
-/// How many bytes of deltas a message on a stream has, unless one version takes more.
+/// The maximum bytes of deltas in one stream frame, unless a single version is larger.
 const MAX_FRAME_BYTES: usize = 64 << 10;
-/// The least age of a heartbeat that comes in pieces, unless the node would be forgotten for that.
+/// The minimum age given to a heartbeat that is sent in pieces, so that a slow transfer cannot make a node
+/// look alive. It is capped so that the node is not forgotten because of that age.
 const MIN_PIECED_HEARTBEAT_AGE: Duration = Duration::from_secs(3_600);
-/// Most bytes of a request on a stream.
+/// The maximum size of a FETCH request on a stream, in bytes.
 const MAX_FETCH_REQUEST_BYTES: usize = 256 << 10;
-/// From how many owners on a node fetches everything, if it lacks them. A sketch settles fewer.
+/// The number of missing owners from which a node fetches a peer's whole state. A sketch resolves smaller
+/// differences.
 const FULL_FETCH_MIN_OWNERS: usize = 32;
 
 impl Gossiper {
-    /// Borrows what transfers may change.
+    /// Returns the handler that opens and serves streams and requests pieces.
     pub(super) fn transfer_handler(&mut self) -> TransferHandler<'_> {
         TransferHandler {
             config: &self.config,
@@ -65,52 +71,7 @@ impl Gossiper {
         }
     }
 
-    /// Says that another node opened a stream. Returns its number. `None` if the driver has to close it, because there
-    /// are enough.
-    pub fn handle_stream(&mut self, now: Time) -> Option<StreamId> {
-        self.begin_call(now);
-        let accepted = if self.is_active() { self.streams.accept(now.moment) } else { None };
-        if accepted.is_none() {
-            self.count_drop("stream_refused");
-        }
-        self.end_call(now);
-        accepted
-    }
-
-    /// Says that all that was to be sent on `stream` was written, so that there is room for more.
-    pub fn handle_stream_written(&mut self, now: Time, stream: StreamId) {
-        self.begin_call(now);
-        self.streams.record_progress(stream, now.moment);
-        self.transfer_handler().serve_next_frame(now, stream);
-        self.end_call(now);
-    }
-
-    /// Says that some kilobytes of a message have arrived on `stream`. Without this, a stream on which a message takes
-    /// more than ten seconds counts as stalled.
-    pub fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
-        self.begin_call(now);
-        self.streams.record_progress(stream, now.moment);
-        self.end_call(now);
-    }
-
-    /// Says that `stream` ended by itself.
-    pub fn handle_stream_closed(&mut self, now: Time, stream: StreamId, end: StreamEnd) {
-        self.begin_call(now);
-        self.streams.inbound.remove(&stream);
-        if let Some(fetching) = self.streams.outbound.remove(&stream) {
-            self.transfer_handler().on_stream_failed(now, fetching, end);
-        }
-        self.end_call(now);
-    }
-
-    /// The addresses at which no stream worked lately, and why. State that is too large for a datagram comes from there
-    /// in pieces.
-    #[must_use]
-    pub fn blocked_streams(&self, now: Moment) -> Vec<(SocketAddr, StreamEnd)> {
-        self.streams.blocked_addresses(now).collect()
-    }
-
-    /// Takes `message`, which came on `stream`. A message that is not expected there ends the stream.
+    /// Handles a `message` that arrived on `stream`. An unexpected message closes the stream.
     pub(super) fn receive_frame(
         &mut self,
         now: Time,
@@ -119,7 +80,7 @@ impl Gossiper {
         message: Message,
     ) -> Result<(), RejectedMessageError> {
         let Message { sender, body, .. } = message;
-        let refused = if !self.is_active() {
+        let rejection = if !self.is_active() {
             Some(RejectedMessageError::Absent)
         } else if sender.id == self.cluster.local_id() {
             Some(RejectedMessageError::OwnName)
@@ -128,16 +89,17 @@ impl Gossiper {
         } else {
             None
         };
-        if let Some(rejected) = refused {
+        if let Some(error) = rejection {
             self.transfer_handler().close_stream(stream);
-            return Err(rejected);
+            return Err(error);
         }
-        let may_ask = self.streams.inbound.get(&stream).is_some_and(|serving| serving.peer_lacks.is_none());
-        let may_tell = self.streams.outbound.contains_key(&stream);
-        if let (true, Body::Fetch(fetch)) = (may_ask, &body) {
+        let expects_request =
+            self.streams.inbound.get(&stream).is_some_and(|inbound| inbound.peer_lacks.is_none());
+        let expects_response = self.streams.outbound.contains_key(&stream);
+        if expects_request && let Body::Fetch(fetch) = &body {
             self.transfer_handler().receive_fetch(now, stream, sender, fetch);
-        } else if let (true, Body::Ack2(news)) = (may_tell, &body) {
-            self.receive_fetch_response(now, stream, len, sender, news);
+        } else if expects_response && let Body::Ack2(batch) = &body {
+            self.receive_fetch_response(now, stream, len, sender, batch);
         } else {
             self.transfer_handler().close_stream(stream);
             return Err(RejectedMessageError::Unsolicited);
@@ -151,109 +113,115 @@ impl Gossiper {
         stream: StreamId,
         len: usize,
         sender: Sender,
-        news: &DeltaBatch,
+        batch: &DeltaBatch,
     ) {
         let delay =
-            self.streams.outbound.get_mut(&stream).and_then(|fetching| fetching.on_message(now.moment));
-        // After a long delay, an old heartbeat is not just a sign of a cluster that is larger than known so far.
-        self.anticipate_unknown_nodes(now, &news.deltas, &[], delay.is_none());
-        let before: Vec<DigestEntry> =
-            news.deltas.iter().map(|delta| self.cluster.digest_entry(delta.owner)).collect();
-        let mut is_hopeless = false;
-        for delta in &news.deltas {
-            // The sender has run until just now. Any other owner may have crashed while its heartbeat was on its way.
-            let aged =
+            self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.on_message(now.moment));
+        // After a long delay, an old heartbeat may be due to that delay, and not to a cluster that is larger
+        // than known so far.
+        self.anticipate_unknown_nodes(now, &batch.deltas, &[], delay.is_none());
+        let previous_entries: Vec<DigestEntry> =
+            batch.deltas.iter().map(|delta| self.cluster.digest_entry(delta.owner)).collect();
+        let mut is_owner_too_large = false;
+        for delta in &batch.deltas {
+            // The sender was running a moment ago, but any other owner may have crashed while its heartbeat
+            // was in transit.
+            let aged_delta =
                 delay.filter(|_| delta.owner != sender.id).map(|delay| with_older_heartbeat(delta, delay));
-            is_hopeless |= !self.apply_fetched_delta(now, stream, sender.id, aged.as_ref().unwrap_or(delta));
+            is_owner_too_large |=
+                !self.apply_fetched_delta(now, stream, sender.id, aged_delta.as_ref().unwrap_or(delta));
         }
-        let brought =
-            before.iter().filter(|line| self.cluster.compare_digest_entry(line).is_gt()).map(|line| line.id);
-        let brought: Vec<_> = brought.collect();
-        let Some(fetching) = self.streams.outbound.get_mut(&stream) else { return };
-        fetching.updated_owners.extend(brought);
-        fetching.bytes_received += len;
-        if news.deltas.is_empty() {
+        let updated_owners = previous_entries
+            .iter()
+            .filter(|digest_entry| self.cluster.compare_digest_entry(digest_entry).is_gt())
+            .map(|digest_entry| digest_entry.id);
+        let updated_owners: Vec<_> = updated_owners.collect();
+        let Some(outbound) = self.streams.outbound.get_mut(&stream) else { return };
+        outbound.updated_owners.extend(updated_owners);
+        outbound.bytes_received += len;
+        if batch.deltas.is_empty() {
             self.joining.on_stream_complete(stream, (sender.id, sender.head.generation));
         }
-        if news.deltas.is_empty()
-            || is_hopeless && !fetching.is_full_fetch && fetching.requested_owners.len() == 1
-        {
-            let OutboundStream {
-                peer_address: to,
-                peer_id: with,
-                requested_owners: owners,
-                updated_owners: brought,
-                is_full_fetch: has_much,
-                ..
-            } = fetching;
-            let to = *to;
-            let with = *with;
-            let is_futile = *has_much && brought.is_empty();
-            let futile: Vec<_> =
-                owners.difference(brought).map(|&owner| (owner, FetchScope::Owner)).collect();
-            let everything = is_futile.then_some((with, FetchScope::Everything));
-            futile
-                .into_iter()
-                .chain(everything)
-                .for_each(|what| self.streams.back_off_fetch(what, now.moment));
-            self.streams.record_success(to);
+        let is_only_owner_too_large =
+            is_owner_too_large && !outbound.is_full_fetch && outbound.requested_owners.len() == 1;
+        if batch.deltas.is_empty() || is_only_owner_too_large {
+            let peer_address = outbound.peer_address;
+            // Fetches that brought nothing are not repeated immediately.
+            let mut futile_fetches: Vec<_> = outbound
+                .requested_owners
+                .difference(&outbound.updated_owners)
+                .map(|&owner| (owner, FetchScope::Owner))
+                .collect();
+            if outbound.is_full_fetch && outbound.updated_owners.is_empty() {
+                futile_fetches.push((outbound.peer_id, FetchScope::Everything));
+            }
+            for fetch in futile_fetches {
+                self.streams.back_off_fetch(fetch, now.moment);
+            }
+            self.streams.record_success(peer_address);
             self.transfer_handler().close_stream(stream);
-        } else if fetching.is_budget_exhausted(now.moment) {
+        } else if outbound.is_budget_exhausted(now.moment) {
             self.transfer_handler().close_stream(stream);
         }
     }
 
-    /// Applies a delta from `stream`, or adds it to the stream's backlog. Returns `false` if the owner turns out to be
-    /// too large whatever follows.
+    /// Applies a delta from `stream`, or adds it to the stream's backlog. Returns `false` if the owner
+    /// exceeds this node's limits regardless of the deltas that follow.
     fn apply_fetched_delta(&mut self, now: Time, stream: StreamId, from: NodeId, delta: &Delta) -> bool {
         let limits = StateSize { keys: 2 * self.config.max_keys, bytes: 2 * self.config.max_bytes };
-        let backlog = self.streams.outbound.get_mut(&stream).and_then(|fetching| fetching.backlog.take());
+        let backlog = self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.backlog.take());
         let backlog = backlog.filter(|backlog| backlog.is_continued_by(delta));
         let backlog = match backlog.map(|backlog| backlog.append(delta, limits)) {
             Some(AppendOutcome::TooLarge) => return false,
             Some(AppendOutcome::Partial(backlog)) => Some(backlog),
-            Some(AppendOutcome::Complete(whole)) => {
-                self.apply_deltas(now, from, ArrivalPath::Stream, &[whole]);
+            Some(AppendOutcome::Complete(complete_delta)) => {
+                self.apply_deltas(now, from, ArrivalPath::Stream, &[complete_delta]);
                 None
             }
             None => {
-                let brought = self.apply_deltas(now, from, ArrivalPath::Stream, std::slice::from_ref(delta));
-                (brought.is_rejected && delta.through < delta.max).then(|| DeltaBacklog::new(delta.clone()))
+                let summary = self.apply_deltas(now, from, ArrivalPath::Stream, std::slice::from_ref(delta));
+                (summary.is_rejected && delta.through < delta.max).then(|| DeltaBacklog::new(delta.clone()))
             }
         };
-        if let Some(fetching) = self.streams.outbound.get_mut(&stream) {
-            fetching.backlog = backlog;
+        if let Some(outbound) = self.streams.outbound.get_mut(&stream) {
+            outbound.backlog = backlog;
         }
         true
     }
 
-    /// Another node asks for pieces of a delta. That gets many bytes for few, so only a proved address gets them.
+    /// Sends the requested pieces of a delta. The response is much larger than the request, so only a
+    /// validated address gets it.
     pub(super) fn receive_fetch_pieces(
         &mut self,
         received: &Envelope,
         fetch: FetchPieces,
     ) -> Result<(), RejectedMessageError> {
-        let &Envelope { now, from, sender, exchange_id: exchange, .. } = received;
+        let &Envelope { now, from, sender, exchange_id, .. } = received;
         if !self.address_validator.is_validated(from, now.moment) {
             return Err(RejectedMessageError::Unproved);
         }
-        let datagram = self.routes().max_datagram_bytes(Some(sender.id)).min(1_200);
-        self.path_mtus.on_piece_request(sender.id, &fetch, datagram, now.moment);
-        let room = datagram.min(self.path_mtus.max_datagram_size(sender.id, now.moment))
+        let datagram_size = self.routes().max_datagram_bytes(Some(sender.id)).min(1_200);
+        self.path_mtus.on_piece_request(sender.id, &fetch, datagram_size, now.moment);
+        let max_piece_bytes = datagram_size.min(self.path_mtus.max_datagram_size(sender.id, now.moment))
             - size::MESSAGE_OVERHEAD
             - size::PIECE_OVERHEAD;
         let cluster = &self.cluster;
-        let cut = || {
+        let build_delta = || {
             let mut delta =
                 cluster.next_delta(&fetch.line, now.moment, cluster.next_delta_len(&fetch.line))?;
-            if let Some(who) = &mut delta.introduction {
-                // However long the pieces are on their way, they make no node look alive.
-                who.age = who.age.max(MIN_PIECED_HEARTBEAT_AGE.min(self.config.effective_forget_after() / 2));
+            if let Some(introduction) = &mut delta.introduction {
+                // Ageing the heartbeat ensures that the pieces cannot make a node look alive, however long
+                // they are in transit.
+                introduction.age = introduction
+                    .age
+                    .max(MIN_PIECED_HEARTBEAT_AGE.min(self.config.effective_forget_after() / 2));
             }
             Some(delta)
         };
-        for piece in self.streams.encoded_deltas.requested_pieces(&fetch, room, now.moment, cut) {
-            self.send_datagram(from, exchange, Body::Piece(piece));
+        for piece in
+            self.streams.encoded_deltas.requested_pieces(&fetch, max_piece_bytes, now.moment, build_delta)
+        {
+            self.send_datagram(from, exchange_id, Body::Piece(piece));
         }
         Ok(())
     }
@@ -263,9 +231,9 @@ impl Gossiper {
         received: &Envelope,
         piece: &Piece,
     ) -> Result<(), RejectedMessageError> {
-        let &Envelope { now, from, sender, exchange_id: exchange, .. } = received;
+        let &Envelope { now, from, sender, exchange_id, .. } = received;
         let timeout = self.transfer_handler().piece_timeout();
-        match self.streams.reassembler.on_piece(from, exchange, piece, now.moment, timeout) {
+        match self.streams.reassembler.on_piece(from, exchange_id, piece, now.moment, timeout) {
             ReassemblyOutcome::Unsolicited => return Err(RejectedMessageError::Unsolicited),
             ReassemblyOutcome::Incomplete => {}
             ReassemblyOutcome::RequestMore(request) => self.transfer_handler().request_pieces(request),
@@ -286,7 +254,7 @@ impl Gossiper {
     }
 }
 
-/// `delta` with a heartbeat that is older by `delay`.
+/// Returns a copy of `delta` whose heartbeat is older by `delay`.
 fn with_older_heartbeat(delta: &Delta, delay: Duration) -> Delta {
     let mut delta = delta.clone();
     if let Some(introduction) = &mut delta.introduction {
@@ -310,72 +278,76 @@ pub(super) struct TransferHandler<'a> {
 }
 
 impl TransferHandler<'_> {
-    /// Fetches the `large` owners, and everything if `has_much` says that `id` has much. Returns whether everything is
-    /// being fetched.
+    /// Starts fetching `large_owners` from `peer_id`, and that peer's whole state if `wants_full_fetch` is
+    /// set. Returns whether a fetch of the whole state is now in progress.
     pub(super) fn start_fetch(
         &mut self,
         now: Time,
         from: SocketAddr,
-        id: NodeId,
-        large: &[DigestEntry],
-        has_much: bool,
+        peer_id: NodeId,
+        large_owners: &[DigestEntry],
+        wants_full_fetch: bool,
     ) -> bool {
-        // A stream for everything brings the large owners too. A second copy would halve the speed of a slow link.
-        let is_covered = |fetching: &OutboundStream| {
-            fetching.is_full_fetch && (fetching.peer_id == id || !self.joining.has_joined())
+        // A full fetch includes the large owners, and a second copy would halve the speed of a slow link.
+        let is_covering_fetch = |outbound: &OutboundStream| {
+            outbound.is_full_fetch && (outbound.peer_id == peer_id || !self.joining.has_joined())
         };
-        if self.streams.outbound.values().any(is_covered) {
+        if self.streams.outbound.values().any(is_covering_fetch) {
             return true;
         }
-        let mut lines = Vec::new();
-        for offered in large {
+        let mut digest_entries = Vec::new();
+        for offered in large_owners {
             if self.should_fetch(now, offered) {
                 self.rejections.on_fetch(offered, now.moment);
-                lines.push(self.cluster.digest_entry(offered.id));
+                digest_entries.push(self.cluster.digest_entry(offered.id));
             }
         }
-        let is_futile = self.streams.is_fetch_backed_off((id, FetchScope::Everything), now.moment);
-        let has_much = has_much && !is_futile && !self.streams.has_full_fetch();
-        if lines.is_empty() && !has_much {
+        let is_backed_off = self.streams.is_fetch_backed_off((peer_id, FetchScope::Everything), now.moment);
+        let is_full_fetch = wants_full_fetch && !is_backed_off && !self.streams.has_full_fetch();
+        if digest_entries.is_empty() && !is_full_fetch {
             return self.streams.has_full_fetch();
         }
-        let to = self.routes.stream_address(id).unwrap_or(from);
+        let to = self.routes.stream_address(peer_id).unwrap_or(from);
         if self.streams.is_blocked(to, now.moment) {
-            lines.into_iter().for_each(|line| self.fetch_in_pieces(now, from, line));
+            for digest_entry in digest_entries {
+                self.fetch_in_pieces(now, from, digest_entry);
+            }
             return false;
         }
-        let owners: BTreeSet<_> = lines.iter().map(|line| line.id).collect();
-        let opened = self.streams.open(to, id, owners, has_much, now.moment);
+        let requested_owners: BTreeSet<_> =
+            digest_entries.iter().map(|digest_entry| digest_entry.id).collect();
+        let opened = self.streams.open(to, peer_id, requested_owners, is_full_fetch, now.moment);
         if let Some(stream) = opened {
-            let window = has_much.then(|| self.full_fetch_window()).flatten();
+            let window = if is_full_fetch { self.full_fetch_window() } else { None };
             if window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX)) {
-                self.joining.on_full_fetch(stream, id);
+                self.joining.on_full_fetch(stream, peer_id);
             }
             self.outbox.transmits.push_back(Transmit::Open { stream, to });
-            self.send_frame(stream, Body::Fetch(Fetch { lines, window }));
+            self.send_frame(stream, Body::Fetch(Fetch { lines: digest_entries, window }));
         }
         self.streams.has_full_fetch()
     }
 
-    /// All that this node holds, for a request for everything. It skips the updates that this node has rejected, which
-    /// could fill the stream.
+    /// Returns this node's digest for a full fetch. Rejected updates are listed as if they were held, because
+    /// otherwise they could fill the stream.
     fn full_fetch_window(&self) -> Option<DigestWindow> {
         let mut window = digest::build_window(self.cluster, NodeId(0), MAX_FETCH_REQUEST_BYTES)?;
-        for entry in &mut window.lines {
-            *entry = self.rejections.missing_entry(entry.id).unwrap_or(*entry);
+        for digest_entry in &mut window.lines {
+            *digest_entry = self.rejections.missing_entry(digest_entry.id).unwrap_or(*digest_entry);
         }
         Some(window)
     }
 
-    /// Whether this node would fetch the state that `line` names.
-    pub(super) fn should_fetch(&self, now: Time, line: &DigestEntry) -> bool {
-        let head = HeartbeatState { generation: line.generation, heartbeat: Heartbeat(0) };
-        line.id != self.cluster.local_id()
-            && plausibility::is_plausible(now.wall, head, line.max)
-            && self.cluster.compare_digest_entry(line).is_lt()
-            && !self.streams.is_fetching(line.id)
-            && (!self.streams.is_fetch_backed_off((line.id, FetchScope::Owner), now.moment)
-                || self.rejections.is_worth_refetching(line, now.moment))
+    /// Returns whether this node should fetch the state in `digest_entry`: it is plausible and newer, is not
+    /// already being fetched, and is not backed off.
+    pub(super) fn should_fetch(&self, now: Time, digest_entry: &DigestEntry) -> bool {
+        let heartbeat_state = HeartbeatState { generation: digest_entry.generation, heartbeat: Heartbeat(0) };
+        digest_entry.id != self.cluster.local_id()
+            && plausibility::is_plausible(now.wall, heartbeat_state, digest_entry.max)
+            && self.cluster.compare_digest_entry(digest_entry).is_lt()
+            && !self.streams.is_fetching(digest_entry.id)
+            && (!self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::Owner), now.moment)
+                || self.rejections.is_worth_refetching(digest_entry, now.moment))
     }
 
     fn send_frame(&mut self, stream: StreamId, body: Body) {
@@ -389,77 +361,85 @@ impl TransferHandler<'_> {
         self.outbox.transmits.push_back(Transmit::Close { stream });
     }
 
-    /// What a stream brings may have been on its way for long. So it does not show that its sender runs.
+    /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request
+    /// is no evidence that its sender is running.
     fn receive_fetch(&mut self, now: Time, stream: StreamId, sender: Sender, fetch: &Fetch) {
-        let lacks = digest::find_peer_lacks(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
-        if let Some(serving) = self.streams.inbound.get_mut(&stream) {
-            serving.peer_lacks = Some(lacks.into());
+        let peer_lacks = digest::find_peer_lacks(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
+        if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
+            inbound.peer_lacks = Some(peer_lacks.into());
         }
         self.serve_next_frame(now, stream);
         self.fetch_from_requester_if_behind(now, sender.id, fetch);
     }
 
-    /// Whoever asks for everything says what it has itself. A node that lacks much of that asks in turn, if a stream of its
-    /// own failed lately. All others have asked somebody, and while many join, each has something that another one lacks.
+    /// Fetches from the requester in turn, if its FETCH shows that this node lacks many owners and a stream
+    /// of this node has recently failed. Without a failure, this node has already asked some peer; and while
+    /// many nodes are joining, each has something that another lacks.
     fn fetch_from_requester_if_behind(&mut self, now: Time, from: NodeId, fetch: &Fetch) {
         if self.streams.blocked_addresses(now.moment).next().is_none() {
             return;
         }
         let Some(address) = self.cluster.endpoint(from).map(EndpointState::address) else { return };
-        let shown = fetch.window.iter().flat_map(|window| &window.lines);
-        if shown.filter(|line| self.should_fetch(now, line)).count() >= FULL_FETCH_MIN_OWNERS {
+        let requester_entries = fetch.window.iter().flat_map(|window| &window.lines);
+        if requester_entries.filter(|digest_entry| self.should_fetch(now, digest_entry)).count()
+            >= FULL_FETCH_MIN_OWNERS
+        {
             self.start_fetch(now, address, from, &[], true);
         }
     }
 
-    /// Sends the next part of what was asked for on `stream`. An empty part ends it.
-    fn serve_next_frame(&mut self, now: Time, stream: StreamId) {
-        let Some(lacks) =
-            self.streams.inbound.get_mut(&stream).and_then(|serving| serving.peer_lacks.as_mut())
+    /// Sends the next frame of deltas on the inbound `stream`. An empty frame ends the response and closes
+    /// the stream.
+    pub(super) fn serve_next_frame(&mut self, now: Time, stream: StreamId) {
+        let Some(peer_lacks) =
+            self.streams.inbound.get_mut(&stream).and_then(|inbound| inbound.peer_lacks.as_mut())
         else {
             return;
         };
         let mut deltas = Vec::new();
-        let mut room = MAX_FRAME_BYTES;
-        while let Some(theirs) = lacks.front_mut() {
-            let least = if deltas.is_empty() { self.cluster.next_delta_len(theirs) } else { 0 };
-            match self.cluster.next_delta(theirs, now.moment, room.max(least)) {
+        let mut remaining_bytes = MAX_FRAME_BYTES;
+        while let Some(peer_entry) = peer_lacks.front_mut() {
+            let min_bytes = if deltas.is_empty() { self.cluster.next_delta_len(peer_entry) } else { 0 };
+            match self.cluster.next_delta(peer_entry, now.moment, remaining_bytes.max(min_bytes)) {
                 Some(delta) => {
-                    room = room.saturating_sub(size::delta_len(&delta));
-                    *theirs =
+                    remaining_bytes = remaining_bytes.saturating_sub(size::delta_len(&delta));
+                    *peer_entry =
                         DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
                     deltas.push(delta);
-                    if self.cluster.compare_digest_entry(theirs).is_gt() {
+                    if self.cluster.compare_digest_entry(peer_entry).is_gt() {
                         continue;
                     }
                 }
-                None if !deltas.is_empty() && self.cluster.compare_digest_entry(theirs).is_gt() => break,
+                None if !deltas.is_empty() && self.cluster.compare_digest_entry(peer_entry).is_gt() => break,
                 None => {}
             }
-            lacks.pop_front();
+            peer_lacks.pop_front();
         }
-        let is_over = deltas.is_empty();
-        let len = deltas.iter().map(size::delta_len).sum();
+        let is_last_frame = deltas.is_empty();
+        let frame_bytes = deltas.iter().map(size::delta_len).sum();
         self.send_frame(stream, Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }));
-        if is_over {
-            let told = self.streams.inbound.get(&stream).and_then(|serving| serving.first_response_at);
-            told.into_iter().for_each(|first| self.flow_control.on_stream_served(now.moment.since(first)));
+        if is_last_frame {
+            let first_response_at =
+                self.streams.inbound.get(&stream).and_then(|inbound| inbound.first_response_at);
+            if let Some(started_at) = first_response_at {
+                self.flow_control.on_stream_served(now.moment.since(started_at));
+            }
             self.close_stream(stream);
-        } else if let Some(serving) = self.streams.inbound.get_mut(&stream) {
-            serving.on_response_sent(len, now.moment);
+        } else if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
+            inbound.on_response_sent(frame_bytes, now.moment);
         }
     }
 
-    /// Ends the streams whose time has run out, and asks again for pieces that did not come.
+    /// Closes the streams that have timed out, and requests missing pieces again.
     pub(super) fn expire_streams(&mut self, now: Time) {
-        if self.streams.next_deadline().is_none_or(|next| next > now.moment) {
+        if self.streams.next_deadline().is_none_or(|deadline| deadline > now.moment) {
             return;
         }
         for stream in self.streams.timed_out_streams(now.moment) {
-            let fetching = self.streams.outbound.remove(&stream);
+            let outbound = self.streams.outbound.remove(&stream);
             self.close_stream(stream);
-            if let Some(fetching) = fetching {
-                self.on_stream_failed(now, fetching, StreamEnd::Stalled);
+            if let Some(outbound) = outbound {
+                self.on_stream_failed(now, outbound, StreamEnd::Stalled);
             }
         }
         for request in self.streams.reassembler.poll_retries(now.moment, self.piece_timeout()) {
@@ -467,35 +447,37 @@ impl TransferHandler<'_> {
         }
     }
 
-    /// A stream failed. If none works there, the owners that it was opened for come in pieces.
-    fn on_stream_failed(&mut self, now: Time, fetching: OutboundStream, end: StreamEnd) {
-        let OutboundStream { peer_address: to, peer_id: with, requested_owners: owners, .. } = fetching;
+    /// Records the failure of an outbound stream. If streams to that address now count as blocked, the
+    /// requested owners are fetched in pieces.
+    pub(super) fn on_stream_failed(&mut self, now: Time, outbound: OutboundStream, end: StreamEnd) {
+        let OutboundStream { peer_address, peer_id, requested_owners, .. } = outbound;
         self.outbox.count_drop("stream_failed");
-        if self.streams.record_failure(to, end, now.moment) {
+        if self.streams.record_failure(peer_address, end, now.moment) {
             self.outbox.emit_event(
                 self.cluster,
                 now.wall,
-                with,
-                EventKind::StreamFailed { address: to, end },
+                peer_id,
+                EventKind::StreamFailed { address: peer_address, end },
             );
-            let to = self.cluster.endpoint(with).map_or(to, EndpointState::address);
-            for owner in owners {
-                let line = self.cluster.digest_entry(owner);
-                self.fetch_in_pieces(now, to, line);
+            let gossip_address = self.cluster.endpoint(peer_id).map_or(peer_address, EndpointState::address);
+            for owner in requested_owners {
+                let digest_entry = self.cluster.digest_entry(owner);
+                self.fetch_in_pieces(now, gossip_address, digest_entry);
             }
         }
     }
 
-    /// How long to wait for the next piece before asking again.
+    /// Returns how long to wait for the next piece before requesting it again.
     fn piece_timeout(&self) -> Duration {
         self.round_trips.response_timeout(None, self.config.interval)
     }
 
-    fn fetch_in_pieces(&mut self, now: Time, to: SocketAddr, line: DigestEntry) {
-        #[allow(clippy::cast_possible_truncation)] // The low half of a random word is as random.
-        let number = self.rng.next_u64() as u32;
+    fn fetch_in_pieces(&mut self, now: Time, to: SocketAddr, digest_entry: DigestEntry) {
+        #[allow(clippy::cast_possible_truncation)] // The low 32 bits are random too.
+        let exchange_id = self.rng.next_u64() as u32;
         let retry_at = now.moment + self.piece_timeout();
-        let request = self.streams.reassembler.start_fetch(line, to, number, now.moment, retry_at);
+        let request =
+            self.streams.reassembler.start_fetch(digest_entry, to, exchange_id, now.moment, retry_at);
         if let Some(request) = request {
             self.request_pieces(request);
         }

@@ -1,19 +1,32 @@
-//! What users have this node write.
+//! The public methods that write this node's own keys.
+//!
+//! They reject reserved keys and build a write batch. `own_state.rs` then checks the limits, assigns a
+//! version and makes the write visible.
 
 use super::Gossiper;
 use crate::programs::request::Request;
-use crate::state::owner::{PersistMark, WriteBatch};
+use crate::state::owner::WriteBatch;
 use crate::types::entry::{Entry, Key, Lifetime, Value, WriteError};
 use crate::types::time::Time;
 use crate::types::version::Version;
 
+/// # Writing keys
+///
+/// A node can write only its own keys. Each write gets the next version and then spreads to all other nodes.
+/// To change another node's key, send it a [request](#requests).
 impl Gossiper {
-    /// Sets keys of this node to values, all in one version: a reader sees all of them or none. Returns that version.
-    /// If there is a disk, the write shows once it is saved, which is when [`own_version`](Self::own_version) reaches
-    /// that version.
+    /// Sets keys of this node atomically: all get the same version, and a reader sees all of them or none.
+    /// Returns that version.
+    ///
+    /// If [`Config::durable`](crate::Config::durable) is set, the write becomes visible only once it is
+    /// saved, which is when [`own_version`](Self::own_version) reaches the returned version.
     ///
     /// # Errors
-    /// The write would break a bound. Nothing has changed.
+    /// Returns a [`WriteError`], and writes nothing, if:
+    /// - `pairs` is empty, repeats a key or contains a reserved key;
+    /// - the write would exceed a limit on value size, key count, total bytes or versions;
+    /// - flow control requires a wait ([`WriteError::Busy`]);
+    /// - the node is leaving ([`WriteError::Leaving`]).
     pub fn set(
         &mut self,
         now: Time,
@@ -22,10 +35,11 @@ impl Gossiper {
         self.set_with_lifetime(now, pairs, Lifetime::default())
     }
 
-    /// Sets keys of this node to values that stay for a `lifetime`. Otherwise it does the same as [`set`](Self::set).
+    /// Sets keys like [`set`](Self::set), with a [`Lifetime`] that can give the values a time to live or make
+    /// them ephemeral.
     ///
     /// # Errors
-    /// As for [`set`](Self::set), or the time to live is out of its range. Nothing has changed.
+    /// Fails like [`set`](Self::set), or with [`WriteError::Lifetime`] if the time to live is out of range.
     pub fn set_with_lifetime(
         &mut self,
         now: Time,
@@ -33,82 +47,87 @@ impl Gossiper {
         lifetime: Lifetime,
     ) -> Result<Version, WriteError> {
         lifetime.validate()?;
-        let entry = |value| Entry::new_unversioned(Some(value), lifetime, now.moment);
-        self.run_user_write(now, pairs.into_iter().map(|(key, value)| (key, entry(value))).collect())
+        let new_entry = |value| Entry::new_unversioned(Some(value), lifetime, now.moment);
+        self.run_user_write(now, pairs.into_iter().map(|(key, value)| (key, new_entry(value))).collect())
     }
 
-    /// Says something of this node's present, such as the health of a service: sets keys, or deletes those whose value
-    /// is `None`, all in one version. That shows at once, whatever the disk does, and is saved as soon as the disk
-    /// takes it ([`unsaved`](Self::unsaved)). Until then, the next incarnation begins with what was saved before. An
-    /// eighth of the keys and bytes that an owner may have is kept free for this, beside what [`set`](Self::set) may
-    /// take, and flow control does not refuse it. It only waits for an earlier write of the same key that has to last.
+    /// Deletes a key of this node by writing a tombstone, and returns the version of the deletion. The
+    /// deletion becomes visible like a [`set`](Self::set).
     ///
     /// # Errors
-    /// There is none of the keys to delete, or the write would break a bound. Nothing has changed.
+    /// Returns [`WriteError::Absent`] if the key does not exist. Otherwise fails like [`set`](Self::set).
+    pub fn delete(&mut self, now: Time, key: Key) -> Result<Version, WriteError> {
+        self.run_user_write(now, vec![(key, Entry::new_tombstone())])
+    }
+
+    /// Sets or deletes a key of this node only if the key is at the revision [`Request::expected`]
+    /// (compare-and-swap). Otherwise behaves like [`set_with_lifetime`](Self::set_with_lifetime).
+    ///
+    /// # Errors
+    /// Returns [`WriteError::Conflict`] if the key is at another revision. Otherwise fails like
+    /// [`set_with_lifetime`](Self::set_with_lifetime) or [`delete`](Self::delete).
+    pub fn compare_and_write(&mut self, now: Time, request: Request) -> Result<Version, WriteError> {
+        let Request { key, value, lifetime, expected } = request;
+        lifetime.validate()?;
+        self.begin_call(now);
+        let result = self.own_state().check_revision(&key, expected).and_then(|()| {
+            self.write_user_keys(now, vec![(key, Entry::new_unversioned(value, lifetime, now.moment))])
+        });
+        self.end_call(now);
+        result
+    }
+
+    /// Writes status that must not wait for the disk, such as the health of a service. Sets the given keys,
+    /// and deletes those whose value is `None`, all in one version.
+    ///
+    /// The write is visible immediately and is saved as soon as the disk allows; see
+    /// [`pending_persist_mark`](Self::pending_persist_mark). If the node restarts before that, it starts with
+    /// the previously saved values. The write waits only for an earlier durable write of the same key.
+    ///
+    /// Flow control never refuses an announcement, and an eighth of the node's key and byte limits is
+    /// reserved for announcements, beyond what [`set`](Self::set) may use.
+    ///
+    /// # Errors
+    /// Returns [`WriteError::Absent`] if the write only deletes keys that do not exist. Otherwise fails like
+    /// [`set`](Self::set), but never with [`WriteError::Busy`].
     pub fn announce(
         &mut self,
         now: Time,
         pairs: impl IntoIterator<Item = (Key, Option<Value>)>,
     ) -> Result<Version, WriteError> {
         self.begin_call(now);
-        let pairs: Vec<_> = pairs.into_iter().collect();
-        let own = self.own_state().staged_replica();
-        let is_change = |(key, value): &&(Key, Option<Value>)| value.is_some() || own.has_value(key);
-        let write: Vec<_> = pairs.iter().filter(is_change).cloned().collect();
-        let announced = match (pairs.first(), pairs.iter().find(|(key, _)| key.is_reserved())) {
-            (_, Some((key, _))) => Err(WriteError::Reserved { key: key.clone() }),
-            (Some((key, _)), None) if write.is_empty() => Err(WriteError::Absent { key: key.clone() }),
-            _ => {
-                let entry = |value| Entry::new_unversioned(value, Lifetime::default(), now.moment);
-                self.write_announcement(
-                    now,
-                    write.into_iter().map(|(key, value)| (key, entry(value))).collect(),
-                )
-            }
-        };
+        let result = self.announce_pairs(now, pairs.into_iter().collect());
         self.end_call(now);
-        announced
+        result
     }
 
-    /// The mark of the [`PersistRequest`](crate::PersistRequest) with which all is saved that shows now. `None` if it is saved, or there is no disk.
-    #[must_use]
-    pub fn pending_persist_mark(&self) -> Option<PersistMark> {
-        self.owner.persistence.unsaved_mark()
+    /// Validates and writes an announcement, leaving out deletions of keys that do not exist.
+    fn announce_pairs(&mut self, now: Time, pairs: Vec<(Key, Option<Value>)>) -> Result<Version, WriteError> {
+        if let Some((key, _)) = pairs.iter().find(|(key, _)| key.is_reserved()) {
+            return Err(WriteError::Reserved { key: key.clone() });
+        }
+        let first_key = pairs.first().map(|(key, _)| key.clone());
+        let own_replica = self.own_state().staged_replica();
+        let write: WriteBatch = pairs
+            .into_iter()
+            .filter(|(key, value)| value.is_some() || own_replica.has_value(key))
+            .map(|(key, value)| (key, Entry::new_unversioned(value, Lifetime::default(), now.moment)))
+            .collect();
+        match first_key {
+            Some(key) if write.is_empty() => Err(WriteError::Absent { key }),
+            _ => self.write_announcement(now, write),
+        }
     }
 
-    /// Deletes a key of this node, in the same way as [`set`](Self::set).
-    ///
-    /// # Errors
-    /// There is no such key, or the write would break a bound. Nothing has changed.
-    pub fn delete(&mut self, now: Time, key: Key) -> Result<Version, WriteError> {
-        self.run_user_write(now, vec![(key, Entry::new_tombstone())])
-    }
-
-    /// Sets or deletes a key of this node, if the key shows the expected write. Otherwise it does the same as
-    /// [`set_with_lifetime`](Self::set_with_lifetime).
-    ///
-    /// # Errors
-    /// The key shows another write, or the change would break a bound. Nothing has changed.
-    pub fn compare_and_write(&mut self, now: Time, request: Request) -> Result<Version, WriteError> {
-        let Request { key, value, lifetime, expected } = request;
-        lifetime.validate()?;
-        self.begin_call(now);
-        let written = self.own_state().check_revision(&key, expected).and_then(|()| {
-            self.write_user_keys(now, vec![(key, Entry::new_unversioned(value, lifetime, now.moment))])
-        });
-        self.end_call(now);
-        written
-    }
-
-    /// Writes for the user, as a call of its own.
+    /// Performs a user's write as one complete call, between `begin_call` and `end_call`.
     fn run_user_write(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
         self.begin_call(now);
-        let written = self.write_user_keys(now, write);
+        let result = self.write_user_keys(now, write);
         self.end_call(now);
-        written
+        result
     }
 
-    /// Writes what a user may write: no reserved keys.
+    /// Writes keys on behalf of the user, rejecting reserved keys.
     fn write_user_keys(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
         if let Some((key, _)) = write.iter().find(|(key, _)| key.is_reserved()) {
             return Err(WriteError::Reserved { key: key.clone() });

@@ -1,0 +1,162 @@
+//! The public methods that list the nodes of the cluster, and report on or change this node's membership.
+//!
+//! The protocol behind them is in `name_check.rs`, `join.rs`, `leave.rs` and `removal.rs`.
+
+use std::net::SocketAddr;
+
+use super::Gossiper;
+use super::removal::{RemoveError, RemovedNode};
+use crate::protocol::peers::name_check::NameConflict;
+use crate::types::name::{NodeId, NodeName};
+use crate::types::snapshot::{ForgottenNode, Member, MemberState};
+use crate::types::time::{Moment, Time};
+use crate::types::version::Generation;
+
+/// # Membership
+///
+/// A node [starts](Self::has_started), [joins](Self::has_joined) through its seeds, and finally
+/// [leaves](Self::leave). Every other node is live, unreachable or departed, until it is forgotten.
+impl Gossiper {
+    /// Returns all known nodes, including this one, sorted by name.
+    #[must_use]
+    pub fn members(&self, now: Moment) -> Vec<Member> {
+        let mut members: Vec<_> =
+            self.cluster.endpoints().ids().iter().filter_map(|&id| self.member(id, now)).collect();
+        members.sort_by(|left, right| left.name.cmp(&right.name));
+        members
+    }
+
+    /// Returns the number of live, unreachable and departed nodes, including this node.
+    #[must_use]
+    pub fn member_counts(&self) -> [(MemberState, usize); 3] {
+        let self_departed = usize::from(self.cluster.own_endpoint().has_departed());
+        [
+            (MemberState::Live, self.cluster.live_members().len() + 1 - self_departed),
+            (MemberState::Unreachable, self.cluster.members_in(MemberState::Unreachable).len()),
+            (MemberState::Departed, self.cluster.members_in(MemberState::Departed).len() + self_departed),
+        ]
+    }
+
+    /// Returns the gossip address and the generation of the node `name`, or `None` if it is unknown.
+    #[must_use]
+    pub fn address_and_generation(&self, name: &NodeName) -> Option<(SocketAddr, Generation)> {
+        let endpoint = self.cluster.endpoint(name.id())?;
+        Some((endpoint.address(), endpoint.generation()))
+    }
+
+    /// Returns whether this node has started to take part in the protocol. It starts once its generation is
+    /// saved and the check for another process with its name has finished.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        self.owner.is_generation_durable && self.name_check.has_acquired_name()
+    }
+
+    /// Returns whether this node has joined the cluster: it has fetched the state of a node that had joined,
+    /// or has founded a cluster that other nodes take part in.
+    #[must_use]
+    pub fn has_joined(&self) -> bool {
+        self.joining.has_joined()
+    }
+
+    /// Returns whether this node is fetching the state of a joined peer, which is the last step before it
+    /// [has joined](Self::has_joined).
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        self.joining.is_fetching()
+    }
+
+    /// Sets whether this node founds a cluster, so that new nodes may treat its state as complete.
+    ///
+    /// By default, a node is a founder if it has no seeds, neighbours or remembered addresses. A driver may
+    /// know better, for example while the seeds' hostnames are still being resolved. This has no effect once
+    /// the node has joined.
+    pub fn set_founder(&mut self, is_founder: bool) {
+        self.joining.is_founder = Some(is_founder);
+    }
+
+    /// Returns the other process with this node's name, if this node has yielded to it. This node then no
+    /// longer takes part in the cluster.
+    #[must_use]
+    pub fn name_conflict(&self) -> Option<NameConflict> {
+        self.name_check.conflict()
+    }
+
+    /// Starts a graceful departure: withdraws this node's requests, refuses further writes and announces that
+    /// it is leaving. Keep driving the node until [`has_left`](Self::has_left) returns `true`.
+    ///
+    /// The announcement starts once the last writes are saved, or after 2.5 seconds if the disk is
+    /// [slow](Self::handle_persist_late). It ends when a node that stays has confirmed it. The whole
+    /// departure takes at most eight seconds, not counting pauses of this process.
+    pub fn leave(&mut self, now: Time) {
+        self.begin_call(now);
+        if self.leave_state.is_none() {
+            self.begin_leave(now);
+        }
+        self.end_call(now);
+    }
+
+    /// Returns whether the departure is confirmed or has timed out, so that the driver may stop the node.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        let Some(leave) = &self.leave_state else { return false };
+        leave.is_confirmed || (self.schedule.now >= leave.deadline && !self.is_leave_blocked_on_disk())
+    }
+
+    /// Returns whether a node that stays has confirmed this node's departure, or no node is left to confirm
+    /// it.
+    #[must_use]
+    pub fn is_departure_confirmed(&self) -> bool {
+        self.leave_state.as_ref().is_some_and(|leave| leave.is_confirmed)
+    }
+
+    /// Forgets an unreachable or departed node immediately. Other nodes forget it too as its death
+    /// certificate spreads. If the node is in fact still running, it rejoins.
+    ///
+    /// # Errors
+    /// Returns a [`RemoveError`], and removes nothing, if the node is live, is unknown or is this node
+    /// itself.
+    pub fn remove(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, RemoveError> {
+        self.begin_call(now);
+        let result = self.remove_if_gone(now, name);
+        self.end_call(now);
+        result
+    }
+
+    /// Returns the forgotten nodes for which this node still holds a death certificate, sorted by name.
+    #[must_use]
+    pub fn forgotten_nodes(&self, now: Moment) -> Vec<ForgottenNode> {
+        let mut forgotten: Vec<_> = self
+            .cluster
+            .certificates()
+            .iter()
+            .map(|certificate| certificate.to_forgotten_node(now))
+            .collect();
+        forgotten.sort_by(|left, right| left.name.cmp(&right.name));
+        forgotten
+    }
+
+    /// Returns the membership details of node `id`, or `None` if it is unknown.
+    pub(super) fn member(&self, id: NodeId, now: Moment) -> Option<Member> {
+        let endpoint = self.cluster.endpoint(id)?;
+        let is_self = id == self.cluster.local_id();
+        let own_member_state =
+            if endpoint.has_departed() { MemberState::Departed } else { MemberState::Live };
+        let member_state = if is_self { own_member_state } else { self.cluster.member_state(id)? };
+        let phi = self
+            .detection_rules(now)
+            .phi_breakdown(id)
+            .map_or(0.0, |breakdown| breakdown.silence.max(breakdown.attempts));
+        Some(Member {
+            name: endpoint.name().clone(),
+            address: endpoint.address(),
+            generation: endpoint.generation(),
+            heartbeat: endpoint.heartbeat,
+            standing: member_state,
+            phi,
+            keys: endpoint.replica().user_key_count(),
+            max_version: endpoint.max_version(),
+            is_self,
+            forgotten_in: self.retention_rules().time_until_forgotten(id, now),
+        })
+    }
+}

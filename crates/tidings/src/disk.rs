@@ -1,30 +1,33 @@
-//! The data directory: what survives a restart.
+//! The data directory, which holds everything that survives a restart: a snapshot of the state plus a
+//! write-ahead journal.
 //!
-//! The whole state is kept in two **slots**, which are written one after the other and in place, with a sequence number
-//! and a checksum. The newest slot that is whole counts. What changed since then is in the **journal**. Once that is
-//! full, the whole state is written again, and a new journal begins.
+//! The full state is kept in two **slots**: files that are overwritten in place, one after the other, each
+//! with a sequence number and a checksum. The newest intact slot is used. Later changes are appended to the
+//! **journal**. When the journal is full, the full state is written again and a new journal starts.
 //!
-//! So the newest state is never touched while the next one is written. A kill, a power cut, a full disk or a torn
-//! sector can damage what is being written, but the state before it is still there. Nothing depends on the order in
-//! which a file system makes renames and directories safe. No file gets shorter. So a full disk still has room for a
-//! state that is no larger than an earlier one, if the file system writes in place.
+//! The only copy of the newest state is therefore never overwritten. A kill, a power cut, a full disk or a
+//! torn sector can damage the data being written, but the previous state remains. Nothing depends on the
+//! order in which a file system persists renames and directory entries. Files never shrink, so a full disk
+//! still has room for a state that is no larger than an earlier one, provided that the file system writes in
+//! place.
 //!
-//! Both slots hold the same state. So a damaged one costs nothing.
+//! # Damage
+//! - Both slots hold the same state, so one damaged slot loses nothing.
+//! - An unreadable slot counts as damaged if the other slot is intact. Otherwise the node refuses to start.
+//! - An unreadable journal is quarantined (renamed). The node starts from the slots and reports the loss.
+//! - If no slot is intact, the damaged slots are quarantined and reported, and the node starts as on an empty
+//!   disk. Its generation then comes from the wall clock and from what other nodes remember about it.
 //!
-//! Releases up to 23e323f know no journal, and write only one slot for most writes. They read what this one left when it
-//! stopped, since it writes the whole state then.
+//! # Other files
+//! The files `peers` and `members` hold the addresses and the names of other nodes, and are only hints for
+//! the next start. Each is written to a temporary file and then renamed over the old one.
 //!
-//! A slot that cannot be read counts as damaged if the other one is whole. Otherwise the node does not start.
-//! A journal that cannot be read is set aside, and the node starts from the slots and reports the loss.
+//! # Compatibility and design
+//! Releases up to 23e323f have no journal, and write only one slot for most writes. They can read the
+//! directory after a clean stop of this release, because the full state is written at that point.
 //!
-//! If no slot is whole, the damaged ones are set aside and reported, and the node begins as on an empty disk. Its
-//! generation then follows from the wall clock, and from what other nodes still claim of it.
-//!
-//! The files `peers` and `members` have the addresses and the names of other nodes. They only help at the next start.
-//! Each is written beside the old file, and then renamed over it.
-//!
-//! An embedded database would do as well. But it would bring pages and a format of its own, for one value that is always
-//! read as a whole.
+//! An embedded database would also work, but it would add its own pages and format for a single value that is
+//! always read in full.
 
 mod damage;
 #[cfg(test)]
@@ -59,7 +62,8 @@ const PEERS_FILE: &str = "peers";
 const MEMBERS_FILE: &str = "members";
 const TEMP_FILE: &str = "peers.new";
 const LOCK_FILE: &str = "lock";
-/// What changes take in the journal beside the node's name and what the core counts.
+/// The bytes that a set of changes needs in the journal, in addition to the node's name and the size that the
+/// core counts.
 const CHANGES_OVERHEAD_BYTES: usize = 64;
 
 /// A node's data directory.
@@ -69,34 +73,36 @@ pub(crate) struct Disk {
     files: Box<dyn FileSystem>,
     node_name: NodeName,
     write_state: Mutex<WriteState>,
-    /// A lock on the directory until the node stops, against other processes, and against other nodes of this process.
+    /// The lock on the directory, held until the node stops. It excludes other processes and other nodes in
+    /// this process.
     _lock: Option<(File, Reservation)>,
 }
 
-/// Which slot is written next. Invariant: it is never the only slot with the newest state.
+/// The position of the next write in the slots and the journal.
 #[derive(Debug, Default)]
 struct WriteState {
+    /// The index of the slot to write next. Invariant: it is never the only slot that holds the newest state.
     next_slot: usize,
-    /// The sequence number of the newest slot that is whole.
+    /// The sequence number of the newest intact slot.
     sequence: u64,
-    /// Where changes go. `None` if the whole state has to be written first.
+    /// The journal to which changes are appended. `None` if the full state must be written first.
     journal: Option<Journal>,
 }
 
-/// What an earlier life left.
+/// The data that the node's previous incarnation left in the data directory.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredState {
-    /// Its state, if a slot is whole.
+    /// The saved state, or `None` if no slot is intact.
     pub(crate) saved: Option<SavedState>,
-    /// The addresses of other nodes.
+    /// The saved addresses of other nodes.
     pub(crate) peers: Vec<SocketAddr>,
-    /// The names of other nodes.
+    /// The saved names of other nodes.
     pub(crate) members: Vec<NodeName>,
-    /// What was wrong with the files.
+    /// The damage that was found while reading the files.
     pub(crate) damage: DamageReport,
 }
 
-/// The newest slot that is whole.
+/// The decoded contents of the newest intact slot.
 struct NewestSlot {
     index: usize,
     sequence: u64,
@@ -104,14 +110,15 @@ struct NewestSlot {
     saved: SavedState,
 }
 
-/// What the two slots hold.
+/// The result of reading both slots.
 struct SlotScan {
     newest: Option<NewestSlot>,
     intact_count: usize,
     damaged_files: Vec<&'static str>,
 }
 
-/// The content of a slot.
+/// The result of reading one slot. An intact slot has a sequence number, the owning node's name and the
+/// state.
 enum SlotContent {
     Empty,
     Damaged,
@@ -119,103 +126,104 @@ enum SlotContent {
 }
 
 impl Disk {
-    /// Opens `dir` for the node `name`, and creates it if it does not exist. What the node saved under its `former`
-    /// name is still its own.
+    /// Opens and locks the data directory `dir` for the node `name`, creating it if necessary, and recovers
+    /// the saved data. A state that was saved under `former_name` is accepted as this node's own.
     pub(crate) fn open(
         dir: &Path,
         name: &NodeName,
-        former: Option<&NodeName>,
+        former_name: Option<&NodeName>,
     ) -> Result<(Self, RecoveredState), Error> {
-        let failed = |source| Error::DataDir { path: dir.to_owned(), source };
-        files::create_dir_durably(dir, fsync::sync_dir).map_err(failed)?;
-        let lock = File::create(dir.join(LOCK_FILE)).map_err(failed)?;
-        match lock.try_lock() {
+        let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
+        files::create_dir_durably(dir, fsync::sync_dir).map_err(data_dir_error)?;
+        let lock_file = File::create(dir.join(LOCK_FILE)).map_err(data_dir_error)?;
+        match lock_file.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
-            Err(fs::TryLockError::Error(source)) => return Err(failed(source)),
+            Err(fs::TryLockError::Error(source)) => return Err(data_dir_error(source)),
         }
-        let lock = (lock, Resource::directory(dir).reserve());
-        Self::from_files(Box::new(OsDirectory(dir.to_owned())), dir, name, former, Some(lock))
+        let lock = (lock_file, Resource::directory(dir).reserve());
+        Self::from_files(Box::new(OsDirectory(dir.to_owned())), dir, name, former_name, Some(lock))
     }
 
-    /// Reads `files`, the files of the directory `dir`.
+    /// Recovers the saved data from `files`, which gives access to the files in the directory `dir`.
     fn from_files(
         files: Box<dyn FileSystem>,
         dir: &Path,
         name: &NodeName,
-        former: Option<&NodeName>,
+        former_name: Option<&NodeName>,
         lock: Option<(File, Reservation)>,
     ) -> Result<(Self, RecoveredState), Error> {
-        let failed = |source| Error::DataDir { path: dir.to_owned(), source };
-        let slots = Mutex::default();
-        let disk =
-            Self { dir: dir.to_owned(), files, node_name: name.clone(), write_state: slots, _lock: lock };
-        let slots = disk.scan_slots().map_err(failed)?;
-        if let Some(NewestSlot { owner, .. }) = &slots.newest
+        let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
+        let write_state = Mutex::default();
+        let disk = Self { dir: dir.to_owned(), files, node_name: name.clone(), write_state, _lock: lock };
+        let slot_scan = disk.scan_slots().map_err(data_dir_error)?;
+        if let Some(NewestSlot { owner, .. }) = &slot_scan.newest
             && owner != name
-            && former != Some(owner)
+            && former_name != Some(owner)
         {
             return Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() });
         }
         let mut damage = DamageReport::default();
-        let saved = disk.recover_state(slots, &mut damage).map_err(failed)?;
-        let peers = disk.load_peers(&mut damage).map_err(failed)?;
+        let saved = disk.recover_state(slot_scan, &mut damage).map_err(data_dir_error)?;
+        let peers = disk.load_peers(&mut damage).map_err(data_dir_error)?;
         let members = disk.load_members(&mut damage);
-        disk.create_files().map_err(failed)?;
-        let found = RecoveredState { saved, peers, members, damage };
-        Ok((disk, found))
+        disk.create_files().map_err(data_dir_error)?;
+        let recovered = RecoveredState { saved, peers, members, damage };
+        Ok((disk, recovered))
     }
 
-    /// Saves the state `saved` in the place of the old one. Once this returns, `saved` is safe. If it fails, the disk
-    /// has the old state or `saved`.
-    pub(crate) fn save(&self, saved: &SavedState) -> io::Result<()> {
-        let mut slots = self.lock_write_state();
-        let body = format::encode_state(&self.node_name, saved);
-        let sequence = slots.sequence + 1;
-        slots.journal = None;
+    /// Replaces the saved state with `state`, which is durable once this returns. On failure, the disk holds
+    /// either the old state or the new one.
+    pub(crate) fn save(&self, state: &SavedState) -> io::Result<()> {
+        let mut write_state = self.lock_write_state();
+        let body = format::encode_state(&self.node_name, state);
+        let sequence = write_state.sequence + 1;
+        write_state.journal = None;
         for _ in SLOT_FILES {
-            self.files.write(SLOT_FILES[slots.next_slot], 0, &format::encode_slot(sequence, &body))?;
-            slots.next_slot = 1 - slots.next_slot;
+            self.files.write(SLOT_FILES[write_state.next_slot], 0, &format::encode_slot(sequence, &body))?;
+            write_state.next_slot = 1 - write_state.next_slot;
         }
-        slots.sequence = sequence;
-        slots.journal = Journal::create(&*self.files, sequence, body.len()).ok();
+        write_state.sequence = sequence;
+        write_state.journal = Journal::create(&*self.files, sequence, body.len()).ok();
         Ok(())
     }
 
-    /// How many bytes of changes can be saved now. None if the whole state has to be.
+    /// Returns how many bytes of changes the journal can still take. Zero means that the full state must be
+    /// saved.
     pub(crate) fn journal_capacity(&self) -> usize {
-        let beside = self.node_name.as_str().len() + CHANGES_OVERHEAD_BYTES;
+        let overhead_bytes = self.node_name.as_str().len() + CHANGES_OVERHEAD_BYTES;
         self.lock_write_state()
             .journal
             .as_ref()
-            .map_or(0, |journal| journal.remaining_capacity().saturating_sub(beside))
+            .map_or(0, |journal| journal.remaining_capacity().saturating_sub(overhead_bytes))
     }
 
-    /// Saves what changed of the state that was saved last. Once this returns, it is safe. If it fails, the disk has the
-    /// old state or the new one, and the whole state has to be saved next.
+    /// Appends `changes` to the journal, where they are durable once this returns. On failure, the disk holds
+    /// either the old state or the new one, and the next save must write the full state.
     pub(crate) fn save_changes(&self, changes: &SavedChanges) -> io::Result<()> {
-        let mut slots = self.lock_write_state();
-        let mut journal = slots.journal.take().ok_or(io::ErrorKind::InvalidInput)?;
+        let mut write_state = self.lock_write_state();
+        let mut journal = write_state.journal.take().ok_or(io::ErrorKind::InvalidInput)?;
         journal.append(&*self.files, &format::encode_changes(&self.node_name, changes))?;
-        slots.journal = Some(journal);
+        write_state.journal = Some(journal);
         Ok(())
     }
 
-    /// Writes the whole state if there are changes in the journal, which earlier releases do not read. Files that were
-    /// damaged while the node ran are left as they are, so that the next start reports the damage.
+    /// Writes the full state if the journal contains changes, because earlier releases do not read the
+    /// journal. Files that were damaged while the node ran are left untouched, so that the next start reports
+    /// the damage.
     pub(crate) fn compact_journal(&self) -> io::Result<()> {
         if self.lock_write_state().journal.as_ref().is_none_or(Journal::is_empty) {
             return Ok(());
         }
-        let damaged = |what| io::Error::new(io::ErrorKind::InvalidData, what);
+        let damage_error = |message| io::Error::new(io::ErrorKind::InvalidData, message);
         let newest =
-            self.scan_slots()?.newest.ok_or_else(|| damaged("both copies of the state are damaged"))?;
+            self.scan_slots()?.newest.ok_or_else(|| damage_error("both copies of the state are damaged"))?;
         let journal =
             self.files.read(JOURNAL_FILE).map_err(with_file_context(JOURNAL_FILE))?.unwrap_or_default();
         match journal::replay(&*self.files, &journal, newest.sequence, newest.saved) {
             (saved, JournalIntegrity::Intact) => self.save(&saved),
             (_, JournalIntegrity::TornEnd | JournalIntegrity::RecordsLost) => {
-                Err(damaged("the journal is damaged"))
+                Err(damage_error("the journal is damaged"))
             }
         }
     }
@@ -226,7 +234,7 @@ impl Disk {
 
     /// Saves the addresses of other nodes.
     pub(crate) fn save_peers(&self, peers: &[SocketAddr]) -> io::Result<()> {
-        // A crash may have left a longer file, and writing does not make it shorter.
+        // A crash may have left a longer temporary file, and `write` does not truncate.
         self.files.remove(TEMP_FILE)?;
         self.files.write(TEMP_FILE, 0, &format::add_checksum(&format::encode_peers(peers)))?;
         self.files.rename(TEMP_FILE, PEERS_FILE)?;
@@ -241,8 +249,8 @@ impl Disk {
         self.files.rename(TEMP_FILE, MEMBERS_FILE)
     }
 
-    /// The names of other nodes. The status needs them to say which nodes are missing, and nothing else does. So a
-    /// damaged file counts as empty.
+    /// Loads the saved names of other nodes. A damaged file counts as empty, because the names serve only to
+    /// report missing nodes in the status.
     fn load_members(&self, damage: &mut DamageReport) -> Vec<NodeName> {
         let Some(bytes) = self.read_node_list(MEMBERS_FILE, damage) else { return Vec::new() };
         let Some(text) = format::verify_checksum(&bytes).and_then(|text| std::str::from_utf8(text).ok())
@@ -253,58 +261,65 @@ impl Disk {
         text.lines().filter_map(|name| NodeName::new(name).ok()).collect()
     }
 
-    /// Reads `peers` or `members`. `None` if the file is missing or can't be read.
+    /// Reads the file `peers` or `members`. Returns `None` if the file is missing or unreadable.
     fn read_node_list(&self, file: &'static str, damage: &mut DamageReport) -> Option<Vec<u8>> {
         self.files.read(file).inspect_err(|error| self.discard_node_list(file, error, damage)).ok().flatten()
     }
 
     fn discard_node_list(&self, file: &'static str, error: &io::Error, damage: &mut DamageReport) {
         if is_file_damage(error) {
-            // A file that stays in place is reported again at the next start, unless a new list has replaced it by then.
+            // If the rename fails, the file is reported again at the next start, unless a new list has
+            // replaced it by then.
             let _ = self.quarantine_file(file);
         }
         damage.recoveries.push(Recovery::UnusableNodeList { file, error: error.to_string() });
     }
 
-    /// Reads both slots, and changes nothing. Fails if none is whole and one can't be read, since that one may be whole.
+    /// Reads both slots without modifying them. Fails if one slot is unreadable and the other is not intact,
+    /// because the unreadable slot may hold the state.
     fn scan_slots(&self) -> io::Result<SlotScan> {
-        let mut slots = SlotScan { newest: None, intact_count: 0, damaged_files: Vec::new() };
-        let mut unreadable = None;
-        for (place, file) in SLOT_FILES.into_iter().enumerate() {
+        let mut slot_scan = SlotScan { newest: None, intact_count: 0, damaged_files: Vec::new() };
+        let mut read_error = None;
+        for (slot_index, file) in SLOT_FILES.into_iter().enumerate() {
             match self.read_slot(file) {
                 Ok(SlotContent::Intact(sequence, owner, saved)) => {
-                    slots.intact_count += 1;
-                    if slots.newest.as_ref().is_none_or(|newest| sequence >= newest.sequence) {
-                        slots.newest = Some(NewestSlot { index: place, sequence, owner, saved });
+                    slot_scan.intact_count += 1;
+                    if slot_scan.newest.as_ref().is_none_or(|newest| sequence >= newest.sequence) {
+                        slot_scan.newest = Some(NewestSlot { index: slot_index, sequence, owner, saved });
                     }
                 }
                 Ok(SlotContent::Empty) => {}
-                Ok(SlotContent::Damaged) => slots.damaged_files.push(file),
-                Err(error) => unreadable = Some(with_file_context(file)(error)),
+                Ok(SlotContent::Damaged) => slot_scan.damaged_files.push(file),
+                Err(error) => read_error = Some(with_file_context(file)(error)),
             }
         }
-        match unreadable {
-            Some(error) if slots.newest.is_none() => Err(error),
-            Some(_) | None => Ok(slots),
+        match read_error {
+            Some(error) if slot_scan.newest.is_none() => Err(error),
+            Some(_) | None => Ok(slot_scan),
         }
     }
 
-    /// The newest state that is whole, with the changes in the journal. If there is none, the damaged slots are set aside.
-    fn recover_state(&self, slots: SlotScan, damage: &mut DamageReport) -> io::Result<Option<SavedState>> {
-        let readable = self.read_journal(damage)?;
-        let journal = readable.as_deref().unwrap_or_default();
-        let Some(NewestSlot { index: place, sequence, saved, .. }) = slots.newest else {
-            for file in slots.damaged_files {
+    /// Returns the newest intact state with the journal's changes applied. If no slot is intact, quarantines
+    /// the damaged slots and returns `None`.
+    fn recover_state(
+        &self,
+        slot_scan: SlotScan,
+        damage: &mut DamageReport,
+    ) -> io::Result<Option<SavedState>> {
+        let journal_contents = self.read_journal(damage)?;
+        let journal = journal_contents.as_deref().unwrap_or_default();
+        let Some(NewestSlot { index: slot_index, sequence, saved, .. }) = slot_scan.newest else {
+            for file in slot_scan.damaged_files {
                 damage.quarantined_files.push(self.quarantine_file(file)?);
             }
             journal::clear_if_stale(&*self.files, journal, 0).map_err(with_file_context(JOURNAL_FILE))?;
             return Ok(None);
         };
-        if slots.intact_count < SLOT_FILES.len() {
+        if slot_scan.intact_count < SLOT_FILES.len() {
             damage.recoveries.push(Recovery::DamagedSlot);
         }
-        *self.lock_write_state() = WriteState { next_slot: 1 - place, sequence, journal: None };
-        if readable.is_none() {
+        *self.lock_write_state() = WriteState { next_slot: 1 - slot_index, sequence, journal: None };
+        if journal_contents.is_none() {
             return Ok(Some(saved));
         }
         let (saved, integrity) = journal::replay(&*self.files, journal, sequence, saved);
@@ -317,21 +332,22 @@ impl Disk {
         Ok(Some(saved))
     }
 
-    /// The content of the journal. `None` if it can't be read. It is then set aside.
+    /// Returns the contents of the journal. If the journal is unreadable, quarantines it and returns `None`.
     fn read_journal(&self, damage: &mut DamageReport) -> io::Result<Option<Vec<u8>>> {
-        // Giving up costs acknowledged writes, and a second attempt is often enough on network storage.
-        let read = self.files.read(JOURNAL_FILE).or_else(|error| {
+        // The read is retried because giving up loses acknowledged writes, and a second attempt often
+        // succeeds on network storage.
+        let read_result = self.files.read(JOURNAL_FILE).or_else(|error| {
             let bytes = self.files.read(JOURNAL_FILE)?;
             damage.recoveries.push(Recovery::JournalReread { error: error.to_string() });
             Ok(bytes)
         });
-        match read {
+        match read_result {
             Ok(bytes) => Ok(Some(bytes.unwrap_or_default())),
             Err(error) if is_file_damage(&error) => {
-                let kept_as = self.quarantine_file(JOURNAL_FILE)?;
+                let quarantined_as = self.quarantine_file(JOURNAL_FILE)?;
                 damage
                     .recoveries
-                    .push(Recovery::UnreadableJournal { error: error.to_string(), quarantined_as: kept_as });
+                    .push(Recovery::UnreadableJournal { error: error.to_string(), quarantined_as });
                 Ok(None)
             }
             Err(error) => Err(with_file_context(JOURNAL_FILE)(error)),
@@ -343,14 +359,15 @@ impl Disk {
         if bytes.is_empty() {
             return Ok(SlotContent::Empty);
         }
-        let whole = format::decode_slot(&bytes).and_then(|(sequence, body)| {
+        let intact = format::decode_slot(&bytes).and_then(|(sequence, body)| {
             let (owner, saved) = format::decode_state(body)?;
             Some(SlotContent::Intact(sequence, owner, saved))
         });
-        Ok(whole.unwrap_or(SlotContent::Damaged))
+        Ok(intact.unwrap_or(SlotContent::Damaged))
     }
 
-    /// Creates the slots and the journal if they do not exist, so that no save has to.
+    /// Creates the slot files and the journal if they are missing, so that no later save needs to sync the
+    /// directory.
     fn create_files(&self) -> io::Result<()> {
         for file in SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
             self.files.write(file, 0, b"").map_err(with_file_context(file))?;
@@ -367,11 +384,11 @@ impl Disk {
         Ok(peers.unwrap_or_default())
     }
 
-    /// Renames a damaged file, and returns its new path.
+    /// Moves a damaged file aside by renaming it, and returns its new path.
     fn quarantine_file(&self, file: &str) -> io::Result<PathBuf> {
-        let stamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let aside = format!("{file}.damaged-{stamp}");
-        self.files.rename(file, &aside).map_err(with_file_context(file))?;
-        Ok(self.dir.join(aside))
+        let timestamp_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let quarantine_name = format!("{file}.damaged-{timestamp_ms}");
+        self.files.rename(file, &quarantine_name).map_err(with_file_context(file))?;
+        Ok(self.dir.join(quarantine_name))
     }
 }

@@ -1,5 +1,8 @@
-//! The task that owns the core. It waits for sockets, timers, the disk and the node's users. Then it tells the core
-//! what happened, and does what the core says.
+//! The driver: the tokio task that owns the sans-I/O core (`Gossiper`) and does all I/O for it.
+//!
+//! The event loop waits for sockets, timers, the disk and commands from `Node` handles, passes each input to
+//! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
+//! only the fields they need: `Transmitter`, `Persistence`, `KeyManager` and `Relocator`.
 
 mod key_manager;
 pub(crate) mod local_address;
@@ -52,70 +55,80 @@ use self::persistence::PendingSave;
 use self::seed_socket::SeedSocket;
 use self::silence_waiters::SilenceWaiters;
 
-/// The channel for the answer to a write.
+/// The sending half of the channel that returns the result of a write to its caller.
 type WriteReplySender = oneshot::Sender<Result<Revision, Error>>;
 
-/// Where the answer to a write will come.
+/// The receiving half of the channel that returns the result of a write to its caller.
 type WriteReplyReceiver = oneshot::Receiver<Result<Revision, Error>>;
 
-/// The channel for the answer to a request.
+/// The sending half of the channel that returns the outcome of a change request to its caller.
 type RequestReplySender = oneshot::Sender<Result<RequestOutcome, Error>>;
 
-/// The addresses and the names of other nodes, as they are saved on disk.
+/// The addresses and the names of other nodes, as saved in the data directory for the next start.
 type SavedPeers = (Vec<SocketAddr>, Vec<NodeName>);
 
-/// What a handle asks the node to do.
+/// A command from a `Node` handle to the driver. Most variants end with the channel for their reply.
 pub(crate) enum Command {
+    /// Sets keys of this node, and replies once the write is visible.
     Set(Vec<(Key, Value)>, Lifetime, WriteReplySender),
-    /// Sets or deletes keys at once, whatever the disk does.
+    /// Sets keys, or deletes those whose value is `None`, without waiting for the disk.
     Announce(Vec<(Key, Option<Value>)>, WriteReplySender),
-    /// Answers once all that shows now is saved, or as soon as the disk does not do that.
+    /// Replies once all currently visible writes are saved, or as soon as the disk fails or is too slow.
     WaitUntilSaved(oneshot::Sender<()>),
-    /// Changes a key of this node as the request says.
+    /// Sets or deletes a key of this node, provided that the request's expected revision, if any, matches.
     ChangeKey(Request, WriteReplySender),
-    /// Asks another node for a change, and waits for the answer for this long at most.
+    /// Asks the named node to change one of its keys, and waits up to the given timeout for the outcome.
     RequestChange(NodeName, Request, Duration, RequestReplySender),
-    /// Forgets another node.
+    /// Removes another node that is no longer live from the cluster.
     RemoveNode(NodeName, oneshot::Sender<Result<RemovedNode, Error>>),
+    /// Runs a closure with read-only access to the core and the driver's statistics.
     Inspect(Box<dyn FnOnce(&DriverView<'_>) + Send>),
-    /// Looks for silent nodes each time this span has passed, and answers once there is one.
+    /// Checks for silent nodes at the given interval, and replies once there is at least one.
     WaitForSilentNode(Duration, oneshot::Sender<UnresponsiveNodes>),
-    /// Has others reach this node at this address from now on.
+    /// Changes the address that this node advertises to other nodes.
     Advertise(SocketAddr, oneshot::Sender<Result<(), Error>>),
-    /// What the status says beside its own warnings, by subject.
+    /// Replaces the application's own status warnings for the given subject.
     SetWarnings(String, Vec<String>),
-    /// Keeps what this node knows at hand from now on.
+    /// Subscribes to a snapshot of the cluster, which the driver keeps up to date from then on.
     WatchSnapshot(oneshot::Sender<watch::Receiver<LiveSnapshot>>),
-    /// Publishes a message. The answer is its number.
+    /// Publishes a message on a topic, and replies with the message's sequence number.
     Publish(Topic, Value, oneshot::Sender<Result<u64, Error>>),
+    /// Subscribes to a topic, starting at the given position.
     Subscribe(Topic, StartPosition, oneshot::Sender<Result<SubscriptionParts, Error>>),
-    /// Asks the subscribers of a topic, and waits for their answers for this long.
+    /// Sends a query to the subscribers of a topic, and collects their replies until the given timeout.
     Query(Topic, Value, Duration, oneshot::Sender<Result<QueryReplies, Error>>),
-    /// Asks all nodes how they see the others.
+    /// Asks all nodes for their view of the other nodes, and collects the replies until the given timeout.
     QueryViews(Duration, oneshot::Sender<Result<QueryReplies, Error>>),
-    /// Changes a key of this node, and asks all nodes how that came to them, for this long.
+    /// Changes a key of this node, and asks all nodes how the write reached them. Collects the replies until
+    /// the given timeout.
     Trace(Request, Duration, oneshot::Sender<Result<(QueryReplies, WriteReplyReceiver), Error>>),
-    /// Answers a query as one of the subscribers. The answer says whether its node still waits.
+    /// Answers a query on behalf of the local subscriber with the given index. The reply says whether the
+    /// querying node was still waiting.
     AnswerQuery(QueryId, u32, Value, oneshot::Sender<Result<bool, Error>>),
-    /// Changes a setting while the node runs.
+    /// Runs a closure that changes a setting of the running core.
     Reconfigure(Box<dyn FnOnce(&mut Gossiper) + Send>),
-    /// Begins to reload the key file. The answer is `None` if there is none.
+    /// Starts a reload of the key file. The reply is `None` if the node has no key file.
     BeginKeyReload(oneshot::Sender<Option<KeyReload>>),
-    /// Uses the keys that were reloaded. The answer says whether they changed.
+    /// Applies the keys that a reload read from the key file. The reply says whether the keys changed.
     FinishKeyReload(ReloadedKeys, oneshot::Sender<bool>),
-    /// Changes the keys of the cluster. The flag says to do it even if that locks nodes out.
+    /// Changes the encryption keys of the cluster. If the flag is true, the change is made even if it locks
+    /// nodes out.
     ChangeKeyring(KeyChange, bool, oneshot::Sender<Result<(), Error>>),
-    /// Demands encryption of all nodes, or no longer does. The answer names those that this would lock out.
+    /// Sets whether all nodes must use encryption. The reply lists the nodes that this would lock out; if
+    /// there are any, nothing has changed.
     RequireEncryption(bool, oneshot::Sender<Vec<NodeName>>),
-    /// Replaces the seeds, or the neighbours if the node has those. The flag says to add to them.
+    /// Replaces the seeds, or the neighbours if the node was started with neighbours. If the flag is true,
+    /// the existing ones are kept as well.
     UpdateSeeds(Vec<Seed>, bool, oneshot::Sender<()>),
-    /// The exchanges that the node began lately.
+    /// Replies with the gossip exchanges that this node started recently.
     ListExchanges(oneshot::Sender<Vec<Exchange>>),
-    /// Sets what goes wrong with what the node sends.
+    /// Replaces the faults, such as loss and delay, that are injected into outgoing traffic.
     InjectFaults(Box<FaultInjector>, oneshot::Sender<()>),
-    /// Stands still until the other end is dropped. The answer says that it does.
+    /// Pauses the driver until the sender of the first channel is dropped. Replies once the driver is paused.
     Pause(oneshot::Receiver<()>, oneshot::Sender<()>),
+    /// Announces the departure to the cluster, and then stops the node.
     Leave,
+    /// Stops the node without announcing it.
     Stop,
 }
 
@@ -124,29 +137,29 @@ impl std::fmt::Debug for Command {
         f.write_str(match self {
             Self::Set(..) => "Set",
             Self::Announce(..) => "Announce",
-            Self::WaitUntilSaved(_) => "Saved",
-            Self::ChangeKey(..) => "Change",
-            Self::RequestChange(..) => "Request",
-            Self::RemoveNode(..) => "Remove",
-            Self::Inspect(_) => "Ask",
-            Self::WaitForSilentNode(..) => "UntilSilent",
+            Self::WaitUntilSaved(_) => "WaitUntilSaved",
+            Self::ChangeKey(..) => "ChangeKey",
+            Self::RequestChange(..) => "RequestChange",
+            Self::RemoveNode(..) => "RemoveNode",
+            Self::Inspect(_) => "Inspect",
+            Self::WaitForSilentNode(..) => "WaitForSilentNode",
             Self::Advertise(..) => "Advertise",
-            Self::SetWarnings(..) => "Warn",
-            Self::WatchSnapshot(_) => "Show",
+            Self::SetWarnings(..) => "SetWarnings",
+            Self::WatchSnapshot(_) => "WatchSnapshot",
             Self::Publish(..) => "Publish",
             Self::Subscribe(..) => "Subscribe",
             Self::Query(..) => "Query",
-            Self::QueryViews(..) => "Views",
+            Self::QueryViews(..) => "QueryViews",
             Self::Trace(..) => "Trace",
-            Self::AnswerQuery(..) => "Answer",
-            Self::Reconfigure(_) => "Tune",
-            Self::BeginKeyReload(_) => "BeginReload",
-            Self::FinishKeyReload(..) => "FinishReload",
-            Self::ChangeKeyring(..) => "ChangeKeys",
-            Self::RequireEncryption(..) => "Demand",
-            Self::UpdateSeeds(..) => "Meet",
-            Self::ListExchanges(_) => "Exchanges",
-            Self::InjectFaults(..) => "Trouble",
+            Self::AnswerQuery(..) => "AnswerQuery",
+            Self::Reconfigure(_) => "Reconfigure",
+            Self::BeginKeyReload(_) => "BeginKeyReload",
+            Self::FinishKeyReload(..) => "FinishKeyReload",
+            Self::ChangeKeyring(..) => "ChangeKeyring",
+            Self::RequireEncryption(..) => "RequireEncryption",
+            Self::UpdateSeeds(..) => "UpdateSeeds",
+            Self::ListExchanges(_) => "ListExchanges",
+            Self::InjectFaults(..) => "InjectFaults",
             Self::Pause(..) => "Pause",
             Self::Leave => "Leave",
             Self::Stop => "Stop",
@@ -154,29 +167,32 @@ impl std::fmt::Debug for Command {
     }
 }
 
-/// The driver of one node.
+/// The state of the task that runs one node: the protocol core, and the sockets, disk and channels around it.
 pub(crate) struct Driver {
     core: Gossiper,
     codec: MessageCodec,
-    /// What encrypts the datagrams, if the node has keys.
+    /// The cipher state for datagrams and streams. `None` if the node has no encryption keys.
     encryption: Option<Encryptor>,
-    /// What this node says of itself.
+    /// The metadata that this node publishes about itself, such as its API address and key fingerprints.
     description: NodeDescription,
     keyring_save_task: Option<JoinHandle<io::Result<()>>>,
-    /// The fingerprints that each known node last reported as saved in its key file. A node's description ends when it
-    /// leaves, but these are the keys that it comes back with.
+    /// The key fingerprints that each known node last reported as saved in its key file. They are kept here
+    /// because a node's description disappears when the node leaves, although it will restart with these
+    /// keys.
     saved_fingerprints: BTreeMap<NodeName, Vec<String>>,
     clock: Clock,
-    // Fields are dropped in order. This one comes before `commands`, so that the port is free once callers see that the
-    // node has stopped.
+    // Fields are dropped in declaration order. The socket comes before `commands`, so that the port is free
+    // by the time callers see that the node has stopped.
     socket: DatagramSocket,
     seed_socket: SeedSocket,
     local_address: LocalAddress,
-    /// Until when nothing is read from the sockets, after an error.
+    /// The end of the backoff after a receive error, during which no datagrams are read. `None` if there was
+    /// no error.
     receive_paused_until: Option<Instant>,
     listener: StreamListener,
     _port_reservation: Option<Reservation>,
-    /// When streams are accepted again after an error.
+    /// The end of the backoff after an accept error, during which no streams are accepted. `None` if there
+    /// was no error.
     accept_paused_until: Option<Instant>,
     streams: Streams,
     stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
@@ -185,61 +201,67 @@ pub(crate) struct Driver {
     pending_save: PendingSave,
     peers_save_task: Option<JoinHandle<io::Result<SavedPeers>>>,
     saved_peers: SavedPeers,
-    /// By when the node has to [look around](Self::refresh_peers).
+    /// The latest time at which [`refresh_peers`](Self::refresh_peers) must run next.
     peer_refresh_deadline: Instant,
+    /// The callers whose writes are not visible yet, each with the version of its write.
     pending_writes: Vec<(Version, WriteReplySender)>,
-    /// The callers that wait for the answers of owners. Each has the owner and the time to wait, for the error if no
-    /// answer comes.
+    /// The callers that wait for another node to answer a change request. The owner's name and the timeout
+    /// are kept for the error that is returned if no answer comes.
     pending_requests: BTreeMap<RequestId, (NodeName, Duration, RequestReplySender)>,
     request_handler: Option<RequestHandler>,
     decision_task: Option<JoinHandle<RequestDecision>>,
     contact_points: ContactPoints,
     seed_warning_log: SeedWarningLog,
     events: broadcast::Sender<Arc<Event>>,
-    /// What this node knows, for readers on any thread. `None` until somebody reads it.
+    /// The channel that shares a snapshot of the cluster with readers on any thread. `None` until the first
+    /// reader subscribes.
     live_snapshot: Option<watch::Sender<LiveSnapshot>>,
     subscriptions: Subscriptions,
     queries: PendingQueries,
     silence_waiters: SilenceWaiters,
     stats: DriverStats,
-    /// What goes wrong on purpose, and the exchanges that somebody looks at. Most nodes have neither.
+    /// The injector of deliberate packet loss, delay and partitions. `None` on most nodes.
     fault_injector: Option<Box<FaultInjector>>,
+    /// The log of recent gossip exchanges. `None` unless a user has asked for it recently.
     exchange_log: Option<Box<ExchangeLog>>,
-    /// `starter` is told once the node has begun, or why it cannot. `ended` says why the node stopped by itself.
+    /// The channel that tells `Builder::start` whether the node has started. `None` once the result is sent.
     startup_reply: Option<oneshot::Sender<io::Result<()>>>,
     has_failed_to_start: bool,
+    /// The name conflict that stopped the node, if any. The `Node` handles share this cell.
     name_conflict: Arc<OnceLock<NameConflict>>,
     commands: mpsc::Receiver<Command>,
-    /// The other end of `commands`, for what users answer later.
+    /// A weak sender for `commands`, through which subscribers answer queries later.
     command_sender: mpsc::WeakSender<Command>,
 }
 
-/// The longest possible datagram in bytes.
+/// The size of the largest possible UDP datagram, in bytes.
 const MAX_DATAGRAM_BYTES: usize = 65_535;
-/// How many datagrams are taken in a row before anything else gets its turn.
+/// The maximum number of datagrams to receive in a row before the event loop handles other work.
 const MAX_RECEIVE_BATCH: usize = 64;
-/// For how long nothing is read from a socket that reported an error. Everything else goes on meanwhile.
+/// How long the driver stops reading datagrams after a socket error. All other work continues meanwhile.
 const SOCKET_ERROR_BACKOFF: Duration = Duration::from_millis(10);
-/// How often at least the addresses and the names of other nodes are saved, if they changed.
+/// The longest interval between two checks whether the addresses and names of other nodes must be saved
+/// again.
 const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// How much sooner that is done if the node wakes for something else. Waking is most of what an idle node costs.
+/// How early the peer refresh may run if the driver wakes for another reason. Sharing a wakeup matters
+/// because wakeups are most of an idle node's CPU cost.
 const PEER_REFRESH_SLACK: Duration = Duration::from_secs(1);
 
-/// Everything that a [`Driver`] is made of.
+/// The arguments of [`Driver::new`].
 pub(crate) struct DriverSetup {
     pub(crate) core: Gossiper,
     pub(crate) codec: MessageCodec,
     pub(crate) sockets: Sockets,
     pub(crate) clock: Clock,
     pub(crate) commands: mpsc::Receiver<Command>,
-    /// The other end of `commands`.
+    /// A weak sender for the `commands` channel.
     pub(crate) command_sender: mpsc::WeakSender<Command>,
     pub(crate) events: broadcast::Sender<Arc<Event>>,
     pub(crate) disk: Option<Disk>,
     pub(crate) contact_points: ContactPoints,
-    /// Is told once the node has begun, or why it cannot.
+    /// The channel on which the driver reports that the node has started, or why it could not start.
     pub(crate) startup_reply: oneshot::Sender<io::Result<()>>,
-    /// Is set if the node stops because another process has its name.
+    /// The cell that the driver fills if the node stops because another process uses the same node name.
     pub(crate) name_conflict: Arc<OnceLock<NameConflict>>,
 }
 
@@ -247,30 +269,30 @@ impl Driver {
     pub(crate) fn new(setup: DriverSetup) -> Self {
         let DriverSetup {
             core,
-            codec: seal,
+            codec,
             sockets,
             clock,
             commands,
-            command_sender: handle,
+            command_sender,
             events,
             disk,
-            contact_points: contacts,
-            startup_reply: starter,
-            name_conflict: ended,
+            contact_points,
+            startup_reply,
+            name_conflict,
         } = setup;
         let (socket, listener, connector) = sockets;
-        let has_transport = matches!(socket, DatagramSocket::Custom(..));
-        let books = DriverStats {
-            seeds: contacts.resolved.clone(),
-            has_custom_transport: has_transport,
+        let has_custom_transport = matches!(socket, DatagramSocket::Custom(..));
+        let stats = DriverStats {
+            seeds: contact_points.resolved.clone(),
+            has_custom_transport,
             ..DriverStats::default()
         };
-        let home = LocalAddress::new(core.address());
-        let (streams, stream_news) =
-            Streams::new(seal.clone(), core.config().max_stream_message_len(), connector);
+        let local_address = LocalAddress::new(core.address());
+        let (streams, stream_events) =
+            Streams::new(codec.clone(), core.config().max_stream_message_len(), connector);
         Self {
             core,
-            codec: seal,
+            codec,
             encryption: None,
             description: NodeDescription::default(),
             keyring_save_task: None,
@@ -279,12 +301,12 @@ impl Driver {
             _port_reservation: port_resource(&socket).map(Resource::reserve),
             socket,
             seed_socket: SeedSocket::default(),
-            local_address: home,
+            local_address,
             receive_paused_until: None,
             listener,
             accept_paused_until: None,
             streams,
-            stream_events: stream_news,
+            stream_events,
             disk: disk.map(Arc::new),
             state_save_task: None,
             pending_save: PendingSave::default(),
@@ -295,72 +317,74 @@ impl Driver {
             pending_requests: BTreeMap::new(),
             request_handler: None,
             decision_task: None,
-            contact_points: contacts,
+            contact_points,
             seed_warning_log: SeedWarningLog::default(),
             events,
             live_snapshot: None,
             subscriptions: Subscriptions::default(),
             queries: PendingQueries::default(),
             silence_waiters: SilenceWaiters::default(),
-            stats: books,
+            stats,
             fault_injector: None,
             exchange_log: None,
-            startup_reply: Some(starter),
+            startup_reply: Some(startup_reply),
             has_failed_to_start: false,
-            name_conflict: ended,
+            name_conflict,
             commands,
-            command_sender: handle,
+            command_sender,
         }
     }
 
-    /// Tells the status what was damaged on disk.
-    pub(crate) fn with_damage_report(mut self, damage: DamageReport) -> Self {
-        self.stats.custom_warnings.insert("tidings/disk".to_owned(), damage.warnings());
-        self.stats.recovered_from_damage = !damage.recoveries.is_empty();
-        self.stats.quarantined_files = damage.quarantined_files;
+    /// Adds the damage that was found in the data directory at startup to the node's status.
+    pub(crate) fn with_damage_report(mut self, damage_report: DamageReport) -> Self {
+        self.stats.custom_warnings.insert("tidings/disk".to_owned(), damage_report.warnings());
+        self.stats.recovered_from_damage = !damage_report.recoveries.is_empty();
+        self.stats.quarantined_files = damage_report.quarantined_files;
         self
     }
 
-    /// Tells the status which nodes were there before the start, and whether there are others in any case.
+    /// Sets the members that were known before the restart, so that the status can warn about missing ones.
+    /// `expects_others` is true if the cluster is known to have other nodes.
     pub(crate) fn with_previous_members(mut self, members: Vec<NodeName>, expects_others: bool) -> Self {
         self.stats.missing_previous_members = members;
         self.stats.expects_others = expects_others;
         self
     }
 
-    /// Lets `encryption` seal what is sent, and open what comes in. `about` is what this node says of itself.
+    /// Sets the encryptor for all traffic (`None` for no encryption), and the description that this node
+    /// publishes about itself.
     pub(crate) fn with_encryption(
         mut self,
         encryption: Option<Encryptor>,
-        accepts_plain: bool,
-        about: NodeDescription,
+        accepts_plaintext: bool,
+        description: NodeDescription,
     ) -> Self {
         self.encryption = encryption;
-        self.description = about;
-        self.key_manager().set_accept_plaintext(accepts_plain);
+        self.description = description;
+        self.key_manager().set_accept_plaintext(accepts_plaintext);
         self.key_manager().apply_current_keys();
         self
     }
 
-    /// Says how the node came to its address.
-    pub(crate) fn with_local_address(mut self, home: LocalAddress) -> Self {
-        self.local_address = home;
+    /// Sets the node's address, together with how that address was chosen.
+    pub(crate) fn with_local_address(mut self, local_address: LocalAddress) -> Self {
+        self.local_address = local_address;
         self
     }
 
-    /// Lets `trouble` choose datagrams to lose.
-    pub(crate) fn with_fault_injector(mut self, trouble: Option<FaultInjector>) -> Self {
-        self.fault_injector = trouble.map(Box::new);
+    /// Sets the injector of faults, such as packet loss, into outgoing datagrams.
+    pub(crate) fn with_fault_injector(mut self, fault_injector: Option<FaultInjector>) -> Self {
+        self.fault_injector = fault_injector.map(Box::new);
         self
     }
 
-    /// Lets `decider` answer the requests of other nodes.
-    pub(crate) fn with_request_handler(mut self, decider: Option<RequestHandler>) -> Self {
-        self.request_handler = decider;
+    /// Sets the application's handler that grants or refuses change requests from other nodes.
+    pub(crate) fn with_request_handler(mut self, request_handler: Option<RequestHandler>) -> Self {
+        self.request_handler = request_handler;
         self
     }
 
-    /// Runs the node as a task.
+    /// Spawns the driver as a tokio task.
     // An `async fn` is compiled by the crate that polls it. This function is not `async`, so the loop is compiled once,
     // with the optimisation of this crate.
     #[inline(never)]
@@ -368,7 +392,8 @@ impl Driver {
         tokio::spawn(self.run());
     }
 
-    /// Runs until the node is stopped, has left, gives way to another process of its name, or has no handle any more.
+    /// Runs the node and then shuts it down. The node runs until it is stopped, has left, loses a name
+    /// conflict, or its last handle is dropped.
     async fn run(mut self) {
         self.event_loop().await;
         self.flush_core_output().await;
@@ -388,12 +413,16 @@ impl Driver {
                 return;
             }
             self.stats.update_from_core(&self.core);
-            let sealed = self.encryption.as_ref().map_or(Moment::NEVER, Encryptor::poll_timeout);
-            let wake = self.next_wakeup(self.clock.to_instant(self.core.poll_timeout().min(sealed)));
-            let wake = wake.min(self.local_address.check_deadline()).min(self.peer_refresh_deadline);
-            if wake != timer.deadline() {
-                // A new timer: one that is `reset` to a later time still wakes the runtime at the earlier one.
-                timer.set(sleep_until(wake));
+            let encryption_deadline = self.encryption.as_ref().map_or(Moment::NEVER, Encryptor::poll_timeout);
+            let protocol_deadline = self.clock.to_instant(self.core.poll_timeout().min(encryption_deadline));
+            let wake_at = self
+                .next_wakeup(protocol_deadline)
+                .min(self.local_address.check_deadline())
+                .min(self.peer_refresh_deadline);
+            if wake_at != timer.deadline() {
+                // The timer is replaced because one that is `reset` to a later time still wakes the runtime
+                // at the earlier time.
+                timer.set(sleep_until(wake_at));
             }
             tokio::select! {
                 () = &mut timer => self.on_timer().await,
@@ -404,22 +433,23 @@ impl Driver {
                     self.receive_batch(readable, true, &mut buffer).await;
                 }
                 stream = after_backoff(self.accept_paused_until, self.listener.accept()) => self.on_stream_accepted(stream),
-                Some((stream, news)) = self.stream_events.recv() => self.on_stream_event(stream, news),
+                Some((stream, event)) = self.stream_events.recv() => self.on_stream_event(stream, event),
                 command = self.commands.recv() => match command {
                     Some(Command::Stop) | None => return,
-                    Some(Command::Pause(end, paused)) => {
-                        // The caller may have gone, and then `end` is dropped.
-                        let _ = paused.send(());
-                        let _ = end.await;
+                    Some(Command::Pause(resume, paused_reply)) => {
+                        // If the caller has gone, the sender of `resume` is dropped too, so the pause ends at
+                        // once.
+                        let _ = paused_reply.send(());
+                        let _ = resume.await;
                     }
                     Some(command) => self.handle_command(command),
                 },
-                saved = join_or_pending(&mut self.state_save_task) => self.persistence().on_state_saved(saved),
+                result = join_or_pending(&mut self.state_save_task) => self.persistence().on_state_saved(result),
                 () = self.pending_save.wait_until_overdue(), if self.state_save_task.is_some() => self.persistence().on_save_overdue(),
-                saved = join_or_pending(&mut self.peers_save_task) => self.persistence().on_peers_saved(saved),
-                saved = join_or_pending(&mut self.keyring_save_task) => self.key_manager().on_keys_saved(saved),
-                (question, decision) = join_or_pending(&mut self.decision_task) => {
-                    self.core.handle_decision(self.clock.now(), &question, decision);
+                result = join_or_pending(&mut self.peers_save_task) => self.persistence().on_peers_saved(result),
+                result = join_or_pending(&mut self.keyring_save_task) => self.key_manager().on_keys_saved(result),
+                (request, decision) = join_or_pending(&mut self.decision_task) => {
+                    self.core.handle_decision(self.clock.now(), &request, decision);
                 }
                 addresses = next_seed_addresses(&mut self.contact_points.resolved) => {
                     let now = self.clock.now();
@@ -429,7 +459,8 @@ impl Driver {
         }
     }
 
-    /// Notes which other nodes there are, for the next start, and whether the seeds answer, if that is due.
+    /// Saves the known peers for the next start, and logs a warning if the seeds do not answer. Does nothing
+    /// until the refresh is due.
     fn refresh_peers(&mut self) {
         let now = Instant::now();
         if now + PEER_REFRESH_SLACK < self.peer_refresh_deadline {
@@ -437,15 +468,15 @@ impl Driver {
         }
         self.peer_refresh_deadline = now + PEER_REFRESH_INTERVAL;
         self.persistence().save_peers();
-        let [(_, live), ..] = self.core.member_counts();
-        self.contact_points.isolation.set(live <= 1);
+        let [(_, live_count), ..] = self.core.member_counts();
+        self.contact_points.isolation.set(live_count <= 1);
         let view =
             DriverView { core: &self.core, now: self.clock.now(), stats: &self.stats, events: &self.events };
-        let trouble = view.silent_seeds_warning();
-        self.seed_warning_log.update(trouble.as_deref());
+        let warning = view.silent_seeds_warning();
+        self.seed_warning_log.update(warning.as_deref());
     }
 
-    /// Does what is due.
+    /// Runs all timer-driven work: encryption and core timeouts, delayed datagrams, and the periodic checks.
     async fn on_timer(&mut self) {
         let now = self.clock.now();
         if let Some(encryption) = &mut self.encryption {
@@ -459,23 +490,26 @@ impl Driver {
         self.silence_waiters.check_and_notify(&self.core, now.moment);
     }
 
-    /// Whether the node has left, could not start, or gives way to another process of its name. Also tells the caller
-    /// of `start` once the node has begun.
+    /// Returns whether the node has left, failed to start, or lost a name conflict. As a side effect,
+    /// notifies the caller of `Builder::start` once the node has started.
     fn has_ended(&mut self) -> bool {
         if let Some(conflict) = self.core.name_conflict() {
             tracing::error!(here = %conflict.here, there = %conflict.there, "another process uses this node's name");
-            // Nothing else sets it, so this succeeds.
+            // This cannot fail, because nothing else sets the cell.
             let _ = self.name_conflict.set(conflict);
             return true;
         }
-        if self.core.has_started() {
+        if self.core.has_started()
+            && let Some(startup_reply) = self.startup_reply.take()
+        {
             // The caller of `start` may have gone.
-            self.startup_reply.take().map(|starter| starter.send(Ok(())));
+            let _ = startup_reply.send(Ok(()));
         }
         self.core.has_left() || self.has_failed_to_start
     }
 
-    /// Does all that the core wants done.
+    /// Carries out all pending output of the core: emits events, starts saves, sends messages and replies to
+    /// callers.
     async fn flush_core_output(&mut self) {
         self.update_founder_flag();
         self.start_next_decision();
@@ -511,14 +545,14 @@ impl Driver {
             if matches!(event.kind, EventKind::Forgotten { .. }) {
                 self.saved_fingerprints.remove(&event.node);
             }
-            // Readers of both never find one ahead of the other: the event goes out while the picture can't be read.
-            // There may be no reader.
+            // The event is sent while the snapshot is locked, so that a reader of both never sees one ahead
+            // of the other. Sending fails only if there is no reader.
             let event = Arc::new(event);
-            if let Some(picture) = &self.live_snapshot {
-                picture.send_if_modified(|picture| {
-                    let is_news = picture.apply_event(&self.core, &event);
+            if let Some(snapshot_sender) = &self.live_snapshot {
+                snapshot_sender.send_if_modified(|snapshot| {
+                    let has_changed = snapshot.apply_event(&self.core, &event);
                     let _ = self.events.send(event);
-                    is_news
+                    has_changed
                 });
             } else {
                 let _ = self.events.send(event);
@@ -527,27 +561,28 @@ impl Driver {
         }
     }
 
-    /// Corrects the addresses of nodes in what readers see.
+    /// Updates the live snapshot with the new addresses of nodes that have moved.
     fn apply_address_changes(&mut self) {
         while let Some(name) = self.core.poll_address_change() {
-            if let Some(picture) = &self.live_snapshot {
-                picture.send_if_modified(|picture| picture.update_address(&self.core, &name));
+            if let Some(snapshot_sender) = &self.live_snapshot {
+                snapshot_sender.send_if_modified(|snapshot| snapshot.update_address(&self.core, &name));
             }
         }
     }
 
-    /// What this node knows, kept current from now on.
+    /// Returns a receiver of the live snapshot of the cluster. The first call creates the snapshot.
     fn watch_snapshot(&mut self, now: Time) -> watch::Receiver<LiveSnapshot> {
         self.expire_and_emit_events(now);
-        let new = || watch::Sender::new(LiveSnapshot::from_core(&self.core, now));
-        self.live_snapshot.get_or_insert_with(new).subscribe()
+        let create_sender = || watch::Sender::new(LiveSnapshot::from_core(&self.core, now));
+        self.live_snapshot.get_or_insert_with(create_sender).subscribe()
     }
 
-    /// Asks seeds that led back to this node again from another port. Behind a load balancer, that may lead to another
-    /// node.
+    /// Contacts seeds that led back to this node again, from a new source port. If such a seed is a load
+    /// balancer, the new port may be routed to another node.
     async fn retry_looped_back_seeds(&mut self) {
         while let Some(seed) = self.core.poll_self_seed() {
-            // If all nodes have the same list of seeds, one of these is this node itself.
+            // When all nodes share one seed list, one seed really is this node, and another port would not
+            // help.
             if seed.port() == self.core.address().port() && is_local_ip(seed.ip()) == Some(true) {
                 continue;
             }
@@ -559,20 +594,20 @@ impl Driver {
         }
     }
 
-    /// Takes a stream that another node opened, unless there are too many.
+    /// Handles the result of accepting a stream from another node. Drops the stream if too many are open.
     fn on_stream_accepted(&mut self, accepted: io::Result<(ByteStream, SocketAddr)>) {
         match accepted {
             Ok((stream, from)) => {
                 self.accept_paused_until = None;
                 self.stats.received.streams += 1;
                 match self.core.handle_stream(self.clock.now()) {
-                    Some(id) => self.streams.accept(id, stream, self.stats.accepts_plaintext),
+                    Some(stream_id) => self.streams.accept(stream_id, stream, self.stats.accepts_plaintext),
                     None => tracing::debug!(%from, "a stream was refused: there are enough"),
                 }
             }
             Err(error) => {
-                // The stream still waits to be accepted, so the next attempt would most likely fail as well. Everything
-                // else goes on meanwhile.
+                // The stream is still in the accept queue, so an immediate retry would most likely fail as
+                // well. All other work continues during the backoff.
                 self.accept_paused_until = Some(Instant::now() + Duration::from_secs(1));
                 self.stats.accept_errors.record(self.core.address(), 0, &error);
                 self.stats.count_drop("socket");
@@ -580,20 +615,20 @@ impl Driver {
         }
     }
 
-    fn on_stream_event(&mut self, stream: StreamId, news: StreamEvent) {
+    fn on_stream_event(&mut self, stream: StreamId, event: StreamEvent) {
         let now = self.clock.now();
-        match news {
+        match event {
             StreamEvent::Message(message, len) => {
                 self.stats.received.stream_bytes += len as u64;
-                let heard = self.core.handle_message(now, MessageSource::Stream { stream, len }, *message);
-                if let Err(rejected) = heard {
+                let result = self.core.handle_message(now, MessageSource::Stream { stream, len }, *message);
+                if let Err(rejected) = result {
                     tracing::debug!(stream = stream.0, %rejected, "a message was refused");
                 }
             }
             StreamEvent::InvalidData(reason) => self.stats.count_drop(reason),
             StreamEvent::Progress => self.core.handle_stream_progress(now, stream),
             StreamEvent::Written => self.core.handle_stream_written(now, stream),
-            StreamEvent::Closed(end) => self.on_stream_closed(stream, end),
+            StreamEvent::Closed(stream_end) => self.on_stream_closed(stream, stream_end),
             StreamEvent::Unsupported => {
                 self.stats.transport_lacks_streams = true;
                 self.on_stream_closed(stream, StreamEnd::Refused);
@@ -601,23 +636,23 @@ impl Driver {
         }
     }
 
-    fn on_stream_closed(&mut self, stream: StreamId, end: StreamEnd) {
+    fn on_stream_closed(&mut self, stream: StreamId, stream_end: StreamEnd) {
         self.streams.close(stream);
-        self.core.handle_stream_closed(self.clock.now(), stream, end);
+        self.core.handle_stream_closed(self.clock.now(), stream, stream_end);
     }
 
-    /// Takes the datagrams that came in, at the usual port or at the other one. An error of the socket is counted, and
-    /// ends nothing.
-    async fn receive_batch(&mut self, readable: io::Result<()>, at_other_port: bool, buffer: &mut [u8]) {
+    /// Receives up to [`MAX_RECEIVE_BATCH`] datagrams from the main socket or the seed socket. A socket error
+    /// is counted and starts a short backoff, but does not stop the node.
+    async fn receive_batch(&mut self, readable: io::Result<()>, is_seed_socket: bool, buffer: &mut [u8]) {
         self.receive_paused_until = None;
         let mut result = readable;
         for _ in 0..MAX_RECEIVE_BATCH {
             if result.is_err() {
                 break;
             }
-            // The other port may have changed since the last datagram.
-            let other = self.seed_socket.socket().filter(|_| at_other_port);
-            match other.unwrap_or(&self.socket).try_recv_from(buffer) {
+            // The socket is looked up each time, because handling the previous datagram may have rebound it.
+            let seed_socket = if is_seed_socket { self.seed_socket.socket() } else { None };
+            match seed_socket.unwrap_or(&self.socket).try_recv_from(buffer) {
                 Ok((len, from)) => {
                     let from = canonical_address(from);
                     self.receive_datagram(buffer.get(..len).unwrap_or_default(), from);
@@ -635,17 +670,19 @@ impl Driver {
         }
     }
 
+    /// Decrypts and decodes one datagram, and passes its message to the core. Counts the datagram if it is
+    /// rejected.
     fn receive_datagram(&mut self, bytes: &[u8], from: SocketAddr) {
         self.stats.received.record_datagram(bytes.len());
         let now = now_for_encryption(&mut self.clock, &mut self.encryption);
-        let taken = if let Some(encryption) = &mut self.encryption {
-            let taken = encryption.decrypt_datagram(now, from, bytes);
+        let decoded = if let Some(encryption) = &mut self.encryption {
+            let decoded = encryption.decrypt_datagram(now, from, bytes);
             let key = encryption.unknown_peer_key(now);
             if let (Some(key), None) = (&key, &self.stats.unknown_peer_key) {
                 tracing::warn!(key, %from, "another node uses a key that this one does not have");
             }
             self.stats.unknown_peer_key = key;
-            taken
+            decoded
         } else if let [ENCRYPTED_MARKER, 1..=3, ..] = bytes {
             self.stats.record_key_hint(bytes);
             Err("encrypted")
@@ -653,17 +690,17 @@ impl Driver {
             let message = self.codec.decode(bytes).map_err(|error| error.reason());
             message.map(|message| Some((message, bytes.len())))
         };
-        match taken {
+        match decoded {
             Ok(Some((message, len))) => {
-                if let Some(exchanges) = &mut self.exchange_log {
-                    exchanges.on_message_received(&message);
+                if let Some(exchange_log) = &mut self.exchange_log {
+                    exchange_log.on_message_received(&message);
                 }
-                let peer = MessageSource::Datagram { from, len };
-                let answered = attempts::answered_exchange_id(&message);
-                if let Err(rejected) = self.core.handle_message(self.clock.now(), peer, message) {
+                let source = MessageSource::Datagram { from, len };
+                let answered_exchange = attempts::answered_exchange_id(&message);
+                if let Err(rejected) = self.core.handle_message(self.clock.now(), source, message) {
                     self.stats.record_rejected_sender(rejected.reason(), from);
                     tracing::debug!(%from, %rejected, "a message was refused");
-                } else if let Some(exchange) = answered {
+                } else if let Some(exchange) = answered_exchange {
                     self.stats.seed_attempts.on_exchange_answered(exchange);
                 }
             }
@@ -676,79 +713,81 @@ impl Driver {
         }
     }
 
+    /// Executes a command from a `Node` handle. Errors from sending a reply are ignored, because they only
+    /// mean that the caller has gone.
     fn handle_command(&mut self, command: Command) {
         let now = self.clock.now();
         match command {
-            Command::Set(pairs, lifetime, reply) => {
-                let written = self.core.set_with_lifetime(now, pairs, lifetime);
-                self.reply_when_visible(written, reply);
+            Command::Set(key_values, lifetime, reply) => {
+                let write_result = self.core.set_with_lifetime(now, key_values, lifetime);
+                self.reply_when_visible(write_result, reply);
             }
-            Command::Announce(pairs, reply) => {
-                let written = self.core.announce(now, pairs);
-                self.reply_when_visible(written, reply);
+            Command::Announce(key_values, reply) => {
+                let write_result = self.core.announce(now, key_values);
+                self.reply_when_visible(write_result, reply);
             }
             Command::WaitUntilSaved(reply) => self.persistence().reply_when_saved(reply),
             Command::ChangeKey(request, reply) => {
-                let written = self.core.compare_and_write(now, request);
-                self.reply_when_visible(written, reply);
+                let write_result = self.core.compare_and_write(now, request);
+                self.reply_when_visible(write_result, reply);
             }
-            Command::RequestChange(owner, request, wait, reply) => {
-                match self.core.request(now, &owner, request, wait) {
-                    Ok(id) => drop(self.pending_requests.insert(id, (owner, wait, reply))),
-                    // The caller may have gone.
-                    Err(refused) => drop(reply.send(Err(refused.into()))),
+            Command::RequestChange(owner, request, timeout, reply) => {
+                match self.core.request(now, &owner, request, timeout) {
+                    Ok(request_id) => drop(self.pending_requests.insert(request_id, (owner, timeout, reply))),
+                    Err(error) => drop(reply.send(Err(error.into()))),
                 }
             }
-            // The caller may have gone.
             Command::RemoveNode(name, reply) => drop(reply.send(self.remove_node(now, &name))),
-            Command::Inspect(question) => {
+            Command::Inspect(inspect) => {
                 self.expire_and_emit_events(now);
-                question(&DriverView { core: &self.core, now, stats: &self.stats, events: &self.events });
+                inspect(&DriverView { core: &self.core, now, stats: &self.stats, events: &self.events });
             }
-            Command::WaitForSilentNode(every, reply) => self.silence_waiters.add(now.moment, every, reply),
-            // The caller may have gone.
+            Command::WaitForSilentNode(check_interval, reply) => {
+                self.silence_waiters.add(now.moment, check_interval, reply);
+            }
             Command::Advertise(address, reply) => drop(reply.send(self.relocator().advertise(address))),
             Command::SetWarnings(subject, warnings) => {
                 self.stats.custom_warnings.insert(subject, warnings);
             }
-            // In all these cases, the caller may have gone.
             Command::WatchSnapshot(reply) => drop(reply.send(self.watch_snapshot(now))),
             Command::Publish(topic, value, reply) => {
                 drop(reply.send(self.core.publish(now, &topic, value).map_err(Error::from)));
             }
-            Command::Subscribe(topic, start, reply) => {
-                drop(reply.send(self.subscriptions.add(&self.core, now, topic, start)));
+            Command::Subscribe(topic, start_position, reply) => {
+                drop(reply.send(self.subscriptions.add(&self.core, now, topic, start_position)));
             }
-            Command::Query(topic, value, wait, reply) => {
-                drop(reply.send(self.queries.start_query(&mut self.core, now, &topic, value, wait)));
+            Command::Query(topic, value, timeout, reply) => {
+                drop(reply.send(self.queries.start_query(&mut self.core, now, &topic, value, timeout)));
             }
-            Command::QueryViews(wait, reply) => {
-                drop(reply.send(self.queries.start_views_query(&mut self.core, now, wait)));
+            Command::QueryViews(timeout, reply) => {
+                drop(reply.send(self.queries.start_views_query(&mut self.core, now, timeout)));
             }
-            Command::Trace(request, wait, reply) => {
-                drop(reply.send(self.start_trace(now, request, wait)));
+            Command::Trace(request, timeout, reply) => {
+                drop(reply.send(self.start_trace(now, request, timeout)));
             }
-            Command::AnswerQuery(query, nth, value, reply) => {
-                drop(reply.send(self.core.answer_query(now, query, nth, value).map_err(Error::from)));
+            Command::AnswerQuery(query, subscriber_index, value, reply) => {
+                drop(
+                    reply.send(
+                        self.core.answer_query(now, query, subscriber_index, value).map_err(Error::from),
+                    ),
+                );
             }
-            Command::Reconfigure(change) => change(&mut self.core),
-            // The caller may have gone.
+            Command::Reconfigure(reconfigure) => reconfigure(&mut self.core),
             Command::BeginKeyReload(reply) => drop(reply.send(self.key_manager().begin_reload())),
             Command::FinishKeyReload(keys, reply) => drop(reply.send(self.key_manager().finish_reload(keys))),
             Command::ChangeKeyring(change, is_forced, reply) => {
                 drop(reply.send(self.key_manager().change_keys(&change, is_forced)));
             }
-            Command::RequireEncryption(demands, reply) => {
-                drop(reply.send(self.key_manager().require_encryption(demands)));
+            Command::RequireEncryption(is_required, reply) => {
+                drop(reply.send(self.key_manager().require_encryption(is_required)));
             }
-            // The caller may have gone.
-            Command::UpdateSeeds(seeds, is_more, reply) => {
-                self.update_seeds(seeds, is_more);
+            Command::UpdateSeeds(seeds, keep_existing, reply) => {
+                self.update_seeds(seeds, keep_existing);
                 let _ = reply.send(());
             }
             Command::ListExchanges(reply) => drop(reply.send(self.recent_exchanges())),
-            Command::InjectFaults(trouble, reply) => {
-                self.fault_injector = Some(trouble);
+            Command::InjectFaults(fault_injector, reply) => {
+                self.fault_injector = Some(fault_injector);
                 let _ = reply.send(());
             }
             Command::Leave => self.core.leave(now),
@@ -756,51 +795,64 @@ impl Driver {
         }
     }
 
-    /// Forgets a node that is gone.
+    /// Removes a node that is no longer live from the cluster, or from the list of missing previous members.
     fn remove_node(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, Error> {
-        let removed = self.core.remove(now, name);
-        if matches!(removed, Err(RemoveError::Unknown { .. }))
+        let result = self.core.remove(now, name);
+        if matches!(result, Err(RemoveError::Unknown { .. }))
             && self.stats.missing_previous_members.contains(name)
         {
-            // No node has known it since this node started. So it only leaves the list of missing nodes.
+            // No node has known this member since the restart, so the list of missing members is its only
+            // trace.
             self.stats.missing_previous_members.retain(|missing| missing != name);
-            let nothing = Duration::ZERO;
-            return Ok(RemovedNode { was: None, quiet: nothing, keys: 0, remembered_for: nothing });
+            return Ok(RemovedNode {
+                was: None,
+                quiet: Duration::ZERO,
+                keys: 0,
+                remembered_for: Duration::ZERO,
+            });
         }
-        Ok(removed?)
+        Ok(result?)
     }
 
-    /// Lets values expire, and tells all events so far. So an answer shows no expired value, and no later event tells what
-    /// the answer shows.
+    /// Expires values and emits all pending events. Calling this before a read ensures that the read returns
+    /// no expired value, and that no later event repeats a change that the read already showed.
     fn expire_and_emit_events(&mut self, now: Time) {
         self.core.handle_timeout(now);
         self.emit_events();
     }
 
-    /// Replaces the seeds or the neighbours, or adds to them.
-    fn update_seeds(&mut self, mut seeds: Vec<Seed>, is_more: bool) {
-        if let Some(found) = self.contact_points.resolved.as_ref().filter(|_| is_more) {
-            seeds.extend(found.borrow().configured_seeds());
+    /// Replaces the seeds (or the neighbours) with `seeds`. With `keep_existing`, the current ones are kept
+    /// as well.
+    fn update_seeds(&mut self, mut seeds: Vec<Seed>, keep_existing: bool) {
+        if keep_existing && let Some(current_seeds) = &self.contact_points.resolved {
+            seeds.extend(current_seeds.borrow().configured_seeds());
         }
-        let found = (!seeds.is_empty()).then(|| seeds::spawn_resolver(seeds, &self.contact_points.isolation));
-        self.stats.seeds.clone_from(&found);
-        let addresses = found.as_ref().map_or_else(Vec::new, |found| found.borrow().addresses());
-        self.contact_points.resolved = found;
+        let resolved_seeds = if seeds.is_empty() {
+            None
+        } else {
+            Some(seeds::spawn_resolver(seeds, &self.contact_points.isolation))
+        };
+        self.stats.seeds.clone_from(&resolved_seeds);
+        let addresses =
+            resolved_seeds.as_ref().map_or_else(Vec::new, |receiver| receiver.borrow().addresses());
+        self.contact_points.resolved = resolved_seeds;
         let now = self.clock.now();
         self.contact_points.apply_to_core(&mut self.core, now, addresses);
     }
 }
 
-/// The port of this machine that a socket holds.
+/// Returns the UDP port that `socket` occupies on this machine, or `None` for a custom transport.
 fn port_resource(socket: &DatagramSocket) -> Option<Resource> {
-    let is_real = matches!(socket, DatagramSocket::Udp(_));
-    socket.local_addr().ok().filter(|_| is_real).map(|address| Resource::Port(address.port()))
+    let is_udp = matches!(socket, DatagramSocket::Udp(_));
+    let address = socket.local_addr().ok()?;
+    is_udp.then(|| Resource::Port(address.port()))
 }
 
-/// The result of a task on another thread. Waits for ever if there is no task, or if the runtime has ended it.
+/// Waits for `task` to finish, clears it and returns its result. Never completes if there is no task or the
+/// runtime cancelled it. A panic of the task is propagated.
 async fn join_or_pending<T>(task: &mut Option<JoinHandle<T>>) -> T {
-    let Some(running) = task else { return std::future::pending().await };
-    let result = running.await;
+    let Some(join_handle) = task else { return std::future::pending().await };
+    let result = join_handle.await;
     *task = None;
     match result {
         Ok(result) => result,
@@ -809,19 +861,20 @@ async fn join_or_pending<T>(task: &mut Option<JoinHandle<T>>) -> T {
     }
 }
 
-/// The addresses of the seeds or the neighbours, once they have changed. Waits for ever if there are none.
-async fn next_seed_addresses(found: &mut Option<watch::Receiver<ResolvedSeeds>>) -> Vec<SocketAddr> {
-    let Some(found) = found else { return std::future::pending().await };
-    if found.changed().await.is_err() {
+/// Waits until the resolved addresses of the seeds (or the neighbours) change, and returns them. Never
+/// completes if the node has no seeds.
+async fn next_seed_addresses(resolved_seeds: &mut Option<watch::Receiver<ResolvedSeeds>>) -> Vec<SocketAddr> {
+    let Some(resolved_seeds) = resolved_seeds else { return std::future::pending().await };
+    if resolved_seeds.changed().await.is_err() {
         return std::future::pending().await;
     }
-    found.borrow_and_update().addresses()
+    resolved_seeds.borrow_and_update().addresses()
 }
 
-/// Waits for `ready`, and for the end of a `rest` before that.
-async fn after_backoff<T>(rest: Option<Instant>, ready: impl Future<Output = T>) -> T {
-    if let Some(end) = rest {
-        sleep_until(end).await;
+/// Sleeps until `paused_until`, if it is set, and then awaits `future`.
+async fn after_backoff<T>(paused_until: Option<Instant>, future: impl Future<Output = T>) -> T {
+    if let Some(deadline) = paused_until {
+        sleep_until(deadline).await;
     }
-    ready.await
+    future.await
 }

@@ -1,4 +1,6 @@
-//! Encryption between nodes, behind the feature `encryption`.
+//! Encryption of the traffic between nodes, behind the Cargo feature `encryption`.
+//!
+//! `enabled` and `disabled` export the same items, so that the rest of the crate needs few `cfg` attributes.
 
 #[cfg(not(feature = "encryption"))]
 mod disabled;

@@ -1,4 +1,6 @@
-//! The key file: read at the start and when it was changed, and written when the keys are changed by command.
+//! The key file, which holds the cluster's encryption keys, and the commands that change those keys.
+//!
+//! The file is read at startup and on each reload, and is rewritten when a command changes the keys.
 
 #[cfg(feature = "encryption")]
 pub use file::{fingerprints, random_key};
@@ -8,41 +10,51 @@ pub(crate) use {file::save, reader::KeyFileReader};
 #[cfg(feature = "encryption")]
 mod reader;
 
-/// A change of the keys of a cluster.
+/// A command that changes the encryption keys of a cluster.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "encryption"), allow(dead_code, reason = "no node has keys then"))]
 pub(crate) enum KeyChange {
-    /// Adds the keys in this text.
+    /// Adds the keys in the given text, which has the format of a key file.
     Install(String),
-    /// Encrypts with the key that has this fingerprint.
+    /// Makes the key with the given fingerprint the primary key, which encrypts.
     Use(String),
-    /// Removes the key that has this fingerprint.
+    /// Removes the key with the given fingerprint.
     Remove(String),
 }
 
 impl KeyChange {
-    /// Whether a node that opens `keys`, and encrypts with the first of them, could no longer speak with the others. A
-    /// node without keys never could.
-    pub(crate) fn locks_out(&self, keys: &[String]) -> bool {
+    /// Returns whether this change would lock out a node that has the keys in `fingerprints`, primary key
+    /// first. Returns false for a node without keys, because the change makes no difference to it.
+    pub(crate) fn locks_out(&self, fingerprints: &[String]) -> bool {
         match self {
             Self::Install(_) => false,
-            Self::Use(print) => !keys.is_empty() && !keys.iter().any(|key| has_fingerprint(key, print)),
-            Self::Remove(print) => keys.first().is_some_and(|key| has_fingerprint(key, print)),
+            Self::Use(fingerprint) => {
+                !fingerprints.is_empty()
+                    && !fingerprints.iter().any(|candidate| has_fingerprint(candidate, fingerprint))
+            }
+            Self::Remove(fingerprint) => {
+                fingerprints.first().is_some_and(|candidate| has_fingerprint(candidate, fingerprint))
+            }
         }
     }
 
-    /// Whether this could lock out a node whose keys are unknown, in a cluster that has `keys` now.
-    pub(crate) fn may_lock_out_unknown_node(&self, keys: &[String]) -> bool {
+    /// Returns whether this change could lock out a node whose keys are unknown. `fingerprints` are the
+    /// cluster's current keys, primary key first.
+    pub(crate) fn may_lock_out_unknown_node(&self, fingerprints: &[String]) -> bool {
         match self {
             Self::Install(_) => false,
-            Self::Use(print) => keys.iter().skip(1).any(|key| has_fingerprint(key, print)),
-            Self::Remove(print) => keys.iter().any(|key| has_fingerprint(key, print)),
+            Self::Use(fingerprint) => {
+                fingerprints.iter().skip(1).any(|candidate| has_fingerprint(candidate, fingerprint))
+            }
+            Self::Remove(fingerprint) => {
+                fingerprints.iter().any(|candidate| has_fingerprint(candidate, fingerprint))
+            }
         }
     }
 }
 
-fn has_fingerprint(key: &str, given: &str) -> bool {
-    key.eq_ignore_ascii_case(given.trim())
+fn has_fingerprint(key_fingerprint: &str, user_input: &str) -> bool {
+    key_fingerprint.eq_ignore_ascii_case(user_input.trim())
 }
 
 #[cfg(feature = "encryption")]
@@ -57,72 +69,76 @@ mod file {
     use crate::disk::fsync;
     use crate::error::Error;
 
-    /// The most bytes that a key file may have.
+    /// The maximum size of a key file, in bytes.
     const MAX_KEY_FILE_BYTES: u64 = 64 << 10;
 
-    /// A new random key, as a line of a key file.
+    /// Generates a random encryption key, encoded as one line of a key file.
     ///
     /// # Errors
-    /// The system has no random bytes.
+    /// Fails if the operating system cannot provide random bytes.
     pub fn random_key() -> io::Result<String> {
         let mut bytes = [0; Key::LEN];
         getrandom::fill(&mut bytes)?;
         Ok(Key::new(bytes).to_base64())
     }
 
-    /// The fingerprints of the keys in the text of a key file. They name the keys, and reveal nothing of them.
+    /// Returns the fingerprints of the keys in the text of a key file. A fingerprint identifies a key without
+    /// revealing it.
     ///
     /// # Errors
-    /// The text has no keys.
+    /// Fails if the text is not a valid key file, for example because it contains no keys.
     pub fn fingerprints(text: &str) -> io::Result<Vec<String>> {
         let keys = Keyring::parse(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         Ok(keys.fingerprints().iter().map(ToString::to_string).collect())
     }
 
-    /// Reads the key file at `path`. Also returns since when the keys are as they are, in milliseconds since 1970. If
-    /// no node wrote the file, that is when it was last changed.
+    /// Reads the key file at `path`. Returns the keys and the time of their last change, in milliseconds
+    /// since the Unix epoch. That time is the timestamp in the file if a node wrote it, and otherwise the
+    /// file's modification time.
     pub(super) fn read(path: &Path) -> Result<(Keyring, u64), Error> {
-        let wrong = |reason: String| Error::Keys { path: path.to_owned(), reason };
-        let failed = |error: io::Error| wrong(error.to_string());
+        let key_error = |reason: String| Error::Keys { path: path.to_owned(), reason };
+        let io_error = |error: io::Error| key_error(error.to_string());
         let mut text = Vec::new();
-        let file = File::open(path).map_err(failed)?;
-        let changed = file.metadata().and_then(|metadata| metadata.modified()).map_err(failed)?;
-        file.take(MAX_KEY_FILE_BYTES + 1).read_to_end(&mut text).map_err(failed)?;
+        let file = File::open(path).map_err(io_error)?;
+        let modified_at = file.metadata().and_then(|metadata| metadata.modified()).map_err(io_error)?;
+        file.take(MAX_KEY_FILE_BYTES + 1).read_to_end(&mut text).map_err(io_error)?;
         if text.len() as u64 > MAX_KEY_FILE_BYTES {
-            return Err(wrong(format!("it has more than {MAX_KEY_FILE_BYTES} bytes")));
+            return Err(key_error(format!("it has more than {MAX_KEY_FILE_BYTES} bytes")));
         }
         let text = String::from_utf8_lossy(&text);
-        let keys = Keyring::parse(&text).map_err(|error| wrong(error.to_string()))?;
+        let keys = Keyring::parse(&text).map_err(|error| key_error(error.to_string()))?;
         warn_if_readable_by_others(path);
-        let changed = changed.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let since =
-            Keyring::parse_file_timestamp(&text).unwrap_or(u64::try_from(changed).unwrap_or(u64::MAX));
-        Ok((keys, since))
+        let modified_at_ms = modified_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let changed_at_ms =
+            Keyring::parse_file_timestamp(&text).unwrap_or(u64::try_from(modified_at_ms).unwrap_or(u64::MAX));
+        Ok((keys, changed_at_ms))
     }
 
-    /// Puts `text` in the place of the file at `path`. After a crash, the file has either its old or its new text.
+    /// Atomically replaces the file at `path` with `text`. After a crash, the file has either its old or its
+    /// new contents.
     pub(crate) fn save(path: &Path, text: &str) -> io::Result<()> {
-        // If the path is a link, the file that it leads to is replaced.
+        // If the path is a symbolic link, its target is replaced and the link stays.
         let path = fs::canonicalize(path)?;
         let dir = path.parent().unwrap_or(Path::new("/"));
-        let mut name = path.file_name().unwrap_or_default().to_owned();
-        name.push(".new");
-        let beside = dir.join(name);
+        let mut temp_name = path.file_name().unwrap_or_default().to_owned();
+        temp_name.push(".new");
+        let temp_path = dir.join(temp_name);
         let mut options = File::options();
         options.write(true).create(true).truncate(true);
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file = options.open(&beside)?;
-        // A file that was there before keeps its mode otherwise.
+        let mut file = options.open(&temp_path)?;
+        // The mode above applies only to a new file, and the temporary file may be left over from an earlier
+        // save.
         #[cfg(unix)]
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         file.write_all(text.as_bytes())?;
         fsync::sync_all(&file)?;
-        fs::rename(&beside, &path)?;
+        fs::rename(&temp_path, &path)?;
         fsync::sync_dir(dir)
     }
 
-    /// Warns if users other than the owner may read the key file.
+    /// Logs a warning if users other than the file's owner have access to the key file.
     fn warn_if_readable_by_others(path: &Path) {
         #[cfg(unix)]
         {

@@ -1,4 +1,7 @@
-//! Changes the encryption keys of a running cluster.
+//! The methods of `Node` that change the encryption keys of a running cluster.
+//!
+//! A rotation has the same three steps as in Consul's keyring: install the new key, use it, and remove the
+//! old one.
 
 use std::time::Duration;
 
@@ -10,16 +13,17 @@ use crate::error::Error;
 use crate::key_file::KeyChange;
 use crate::node::Node;
 
-/// How often to look whether all nodes have the same keys.
+/// The interval at which `wait_for_key_sync` checks whether all nodes have the same keys.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
-    /// Reads the key file of this node again, and uses its keys from now on. Without a key file, this does nothing.
-    /// Returns whether the keys changed.
+    /// Reads this node's key file again and switches to its keys. Returns whether the keys changed. Does
+    /// nothing if the node has no key file.
     ///
     /// # Errors
-    /// The file has no keys to use, or can't be read within five seconds ([`Error::Keys`]), and the node goes on with the
-    /// keys that it has. Or the node has stopped.
+    /// - [`Error::Keys`]: the file has no usable keys, or cannot be read within five seconds. The node keeps
+    ///   its current keys.
+    /// - [`Error::Stopped`]: the node has stopped.
     pub async fn reload_keys(&self) -> Result<bool, Error> {
         let Some(reload) = self.call_driver(Command::BeginKeyReload).await? else { return Ok(false) };
         let keys = tokio::select! {
@@ -29,18 +33,20 @@ impl Node {
         self.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await
     }
 
-    /// Requires encryption from all nodes from now on, or also accepts nodes without it: see
-    /// [`Encryption`](crate::Encryption). Without keys, this does nothing.
+    /// Sets whether this node requires encryption from all nodes, or also accepts unencrypted traffic. See
+    /// [`Encryption`](crate::Encryption). Does nothing if the node has no keys.
     ///
     /// # Errors
-    /// Live nodes would be locked out ([`Error::LockedOut`]), and nothing has changed. Or the node has stopped.
-    pub async fn require_encryption(&self, demands: bool) -> Result<(), Error> {
-        let nodes = self.call_driver(|reply| Command::RequireEncryption(demands, reply)).await?;
-        if nodes.is_empty() { Ok(()) } else { Err(Error::LockedOut { nodes }) }
+    /// - [`Error::LockedOut`]: the change would lock out live nodes, so it was not made.
+    /// - [`Error::Stopped`]: the node has stopped.
+    pub async fn require_encryption(&self, is_required: bool) -> Result<(), Error> {
+        let locked_out = self.call_driver(|reply| Command::RequireEncryption(is_required, reply)).await?;
+        if locked_out.is_empty() { Ok(()) } else { Err(Error::LockedOut { nodes: locked_out }) }
     }
 
-    /// Has the whole cluster encrypt with a new key, and forget all others: installs it on all nodes, uses it, and removes the
-    /// former ones. Before each step, all live nodes have saved what the step before changed. `key` is a line of a key file.
+    /// Rotates the whole cluster to a new encryption key: installs `key` on all nodes, makes it the primary
+    /// key, and removes all other keys. After each step, waits up to `timeout` until all live nodes have
+    /// saved the change. `key` is one line of a key file.
     ///
     /// ```no_run
     /// # #[cfg(feature = "encryption")]
@@ -51,88 +57,113 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// - [`Error::KeysLate`]: after `wait`, some nodes have not made a step yet.
-    /// - [`Error::LockedOut`]: a known node lacks the new key, such as one that is unreachable or has left. Let it
-    ///   come back, or [remove](Self::remove) it.
-    /// - [`Error::Keys`], [`Error::NoKeys`] and [`Error::Stopped`], as for [`install_keys`](Self::install_keys).
+    /// - [`Error::KeysLate`]: some nodes did not complete a step within `timeout`.
+    /// - [`Error::LockedOut`]: a known node lacks the new key, for example because it is unreachable or has
+    ///   left. Wait for that node to come back, or [remove](Self::remove) it.
+    /// - [`Error::Keys`], [`Error::NoKeys`] and [`Error::Stopped`], as for
+    ///   [`install_keys`](Self::install_keys).
     ///
-    /// After an error, call this again with the same key to go on.
+    /// After an error, call this method again with the same key to resume the rotation.
     #[cfg(feature = "encryption")]
-    pub async fn rotate_keys(&self, key: &str, wait: Duration) -> Result<(), Error> {
+    pub async fn rotate_keys(&self, key: &str, timeout: Duration) -> Result<(), Error> {
         self.install_keys(key).await?;
-        self.wait_for_key_sync(wait).await?;
-        let new = crate::fingerprints(key).expect("they were installed just now");
-        self.use_key(&new[0], false).await?;
-        self.wait_for_key_sync(wait).await?;
-        let about = self.descriptions().await?;
-        let all = about.get(self.name()).map(|own| own.keys.clone()).unwrap_or_default();
-        for former in all.iter().filter(|key| !new.contains(key)) {
-            self.remove_key(former, false).await?;
+        self.wait_for_key_sync(timeout).await?;
+        let new_fingerprints = crate::fingerprints(key).expect("they were installed just now");
+        self.use_key(&new_fingerprints[0], false).await?;
+        self.wait_for_key_sync(timeout).await?;
+        let descriptions = self.descriptions().await?;
+        let installed_fingerprints = descriptions
+            .get(self.name())
+            .map(|own_description| own_description.keys.clone())
+            .unwrap_or_default();
+        for old_fingerprint in
+            installed_fingerprints.iter().filter(|fingerprint| !new_fingerprints.contains(fingerprint))
+        {
+            self.remove_key(old_fingerprint, false).await?;
         }
-        self.wait_for_key_sync(wait).await
+        self.wait_for_key_sync(timeout).await
     }
 
-    /// Installs the keys in `keys` on all nodes that encrypt, after those that they have. `keys` is the text of a key
-    /// file. Each node saves them in its own key file. This returns before the other nodes have the keys:
-    /// [`wait_for_key_sync`](Self::wait_for_key_sync) waits for them. [`descriptions`](Self::descriptions) says which node has which keys.
-    /// `rotate_keys` does the whole change.
+    /// Installs additional keys on all nodes that use encryption, without changing the primary key. `keys` is
+    /// the text of a key file. Each node saves the keys in its own key file.
+    ///
+    /// This method returns before the other nodes have the keys.
+    /// [`wait_for_key_sync`](Self::wait_for_key_sync) waits for them, and
+    /// [`descriptions`](Self::descriptions) shows which node has which keys. `rotate_keys` performs a
+    /// complete rotation.
     ///
     /// # Errors
-    /// The text has no keys ([`Error::Keys`]), or this node encrypts nothing ([`Error::NoKeys`]). Or the node has
-    /// stopped.
+    /// - [`Error::Keys`]: the text contains no valid keys.
+    /// - [`Error::NoKeys`]: this node does not use encryption.
+    /// - [`Error::Stopped`]: the node has stopped.
     pub async fn install_keys(&self, keys: impl Into<String>) -> Result<(), Error> {
         let change = KeyChange::Install(keys.into());
         self.call_driver(|reply| Command::ChangeKeyring(change, false, reply)).await?
     }
 
-    /// Waits until all live nodes that encrypt have the same keys as this one, in the same order, and have saved them.
-    /// That ends each step of a change: [`install_keys`](Self::install_keys), [`use_key`](Self::use_key) and
-    /// [`remove_key`](Self::remove_key).
+    /// Waits until all live nodes that use encryption have saved the same keys as this node, in the same
+    /// order. Call this after each step of a key change: [`install_keys`](Self::install_keys),
+    /// [`use_key`](Self::use_key) and [`remove_key`](Self::remove_key).
     ///
     /// # Errors
-    /// After `wait`, some nodes still have other keys, or have not saved them ([`Error::KeysLate`]). The change goes on
-    /// all the same. This returns sooner if all that is left are nodes that tried to save them and could not. Or this
-    /// node encrypts nothing ([`Error::NoKeys`]), or has stopped.
-    pub async fn wait_for_key_sync(&self, wait: Duration) -> Result<(), Error> {
-        let until = Instant::now() + wait;
+    /// - [`Error::KeysLate`]: after `timeout`, some nodes still have other keys or have not saved them. The
+    ///   change continues to spread regardless. The error comes early if all remaining nodes have failed to
+    ///   save the keys.
+    /// - [`Error::NoKeys`]: this node does not use encryption.
+    /// - [`Error::Stopped`]: the node has stopped.
+    pub async fn wait_for_key_sync(&self, timeout: Duration) -> Result<(), Error> {
+        let deadline = Instant::now() + timeout;
         loop {
-            let about = self.descriptions().await?;
+            let descriptions = self.descriptions().await?;
             let members = self.inspect(|view| view.core.members(view.now.moment)).await?;
-            let own = about.get(self.name()).filter(|own| !own.keys.is_empty()).ok_or(Error::NoKeys)?;
-            let live = members.into_iter().filter(|member| member.standing == MemberState::Live);
-            let late = live.filter_map(|member| {
-                let about = about.get(&member.name).filter(|about| !about.keys.is_empty())?;
-                let is_late = about.keys != own.keys || about.keys_unsaved;
-                is_late.then_some((member.name, about.keys_save_failed && about.keys_since == own.keys_since))
-            });
-            let (nodes, failed): (Vec<_>, Vec<_>) = late.unzip();
-            if nodes.is_empty() {
+            let own_description = descriptions
+                .get(self.name())
+                .filter(|own_description| !own_description.keys.is_empty())
+                .ok_or(Error::NoKeys)?;
+            let mut late_nodes = Vec::new();
+            let mut all_failed_to_save = true;
+            for member in members.into_iter().filter(|member| member.standing == MemberState::Live) {
+                let Some(description) = descriptions.get(&member.name) else { continue };
+                let is_late = description.keys != own_description.keys || description.keys_unsaved;
+                if is_late && !description.keys.is_empty() {
+                    all_failed_to_save &=
+                        description.keys_save_failed && description.keys_since == own_description.keys_since;
+                    late_nodes.push(member.name);
+                }
+            }
+            if late_nodes.is_empty() {
                 return Ok(());
             }
-            if Instant::now() >= until || failed.into_iter().all(|failed| failed) {
-                return Err(Error::KeysLate { nodes });
+            if Instant::now() >= deadline || all_failed_to_save {
+                return Err(Error::KeysLate { nodes: late_nodes });
             }
             sleep(KEY_POLL_INTERVAL).await;
         }
     }
 
-    /// Lets all nodes encrypt with the key that has this fingerprint. `is_forced` does that even if a node lacks it.
+    /// Makes the key with the given fingerprint the primary key, with which all nodes encrypt. With
+    /// `is_forced`, the change is made even if some node lacks the key.
     ///
-    /// A node that has left counts until it is [removed](Self::remove) or forgotten, since it may only be rebooting. If
-    /// this node never saw its keys, it is assumed to lack the key.
+    /// A node that has left is taken into account until it is [removed](Self::remove) or forgotten, because
+    /// it may only be rebooting. If this node never saw that node's keys, it assumes that the key is missing
+    /// there.
     ///
     /// # Errors
-    /// A known node lacks the key, and would be locked out ([`Error::LockedOut`]). Or this node lacks it
-    /// ([`Error::UnknownKey`]), encrypts nothing ([`Error::NoKeys`]), or has stopped.
+    /// - [`Error::LockedOut`]: a known node lacks the key and would be locked out.
+    /// - [`Error::UnknownKey`]: this node lacks the key.
+    /// - [`Error::NoKeys`]: this node does not use encryption.
+    /// - [`Error::Stopped`]: the node has stopped.
     pub async fn use_key(&self, fingerprint: impl Into<String>, is_forced: bool) -> Result<(), Error> {
         let change = KeyChange::Use(fingerprint.into());
         self.call_driver(|reply| Command::ChangeKeyring(change, is_forced, reply)).await?
     }
 
-    /// Removes the key that has this fingerprint from all nodes. `is_forced` does that even if a node encrypts with it.
+    /// Removes the key with the given fingerprint from all nodes. With `is_forced`, the key is removed even
+    /// if some node still encrypts with it.
     ///
     /// # Errors
-    /// As for [`use_key`](Self::use_key). A node that encrypts with the key would be locked out.
+    /// As for [`use_key`](Self::use_key), except that [`Error::LockedOut`] means that a node still encrypts
+    /// with the key.
     pub async fn remove_key(&self, fingerprint: impl Into<String>, is_forced: bool) -> Result<(), Error> {
         let change = KeyChange::Remove(fingerprint.into());
         self.call_driver(|reply| Command::ChangeKeyring(change, is_forced, reply)).await?

@@ -1,5 +1,7 @@
-//! Tells other nodes the loads of this node's instances: when a load changes much, and not too often. A load that is no
-//! longer reported is deleted.
+//! Publishes the loads of this node's service instances as ephemeral keys, for the balancers on all nodes.
+//!
+//! To limit gossip traffic, a load is published only when it changes significantly, and at most once a
+//! second. A load that is no longer reported is deleted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::error::Error;
 use crate::node::{Node, WeakNode};
 
-/// The loads that were reported, by the keys under which they are told.
+/// The latest load report for each of this node's instances, by the key under which the load is published.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LoadReports(Arc<Mutex<BTreeMap<Key, LoadReport>>>);
 
@@ -21,127 +23,142 @@ pub(crate) struct LoadReports(Arc<Mutex<BTreeMap<Key, LoadReport>>>);
 struct LoadReport {
     latest_load: f64,
     reported_at: Instant,
-    /// The time between two reports, rounded up so that it changes rarely.
+    /// The time between two reports, rounded up so that it rarely changes. `None` until the second report.
     report_interval: Option<Duration>,
-    /// The value that was last told, the load in it, and when that was.
+    /// The last published value, the load that it contains, and the time of publication.
     last_published: Option<(String, f64, Instant)>,
     changed: Arc<Notify>,
 }
 
-/// A load is told once in this time at most.
+/// The minimum interval between two publications of one instance's load.
 const MIN_PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after its last report a load is deleted.
 const LOAD_TTL: Duration = Duration::from_secs(60);
 
 impl LoadReport {
-    /// The value to tell at `now`. `None` if the last one was told just before, or still says enough. It does if the
-    /// load has changed by less than a quarter or less than one request, and reports come as often as before.
+    /// Returns the value to publish at `now`, or `None` if the last publication is too recent or still
+    /// accurate. It is still accurate if the report interval is unchanged and the load has moved by less than
+    /// a quarter or by less than one request.
     fn value_to_publish(&self, now: Instant) -> Option<String> {
-        let holds = self.report_interval.map_or_else(String::new, |apart| format!(" {}", apart.as_millis()));
-        let value = format!("{}{holds}", self.latest_load);
-        let Some((told, load, at)) = &self.last_published else { return Some(value) };
-        let differs = (self.latest_load - load).abs() >= (load / 4.0).max(1.0);
-        let is_retimed =
-            told.split_once(' ').map(|(_, holds)| holds) != value.split_once(' ').map(|(_, holds)| holds);
-        ((differs || is_retimed) && *at + MIN_PUBLISH_INTERVAL <= now).then_some(value)
+        let interval_suffix =
+            self.report_interval.map_or_else(String::new, |interval| format!(" {}", interval.as_millis()));
+        let value = format!("{}{interval_suffix}", self.latest_load);
+        let Some((published_value, published_load, published_at)) = &self.last_published else {
+            return Some(value);
+        };
+        let has_load_changed = (self.latest_load - published_load).abs() >= (published_load / 4.0).max(1.0);
+        let has_interval_changed = published_value.split_once(' ').map(|(_, interval_text)| interval_text)
+            != value.split_once(' ').map(|(_, interval_text)| interval_text);
+        ((has_load_changed || has_interval_changed) && *published_at + MIN_PUBLISH_INTERVAL <= now)
+            .then_some(value)
     }
 
-    /// When `keep` has something to do, if no report comes until then.
+    /// Returns when [`run_load_publisher`] must next publish or delete this load, unless another report
+    /// arrives first.
     fn next_deadline(&self) -> Instant {
-        let free_at = self.last_published.as_ref().map(|(_, _, at)| *at + MIN_PUBLISH_INTERVAL);
-        let is_news = free_at.filter(|free_at| self.value_to_publish(*free_at).is_some());
-        is_news.unwrap_or(self.reported_at + LOAD_TTL).min(self.reported_at + LOAD_TTL)
+        let expires_at = self.reported_at + LOAD_TTL;
+        let Some((_, _, published_at)) = &self.last_published else { return expires_at };
+        let next_publish_at = *published_at + MIN_PUBLISH_INTERVAL;
+        if self.value_to_publish(next_publish_at).is_some() {
+            next_publish_at.min(expires_at)
+        } else {
+            expires_at
+        }
     }
 }
 
 impl Node {
-    /// Reports how many requests an instance of this node has under way, for the [balancers](crate::Balancer) of all
-    /// nodes. Report it as often as you like, and at least once a minute, since a load without a report for a minute is
-    /// deleted. The other nodes get it once a second at most, when the load has changed by a quarter and by one
-    /// request.
+    /// Reports the number of requests that one of this node's instances is handling, for the
+    /// [balancers](crate::Balancer) on all nodes.
+    ///
+    /// Call this as often as you like, but at least once a minute, because a load is deleted after a minute
+    /// without a report. The load is published at most once a second, and only when it has changed by at
+    /// least a quarter and by at least one request.
     ///
     /// # Errors
-    /// The name or the ID is not valid ([`Error::Service`]). Otherwise as for [`set`](Self::set).
-    pub async fn report_load(&self, service: &str, id: &str, requests: u32) -> Result<(), Error> {
-        let key = load_key(&Label::new(service)?, &Label::new(id)?);
+    /// Returns [`Error::Service`] if the service name or the instance ID is invalid. Otherwise fails like
+    /// [`set`](Self::set).
+    pub async fn report_load(&self, service: &str, instance_id: &str, requests: u32) -> Result<(), Error> {
+        let key = load_key(&Label::new(service)?, &Label::new(instance_id)?);
         let now = Instant::now();
-        let (news, is_first) = {
-            let mut all = self.load_reports().lock();
-            let is_first = !all.contains_key(&key);
-            let changed = || Arc::new(Notify::new());
-            let new = || LoadReport {
+        let (value_to_publish, is_first_report) = {
+            let mut reports = self.load_reports().lock();
+            let is_first_report = !reports.contains_key(&key);
+            let new_notify = || Arc::new(Notify::new());
+            let new_report = || LoadReport {
                 latest_load: 0.0,
                 reported_at: now,
                 report_interval: None,
                 last_published: None,
-                changed: changed(),
+                changed: new_notify(),
             };
-            let reported = all.entry(key.clone()).or_insert_with(new);
-            if !is_first {
-                // One early report halves this time at most. So a single one says little.
-                let apart = round_up_interval(now - reported.reported_at)
-                    .max(reported.report_interval.map_or(MIN_PUBLISH_INTERVAL, |apart| apart / 2));
-                reported.report_interval = Some(apart);
+            let report = reports.entry(key.clone()).or_insert_with(new_report);
+            if !is_first_report {
+                // The interval can at most halve per report, so that a single early report has little effect.
+                let interval = round_up_interval(now - report.reported_at)
+                    .max(report.report_interval.map_or(MIN_PUBLISH_INTERVAL, |interval| interval / 2));
+                report.report_interval = Some(interval);
             }
-            reported.latest_load = f64::from(requests);
-            reported.reported_at = now;
-            let news = reported.value_to_publish(now);
-            if let Some(value) = &news {
-                reported.last_published = Some((value.clone(), reported.latest_load, now));
+            report.latest_load = f64::from(requests);
+            report.reported_at = now;
+            let value_to_publish = report.value_to_publish(now);
+            if let Some(value) = &value_to_publish {
+                report.last_published = Some((value.clone(), report.latest_load, now));
             }
-            reported.changed.notify_one();
-            (news, is_first)
+            report.changed.notify_one();
+            (value_to_publish, is_first_report)
         };
-        if is_first {
+        if is_first_report {
             tokio::spawn(run_load_publisher(self.downgrade(), key.clone()));
         }
-        let Some(value) = news else { return Ok(()) };
-        let told = self.set_with_lifetime([(key.as_str(), value)], Lifetime::ephemeral()).await;
-        if told.is_err() {
+        let Some(value) = value_to_publish else { return Ok(()) };
+        let write_result = self.set_with_lifetime([(key.as_str(), value)], Lifetime::ephemeral()).await;
+        if write_result.is_err() {
             self.load_reports().remove(&key);
         }
-        told.map(drop)
+        write_result.map(drop)
     }
 }
 
-/// Tells what was reported too soon after the last time, and deletes a load that is no longer reported.
+/// Runs the background task for one load. It publishes changes that the rate limit held back, and deletes the
+/// load once it is no longer reported.
 async fn run_load_publisher(node: WeakNode, key: Key) {
     loop {
-        let Some((due, changed)) =
-            node.load_reports().lock().get(&key).map(|one| (one.next_deadline(), Arc::clone(&one.changed)))
+        let Some((deadline, changed)) = node
+            .load_reports()
+            .lock()
+            .get(&key)
+            .map(|report| (report.next_deadline(), Arc::clone(&report.changed)))
         else {
             return;
         };
-        if timeout_at(due, changed.notified()).await.is_ok() {
+        if timeout_at(deadline, changed.notified()).await.is_ok() {
             continue;
         }
         let Some(node) = node.upgrade() else { return };
         let now = Instant::now();
-        let news = {
-            let mut all = node.load_reports().lock();
-            let Some(reported) = all.get_mut(&key) else { return };
-            if reported.reported_at + LOAD_TTL <= now {
-                all.remove(&key);
+        // `None` means that the load has expired.
+        let new_value = {
+            let mut reports = node.load_reports().lock();
+            let Some(report) = reports.get_mut(&key) else { return };
+            if report.reported_at + LOAD_TTL <= now {
+                reports.remove(&key);
                 None
             } else {
-                let news = reported.value_to_publish(now);
-                reported.last_published = news
-                    .clone()
-                    .map(|value| (value, reported.latest_load, now))
-                    .or(reported.last_published.take());
-                Some(news)
+                let Some(value) = report.value_to_publish(now) else { continue };
+                report.last_published = Some((value.clone(), report.latest_load, now));
+                Some(value)
             }
         };
-        let told = match news {
+        let write_result = match new_value {
             None => node.delete(key.as_str()).await,
-            Some(None) => continue,
-            Some(Some(value)) => node.set_with_lifetime([(key.as_str(), value)], Lifetime::ephemeral()).await,
+            Some(value) => node.set_with_lifetime([(key.as_str(), value)], Lifetime::ephemeral()).await,
         };
-        match told {
+        match write_result {
             Ok(_) | Err(Error::Write(WriteError::Absent { .. })) => {}
             Err(error) => {
                 tracing::debug!(%key, %error, "a load could not be sent");
-                // The next report tells the load again.
+                // With the entry removed, the next report publishes the load afresh.
                 node.load_reports().remove(&key);
                 sleep_until(now + MIN_PUBLISH_INTERVAL).await;
             }
@@ -149,14 +166,14 @@ async fn run_load_publisher(node: WeakNode, key: Key) {
     }
 }
 
-/// `span` in seconds, rounded up to a power of two, and 64 at most.
-fn round_up_interval(span: Duration) -> Duration {
-    let seconds = span.as_millis().div_ceil(1_000).clamp(1, 64);
+/// Rounds `interval` up to a power of two of seconds, between 1 and 64.
+fn round_up_interval(interval: Duration) -> Duration {
+    let seconds = interval.as_millis().div_ceil(1_000).clamp(1, 64);
     Duration::from_secs(u64::try_from(seconds).unwrap_or(64).next_power_of_two())
 }
 
 impl LoadReports {
-    /// Forgets the load under `key`, because its instance is gone, or because it could not be told.
+    /// Removes the report for `key`, because its instance is gone or the load could not be published.
     pub(crate) fn remove(&self, key: &Key) {
         self.lock().remove(key);
     }
@@ -171,29 +188,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_are_told_when_they_say_something() {
+    fn publishes_only_significant_load_changes_and_at_most_once_a_second() {
         let now = Instant::now();
-        let mut reported = LoadReport {
+        let mut report = LoadReport {
             latest_load: 8.0,
             reported_at: now,
             report_interval: None,
             last_published: None,
             changed: Arc::new(Notify::new()),
         };
-        assert_eq!(reported.value_to_publish(now).as_deref(), Some("8"));
-        reported.last_published = Some(("8".to_owned(), 8.0, now));
-        let mut after = |load: f64, seconds: u64| {
-            reported.latest_load = load;
-            reported.value_to_publish(now + Duration::from_secs(seconds)).is_some()
+        assert_eq!(report.value_to_publish(now).as_deref(), Some("8"));
+        report.last_published = Some(("8".to_owned(), 8.0, now));
+        let mut is_published_after = |load: f64, seconds: u64| {
+            report.latest_load = load;
+            report.value_to_publish(now + Duration::from_secs(seconds)).is_some()
         };
-        assert!(!after(9.0, 5) && !after(10.0, 0) && after(10.0, 1) && after(0.0, 1));
-        assert_eq!(
-            reported.next_deadline(),
-            now + MIN_PUBLISH_INTERVAL,
-            "what differs is told as soon as it may be"
+        assert!(
+            !is_published_after(9.0, 5)
+                && !is_published_after(10.0, 0)
+                && is_published_after(10.0, 1)
+                && is_published_after(0.0, 1)
         );
         assert_eq!(
-            [1, 1_500, 5_000, 900_000].map(|ms| round_up_interval(Duration::from_millis(ms)).as_secs()),
+            report.next_deadline(),
+            now + MIN_PUBLISH_INTERVAL,
+            "a changed load is published as soon as the rate limit allows"
+        );
+        assert_eq!(
+            [1, 1_500, 5_000, 900_000]
+                .map(|millis| round_up_interval(Duration::from_millis(millis)).as_secs()),
             [1, 2, 8, 64]
         );
     }

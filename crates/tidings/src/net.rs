@@ -1,28 +1,30 @@
-//! Socket operations whose outcome must not depend on the kernel's settings. The agent shares them; they are not part of
-//! the library's API.
+//! Socket helpers that behave the same whatever the kernel's settings, such as `bindv6only` and
+//! `ip_nonlocal_bind`.
+//!
+//! They are public only so that the agent can share them, and are not part of the library's API.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
 
-/// How many connections may wait to be accepted.
+/// The maximum number of TCP connections that may wait to be accepted.
 const BACKLOG: i32 = 1_024;
 
-/// Binds a non-blocking UDP socket. `[::]` includes IPv4.
+/// Binds a non-blocking UDP socket. A socket on `[::]` also handles IPv4.
 ///
 /// # Errors
-/// The system refuses the socket or the address.
+/// Fails if the operating system cannot create the socket or bind the address.
 pub fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = dual_stack_socket(address, Type::DGRAM)?;
     socket.bind(&address.into())?;
     Ok(socket.into())
 }
 
-/// Binds a non-blocking TCP listener. `[::]` includes IPv4.
+/// Binds a non-blocking TCP listener. A listener on `[::]` also accepts IPv4.
 ///
 /// # Errors
-/// The system refuses the socket or the address.
+/// Fails if the operating system cannot create the socket or bind the address.
 pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = dual_stack_socket(address, Type::STREAM)?;
     // As std and tokio do, so that connections in TIME_WAIT don't block a restart. On Windows, it would allow hijacking.
@@ -33,11 +35,11 @@ pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-fn dual_stack_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+fn dual_stack_socket(address: SocketAddr, socket_type: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), socket_type, None)?;
     socket.set_nonblocking(true)?;
-    // The option is set by default on the BSDs, and on Linux with `net.ipv6.bindv6only`. OpenBSD refuses to clear it, and
-    // IPv6 alone is then better than nothing.
+    // `IPV6_V6ONLY` is on by default on the BSDs, and on Linux with `net.ipv6.bindv6only`. OpenBSD refuses to
+    // clear it, in which case an IPv6-only socket is better than none.
     if address.is_ipv6()
         && let Err(error) = socket.set_only_v6(false)
     {
@@ -66,7 +68,8 @@ pub fn address_argument(address: SocketAddr) -> String {
     }
 }
 
-/// Whether this machine has the IP of `address`. `None` if that can't be found out, as when no more files can be opened.
+/// Returns whether this machine has the IP of `address`, or `None` if the check fails, for example because
+/// the process has run out of file descriptors.
 #[must_use]
 pub fn has_address(mut address: SocketAddr) -> Option<bool> {
     address.set_ip(address.ip().to_canonical());
@@ -88,14 +91,16 @@ pub fn has_address(mut address: SocketAddr) -> Option<bool> {
     }
 }
 
-/// Whether Linux routes the address of `socket` to this machine. Connecting a UDP socket looks up a route, and sends nothing.
+/// Returns whether Linux routes the address of `socket` to this machine, or `None` if the check fails. The
+/// check connects a UDP socket, which looks up a route but sends nothing.
 fn is_routed_locally(socket: &UdpSocket) -> Option<bool> {
     let address = socket.local_addr().ok()?;
     if address.is_ipv4() {
         // IPv4 has no route from a source address that the machine lacks.
         return Some(socket.connect(address).is_ok());
     }
-    // IPv6 has, but it chooses the destination as the source if that is a local address (RFC 6724, section 5, rule 1).
-    let unbound = UdpSocket::bind((std::net::Ipv6Addr::UNSPECIFIED, 0)).ok()?;
-    Some(unbound.connect(address).is_ok() && unbound.local_addr().ok()?.ip() == address.ip())
+    // IPv6 does have such routes. However, it picks the destination as the source address if the destination
+    // is local (RFC 6724, section 5, rule 1).
+    let wildcard_socket = UdpSocket::bind((std::net::Ipv6Addr::UNSPECIFIED, 0)).ok()?;
+    Some(wildcard_socket.connect(address).is_ok() && wildcard_socket.local_addr().ok()?.ip() == address.ip())
 }

@@ -1,5 +1,7 @@
-//! The ports and data directories that nodes of this process hold. A node that was dropped holds them for a moment
-//! longer, and a new node waits for that.
+//! Tracks the ports and data directories that nodes in this process are using.
+//!
+//! A dropped node releases them slightly later, when its driver task ends. A new node in the same process
+//! uses this registry to wait for that, instead of failing because the resource is in use.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,24 +14,26 @@ use crate::error::Error;
 
 static RESERVED_RESOURCES: Mutex<BTreeSet<Resource>> = Mutex::new(BTreeSet::new());
 
-/// How long a start waits for another node of this process to let go.
+/// How long a starting node waits for another node in this process to release a resource.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it waits if there is none. A program that this process is just starting has what a node held before.
+/// How long a starting node waits for a resource that no node in this process has reserved. A child process
+/// that is just being spawned may still hold an inherited file descriptor of an earlier node.
 const INHERITED_FD_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A port or a directory.
+/// A port or data directory that only one node can use at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Resource {
     Port(u16),
     Directory(PathBuf),
 }
 
-/// Says that a node holds a thing, until this is dropped.
+/// A guard that marks a resource as used by a node in this process, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct Reservation(Resource);
 
 impl Resource {
-    /// The directory `dir`. It is the same thing under all names of the directory.
+    /// Returns the resource for the directory `dir`. The path is canonicalised, so all paths to one directory
+    /// are equal.
     pub(crate) fn directory(dir: &Path) -> Self {
         Self::Directory(dir.canonicalize().unwrap_or_else(|_| dir.to_owned()))
     }
@@ -54,22 +58,24 @@ fn lock_reserved_resources() -> MutexGuard<'static, BTreeSet<Resource>> {
     RESERVED_RESOURCES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Calls `take`, which takes `thing`. Calls it again for up to a second, while another node of this process holds the
-/// thing, or may have held it just now.
+/// Calls `acquire`, and retries while it fails because `resource` is in use. Retries for up to a second if
+/// another node in this process has reserved the resource, and for a shorter time otherwise.
 pub(crate) async fn retry_while_in_use<T, F: Future<Output = Result<T, Error>>>(
-    thing: Resource,
-    mut take: impl FnMut() -> F,
+    resource: Resource,
+    mut acquire: impl FnMut() -> F,
 ) -> Result<T, Error> {
-    // Programs are started in real time, also where tests pause that of the runtime.
-    let begun = Instant::now();
+    // This uses the real clock, because child processes start in real time even when a test pauses tokio's
+    // clock.
+    let started_at = Instant::now();
     loop {
-        // The other node may let go after `take` has failed.
-        let patience = if thing.is_reserved() { RELEASE_TIMEOUT } else { INHERITED_FD_TIMEOUT };
-        match take().await {
-            Err(error) if error.is_in_use() && begun.elapsed() < patience => {
+        // The reservation is checked first, because the other node may release it just after `acquire` has
+        // failed.
+        let timeout = if resource.is_reserved() { RELEASE_TIMEOUT } else { INHERITED_FD_TIMEOUT };
+        match acquire().await {
+            Err(error) if error.is_in_use() && started_at.elapsed() < timeout => {
                 sleep(Duration::from_millis(5)).await;
             }
-            taken => return taken,
+            result => return result,
         }
     }
 }

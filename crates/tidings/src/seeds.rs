@@ -1,5 +1,8 @@
-//! Seeds and neighbours. Their names are looked up again as long as the node runs, since other machines may take over a
-//! name.
+//! Parses and resolves the addresses that a node contacts first: its seeds, or its fixed neighbours.
+//!
+//! A seed is an IP address, a hostname or the name of SRV records. A background task resolves the names
+//! repeatedly for as long as the node runs, because a name may move to other machines. The seeds also
+//! determine the default listen address.
 
 pub(crate) mod attempts;
 mod resolver_files;
@@ -23,101 +26,108 @@ use crate::memory_network::Network;
 /// The port that nodes listen on by default, and the port of seeds that are given without one.
 pub(crate) const DEFAULT_PORT: u16 = 8434;
 
-/// The name or the address of a seed.
+/// A validated seed: an IP address or hostname with a port, or the name of SRV records.
 ///
-/// Invariant: it has the form `host:port`, where the host is not empty and the port is not zero, or it is the name of
-/// SRV records.
+/// Invariant: unless it is an SRV name, the string has the form `host:port` with a non-empty host and a
+/// non-zero port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Seed(String);
 
 impl Seed {
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
-        let refuse = || Error::Seed { seed: text.to_owned() };
+        let invalid_seed = || Error::Seed { seed: text.to_owned() };
         if let Some(address) = parse_address(text, DEFAULT_PORT) {
-            return if address.port() == 0 { Err(refuse()) } else { Ok(Self(address.to_string())) };
+            return if address.port() == 0 { Err(invalid_seed()) } else { Ok(Self(address.to_string())) };
         }
         let (host, port) = match text.rsplit_once(':') {
-            Some((host, port)) => (host, port.parse().map_err(|_| refuse())?),
+            Some((host, port)) => (host, port.parse().map_err(|_| invalid_seed())?),
             None => (text, DEFAULT_PORT),
         };
-        // Numbers and dots alone are an IP address with a mistake. No host has such a name.
-        if host.chars().all(|c| c.is_ascii_digit() || c == '.') {
-            return Err(refuse());
+        // A host of only digits and dots is a mistyped IP address, never a hostname.
+        if host.chars().all(|character| character.is_ascii_digit() || character == '.') {
+            return Err(invalid_seed());
         }
-        let is_service = host == text && srv::is_srv_name(host);
-        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-        if host.is_empty() || port == 0 || !host.chars().all(plain) {
-            return Err(refuse());
+        let is_srv_name = host == text && srv::is_srv_name(host);
+        let is_host_character =
+            |character: char| character.is_ascii_alphanumeric() || matches!(character, '.' | '-' | '_');
+        if host.is_empty() || port == 0 || !host.chars().all(is_host_character) {
+            return Err(invalid_seed());
         }
-        Ok(Self(if is_service { host.to_owned() } else { format!("{host}:{port}") }))
+        Ok(Self(if is_srv_name { host.to_owned() } else { format!("{host}:{port}") }))
     }
 }
 
-/// Reads an IP address with a port, or without one: then `port` takes its place. An IP address may stand in brackets,
-/// and one of IPv6 has to. Returns `None` for any other text, such as the name of a host.
+/// Parses an IP address with an optional port, using `default_port` if the port is missing. An IPv6 address
+/// must be in brackets, and an IPv4 address may be. Returns `None` for any other text, such as a hostname.
 ///
 /// ```
-/// assert_eq!(tidings::read_address("[10.0.0.7]:99", 8434), Some(([10, 0, 0, 7], 99).into()));
-/// assert_eq!(tidings::read_address("[::1]", 8434), "[::1]:8434".parse().ok());
+/// assert_eq!(tidings::parse_address("[10.0.0.7]:99", 8434), Some(([10, 0, 0, 7], 99).into()));
+/// assert_eq!(tidings::parse_address("[::1]", 8434), "[::1]:8434".parse().ok());
 /// ```
 #[must_use]
-pub fn parse_address(text: &str, port: u16) -> Option<SocketAddr> {
+pub fn parse_address(text: &str, default_port: u16) -> Option<SocketAddr> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return Some(address);
     }
-    // This is for IPv4 alone. An IPv6 address without brackets could end with a port or not.
+    // Only IPv4 may omit the brackets, because in an IPv6 address the last group could be mistaken for a
+    // port.
     if let Ok(ip) = text.parse::<Ipv4Addr>() {
-        return Some((ip, port).into());
+        return Some((ip, default_port).into());
     }
-    let (ip, after) = text.strip_prefix('[')?.split_once(']')?;
-    let port = if after.is_empty() { port } else { after.strip_prefix(':')?.parse().ok()? };
+    let (ip, after_bracket) = text.strip_prefix('[')?.split_once(']')?;
+    let port = if after_bracket.is_empty() {
+        default_port
+    } else {
+        after_bracket.strip_prefix(':')?.parse().ok()?
+    };
     Some((ip.parse::<IpAddr>().ok()?, port).into())
 }
 
-/// Reads seeds. In a `network` in memory, they may be names of nodes.
+/// Parses a list of seeds. On an in-memory `network`, a seed may be the name of a node.
 pub(crate) fn parse_seeds<S: AsRef<str>>(
     seeds: impl IntoIterator<Item = S>,
     network: Option<&Network>,
 ) -> Result<Vec<Seed>, Error> {
-    let read = |seed: &str| match network {
+    let parse_seed = |seed: &str| match network {
         Some(network) => Ok(Seed(network.resolve_seed(seed).to_string())),
         None => Seed::new(seed),
     };
-    seeds.into_iter().map(|seed| read(seed.as_ref())).collect()
+    seeds.into_iter().map(|seed| parse_seed(seed.as_ref())).collect()
 }
 
-/// What is known of the seeds.
+/// The current results of resolving the seeds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ResolvedSeeds {
-    /// Each seed as it was given, with its addresses. It has none while its name is unknown.
+    /// Each configured seed with its addresses. The list of addresses is empty while the name is unresolved.
     pub seeds: Vec<(String, Vec<SocketAddr>)>,
-    /// Whether each seed was looked up at least once, with or without success.
+    /// Whether every seed has been looked up at least once, successfully or not.
     pub is_complete: bool,
 }
 
 impl ResolvedSeeds {
-    /// The seeds as they were given.
+    /// Returns the seeds as they were configured, without their addresses.
     pub(crate) fn configured_seeds(&self) -> Vec<Seed> {
         self.seeds.iter().map(|(seed, _)| Seed(seed.clone())).collect()
     }
 
-    /// The addresses of all seeds, in order, and as many as count.
+    /// Returns the addresses of all seeds in order, up to [`MAX_SEED_ADDRESSES`].
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.seeds.iter().flat_map(|(_, addresses)| addresses).copied().take(MAX_SEED_ADDRESSES).collect()
     }
 }
 
-/// The seeds or the neighbours of a node.
+/// The addresses that a node is configured to contact: either its seeds or its neighbours.
 #[derive(Debug)]
 pub(crate) struct ContactPoints {
     pub are_neighbours: bool,
-    /// Their addresses, which are looked up again and again. `None` if there are no seeds and no neighbours.
+    /// The resolver's latest results. `None` if the node has neither seeds nor neighbours.
     pub resolved: Option<watch::Receiver<ResolvedSeeds>>,
     pub isolation: IsolationFlag,
 }
 
-/// Whether the node knows no other one that runs. Then names are looked up more often: others may just be starting, and the
-/// name server learns of them one by one.
+/// A flag, shared with the resolver task, that is true while the node knows no other live node.
+///
+/// Names are then resolved more often, because other nodes may just be starting and appear in DNS one by one.
 #[derive(Debug, Clone)]
 pub(crate) struct IsolationFlag(Arc<AtomicBool>);
 
@@ -138,10 +148,11 @@ impl IsolationFlag {
 }
 
 impl ContactPoints {
-    /// Tells `core` their addresses, as far as its socket can send there.
+    /// Passes `addresses` to `core` as its seeds or neighbours, without those that the socket's IP version
+    /// cannot reach.
     pub(crate) fn apply_to_core(&self, core: &mut Gossiper, now: Time, addresses: Vec<SocketAddr>) {
-        let reach = core.config().reach;
-        let addresses = addresses.into_iter().filter(|address| reach.covers(*address)).collect();
+        let family = core.config().reach;
+        let addresses = addresses.into_iter().filter(|address| family.covers(*address)).collect();
         if self.are_neighbours {
             core.handle_neighbours(now, addresses);
         } else {
@@ -150,94 +161,103 @@ impl ContactPoints {
     }
 }
 
-/// How many addresses count at most.
+/// The maximum number of addresses that are used from all seeds together.
 const MAX_SEED_ADDRESSES: usize = 1_024;
-/// How long a start waits for the first name, and how long it then waits for the others.
+/// How long a starting node waits for the first seed to resolve.
 const FIRST_SEED_TIMEOUT: Duration = Duration::from_secs(2);
+/// How much longer a starting node waits for the remaining seeds to resolve.
 const REMAINING_SEEDS_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long to wait before a name that was found is looked up again, and before a name that was not, or that did not lead a
-/// node to others. The second time doubles from look-up to look-up, until it is as long as the first.
+/// The interval between lookups of a name that resolves, and the upper bound of the backoff.
 const MAX_RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+/// The initial delay before a name is looked up again after a failure, or while the node is alone. The delay
+/// doubles with each lookup, up to [`MAX_RESOLVE_INTERVAL`].
 const MIN_RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the log says that a name is not found.
+/// The minimum interval between two log warnings that a name does not resolve.
 const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
-/// How long a node that looks for its own address waits for more names, once it has found a seed that is itself.
+/// How long a node that is choosing its listen address waits for a remote seed, when the only usable seed so
+/// far is its own machine.
 const REMOTE_SEED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The addresses of the seeds at the start. The node asks them about its own name before it takes part. A name server
-/// that does not answer delays that by 2.2 seconds at most, and by less if another seed is known.
-pub(crate) async fn initial_addresses(found: &mut watch::Receiver<ResolvedSeeds>) -> Vec<SocketAddr> {
-    let any = |found: &ResolvedSeeds| {
-        found.is_complete || found.seeds.iter().any(|(_, addresses)| !addresses.is_empty())
+/// Waits briefly for the seeds to resolve at startup, and returns the addresses found. Before it takes part
+/// in gossip, the node asks these addresses whether its name is in use.
+///
+/// An unresponsive DNS server delays the start by at most 2.2 seconds, and by less if another seed has an
+/// address.
+pub(crate) async fn initial_addresses(resolved: &mut watch::Receiver<ResolvedSeeds>) -> Vec<SocketAddr> {
+    let has_any_address = |seeds: &ResolvedSeeds| {
+        seeds.is_complete || seeds.seeds.iter().any(|(_, addresses)| !addresses.is_empty())
     };
-    // The addresses that were found in this time count.
-    let _ = timeout(FIRST_SEED_TIMEOUT, found.wait_for(any)).await;
-    let _ = timeout(REMAINING_SEEDS_TIMEOUT, found.wait_for(|found| found.is_complete)).await;
-    found.borrow_and_update().addresses()
+    // A timeout is not an error: the node starts with the addresses that were found by then.
+    let _ = timeout(FIRST_SEED_TIMEOUT, resolved.wait_for(has_any_address)).await;
+    let _ = timeout(REMAINING_SEEDS_TIMEOUT, resolved.wait_for(|seeds| seeds.is_complete)).await;
+    resolved.borrow_and_update().addresses()
 }
 
-/// Looks up the seeds from now on, until the receiver is dropped.
-pub(crate) fn spawn_resolver(seeds: Vec<Seed>, alone: &IsolationFlag) -> watch::Receiver<ResolvedSeeds> {
-    let (sender, found) = watch::channel(unresolved_seeds(&seeds));
+/// Spawns a task that resolves `seeds` repeatedly, until the returned receiver is dropped.
+pub(crate) fn spawn_resolver(seeds: Vec<Seed>, isolation: &IsolationFlag) -> watch::Receiver<ResolvedSeeds> {
+    let (sender, receiver) = watch::channel(unresolved_seeds(&seeds));
     if !seeds.is_empty() {
-        tokio::spawn(run_resolver(seeds, sender, alone.clone(), resolve));
+        tokio::spawn(run_resolver(seeds, sender, isolation.clone(), resolve));
     }
-    found
+    receiver
 }
 
-/// The addresses of a seed. If it has none for certain, the error is [`io::ErrorKind::NotFound`].
+/// Resolves one seed to its addresses. The error is [`io::ErrorKind::NotFound`] if the name definitely has no
+/// address.
 async fn resolve(seed: String) -> io::Result<Vec<SocketAddr>> {
     if srv::is_srv_name(&seed) && !seed.contains(':') {
         return srv::resolve(&seed).await;
     }
-    let found = tokio::net::lookup_host(seed).await;
-    let kind = |error| {
+    let lookup_result = tokio::net::lookup_host(seed).await;
+    let classify_error = |error| {
         if is_name_not_found(&error) { io::Error::new(io::ErrorKind::NotFound, error) } else { error }
     };
-    found.map(Iterator::collect).map_err(kind)
+    lookup_result.map(Iterator::collect).map_err(classify_error)
 }
 
-/// Whether the system says that a name does not exist, or has no address. A name server that does not answer says
-/// nothing. There is only the text to go by: that of glibc, macOS and the BSDs, or musl.
+/// Returns whether `error` means that a name does not exist or has no address, as opposed to a DNS failure.
+/// std exposes only the message, so this matches the wording of glibc, macOS, the BSDs and musl.
 fn is_name_not_found(error: &io::Error) -> bool {
     const NOT_FOUND_MESSAGES: [&str; 4] =
         ["not known", "No address associated", "does not resolve", "no usable address"];
     let text = error.to_string();
-    NOT_FOUND_MESSAGES.iter().any(|no| text.contains(no))
+    NOT_FOUND_MESSAGES.iter().any(|message| text.contains(message))
 }
 
-/// Looks up `seeds` once, side by side, for as long as `patience`. Returns what came of each, in order.
+/// Resolves all `seeds` once and concurrently, each within `lookup_timeout`. Returns each seed with its
+/// result, in order.
 pub(crate) async fn resolve_once(
     seeds: Vec<Seed>,
-    patience: Duration,
+    lookup_timeout: Duration,
 ) -> Vec<(String, io::Result<Vec<SocketAddr>>)> {
-    let all: Vec<_> = seeds
+    let lookups: Vec<_> = seeds
         .into_iter()
-        .map(|Seed(seed)| (seed.clone(), tokio::spawn(timeout(patience, resolve(seed)))))
+        .map(|Seed(seed)| (seed.clone(), tokio::spawn(timeout(lookup_timeout, resolve(seed)))))
         .collect();
-    let mut found = Vec::with_capacity(all.len());
-    for (seed, looked_up) in all {
-        let addresses = match looked_up.await {
+    let mut results = Vec::with_capacity(lookups.len());
+    for (seed, lookup) in lookups {
+        let addresses = match lookup.await {
             Ok(Ok(addresses)) => addresses,
             Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::TimedOut, "no name server answers")),
             Err(error) => Err(error.into()),
         };
-        found.push((seed, addresses.map(|all| all.into_iter().map(canonical_address).collect())));
+        results
+            .push((seed, addresses.map(|addresses| addresses.into_iter().map(canonical_address).collect())));
     }
-    found
+    results
 }
 
-/// Looks up all seeds again and again, side by side, and publishes what it finds, until the receiver is dropped. A name
-/// keeps its last addresses while nobody says which it has, or that it has none.
+/// Resolves all seeds repeatedly and concurrently, and publishes the results until the receiver is dropped.
+/// When a lookup fails, a name keeps its previous addresses, unless the failure says that the name has none.
 async fn run_resolver<R>(
     seeds: Vec<Seed>,
-    found: watch::Sender<ResolvedSeeds>,
-    alone: IsolationFlag,
+    resolved: watch::Sender<ResolvedSeeds>,
+    isolation: IsolationFlag,
     resolve: impl Fn(String) -> R,
 ) where
     R: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
 {
-    let mut names: Vec<_> = seeds
+    let mut schedules: Vec<_> = seeds
         .iter()
         .map(|_| ResolveSchedule {
             next_lookup_at: Some(Instant::now()),
@@ -246,51 +266,56 @@ async fn run_resolver<R>(
             warned_at: None,
         })
         .collect();
-    let mut running = JoinSet::new();
-    let has_names = seeds.iter().any(|Seed(seed)| seed.parse::<SocketAddr>().is_err());
+    let mut lookups = JoinSet::new();
+    let has_hostnames = seeds.iter().any(|Seed(seed)| seed.parse::<SocketAddr>().is_err());
     loop {
-        if !has_names && found.borrow().is_complete {
-            // Addresses stay what they are. No timer has to wake the node for them.
-            return found.closed().await;
+        if !has_hostnames && resolved.borrow().is_complete {
+            // IP addresses never change, so no timer needs to wake the node for them.
+            resolved.closed().await;
+            return;
         }
         let now = Instant::now();
-        for (place, name) in
-            names.iter_mut().enumerate().filter(|(_, name)| name.next_lookup_at.is_some_and(|due| due <= now))
-        {
-            name.next_lookup_at = None;
-            let looked_up = resolve(seeds[place].0.clone());
-            running.spawn(async move { (place, looked_up.await) });
+        for (index, schedule) in schedules.iter_mut().enumerate() {
+            if schedule.next_lookup_at.is_none_or(|lookup_at| lookup_at > now) {
+                continue;
+            }
+            schedule.next_lookup_at = None;
+            let lookup = resolve(seeds[index].0.clone());
+            lookups.spawn(async move { (index, lookup.await) });
         }
-        let next =
-            names.iter().filter_map(|name| name.next_lookup_at).min().unwrap_or(now + MAX_RESOLVE_INTERVAL);
+        let next_lookup_at = schedules
+            .iter()
+            .filter_map(|schedule| schedule.next_lookup_at)
+            .min()
+            .unwrap_or(now + MAX_RESOLVE_INTERVAL);
         tokio::select! {
-            Some(Ok((place, result))) = running.join_next() => {
-                names[place].record_result(&seeds[place], &result, alone.get());
-                let is_complete = names.iter().all(|name| name.next_lookup_at.is_some());
-                found.send_if_modified(|known| {
-                    let before = known.clone();
-                    let known_of = known.seeds.get_mut(place).map(|(_, known)| known);
-                    match (result, known_of) {
-                        (Ok(found), Some(known)) => *known = found.into_iter().map(canonical_address).collect(),
-                        (Err(error), Some(known)) if error.kind() == io::ErrorKind::NotFound => known.clear(),
+            Some(Ok((index, result))) = lookups.join_next() => {
+                schedules[index].record_result(&seeds[index], &result, isolation.get());
+                let is_complete = schedules.iter().all(|schedule| schedule.next_lookup_at.is_some());
+                resolved.send_if_modified(|current| {
+                    let previous = current.clone();
+                    let seed_addresses = current.seeds.get_mut(index).map(|(_, addresses)| addresses);
+                    match (result, seed_addresses) {
+                        (Ok(new_addresses), Some(addresses)) => *addresses = new_addresses.into_iter().map(canonical_address).collect(),
+                        (Err(error), Some(addresses)) if error.kind() == io::ErrorKind::NotFound => addresses.clear(),
                         _ => {}
                     }
-                    known.is_complete |= is_complete;
-                    *known != before
+                    current.is_complete |= is_complete;
+                    *current != previous
                 });
             }
-            () = sleep_until(next) => {}
-            () = found.closed() => return,
+            () = sleep_until(next_lookup_at) => {}
+            () = resolved.closed() => return,
         }
     }
 }
 
-/// When a name is looked up next, and when the log last said that it is not found.
+/// The lookup schedule of one seed, and the time at which its failure was last logged.
 struct ResolveSchedule {
-    /// `None` while it is being looked up.
+    /// When the next lookup is due. `None` while a lookup is running.
     next_lookup_at: Option<Instant>,
     retry_delay: Duration,
-    /// How long to wait next after a look-up that succeeds while the node is alone.
+    /// The delay to use after the next successful lookup while the node is alone.
     next_delay_while_alone: Duration,
     warned_at: Option<Instant>,
 }
@@ -305,8 +330,9 @@ impl ResolveSchedule {
                 self.warned_at = None;
             }
             Ok(_) => {
-                (self.retry_delay, self.next_delay_while_alone, self.warned_at) =
-                    (MAX_RESOLVE_INTERVAL, MIN_RESOLVE_INTERVAL, None);
+                self.retry_delay = MAX_RESOLVE_INTERVAL;
+                self.next_delay_while_alone = MIN_RESOLVE_INTERVAL;
+                self.warned_at = None;
             }
             Err(error) => {
                 self.retry_delay = if self.retry_delay == MAX_RESOLVE_INTERVAL && self.warned_at.is_none() {
@@ -314,7 +340,7 @@ impl ResolveSchedule {
                 } else {
                     (2 * self.retry_delay).min(MAX_RESOLVE_INTERVAL)
                 };
-                if self.warned_at.is_none_or(|said| now - said >= LOG_INTERVAL) {
+                if self.warned_at.is_none_or(|warned_at| now - warned_at >= LOG_INTERVAL) {
                     tracing::warn!(%seed, %error, "the name of a seed was not found: it is looked up again later");
                     self.warned_at = Some(now);
                 }
@@ -324,83 +350,96 @@ impl ResolveSchedule {
     }
 }
 
-/// What is known of `seeds` before the first look-up: the addresses that were given as such.
+/// Returns the state of `seeds` before the first lookup, in which only seeds that are IP addresses have an
+/// address.
 fn unresolved_seeds(seeds: &[Seed]) -> ResolvedSeeds {
-    let known = |Seed(seed): &Seed| {
+    let with_literal_address = |Seed(seed): &Seed| {
         (seed.clone(), seed.parse().into_iter().map(canonical_address).collect::<Vec<_>>())
     };
-    ResolvedSeeds { seeds: seeds.iter().map(known).collect(), is_complete: false }
+    ResolvedSeeds { seeds: seeds.iter().map(with_literal_address).collect(), is_complete: false }
 }
 
-/// The address, in the form of IPv4 if it is one. A socket for both kinds of IP shows it in the form of IPv6.
+/// Converts an IPv4-mapped IPv6 address, as a dual-stack socket reports it, to plain IPv4. Other addresses
+/// are unchanged.
 pub(crate) fn canonical_address(address: SocketAddr) -> SocketAddr {
     if address.is_ipv4() { address } else { with_canonical_ip(address) }
 }
 
-/// The address `to` in the form that this node's socket takes. A socket for both kinds of IP needs IPv4 addresses in
-/// the form of IPv6.
-pub(crate) fn to_socket_family(to: SocketAddr, reach: AddressFamily) -> SocketAddr {
+/// Converts the destination `to` into the form that this node's socket needs. A dual-stack socket needs IPv4
+/// addresses as IPv4-mapped IPv6 addresses.
+pub(crate) fn to_socket_family(to: SocketAddr, family: AddressFamily) -> SocketAddr {
     match to {
-        SocketAddr::V4(v4) if reach == AddressFamily::All => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
+        SocketAddr::V4(ipv4_address) if family == AddressFamily::All => {
+            (ipv4_address.ip().to_ipv6_mapped(), ipv4_address.port()).into()
+        }
         SocketAddr::V4(_) | SocketAddr::V6(_) => to,
     }
 }
 
 fn with_canonical_ip(address: SocketAddr) -> SocketAddr {
     let ip = address.ip().to_canonical();
-    // An IPv6 address may also name a network interface. That is kept.
+    // A real IPv6 address is returned as it is, which preserves its scope ID.
     if ip.is_ipv4() { SocketAddr::new(ip, address.port()) } else { address }
 }
 
-/// The address at which other nodes reach this machine: the one from which it sends to the first seed on another
-/// machine. Waits for names that are not known yet. If no seed is on another machine, this is the address of this
-/// machine that a seed names, or else 127.0.0.1. If it `waits`, it also waits for a way to the seeds: a machine may
-/// start its programs before its network.
+/// Chooses the address to listen on: the source address of the route to the first seed on another machine.
+///
+/// If no seed is on another machine, returns the address of this machine that a seed names, or else
+/// 127.0.0.1. Waits for unresolved names. With `wait_for_network`, also waits for a route to the seeds,
+/// because a machine may start its programs before its network is up.
 pub(crate) async fn default_listen_address(
-    found: &mut watch::Receiver<ResolvedSeeds>,
-    waits: bool,
+    resolved: &mut watch::Receiver<ResolvedSeeds>,
+    wait_for_network: bool,
 ) -> SocketAddr {
-    let begun = Instant::now();
-    let mut is_told = false;
+    let started_at = Instant::now();
+    let mut has_warned = false;
     loop {
-        let known = found.borrow_and_update().clone();
-        let elsewhere: Vec<_> = known.addresses().into_iter().filter(|to| !to.ip().is_loopback()).collect();
-        if let Some(ip) = elsewhere.iter().find_map(|to| source_ip_for(*to).filter(|from| *from != to.ip())) {
+        let seeds = resolved.borrow_and_update().clone();
+        let remote_addresses: Vec<_> =
+            seeds.addresses().into_iter().filter(|to| !to.ip().is_loopback()).collect();
+        if let Some(ip) = remote_addresses
+            .iter()
+            .find_map(|to| source_ip_for(*to).filter(|source_ip| *source_ip != to.ip()))
+        {
             return (ip, DEFAULT_PORT).into();
         }
-        let has_names = known.seeds.iter().any(|(_, addresses)| addresses.is_empty());
-        // If a seed's address is the one from which this machine sends there, the seed is on this machine.
-        let myself = elsewhere.iter().find(|to| source_ip_for(**to) == Some(to.ip()));
-        let has_no_way = !elsewhere.is_empty() && elsewhere.iter().all(|to| source_ip_for(*to).is_none());
-        let is_waiting = has_names || waits && has_no_way;
-        if !is_waiting || myself.is_some() && begun.elapsed() >= REMOTE_SEED_TIMEOUT {
-            return myself
-                .map_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into(), |to| (to.ip(), DEFAULT_PORT).into());
+        let has_unresolved_names = seeds.seeds.iter().any(|(_, addresses)| addresses.is_empty());
+        // A seed is on this machine if the route to it has the seed's own IP as its source.
+        let own_address = remote_addresses.iter().find(|to| source_ip_for(**to) == Some(to.ip()));
+        let has_no_route =
+            !remote_addresses.is_empty() && remote_addresses.iter().all(|to| source_ip_for(*to).is_none());
+        let should_wait = has_unresolved_names || (wait_for_network && has_no_route);
+        let has_waited_for_remote_seed = own_address.is_some() && started_at.elapsed() >= REMOTE_SEED_TIMEOUT;
+        if !should_wait || has_waited_for_remote_seed {
+            let ip = own_address.map_or(Ipv4Addr::LOCALHOST.into(), SocketAddr::ip);
+            return (ip, DEFAULT_PORT).into();
         }
-        if !is_told && begun.elapsed() >= FIRST_SEED_TIMEOUT {
-            let what = if has_no_way { "a network that leads to the seeds" } else { "the name of a seed" };
+        if !has_warned && started_at.elapsed() >= FIRST_SEED_TIMEOUT {
+            let awaited =
+                if has_no_route { "a network that leads to the seeds" } else { "the name of a seed" };
             tracing::warn!(
-                "waiting for {what}, to find the address at which others reach this node; `listen` can set it"
+                "waiting for {awaited}, to find the address at which others reach this node; `listen` can set it"
             );
-            is_told = true;
+            has_warned = true;
         }
-        let _ = timeout(Duration::from_secs(1), found.changed()).await;
+        let _ = timeout(Duration::from_secs(1), resolved.changed()).await;
     }
 }
 
-/// The address from which this machine sends to `to`. Nothing is sent to find that out.
+/// Returns the source IP of this machine's route to `to`, or `None` without a route. Sends nothing.
 pub(crate) fn source_ip_for(to: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let wildcard_ip: IpAddr =
+        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((wildcard_ip, 0)).ok()?;
     socket.connect(to).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// The addresses that a socket at `local` can send to.
-pub(crate) fn socket_address_family(local: SocketAddr) -> AddressFamily {
-    match local {
+/// Returns the IP versions that a socket bound to `bind_address` can send to.
+pub(crate) fn socket_address_family(bind_address: SocketAddr) -> AddressFamily {
+    match bind_address {
         SocketAddr::V4(_) => AddressFamily::V4,
-        SocketAddr::V6(v6) if v6.ip().is_unspecified() => AddressFamily::All,
+        SocketAddr::V6(ipv6_address) if ipv6_address.ip().is_unspecified() => AddressFamily::All,
         SocketAddr::V6(_) => AddressFamily::V6,
     }
 }
@@ -411,93 +450,99 @@ mod tests {
 
     use super::*;
 
-    /// R37: names get other addresses or lose theirs, name servers fail or do not answer, and some names have a thousand
-    /// addresses.
+    /// Covers names that change or lose their addresses, DNS servers that fail or hang, and a name with
+    /// thousands of addresses.
     #[tokio::test(start_paused = true)]
-    async fn r37_names_are_looked_up_side_by_side_and_what_was_known_stays_while_the_server_is_silent() {
+    async fn resolves_names_concurrently_and_keeps_addresses_when_dns_fails() {
         let seeds: Vec<_> = ["silent:1", "moves:1", "fails:1", "many:1", "ends:1"]
             .map(|seed| Seed::new(seed).unwrap())
             .into();
-        let at = |last| SocketAddr::from(([10, 0, 0, last], 1));
-        let turn = Arc::new(AtomicU8::new(1));
-        let now = Arc::clone(&turn);
+        let address = |last_octet| SocketAddr::from(([10, 0, 0, last_octet], 1));
+        let phase = Arc::new(AtomicU8::new(1));
+        let resolver_phase = Arc::clone(&phase);
         let resolve = move |seed: String| {
-            let turn = now.load(Ordering::SeqCst);
+            let phase = resolver_phase.load(Ordering::SeqCst);
             async move {
                 match seed.as_str() {
                     "silent:1" => std::future::pending().await,
-                    "moves:1" => Ok(vec![at(turn), "[::ffff:10.0.0.9]:1".parse().unwrap()]),
-                    "fails:1" if turn > 1 => Err(io::Error::other("SERVFAIL")),
-                    "ends:1" if turn > 1 => Err(io::ErrorKind::NotFound.into()),
-                    "fails:1" | "ends:1" => Ok(vec![at(200)]),
+                    "moves:1" => Ok(vec![address(phase), "[::ffff:10.0.0.9]:1".parse().unwrap()]),
+                    "fails:1" if phase > 1 => Err(io::Error::other("SERVFAIL")),
+                    "ends:1" if phase > 1 => Err(io::ErrorKind::NotFound.into()),
+                    "fails:1" | "ends:1" => Ok(vec![address(200)]),
                     _ => Ok((1..=2_000).map(|port| SocketAddr::from(([10, 0, 1, 1], port))).collect()),
                 }
             }
         };
-        let (sender, mut found) = watch::channel(unresolved_seeds(&seeds));
+        let (sender, mut resolved) = watch::channel(unresolved_seeds(&seeds));
         tokio::spawn(run_resolver(seeds, sender, IsolationFlag::default(), resolve));
-        let begun = Instant::now();
-        assert!(!initial_addresses(&mut found).await.is_empty());
-        assert!(begun.elapsed() < Duration::from_secs(1), "a silent name delays nobody");
-        for round in 1..=2 {
-            turn.store(round, Ordering::SeqCst);
-            let has_ended = |found: &ResolvedSeeds| found.seeds[4].1.is_empty() == (round > 1);
-            let moved = |found: &ResolvedSeeds| found.seeds[1].1 == [at(round), at(9)] && has_ended(found);
-            let known = found.wait_for(moved).await.unwrap().clone();
-            assert_eq!((known.seeds[0].1.len(), known.seeds[2].1.as_slice()), (0, &[at(200)][..]));
-            assert_eq!(known.addresses().len(), MAX_SEED_ADDRESSES);
+        let started_at = Instant::now();
+        assert!(!initial_addresses(&mut resolved).await.is_empty());
+        assert!(started_at.elapsed() < Duration::from_secs(1), "a silent name delays nobody");
+        for current_phase in 1..=2 {
+            phase.store(current_phase, Ordering::SeqCst);
+            let is_removal_applied =
+                |seeds: &ResolvedSeeds| seeds.seeds[4].1.is_empty() == (current_phase > 1);
+            let is_phase_applied = |seeds: &ResolvedSeeds| {
+                seeds.seeds[1].1 == [address(current_phase), address(9)] && is_removal_applied(seeds)
+            };
+            let current = resolved.wait_for(is_phase_applied).await.unwrap().clone();
+            assert_eq!((current.seeds[0].1.len(), current.seeds[2].1.as_slice()), (0, &[address(200)][..]));
+            assert_eq!(current.addresses().len(), MAX_SEED_ADDRESSES);
         }
     }
 
-    /// A name server that lists a service one by one may know this node alone at first.
+    /// When DNS lists the instances of a service one by one, the first lookup may return only this node.
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_is_alone_soon_looks_up_its_seeds_again() {
-        let begun = Instant::now();
-        let alone = IsolationFlag::default();
-        let asked = Arc::new(std::sync::Mutex::new(Vec::new()));
-        let noted = Arc::clone(&asked);
+    async fn an_isolated_node_resolves_its_seeds_more_often() {
+        let started_at = Instant::now();
+        let isolation = IsolationFlag::default();
+        let lookup_times = Arc::new(std::sync::Mutex::new(Vec::new()));
+        let recorded_times = Arc::clone(&lookup_times);
         let resolve = move |_| {
-            noted.lock().unwrap().push(begun.elapsed().as_secs());
+            recorded_times.lock().unwrap().push(started_at.elapsed().as_secs());
             async { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]) }
         };
         let seeds = vec![Seed::new("all:1").unwrap()];
-        let (sender, found) = watch::channel(unresolved_seeds(&seeds));
-        tokio::spawn(run_resolver(seeds, sender, alone.clone(), resolve));
+        let (sender, resolved) = watch::channel(unresolved_seeds(&seeds));
+        tokio::spawn(run_resolver(seeds, sender, isolation.clone(), resolve));
         tokio::time::sleep(Duration::from_secs(8)).await;
-        alone.set(false);
+        isolation.set(false);
         tokio::time::sleep(Duration::from_secs(70)).await;
-        assert_eq!(*asked.lock().unwrap(), [0, 1, 3, 7, 15, 45, 75]);
-        drop(found);
+        assert_eq!(*lookup_times.lock().unwrap(), [0, 1, 3, 7, 15, 45, 75]);
+        drop(resolved);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn seeds_that_are_all_addresses_are_looked_up_once() {
-        for (seeds, times) in [(["10.0.0.1:1", "[::1]:1"], 2), (["10.0.0.1:1", "name:1"], 4)] {
+    async fn resolves_only_once_if_all_seeds_are_ip_addresses() {
+        for (seeds, expected_lookups) in [(["10.0.0.1:1", "[::1]:1"], 2), (["10.0.0.1:1", "name:1"], 4)] {
             let seeds = parse_seeds(seeds, None).unwrap();
-            let asked = Arc::new(AtomicU8::new(0));
-            let noted = Arc::clone(&asked);
+            let lookup_count = Arc::new(AtomicU8::new(0));
+            let recorded_count = Arc::clone(&lookup_count);
             let resolve = move |_| {
-                noted.fetch_add(1, Ordering::SeqCst);
+                recorded_count.fetch_add(1, Ordering::SeqCst);
                 async { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]) }
             };
-            let (sender, found) = watch::channel(unresolved_seeds(&seeds));
-            let alone = IsolationFlag::default();
-            alone.set(false);
-            let mut task = tokio::spawn(run_resolver(seeds, sender, alone, resolve));
+            let (sender, resolved) = watch::channel(unresolved_seeds(&seeds));
+            let isolation = IsolationFlag::default();
+            isolation.set(false);
+            let mut task = tokio::spawn(run_resolver(seeds, sender, isolation, resolve));
             assert!(
                 timeout(MAX_RESOLVE_INTERVAL + MIN_RESOLVE_INTERVAL, &mut task).await.is_err(),
                 "it lasts as long as the receiver"
             );
-            assert_eq!((asked.load(Ordering::SeqCst), found.borrow().is_complete), (times, true));
-            drop(found);
+            assert_eq!(
+                (lookup_count.load(Ordering::SeqCst), resolved.borrow().is_complete),
+                (expected_lookups, true)
+            );
+            drop(resolved);
             task.await.unwrap();
         }
     }
 
-    /// R37: a comma after the last seed does not make another seed on this machine.
+    /// In particular, a trailing comma is an error, and does not add a seed on this machine.
     #[test]
-    fn r37_a_seed_is_host_and_port() {
-        for (good, seed) in [
+    fn parses_valid_seeds_and_rejects_malformed_ones() {
+        for (input, expected) in [
             ("10.0.0.7:8434", "10.0.0.7:8434"),
             ("10.0.0.7", "10.0.0.7:8434"),
             ("[10.0.0.7]:99", "10.0.0.7:99"),
@@ -509,9 +554,9 @@ mod tests {
             ("_tidings._udp.example.org:99", "_tidings._udp.example.org:99"),
             ("_tidings.example.org", "_tidings.example.org:8434"),
         ] {
-            assert_eq!(Seed::new(good).unwrap(), Seed(seed.to_owned()));
+            assert_eq!(Seed::new(input).unwrap(), Seed(expected.to_owned()));
         }
-        for bad in [
+        for invalid_input in [
             "",
             "host:",
             ":8434",
@@ -525,32 +570,33 @@ mod tests {
             "host:99999",
             "[::1",
         ] {
-            assert!(Seed::new(bad).is_err(), "{bad:?}");
+            assert!(Seed::new(invalid_input).is_err(), "{invalid_input:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_node_whose_seeds_are_all_here_is_on_loopback() {
+    async fn listens_on_loopback_if_all_seeds_are_on_loopback() {
         for seeds in [&[][..], &["127.0.0.1:1", "[::1]:1"]] {
             let seeds: Vec<_> = seeds.iter().map(|seed| Seed::new(seed).unwrap()).collect();
-            let (_sender, mut found) = watch::channel(unresolved_seeds(&seeds));
+            let (_sender, mut resolved) = watch::channel(unresolved_seeds(&seeds));
             assert_eq!(
-                default_listen_address(&mut found, true).await,
+                default_listen_address(&mut resolved, true).await,
                 SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT))
             );
         }
     }
 
-    /// An address that no machine has a way to stands for all seeds of one that has no network yet.
+    /// A link-local address without a scope has no route on any machine, so it simulates a network that is
+    /// not up yet.
     #[tokio::test(start_paused = true)]
-    async fn a_node_without_a_network_waits_for_it() {
-        let nowhere = [Seed::new("[fe80::7]:1").unwrap()];
-        let (sender, mut found) = watch::channel(unresolved_seeds(&nowhere));
-        let asked = timeout(Duration::from_secs(60), default_listen_address(&mut found, true));
-        assert!(asked.await.is_err());
-        let here = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT));
-        assert_eq!(default_listen_address(&mut found, false).await, here, "the doctor tells it");
+    async fn waits_for_a_route_to_the_seeds_before_choosing_an_address() {
+        let unroutable_seeds = [Seed::new("[fe80::7]:1").unwrap()];
+        let (sender, mut resolved) = watch::channel(unresolved_seeds(&unroutable_seeds));
+        let pending_choice = timeout(Duration::from_secs(60), default_listen_address(&mut resolved, true));
+        assert!(pending_choice.await.is_err());
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT));
+        assert_eq!(default_listen_address(&mut resolved, false).await, loopback, "a diagnosis must not wait");
         sender.send_replace(unresolved_seeds(&[Seed::new("127.0.0.1:1").unwrap()]));
-        assert_eq!(default_listen_address(&mut found, true).await, here);
+        assert_eq!(default_listen_address(&mut resolved, true).await, loopback);
     }
 }

@@ -1,4 +1,6 @@
-//! Where datagrams and streams go: the network of this machine, or a transport of the user.
+//! The node's sockets: UDP and TCP, or a custom transport that the application supplies.
+//!
+//! The enums in this module hide that choice from the driver.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,46 +14,47 @@ use tokio::time::timeout;
 
 use crate::transport::{ByteStream, DynTransport, Incoming};
 
-/// A socket for datagrams.
+/// A socket for datagrams: UDP, or a custom transport with its queue of incoming datagrams.
 #[derive(Debug)]
 pub(crate) enum DatagramSocket {
     Udp(Udp),
     Custom(Arc<dyn DynTransport>, Incoming<(Vec<u8>, SocketAddr)>),
 }
 
-/// A UDP socket that wakes its node only for what comes in. One of tokio also does so for each datagram that has left.
+/// A UDP socket that is registered for readability only. Tokio's `UdpSocket` would also wake the runtime
+/// after each datagram that is sent.
 #[cfg(unix)]
 #[derive(Debug)]
 pub(crate) struct Udp {
     socket: AsyncFd<std::net::UdpSocket>,
-    /// Where it is bound. The node asks for that in each round.
+    /// The bound address, cached because the driver reads it in every gossip round.
     address: SocketAddr,
 }
 
 #[cfg(not(unix))]
 pub(crate) type Udp = UdpSocket;
 
-/// A socket on which other nodes open streams.
+/// A listener that accepts streams from other nodes, over TCP or a custom transport.
 #[derive(Debug)]
 pub(crate) enum StreamListener {
     Tcp(TcpListener),
     Custom(Incoming<(ByteStream, SocketAddr)>),
 }
 
-/// Opens streams to other nodes.
+/// A connector that opens streams to other nodes, over TCP or a custom transport.
 #[derive(Debug, Clone)]
 pub(crate) enum StreamConnector {
     Tcp,
     Custom(Arc<dyn DynTransport>),
 }
 
-/// What a node sends and receives with.
+/// A node's network endpoints: its datagram socket, stream listener and stream connector.
 pub(crate) type Sockets = (DatagramSocket, StreamListener, StreamConnector);
 
-/// How long a transport may take to send a datagram.
+/// How long a custom transport may take to send one datagram.
 const TRANSPORT_SEND_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Sends and receives by `transport`.
+/// Creates the sockets of a node that uses a custom `transport`.
 pub(crate) fn from_transport(transport: Arc<dyn DynTransport>) -> Sockets {
     let datagrams = Incoming::new(&transport, <dyn DynTransport>::receive);
     let streams = Incoming::new(&transport, <dyn DynTransport>::accept);
@@ -64,11 +67,11 @@ pub(crate) fn from_transport(transport: Arc<dyn DynTransport>) -> Sockets {
 
 #[cfg(unix)]
 impl Udp {
-    pub(crate) async fn bind(to: impl Into<SocketAddr>) -> io::Result<Self> {
-        let socket = crate::net::bind_udp(to.into())?;
+    pub(crate) async fn bind(bind_address: impl Into<SocketAddr>) -> io::Result<Self> {
+        let socket = crate::net::bind_udp(bind_address.into())?;
         let address = socket.local_addr()?;
-        // It is deprecated, since it takes things that change their descriptor. A socket of std never does, and the function
-        // in its place is unsafe.
+        // `with_interest` is deprecated because it accepts types that can change their file descriptor. A std
+        // socket never does, and the replacement function is unsafe.
         #[allow(deprecated)]
         AsyncFd::with_interest(socket, Interest::READABLE).map(|socket| Self { socket, address })
     }
@@ -88,16 +91,17 @@ impl Udp {
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<usize> {
         match self.socket.get_ref().send_to(bytes, to) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                // Hardly ever. Only now does it matter when there is room again.
+                // The send buffer is full, which is rare. Only now is a copy of the socket registered for
+                // writability.
                 UdpSocket::from_std(self.socket.get_ref().try_clone()?)?.send_to(bytes, to).await
             }
-            sent => sent,
+            result => result,
         }
     }
 }
 
 impl DatagramSocket {
-    /// Opens another socket of the same IP address, at any port.
+    /// Binds another UDP socket on the same IP address and an ephemeral port. Fails for a custom transport.
     pub(crate) async fn bind_ephemeral_port(&self) -> io::Result<Self> {
         match self {
             Self::Udp(socket) => Ok(Self::Udp(Udp::bind((socket.local_addr()?.ip(), 0)).await?)),
@@ -139,8 +143,9 @@ impl DatagramSocket {
         match self {
             Self::Udp(socket) => socket.send_to(bytes, to).await.map(drop),
             Self::Custom(transport, _) => {
-                let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the transport takes too long"));
-                timeout(TRANSPORT_SEND_TIMEOUT, transport.send(bytes, to)).await.unwrap_or_else(late)
+                let timeout_error =
+                    |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the transport takes too long"));
+                timeout(TRANSPORT_SEND_TIMEOUT, transport.send(bytes, to)).await.unwrap_or_else(timeout_error)
             }
         }
     }

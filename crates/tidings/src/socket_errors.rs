@@ -1,5 +1,8 @@
-//! What this machine itself refuses a node: to send datagrams, or to accept streams. No other node is at fault then,
-//! and nothing got lost on the way.
+//! Records errors of this machine's own sockets, from sending datagrams or accepting streams, for the log and
+//! the status.
+//!
+//! They are reported separately from packet loss, because the cause is local: no other node or network link
+//! is at fault.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The errors that came up, by their text.
+/// The socket errors that have occurred, by error message.
 #[derive(Debug, Default)]
 pub(crate) struct SocketErrors(BTreeMap<String, SocketErrorRecord>);
 
@@ -21,74 +24,79 @@ struct SocketErrorRecord {
     logged_at: Instant,
 }
 
-/// For how long an error counts as present after it last came up, and how often it is logged.
+/// How long an error stays in the status after it last occurred.
 const ERROR_TTL: Duration = Duration::from_secs(30);
+/// The minimum interval between two log lines about the same error.
 const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
-/// How many different errors are kept.
+/// The maximum number of distinct error messages that are recorded.
 const MAX_DISTINCT_ERRORS: usize = 16;
 
 impl SocketErrors {
-    /// Notes an `error`, which came up with a datagram of `bytes` for `to`. Logs it if it is new, or was last logged an
-    /// hour ago.
-    pub(crate) fn record(&mut self, to: SocketAddr, bytes: usize, error: &io::Error) {
+    /// Records an `error` that occurred with a datagram of `datagram_bytes` for the address `to`. Logs the
+    /// error if it is new, or was last logged at least an hour ago.
+    pub(crate) fn record(&mut self, to: SocketAddr, datagram_bytes: usize, error: &io::Error) {
         let now = Instant::now();
-        let text = error.to_string();
-        if self.0.len() >= MAX_DISTINCT_ERRORS && !self.0.contains_key(&text) {
+        let message = error.to_string();
+        if self.0.len() >= MAX_DISTINCT_ERRORS && !self.0.contains_key(&message) {
             return;
         }
         let mut is_new = false;
-        let refusal = self.0.entry(text).or_insert_with(|| {
+        let record = self.0.entry(message).or_insert_with(|| {
             is_new = true;
             SocketErrorRecord {
                 destination: to,
-                datagram_bytes: bytes,
+                datagram_bytes,
                 kind: error.kind(),
                 last_seen_at: now,
                 logged_at: now,
             }
         });
-        if is_new || now - refusal.logged_at >= LOG_INTERVAL {
-            refusal.logged_at = now;
+        if is_new || now - record.logged_at >= LOG_INTERVAL {
+            record.logged_at = now;
             tracing::warn!(%to, %error, "this machine refuses network traffic; `tidings status` shows further errors");
         }
-        refusal.destination = to;
-        refusal.datagram_bytes = bytes;
-        refusal.last_seen_at = now;
+        record.destination = to;
+        record.datagram_bytes = datagram_bytes;
+        record.last_seen_at = now;
     }
 
     fn recent_errors(&self) -> impl Iterator<Item = (&String, &SocketErrorRecord)> {
-        self.0.iter().filter(|(_, refusal)| refusal.last_seen_at.elapsed() < ERROR_TTL)
+        self.0.iter().filter(|(_, record)| record.last_seen_at.elapsed() < ERROR_TTL)
     }
 
-    /// Warnings about datagrams that could not be sent from the address `own`.
-    pub(crate) fn send_warnings(&self, own: SocketAddr) -> Vec<String> {
-        let say = |(error, refusal): (&String, &SocketErrorRecord)| {
-            let SocketErrorRecord { destination: to, datagram_bytes: bytes, kind, .. } = refusal;
-            if *kind == io::ErrorKind::InvalidInput && own.ip().is_loopback() {
+    /// Returns a warning for each recent error from sending datagrams from `own_address`.
+    pub(crate) fn send_warnings(&self, own_address: SocketAddr) -> Vec<String> {
+        let format_warning = |(error, record): (&String, &SocketErrorRecord)| {
+            let SocketErrorRecord { destination: to, datagram_bytes, kind, .. } = record;
+            if *kind == io::ErrorKind::InvalidInput && own_address.ip().is_loopback() {
                 return format!(
-                    "this node listens on {own}, which other machines can't reach, and {to} is on one: listen on an address that they \
+                    "this node listens on {own_address}, which other machines can't reach, and {to} is on one: listen on an address that they \
                      can reach"
                 );
             }
-            let fix = if *kind == io::ErrorKind::PermissionDenied { "its firewall" } else { "its network" };
-            format!("this machine does not send {bytes} bytes to {to} ({error}): look at {fix}")
+            let likely_cause =
+                if *kind == io::ErrorKind::PermissionDenied { "its firewall" } else { "its network" };
+            format!(
+                "this machine does not send {datagram_bytes} bytes to {to} ({error}): look at {likely_cause}"
+            )
         };
-        self.recent_errors().map(say).collect()
+        self.recent_errors().map(format_warning).collect()
     }
 
-    /// Warnings about what a transport of the user refuses to do.
-    pub(crate) fn transport_warnings(&self, what: &str) -> Vec<String> {
-        let say = |(error, refusal): (&String, &SocketErrorRecord)| {
-            format!("the transport does not {what} {} ({error}): mend it", refusal.destination)
+    /// Returns a warning for each recent error of a custom transport. `operation` names what failed, such as
+    /// "send to".
+    pub(crate) fn transport_warnings(&self, operation: &str) -> Vec<String> {
+        let format_warning = |(error, record): (&String, &SocketErrorRecord)| {
+            format!("the transport does not {operation} {} ({error}): mend it", record.destination)
         };
-        self.recent_errors().map(say).collect()
+        self.recent_errors().map(format_warning).collect()
     }
 
-    /// Warnings about streams that could not be accepted.
+    /// Returns a warning for each recent error from accepting streams.
     pub(crate) fn accept_warnings(&self) -> Vec<String> {
-        let say = |(error, _): (&String, &SocketErrorRecord)| {
+        let format_warning = |(error, _): (&String, &SocketErrorRecord)| {
             format!("this machine accepts no more streams ({error}): allow the process more open files")
         };
-        self.recent_errors().map(say).collect()
+        self.recent_errors().map(format_warning).collect()
     }
 }

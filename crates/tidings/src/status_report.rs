@@ -1,4 +1,7 @@
-//! What a node shows of itself, and what its status says.
+//! Builds the node's [`Status`], including its warnings, from the core and the driver's statistics.
+//!
+//! [`DriverStats`] holds what only the driver knows, such as traffic counters and I/O errors. [`DriverView`]
+//! combines those statistics with the core for read-only inspection.
 
 mod transfer_warnings;
 
@@ -19,20 +22,22 @@ use crate::seeds::attempts::SeedAttempts;
 use crate::socket_errors::SocketErrors;
 use crate::status::{BlockedStream, Contact, DiskHealth, Status, Traffic};
 
-/// After this many rounds, a node should know all nodes that run.
+/// The number of gossip rounds after which a node should know all running nodes, so that missing ones are
+/// reported.
 const MISSING_NODE_WARNING_ROUNDS: u64 = 10;
-/// After how many late rounds in a row there is a warning.
+/// The number of consecutive late gossip rounds that triggers a warning.
 const LATE_ROUNDS_THRESHOLD: u32 = 5;
-/// After how many intervals without a sign of life a node is silent.
+/// The number of gossip intervals without contact after which a node counts as silent.
 const SILENT_AFTER_INTERVALS: u32 = 3;
-/// How many silent nodes a warning names at most.
+/// The maximum number of node names that one warning lists.
 const MAX_LISTED_NAMES: usize = 5;
 
-/// What to say if no other node answers.
+/// The warning for a node that gets no response from any other node.
 pub(crate) const ISOLATION_WARNING: &str =
     "no other node answers: check this machine's network, and that UDP gets through both ways";
 
-/// A node as its driver shows it to questions.
+/// Read-only access to the core and the driver's statistics at one instant, as passed to `Command::Inspect`
+/// closures.
 pub(crate) struct DriverView<'a> {
     pub(crate) core: &'a Gossiper,
     pub(crate) now: Time,
@@ -40,98 +45,111 @@ pub(crate) struct DriverView<'a> {
     pub(crate) events: &'a broadcast::Sender<Arc<Event>>,
 }
 
-/// What the driver counts and notes for the status.
+/// The counters, errors and flags that the driver records for the node's status.
 #[derive(Debug, Default)]
 pub(crate) struct DriverStats {
     pub(crate) sent: Traffic,
     pub(crate) received: Traffic,
-    /// Signals each event that may concern services.
+    /// A channel that is notified of each event that may affect service instances.
     pub(crate) service_changes: watch::Sender<()>,
+    /// The number of datagrams and streams that the driver dropped, by reason.
     pub(crate) dropped: BTreeMap<&'static str, u64>,
-    /// `quarantined_files` are the damaged files that were set aside at the start. `recovered_from_damage` says that the node recovered
-    /// its state from damaged files.
+    /// The damaged files that were moved aside at startup.
     pub(crate) quarantined_files: Vec<PathBuf>,
+    /// Whether the node recovered its state from damaged files at startup.
     pub(crate) recovered_from_damage: bool,
-    /// Why the state could not be saved the last time, and why the addresses and names of other nodes could not.
+    /// The error of the last save of the node's state. `None` if that save succeeded.
     pub(crate) state_save_error: Option<String>,
-    /// Since when the disk has not answered, if that is long.
+    /// The start time of a save that has been running for so long that the disk counts as hung. `None`
+    /// otherwise.
     pub(crate) disk_hung_since: Option<Instant>,
+    /// The error of the last save of the peers' addresses and names. `None` if that save succeeded.
     pub(crate) peers_save_error: Option<String>,
-    /// The addresses of the seeds or the neighbours. `None` if there are none.
+    /// The resolved addresses of the seeds or the neighbours. `None` if none are configured.
     pub(crate) seeds: Option<watch::Receiver<ResolvedSeeds>>,
-    /// The exchanges with them.
+    /// The record of which gossip exchanges with seeds were answered.
     pub(crate) seed_attempts: SeedAttempts,
-    /// The nodes that were there before this one started, and of which nothing is known since.
+    /// The members from before this node's restart that it has learned nothing about since.
     pub(crate) missing_previous_members: Vec<NodeName>,
-    /// Whether there are others, so that a node whose seeds lead to itself alone has not joined yet.
+    /// Whether the cluster is known to have other nodes. If so, a node whose seeds all lead back to itself
+    /// has not joined yet.
     pub(crate) expects_others: bool,
-    /// The counters of what was refused, as they were in the last minutes.
+    /// Samples of the drop counters over the last few minutes, so that warnings cover only recent drops.
     pub(crate) recent_drops: RecentDrops,
-    /// Who sent the last datagram that was refused, by the reason, and when it came.
+    /// The sender and arrival time of the last rejected datagram, by reason for the rejection.
     pub(crate) last_rejected_senders: BTreeMap<&'static str, (SocketAddr, Instant)>,
-    /// The datagrams that this machine did not send, and the streams that it did not accept.
+    /// Recent errors from sending datagrams.
     pub(crate) send_errors: SocketErrors,
+    /// Recent errors from accepting streams.
     pub(crate) accept_errors: SocketErrors,
-    /// Whether a transport of the user takes the place of UDP and TCP, and whether it has no streams, so that a missing one
-    /// is no fault.
+    /// Whether a transport that the application supplied replaces UDP and TCP.
     pub(crate) has_custom_transport: bool,
+    /// Whether the custom transport does not support streams, in which case a failed stream is not reported.
     pub(crate) transport_lacks_streams: bool,
-    /// What is wrong if this machine has lost the address of this node.
+    /// The warning that this machine has lost the node's address. `None` while the machine has the address.
     pub(crate) lost_address_warning: Option<String>,
-    /// What users have the status say, by subject.
+    /// The warnings that the application added to the status, by subject.
     pub(crate) custom_warnings: BTreeMap<String, Vec<String>>,
-    /// How many events were told.
+    /// The number of events that the driver has emitted since the start.
     pub(crate) emitted_event_count: u64,
-    /// The fingerprints of this node's keys. The first one seals. Empty if the node does not encrypt.
+    /// The fingerprints of this node's keys, primary key first. Empty if the node does not encrypt.
     pub(crate) key_fingerprints: Vec<String>,
-    /// Why the keys could not be saved the last time, and whether they changed while they were saved.
+    /// The error of the last save of the key file. `None` if that save succeeded.
     pub(crate) keyring_save_error: Option<String>,
+    /// Whether the keys changed during the running save, so that they must be saved again.
     pub(crate) keys_changed_during_save: bool,
-    /// Whether the node also speaks without encryption.
+    /// Whether the node exchanges unencrypted traffic although it has keys.
     pub(crate) accepts_plaintext: bool,
-    /// The key that another node said is in use there, if this node does not have it.
+    /// The fingerprint of a key that another node claims to use and this node lacks, if any.
     pub(crate) unknown_peer_key: Option<String>,
-    /// The rejected owners that the log has named.
+    /// The owners whose rejected updates have already been logged.
     pub(crate) rejection_log: transfer_warnings::RejectionLog,
 }
 
 impl DriverStats {
-    /// Counts something that was dropped, by its `reason`.
+    /// Increments the counter of datagrams and streams that were dropped for `reason`.
     pub(crate) fn count_drop(&mut self, reason: &'static str) {
         *self.dropped.entry(reason).or_default() += 1;
     }
 
-    /// Takes an encrypted datagram at a node that has no keys. It may say which key the other nodes use.
+    /// Records the key fingerprint in an encrypted datagram, if the datagram is a key hint. A node without
+    /// keys uses this to report which key the other nodes have.
     pub(crate) fn record_key_hint(&mut self, bytes: &[u8]) {
-        if let &[_, 3, a, b, c, d] = bytes {
-            self.unknown_peer_key = Some(format!("{:08x}", u32::from_be_bytes([a, b, c, d])));
+        if let &[_, 3, byte_0, byte_1, byte_2, byte_3] = bytes {
+            self.unknown_peer_key =
+                Some(format!("{:08x}", u32::from_be_bytes([byte_0, byte_1, byte_2, byte_3])));
         }
     }
 
-    /// Notes who sent a datagram that was refused.
+    /// Records `from` as the sender of the latest datagram that was rejected for `reason`.
     pub(crate) fn record_rejected_sender(&mut self, reason: &'static str, from: SocketAddr) {
         self.last_rejected_senders.insert(reason, (from, Instant::now()));
     }
 
-    /// Who sent the last datagram that was refused for `reason`, in words to follow others. Empty if none came lately.
+    /// Returns a suffix for a warning that names the last sender of a datagram rejected for `reason`. The
+    /// suffix is empty if no such datagram arrived recently.
     fn last_sender_suffix(&self, reason: &str) -> String {
-        let last = self.last_rejected_senders.get(reason).filter(|(_, at)| at.elapsed() < WARNING_WINDOW);
-        last.map(|(from, _)| format!(", the last one from {from}")).unwrap_or_default()
+        let last_sender = self
+            .last_rejected_senders
+            .get(reason)
+            .filter(|(_, rejected_at)| rejected_at.elapsed() < WARNING_WINDOW);
+        last_sender.map(|(from, _)| format!(", the last one from {from}")).unwrap_or_default()
     }
 
-    /// Notes the counters of what was refused. The driver calls this after all that happens.
+    /// Samples the drop counters and logs changes in the rejected owners. The driver calls this in every
+    /// iteration of its event loop.
     pub(crate) fn update_from_core(&mut self, core: &Gossiper) {
-        let mut recent = std::mem::take(&mut self.recent_drops);
-        recent.sample_if_due(|| self.total_drop_counts(core));
-        self.recent_drops = recent;
+        let mut recent_drops = std::mem::take(&mut self.recent_drops);
+        recent_drops.sample_if_due(|| self.total_drop_counts(core));
+        self.recent_drops = recent_drops;
         self.rejection_log.update(core);
     }
 
-    /// All that was refused, by the driver and by the core.
+    /// Returns the drop counts of the driver and the core combined, by reason.
     pub(crate) fn total_drop_counts(&self, core: &Gossiper) -> DropCounts {
         let mut dropped = self.dropped.clone();
-        for (reason, times) in core.drop_counts() {
-            *dropped.entry(reason).or_default() += times;
+        for (reason, count) in core.drop_counts() {
+            *dropped.entry(reason).or_default() += count;
         }
         dropped
     }
@@ -139,23 +157,27 @@ impl DriverStats {
 
 impl DriverView<'_> {
     pub(crate) fn status(&self) -> Status {
-        let count = |wanted| {
-            self.core.member_counts().into_iter().find(|(standing, _)| *standing == wanted).map_or(0, |c| c.1)
+        let count_members = |wanted_state| {
+            let counts = self.core.member_counts();
+            counts.into_iter().find(|(state, _)| *state == wanted_state).map_or(0, |(_, count)| count)
         };
-        let silence = self.core.unresponsive_nodes(self.now.moment);
+        let unresponsive = self.core.unresponsive_nodes(self.now.moment);
         let dropped = self.stats.total_drop_counts(self.core);
-        let blocked = self.core.blocked_streams(self.now.moment).into_iter();
-        let blocked = blocked.filter(|_| !self.stats.transport_lacks_streams);
-        let blocked_streams: Vec<_> = blocked.map(|(address, end)| BlockedStream { address, end }).collect();
+        let mut blocked_streams = Vec::new();
+        if !self.stats.transport_lacks_streams {
+            for (address, end) in self.core.blocked_streams(self.now.moment) {
+                blocked_streams.push(BlockedStream { address, end });
+            }
+        }
         Status {
             name: self.core.name().clone(),
             cluster: self.core.config().cluster.clone(),
             gossip: self.core.address(),
             generation: self.core.generation(),
-            live: count(MemberState::Live),
-            silent: silence.nodes.len(),
-            unreachable: count(MemberState::Unreachable),
-            departed: count(MemberState::Departed),
+            live: count_members(MemberState::Live),
+            silent: unresponsive.nodes.len(),
+            unreachable: count_members(MemberState::Unreachable),
+            departed: count_members(MemberState::Departed),
             digest: format!("{:016x}", self.core.state_hash()),
             converged: self.core.is_converged() && self.has_joined(),
             lag: self.core.lag(self.now.moment),
@@ -174,24 +196,27 @@ impl DriverView<'_> {
             disk: self.disk_health(),
             sent: self.stats.sent,
             received: self.stats.received,
-            warnings: self.warnings(&silence, &dropped, &blocked_streams),
+            warnings: self.warnings(&unresponsive, &dropped, &blocked_streams),
             dropped,
             blocked_streams,
         }
     }
 
-    /// The last contact with each other node.
+    /// Returns, for each other node, the time since the last contact and for how long the node has been
+    /// suspected.
     pub(crate) fn contacts(&self) -> BTreeMap<NodeName, Contact> {
         let now = self.now.moment;
-        let silence = self.core.unresponsive_nodes(self.now.moment);
+        let unresponsive = self.core.unresponsive_nodes(self.now.moment);
         let interval = self.core.config().interval;
-        let contact = |(name, (quiet, failed)): (NodeName, (Duration, Option<Duration>))| {
-            let is_suspected = silence.nodes.binary_search(&name).is_ok();
-            // Without a failed attempt, its silence speaks against it.
-            let since = failed.unwrap_or_else(|| quiet.saturating_sub(SILENT_AFTER_INTERVALS * interval));
-            (name, Contact { quiet, suspected_for: is_suspected.then_some(since) })
-        };
-        self.core.contact_ages(now).into_iter().map(contact).collect()
+        let to_contact =
+            |(name, (quiet_for, since_failed_probe)): (NodeName, (Duration, Option<Duration>))| {
+                let is_suspected = unresponsive.nodes.binary_search(&name).is_ok();
+                // Without a failed probe, the suspicion dates from when the node began to count as silent.
+                let suspected_for = since_failed_probe
+                    .unwrap_or_else(|| quiet_for.saturating_sub(SILENT_AFTER_INTERVALS * interval));
+                (name, Contact { quiet: quiet_for, suspected_for: is_suspected.then_some(suspected_for) })
+            };
+        self.core.contact_ages(now).into_iter().map(to_contact).collect()
     }
 
     fn disk_health(&self) -> DiskHealth {
@@ -207,30 +232,30 @@ impl DriverView<'_> {
 
     fn warnings(
         &self,
-        silence: &UnresponsiveNodes,
+        unresponsive: &UnresponsiveNodes,
         dropped: &BTreeMap<&'static str, u64>,
-        blocked: &[BlockedStream],
+        blocked_streams: &[BlockedStream],
     ) -> Vec<String> {
         let mut warnings: Vec<String> =
-            self.isolation_warning().into_iter().chain(self.silent_nodes_warning(silence)).collect();
+            self.isolation_warning().into_iter().chain(self.silent_nodes_warning(unresponsive)).collect();
         if self.stats.has_custom_transport {
             warnings.extend(self.stats.send_errors.transport_warnings("send to"));
             warnings.extend(self.stats.accept_errors.transport_warnings("accept streams at"));
         } else {
             match &self.stats.lost_address_warning {
-                Some(lost) => warnings.push(lost.clone()),
+                Some(warning) => warnings.push(warning.clone()),
                 None => warnings.extend(self.stats.send_errors.send_warnings(self.core.address())),
             }
             warnings.extend(self.stats.accept_errors.accept_warnings());
         }
         warnings.extend(self.late_rounds_warning());
-        warnings.extend(self.link_warnings(silence));
+        warnings.extend(self.link_warnings(unresponsive));
         warnings.extend(self.missing_nodes_warning());
         warnings.extend(self.rejected_datagram_warnings(dropped));
         warnings.extend(self.key_mismatch_warning(dropped));
         warnings.extend(self.join_warning());
         warnings.extend(transfer_warnings::rejection_warnings(self.core));
-        warnings.extend(self.stream_warning(blocked));
+        warnings.extend(self.stream_warning(blocked_streams));
         if let Some(limit) = self.core.write_limit().filter(|_| self.core.is_throttling_writes()) {
             warnings.push(format!(
                 "the cluster receives more updates than it can process: this node may write only {limit} bytes per interval for \
@@ -248,10 +273,10 @@ impl DriverView<'_> {
                 "the key file can't be written ({error}): write the present keys into it, or the node has the former ones after a restart"
             ));
         }
-        if let Some(since) = self.stats.disk_hung_since {
+        if let Some(hung_since) = self.stats.disk_hung_since {
             warnings.push(format!(
                 "the disk has not answered for {} s, and writes wait for it: check the disk and its file system",
-                since.elapsed().as_secs()
+                hung_since.elapsed().as_secs()
             ));
         } else if let Some(error) = &self.stats.state_save_error {
             warnings.push(format!(
@@ -266,41 +291,49 @@ impl DriverView<'_> {
         warnings
     }
 
-    /// A warning that this machine does not give the node its turn in time.
+    /// Returns a warning if several gossip rounds in a row started late, which suggests an overloaded
+    /// machine.
     fn late_rounds_warning(&self) -> Option<String> {
-        let rounds = Some(self.core.late_rounds()).filter(|rounds| *rounds >= LATE_ROUNDS_THRESHOLD)?;
+        let rounds = self.core.late_rounds();
+        if rounds < LATE_ROUNDS_THRESHOLD {
+            return None;
+        }
         Some(format!(
             "the last {rounds} gossip rounds of this node began late: check whether its machine is overloaded, throttled or \
              short of memory"
         ))
     }
 
-    /// A warning about live nodes that do not answer.
-    fn silent_nodes_warning(&self, silence: &UnresponsiveNodes) -> Option<String> {
-        if silence.nodes.is_empty() {
+    /// Returns a warning that lists the live nodes that do not respond, if there are any.
+    fn silent_nodes_warning(&self, unresponsive: &UnresponsiveNodes) -> Option<String> {
+        if unresponsive.nodes.is_empty() {
             return None;
         }
-        if silence.is_alone {
+        if unresponsive.is_alone {
             return Some(ISOLATION_WARNING.into());
         }
-        let [(_, live), ..] = self.core.member_counts();
-        let silent = silence.nodes.len();
-        let (first, rest) = silence.nodes.split_at(silent.min(MAX_LISTED_NAMES));
-        let names = first.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let names =
-            if rest.is_empty() { names } else { format!("{names} and {}", format_others(rest.len())) };
-        let (verb, they, them) =
-            if silent == 1 { ("does", "it runs", "it") } else { ("do", "they run", "them") };
-        // If others answer, this machine's network works.
-        let network = if silent + 1 < live {
-            format!("the network to {them}")
+        let [(_, live_count), ..] = self.core.member_counts();
+        let silent_count = unresponsive.nodes.len();
+        let (listed, unlisted) = unresponsive.nodes.split_at(silent_count.min(MAX_LISTED_NAMES));
+        let names = listed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let names = if unlisted.is_empty() {
+            names
+        } else {
+            format!("{names} and {}", format_others(unlisted.len()))
+        };
+        let (verb, subject_runs, object_pronoun) =
+            if silent_count == 1 { ("does", "it runs", "it") } else { ("do", "they run", "them") };
+        // If some other node still responds, this machine's own network works.
+        let network = if silent_count + 1 < live_count {
+            format!("the network to {object_pronoun}")
         } else {
             "this machine's network".to_owned()
         };
-        Some(format!("{names} {verb} not answer: check whether {they}, and {network}"))
+        Some(format!("{names} {verb} not answer: check whether {subject_runs}, and {network}"))
     }
 
-    /// A warning about nodes that were there before this one started and are unknown now, perhaps since a power cut.
+    /// Returns a warning about members from before this node's restart that are unknown now, for example
+    /// because they did not come back after a power cut.
     fn missing_nodes_warning(&self) -> Option<String> {
         if self.stats.missing_previous_members.is_empty()
             || self.core.heartbeat().0 < MISSING_NODE_WARNING_ROUNDS
@@ -308,10 +341,10 @@ impl DriverView<'_> {
             return None;
         }
         let now = self.now.moment;
-        let known: BTreeSet<_> = self.core.members(now).into_iter().map(|member| member.name).collect();
-        let gone: BTreeSet<_> =
+        let known_names: BTreeSet<_> = self.core.members(now).into_iter().map(|member| member.name).collect();
+        let forgotten_names: BTreeSet<_> =
             self.core.forgotten_nodes(now).into_iter().map(|forgotten| forgotten.name).collect();
-        let is_missing = |name: &&NodeName| !known.contains(*name) && !gone.contains(*name);
+        let is_missing = |name: &&NodeName| !known_names.contains(*name) && !forgotten_names.contains(*name);
         let missing: Vec<_> =
             self.stats.missing_previous_members.iter().filter(is_missing).map(ToString::to_string).collect();
         (!missing.is_empty()).then(|| {
@@ -320,8 +353,8 @@ impl DriverView<'_> {
                 missing.join(", "),
                 if missing.len() == 1 { "was" } else { "were" },
                 if missing.len() == 1 { "is" } else { "are" },
-                // A node that nobody answers is most likely itself the one that is apart.
-                if known.len() > 1 {
+                // If this node knows no other node, it is most likely the one that is cut off.
+                if known_names.len() > 1 {
                     "it runs, or remove it if it is gone for good"
                 } else {
                     "this machine reaches the others"
@@ -330,101 +363,106 @@ impl DriverView<'_> {
         })
     }
 
-    /// Warnings about links that carry datagrams only one way, or only small ones.
-    fn link_warnings(&self, silence: &UnresponsiveNodes) -> Vec<String> {
+    /// Returns warnings about links that carry datagrams in only one direction, or that have a reduced path
+    /// MTU.
+    fn link_warnings(&self, unresponsive: &UnresponsiveNodes) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let [first, rest @ ..] = silence.one_way.as_slice() {
-            let (more, run) = match rest.len() {
+        if let [first_node, rest @ ..] = unresponsive.one_way.as_slice() {
+            let (others_suffix, verb_phrase) = match rest.len() {
                 0 => (String::new(), "runs, but does"),
-                number => (format!(" and {}", format_others(number)), "run, but do"),
+                count => (format!(" and {}", format_others(count)), "run, but do"),
             };
             warnings.push(format!(
-                "{first}{more} {run} not answer this node: let UDP through both ways between the machines"
+                "{first_node}{others_suffix} {verb_phrase} not answer this node: let UDP through both ways between the machines"
             ));
         }
-        if let [(first, size), ..] = self.core.reduced_path_mtus(self.now.moment).as_slice() {
+        if let [(first_node, max_bytes), ..] = self.core.reduced_path_mtus(self.now.moment).as_slice() {
             warnings.push(format!(
-                "datagrams of more than {size} bytes do not get to {first}: set `datagram` to what all networks on the way carry"
+                "datagrams of more than {max_bytes} bytes do not get to {first_node}: set `datagram` to what all networks on the way carry"
             ));
         }
         warnings
     }
 
-    /// The live nodes that can't open what this node encrypts.
+    /// Returns the live nodes that lack this node's primary key, and therefore cannot decrypt its traffic.
     pub(crate) fn nodes_without_primary_key(&self) -> Vec<NodeName> {
-        let Some(own) = self.stats.key_fingerprints.first() else { return Vec::new() };
-        let about = self.core.descriptions();
-        let opens = |name: &NodeName| {
-            about.get(name).is_some_and(|about| NodeDescription::from_value(about).keys.contains(own))
+        let Some(primary_key) = self.stats.key_fingerprints.first() else { return Vec::new() };
+        let descriptions = self.core.descriptions();
+        let has_primary_key = |name: &NodeName| {
+            descriptions.get(name).is_some_and(|description| {
+                NodeDescription::from_value(description).keys.contains(primary_key)
+            })
         };
-        let live =
-            self.core.members(self.now.moment).into_iter().filter(|member| {
-                member.standing == MemberState::Live && !member.is_self && !opens(&member.name)
-            });
-        live.map(|member| member.name).collect()
+        let nodes_without_key = self.core.members(self.now.moment).into_iter().filter(|member| {
+            member.standing == MemberState::Live && !member.is_self && !has_primary_key(&member.name)
+        });
+        nodes_without_key.map(|member| member.name).collect()
     }
 
-    /// A warning if others encrypt in another way than this node: with keys that it does not have, or not at all.
+    /// Returns a warning if this node and others disagree about encryption: they use a key that this node
+    /// lacks, or only one side encrypts.
     fn key_mismatch_warning(&self, dropped: &BTreeMap<&'static str, u64>) -> Option<String> {
-        let times =
+        let recent_count =
             |reason| self.stats.recent_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0));
-        let own = self.stats.key_fingerprints.join(", ");
-        // The key may have come since.
-        let theirs = self.stats.unknown_peer_key.as_deref();
-        let has_it = theirs.is_some_and(|key| self.stats.key_fingerprints.iter().any(|own| own == key));
-        if times("encrypted") > 0 {
-            let which = theirs.map(|key| format!(" (key: {key})")).unwrap_or_default();
+        let own_keys = self.stats.key_fingerprints.join(", ");
+        // This node may have received the key since the other node reported it.
+        let peer_key = self.stats.unknown_peer_key.as_deref();
+        let has_peer_key =
+            peer_key.is_some_and(|key| self.stats.key_fingerprints.iter().any(|own_key| own_key == key));
+        if recent_count("encrypted") > 0 {
+            let key_suffix = peer_key.map(|key| format!(" (key: {key})")).unwrap_or_default();
             return Some(format!(
-                "the other nodes encrypt what they send, and this node has no key: give it their key file{which}"
+                "the other nodes encrypt what they send, and this node has no key: give it their key file{key_suffix}"
             ));
         }
-        if !has_it && (theirs.is_some() || times("key") > 0) {
-            let theirs = theirs.unwrap_or("unknown");
+        if !has_peer_key && (peer_key.is_some() || recent_count("key") > 0) {
+            let peer_key = peer_key.unwrap_or("unknown");
             return Some(format!(
-                "other nodes use a key that this node does not have ({theirs}; here: {own}): give all nodes the same key file"
+                "other nodes use a key that this node does not have ({peer_key}; here: {own_keys}): give all nodes the same key file"
             ));
         }
-        (times("plain") > 0).then(|| {
-            let last = self.stats.last_sender_suffix("plain");
+        (recent_count("plain") > 0).then(|| {
+            let sender_suffix = self.stats.last_sender_suffix("plain");
             format!(
-                "datagrams without encryption were refused{last}: if that node is of this cluster, give it the key file"
+                "datagrams without encryption were refused{sender_suffix}: if that node is of this cluster, give it the key file"
             )
         })
     }
 
-    /// Warnings about what was refused in the last minutes, by this node or by others.
+    /// Returns warnings about datagrams that this node rejected in the last few minutes, and about other
+    /// nodes that reject this one.
     fn rejected_datagram_warnings(&self, dropped: &BTreeMap<&'static str, u64>) -> Vec<String> {
         let cluster = &self.core.config().cluster;
-        let times =
+        let recent_count =
             |reason| self.stats.recent_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0));
         let mut warnings = Vec::new();
-        let mut warn = |reason, text: &dyn Fn(u64, String) -> String| {
-            if times(reason) > 0 {
-                warnings.push(text(times(reason), self.stats.last_sender_suffix(reason)));
+        let mut warn_if_dropped = |reason, format_warning: &dyn Fn(u64, String) -> String| {
+            if recent_count(reason) > 0 {
+                warnings.push(format_warning(recent_count(reason), self.stats.last_sender_suffix(reason)));
             }
         };
-        warn("cluster", &|times, last| {
+        warn_if_dropped("cluster", &|count, sender_suffix| {
             format!(
-                "{times} datagrams of another cluster were refused{last}: if they were meant for this one, give all nodes \
+                "{count} datagrams of another cluster were refused{sender_suffix}: if they were meant for this one, give all nodes \
                  the cluster name {cluster:?}"
             )
         });
-        warn("version", &|times, last| {
+        warn_if_dropped("version", &|count, sender_suffix| {
             format!(
-                "{times} datagrams of another protocol version were refused{last}: run the same release on all nodes"
+                "{count} datagrams of another protocol version were refused{sender_suffix}: run the same release on all nodes"
             )
         });
-        warn("unbelievable", &|times, last| {
+        warn_if_dropped("unbelievable", &|count, sender_suffix| {
             format!(
-                "{times} datagrams had impossible times{last}: check the clocks of this and the other machines"
+                "{count} datagrams had impossible times{sender_suffix}: check the clocks of this and the other machines"
             )
         });
-        warn("flood", &|times, last| {
+        warn_if_dropped("flood", &|count, sender_suffix| {
             format!(
-                "{times} datagrams were dropped, since their source sends too many{last}: check that node"
+                "{count} datagrams were dropped, since their source sends too many{sender_suffix}: check that node"
             )
         });
-        if self.core.has_seen_duplicate_name() && times("own_name") > 0 {
+        if self.core.has_seen_duplicate_name() && recent_count("own_name") > 0 {
             warnings.push(format!(
                 "another process uses the name {}: give each node a name of its own",
                 self.core.name()
@@ -440,7 +478,7 @@ impl DriverView<'_> {
     }
 }
 
-/// "1 other", or "7 others".
-fn format_others(number: usize) -> String {
-    format!("{number} other{}", if number == 1 { "" } else { "s" })
+/// Formats a count as "1 other" or "7 others".
+fn format_others(count: usize) -> String {
+    format!("{count} other{}", if count == 1 { "" } else { "s" })
 }

@@ -1,4 +1,8 @@
-//! Streams. Each has a task, which reads and writes its messages.
+//! The node's streams (TCP connections, or those of a custom transport), for messages that do not fit in a
+//! datagram.
+//!
+//! Each stream has its own task, which frames, encrypts and decodes messages and reports to the driver
+//! through [`StreamEvent`]s. A slow peer therefore never blocks the driver.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,94 +20,103 @@ use crate::encryption::{StreamCipher, StreamCipherFactory};
 use crate::socket::StreamConnector;
 use crate::transport::{ByteStream, Duplex};
 
-/// The streams of a node.
+/// The set of a node's open streams, through which the driver opens, writes to and closes them.
 #[derive(Debug)]
 pub(crate) struct Streams {
     codec: MessageCodec,
     connector: StreamConnector,
-    /// What encrypts new streams, if the node has keys.
+    /// The factory for the ciphers of new streams. `None` if the node has no keys.
     cipher_factory: Option<StreamCipherFactory>,
-    /// The longest message on a stream that this node opened, in bytes.
+    /// The maximum size of an incoming message on a stream that this node opened, in bytes.
     max_message_bytes: usize,
     writers: BTreeMap<StreamId, mpsc::Sender<Vec<u8>>>,
-    /// Those that are being opened.
+    /// The tasks of outgoing streams that are still connecting.
     connect_tasks: JoinSet<()>,
     events: mpsc::Sender<(StreamId, StreamEvent)>,
 }
 
-/// What happens on a stream.
+/// An event that a stream's task reports to the driver.
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
-    /// A message of this many bytes came in.
+    /// A complete message arrived. The number is its encoded size in bytes.
     Message(Box<Message>, usize),
-    /// Bytes that are not a message came in, and the stream was closed. This is the reason.
+    /// Invalid bytes arrived, so the stream is being closed. The string is the reason, for the drop counters.
     InvalidData(&'static str),
-    /// A part of a message came in.
+    /// More bytes of an incomplete message arrived.
     Progress,
-    /// A message was written.
+    /// An outgoing message was written in full.
     Written,
-    /// The stream ended.
+    /// The stream failed to open, or ended.
     Closed(StreamEnd),
-    /// The transport has no streams.
+    /// The stream could not be opened, because the custom transport does not support streams.
     Unsupported,
 }
 
-/// The first byte of all that is encrypted.
+/// The first byte of every encrypted datagram and stream.
 pub(crate) const ENCRYPTED_MARKER: u8 = b'E';
-/// How many of these may wait for the node before streams have to wait.
+/// How many stream events may be queued for the driver before the stream tasks have to wait.
 const EVENT_QUEUE_CAPACITY: usize = 64;
-/// How many messages may wait to be written to a stream. The core gives one at a time.
+/// How many outgoing messages may be queued per stream. The core normally hands over one at a time.
 const WRITE_QUEUE_CAPACITY: usize = 4;
-/// The longest message on a stream that another node opened, in bytes. Such a message asks for something.
+/// The maximum size of an incoming message on a stream that another node opened, in bytes. Such messages are
+/// requests, so they are small.
 const MAX_REQUEST_BYTES: usize = 1 << 20;
-/// How long it may take to open a stream, and to close it.
+/// The timeout for each of connecting, the encryption handshake, and closing a stream.
 const OPEN_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a peer may take no bytes at all. A socket becomes writable only once a good part of its buffer is free,
-/// which takes many seconds on a slow link.
+/// How long a write may make no progress before the stream fails. This is long because a socket becomes
+/// writable only once much of its buffer is free, which takes many seconds on a slow link.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How many bytes of an unfinished message count as progress. A peer that sends fewer in ten seconds has stalled.
+/// The number of bytes of an incomplete message that counts as progress. A peer that sends fewer in ten
+/// seconds is considered stalled.
 const MIN_PROGRESS_BYTES: usize = 4 << 10;
-/// How many bytes are read at a time.
+/// The size of each stream's read buffer, in bytes.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
 impl Streams {
     pub(crate) fn new(
-        seal: MessageCodec,
-        longest: usize,
+        codec: MessageCodec,
+        max_message_bytes: usize,
         connector: StreamConnector,
     ) -> (Self, mpsc::Receiver<(StreamId, StreamEvent)>) {
-        let (news, inbox) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let (event_sender, event_receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let writers = BTreeMap::new();
-        let opening = JoinSet::new();
+        let connect_tasks = JoinSet::new();
         (
             Self {
-                codec: seal,
+                codec,
                 connector,
                 cipher_factory: None,
-                max_message_bytes: longest,
+                max_message_bytes,
                 writers,
-                connect_tasks: opening,
-                events: news,
+                connect_tasks,
+                events: event_sender,
             },
-            inbox,
+            event_receiver,
         )
     }
 
-    /// Encrypts new streams from now on.
-    pub(crate) fn set_cipher_factory(&mut self, ciphers: StreamCipherFactory) {
-        self.cipher_factory = Some(ciphers);
+    /// Sets the factory whose ciphers encrypt all streams that are opened or accepted from now on.
+    pub(crate) fn set_cipher_factory(&mut self, cipher_factory: StreamCipherFactory) {
+        self.cipher_factory = Some(cipher_factory);
     }
 
-    /// Opens a stream to `to`, in a task of its own.
-    pub(crate) fn open(&mut self, id: StreamId, to: SocketAddr, is_sealed: bool) {
-        let (mut task, news) = self.new_task(id, self.max_message_bytes, true);
-        task.cipher = task.cipher.filter(|_| is_sealed);
+    /// Opens a stream to `to` in a background task. The stream is encrypted if `is_encrypted` is true and the
+    /// node has keys.
+    pub(crate) fn open(&mut self, stream_id: StreamId, to: SocketAddr, is_encrypted: bool) {
+        let (mut task, event_sender) = self.new_task(stream_id, self.max_message_bytes, true);
+        if !is_encrypted {
+            task.cipher = None;
+        }
         let connector = self.connector.clone();
+        // Finished tasks stay in the set until they are joined.
         while self.connect_tasks.try_join_next().is_some() {}
         self.connect_tasks.spawn(async move {
-            let opened = timeout(OPEN_CLOSE_TIMEOUT, connector.connect(to)).await;
-            let told = match opened.map_err(io::Error::from).flatten() {
-                Ok(stream) => return drop(tokio::spawn(task.run(stream))),
+            let connect_result = timeout(OPEN_CLOSE_TIMEOUT, connector.connect(to)).await;
+            let event = match connect_result.map_err(io::Error::from).flatten() {
+                Ok(stream) => {
+                    tokio::spawn(task.run(stream));
+                    return;
+                }
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => StreamEvent::Unsupported,
                 Err(error) => {
                     tracing::debug!(%to, %error, "a stream could not be opened");
@@ -111,74 +124,79 @@ impl Streams {
                 }
             };
             // The node may have stopped.
-            let _ = news.send((id, told)).await;
+            let _ = event_sender.send((stream_id, event)).await;
         });
     }
 
-    /// Opens no more streams. After this, nothing uses the transport. Open streams go on to their end.
+    /// Aborts all connection attempts, after which nothing here uses the transport. Streams that are already
+    /// open continue until they end.
     pub(crate) async fn abort_connects(&mut self) {
         self.connect_tasks.shutdown().await;
     }
 
-    /// Takes a stream that another node opened. `accepts_plain` says whether it may be without encryption, although this
-    /// node has keys.
-    pub(crate) fn accept(&mut self, id: StreamId, stream: ByteStream, accepts_plain: bool) {
-        let (mut task, _) = self.new_task(id, MAX_REQUEST_BYTES, false);
-        task.accepts_plaintext = accepts_plain;
+    /// Spawns the task for a stream that another node opened. With `accepts_plaintext`, the stream may be
+    /// unencrypted although this node has keys.
+    pub(crate) fn accept(&mut self, stream_id: StreamId, stream: ByteStream, accepts_plaintext: bool) {
+        let (mut task, _) = self.new_task(stream_id, MAX_REQUEST_BYTES, false);
+        task.accepts_plaintext = accepts_plaintext;
         tokio::spawn(task.run(stream));
     }
 
     fn new_task(
         &mut self,
-        id: StreamId,
-        longest: usize,
-        is_opener: bool,
+        stream_id: StreamId,
+        max_message_bytes: usize,
+        is_initiator: bool,
     ) -> (StreamTask, mpsc::Sender<(StreamId, StreamEvent)>) {
-        let (writer, messages) = mpsc::channel(WRITE_QUEUE_CAPACITY);
-        self.writers.insert(id, writer);
-        let seal = self.codec.clone();
-        let frames = FrameDecoder::new(longest);
-        let news = self.events.clone();
-        let cipher = self.cipher_factory.as_ref().map(|ciphers| ciphers.new_cipher(is_opener));
+        let (writer, outgoing) = mpsc::channel(WRITE_QUEUE_CAPACITY);
+        self.writers.insert(stream_id, writer);
+        let codec = self.codec.clone();
+        let frames = FrameDecoder::new(max_message_bytes);
+        let event_sender = self.events.clone();
+        let cipher =
+            self.cipher_factory.as_ref().map(|cipher_factory| cipher_factory.new_cipher(is_initiator));
         let task = StreamTask {
-            id,
-            codec: seal,
+            id: stream_id,
+            codec,
             cipher,
             accepts_plaintext: false,
-            is_initiator: is_opener,
+            is_initiator,
             unreported_bytes: 0,
             frames,
-            outgoing: messages,
-            events: news.clone(),
+            outgoing,
+            events: event_sender.clone(),
         };
-        (task, news)
+        (task, event_sender)
     }
 
-    /// Writes `message` to a stream. Returns how many bytes that takes.
-    pub(crate) fn send(&mut self, id: StreamId, message: &Message) -> usize {
+    /// Queues `message` for writing to a stream, and returns its framed size in bytes.
+    pub(crate) fn send(&mut self, stream_id: StreamId, message: &Message) -> usize {
         let bytes = frame(&self.codec.encode(message));
         let len = bytes.len();
-        // If there is no room for the message, or the stream is closed, the stream ends anyway.
-        let _ = self.writers.get(&id).map(|writer| writer.try_send(bytes));
+        if let Some(writer) = self.writers.get(&stream_id) {
+            // If the queue is full or the stream is closed, the stream is going to end anyway.
+            let _ = writer.try_send(bytes);
+        }
         len
     }
 
-    /// Closes a stream once everything on it is written. Forgets a stream that ended by itself.
-    pub(crate) fn close(&mut self, id: StreamId) {
-        self.writers.remove(&id);
+    /// Closes a stream once its queued messages are written. Also releases the entry of a stream that has
+    /// already ended.
+    pub(crate) fn close(&mut self, stream_id: StreamId) {
+        self.writers.remove(&stream_id);
     }
 }
 
-/// The task of one stream. It ends with the stream, or once the node closes it.
+/// The task that reads and writes one stream. It runs until the stream ends or the driver closes it.
 struct StreamTask {
     id: StreamId,
     codec: MessageCodec,
-    /// What encrypts the stream, if the node has keys.
+    /// The stream's cipher. `None` if the stream is unencrypted.
     cipher: Option<StreamCipher>,
-    /// Whether the other side may do without.
+    /// Whether the peer may use this stream without encryption.
     accepts_plaintext: bool,
     is_initiator: bool,
-    /// How many bytes have arrived since the node last heard of progress.
+    /// The number of bytes received since the task last reported a message or progress to the driver.
     unreported_bytes: usize,
     frames: FrameDecoder,
     outgoing: mpsc::Receiver<Vec<u8>>,
@@ -187,20 +205,15 @@ struct StreamTask {
 
 impl StreamTask {
     async fn run(mut self, ByteStream(mut stream): ByteStream) {
-        let mut chunk = vec![0; READ_BUFFER_BYTES];
-        match timeout(OPEN_CLOSE_TIMEOUT, self.handshake(&mut *stream, &mut chunk))
-            .await
-            .map_err(io::Error::from)
-            .flatten()
-        {
-            Ok(()) => {}
-            Err(error) => {
-                tracing::debug!(stream = self.id.0, %error, "a stream did not begin");
-                return self.emit(StreamEvent::Closed(StreamEnd::Broken)).await;
-            }
+        let mut buffer = vec![0; READ_BUFFER_BYTES];
+        let handshake_result = timeout(OPEN_CLOSE_TIMEOUT, self.handshake(&mut *stream, &mut buffer)).await;
+        if let Err(error) = handshake_result.map_err(io::Error::from).flatten() {
+            tracing::debug!(stream = self.id.0, %error, "a stream did not begin");
+            self.emit(StreamEvent::Closed(StreamEnd::Broken)).await;
+            return;
         }
         loop {
-            let happened = tokio::select! {
+            let outcome = tokio::select! {
                 message = self.outgoing.recv() => match message {
                     Some(bytes) => {
                         let bytes = self.cipher.as_mut().map(|cipher| cipher.seal(&bytes)).unwrap_or(bytes);
@@ -208,62 +221,66 @@ impl StreamTask {
                     }
                     None => return drop(timeout(OPEN_CLOSE_TIMEOUT, stream.shutdown()).await),
                 },
-                read = stream.read(&mut chunk) => match read {
+                read_result = stream.read(&mut buffer) => match read_result {
                     Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-                    Ok(len) => self.on_bytes_received(chunk.get(..len).unwrap_or_default()).await,
+                    Ok(len) => self.on_bytes_received(buffer.get(..len).unwrap_or_default()).await,
                     Err(error) => Err(error),
                 },
             };
-            match happened {
-                Ok(Some(news)) => self.emit(news).await,
+            match outcome {
+                Ok(Some(event)) => self.emit(event).await,
                 Ok(None) => {}
                 Err(error) => {
                     tracing::debug!(stream = self.id.0, %error, "a stream ended");
-                    return self.emit(StreamEvent::Closed(StreamEnd::Broken)).await;
+                    self.emit(StreamEvent::Closed(StreamEnd::Broken)).await;
+                    return;
                 }
             }
         }
     }
 
-    /// Lets both sides of an encrypted stream say which key they use.
-    async fn handshake(&mut self, stream: &mut dyn Duplex, chunk: &mut [u8]) -> io::Result<()> {
+    /// Performs the encryption handshake, in which both sides announce their key. If plaintext is accepted,
+    /// the peer's first byte decides whether the stream is encrypted at all.
+    async fn handshake(&mut self, stream: &mut dyn Duplex, buffer: &mut [u8]) -> io::Result<()> {
         let Some(hello) = self.cipher.as_ref().map(StreamCipher::hello) else { return Ok(()) };
         if self.accepts_plaintext {
-            let len = stream.read(chunk).await?;
-            let first = chunk.get(..len).unwrap_or_default();
-            if first.first().is_some_and(|byte| *byte != ENCRYPTED_MARKER) {
+            let len = stream.read(buffer).await?;
+            let first_bytes = buffer.get(..len).unwrap_or_default();
+            if first_bytes.first().is_some_and(|byte| *byte != ENCRYPTED_MARKER) {
                 self.cipher = None;
             }
-            self.on_bytes_received(first).await?;
+            self.on_bytes_received(first_bytes).await?;
             if self.cipher.is_none() {
                 return Ok(());
             }
         }
         stream.write_all(&hello).await?;
         while !self.cipher.as_ref().is_some_and(StreamCipher::is_ready) {
-            let len = stream.read(chunk).await?;
+            let len = stream.read(buffer).await?;
             if len == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            self.on_bytes_received(chunk.get(..len).unwrap_or_default()).await?;
+            self.on_bytes_received(buffer.get(..len).unwrap_or_default()).await?;
         }
         Ok(())
     }
 
-    /// Takes bytes that came in, and passes on the messages in them.
+    /// Decrypts and buffers received bytes, and emits each complete message. Returns a progress event if one
+    /// is due.
     async fn on_bytes_received(&mut self, bytes: &[u8]) -> io::Result<Option<StreamEvent>> {
         self.unreported_bytes += bytes.len();
         match self.cipher.as_mut().map(|cipher| cipher.receive(bytes)) {
             None => self.frames.push(bytes),
             Some(Ok(content)) => self.frames.push(&content),
-            Some(Err(refused)) => return self.fail_with_invalid_data(refused.reason()).await,
+            Some(Err(error)) => return self.fail_with_invalid_data(error.reason()).await,
         }
         loop {
-            let next = self.frames.next_message();
-            let read = next.and_then(|bytes| {
-                bytes.map(|bytes| Ok((self.codec.decode(&bytes)?, bytes.len()))).transpose()
+            let next_frame = self.frames.next_message();
+            let decoded = next_frame.and_then(|frame| match frame {
+                Some(bytes) => Ok(Some((self.codec.decode(&bytes)?, bytes.len()))),
+                None => Ok(None),
             });
-            match read {
+            match decoded {
                 Ok(Some((message, len))) => {
                     self.unreported_bytes = 0;
                     self.emit(StreamEvent::Message(Box::new(message), len)).await;
@@ -278,26 +295,26 @@ impl StreamTask {
         }
     }
 
-    /// Ends the stream for `reason`.
+    /// Reports invalid data to the driver, and returns the error that ends the stream.
     async fn fail_with_invalid_data(&self, reason: &'static str) -> io::Result<Option<StreamEvent>> {
         self.emit(StreamEvent::InvalidData(reason)).await;
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 
-    async fn emit(&self, news: StreamEvent) {
+    async fn emit(&self, event: StreamEvent) {
         // The node may have stopped.
-        let _ = self.events.send((self.id, news)).await;
+        let _ = self.events.send((self.id, event)).await;
     }
 }
 
 /// Writes all of `bytes`, however long that takes on a slow link. Fails if the peer stops reading.
 async fn write_all_unless_stalled(stream: &mut dyn Duplex, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
-        let written = timeout(WRITE_STALL_TIMEOUT, stream.write(bytes)).await??;
-        if written == 0 {
+        let written_len = timeout(WRITE_STALL_TIMEOUT, stream.write(bytes)).await??;
+        if written_len == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        bytes = bytes.get(written..).unwrap_or_default();
+        bytes = bytes.get(written_len..).unwrap_or_default();
     }
     Ok(())
 }
@@ -310,19 +327,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_write_lasts_for_as_long_as_the_peer_reads() {
-        let (mut near, mut far) = duplex(1_000);
+    async fn a_write_times_out_only_when_the_peer_stops_reading() {
+        let (mut local_end, mut peer_end) = duplex(1_000);
         let read_slowly = async {
             for _ in 0..99 {
                 sleep(Duration::from_secs(5)).await;
-                far.read_exact(&mut [0; 1_000]).await.unwrap();
+                peer_end.read_exact(&mut [0; 1_000]).await.unwrap();
             }
         };
         let bytes = vec![7; 100_000];
-        let written = async { write_all_unless_stalled(&mut near, &bytes).await.expect("the peer reads") };
-        tokio::join!(written, read_slowly);
+        let write_all =
+            async { write_all_unless_stalled(&mut local_end, &bytes).await.expect("the peer reads") };
+        tokio::join!(write_all, read_slowly);
         assert_eq!(
-            write_all_unless_stalled(&mut near, &bytes).await.unwrap_err().kind(),
+            write_all_unless_stalled(&mut local_end, &bytes).await.unwrap_err().kind(),
             io::ErrorKind::TimedOut
         );
     }

@@ -1,17 +1,18 @@
-//! What was wrong with the data directory at the start, and how users are told.
+//! Describes the damage that was found in the data directory at startup, and reports it in the log and the
+//! status.
 
 use std::path::PathBuf;
 
 /// The damage that was found when the data directory was opened.
 #[derive(Debug, Default)]
 pub(crate) struct DamageReport {
-    /// The damaged files that no other copy replaces, under the names by which they were set aside.
+    /// The new paths of the damaged files that were moved aside and that no intact copy replaces.
     pub(crate) quarantined_files: Vec<PathBuf>,
     /// The damage that the node recovered from.
     pub(crate) recoveries: Vec<Recovery>,
 }
 
-/// Damage that still let the node start with its saved state, or with most of it.
+/// A kind of damage that still allowed the node to start with all or most of its saved state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Recovery {
     #[error(
@@ -45,7 +46,7 @@ pub(crate) enum Recovery {
 }
 
 impl DamageReport {
-    /// Logs all damage.
+    /// Logs each quarantined file as an error, and each recovery as a warning.
     pub(crate) fn log(&self) {
         for path in &self.quarantined_files {
             tracing::error!(path = %path.display(), "a damaged file was set aside, and is ignored");
@@ -55,7 +56,7 @@ impl DamageReport {
         }
     }
 
-    /// The status warnings for the recoveries that cost acknowledged writes.
+    /// Returns a status warning for each recovery that may have lost acknowledged writes.
     pub(crate) fn warnings(&self) -> Vec<String> {
         self.recoveries.iter().filter(|recovery| recovery.loses_writes()).map(ToString::to_string).collect()
     }

@@ -1,4 +1,5 @@
-//! A disk in memory. It remembers all that is done to it, and shows what a power cut at any moment could leave.
+//! An in-memory disk for tests. It records every operation, and can enumerate the states that a power cut at
+//! any point could leave behind.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::files::FileSystem;
 
-/// The files of a disk, with their content.
+/// The contents of all files on a disk, by file name.
 pub(super) type DiskImage = BTreeMap<String, Vec<u8>>;
 
-/// A disk in memory. Its clones are the same disk.
+/// An in-memory disk. Clones share the same files.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FakeDisk(Arc<Mutex<FakeDiskState>>);
 
@@ -18,40 +19,40 @@ struct FakeDiskState {
     file_ids: BTreeMap<String, usize>,
     contents: Vec<Vec<u8>>,
     operations: Vec<DiskOperation>,
-    /// The files that cannot be read.
+    /// The files whose reads fail, each with the kind of error to return.
     unreadable_files: Vec<(String, io::ErrorKind)>,
     /// The file whose next read fails.
     file_failing_next_read: Option<String>,
-    /// How many bytes all files together may have. `None` if there is no limit.
+    /// The maximum total size of all files, in bytes. `None` if there is no limit.
     capacity: Option<usize>,
 }
 
-/// What was done to the disk. Files are numbered in the order in which they were created.
+/// One recorded operation on the disk. Files are identified by ids, which are assigned in order of creation.
 #[derive(Debug, Clone)]
 enum DiskOperation {
     Create(String, usize),
     Rename(String, String),
     Remove(String),
-    /// All changes of names are safe.
+    /// A sync of the directory, which makes all earlier creations, renames and removals durable.
     SyncDirectory,
-    /// Bytes were written to the file, from a place on.
+    /// A write to a file: the file's id, the offset and the bytes.
     Write(usize, usize, Vec<u8>),
-    /// The bytes that were written to the file are safe.
+    /// A sync of the file with this id, which makes the preceding write durable.
     SyncFile(usize),
 }
 
 impl FakeDisk {
-    /// A disk on which the files of `image` are safe.
+    /// Creates a disk on which the files of `image` are already durable.
     pub(super) fn from_image(image: &DiskImage) -> Self {
-        let fake = Self::default();
+        let disk = Self::default();
         for (file, bytes) in image {
-            fake.write(file, 0, bytes).expect("there is room");
+            disk.write(file, 0, bytes).expect("a new disk has no capacity limit");
         }
-        fake.sync_directory().expect("names need no room");
-        fake
+        disk.sync_directory().expect("syncing the directory cannot fail");
+        disk
     }
 
-    /// How many deeds were done so far.
+    /// Returns the number of operations recorded so far.
     pub(super) fn operation_count(&self) -> usize {
         self.lock().operations.len()
     }
@@ -71,25 +72,28 @@ impl FakeDisk {
         self.lock().file_failing_next_read = Some(file.to_owned());
     }
 
-    /// Leaves room for this many more bytes. `None` removes the limit.
-    pub(super) fn set_free_space(&self, more: Option<usize>) {
-        let mut inner = self.lock();
-        inner.capacity = more.map(|more| inner.used_bytes() + more);
+    /// Limits the disk to `free_bytes` more than it uses now. `None` removes the limit.
+    pub(super) fn set_free_space(&self, free_bytes: Option<usize>) {
+        let mut state = self.lock();
+        state.capacity = free_bytes.map(|free_bytes| state.used_bytes() + free_bytes);
     }
 
-    /// All that a power cut after the first `moment` deeds could leave. Bytes that were not safe are there in part, in
-    /// all ways in which disks leave them. Of the changes of names that were not safe, any number of the first is there.
-    pub(super) fn images_after_power_cut(&self, moment: usize) -> Vec<DiskImage> {
-        let inner = self.lock();
-        let done = &inner.operations[..moment];
-        let mut safe = vec![Vec::new(); inner.contents.len()];
-        let mut torn: Option<(usize, usize, &Vec<u8>)> = None;
-        for deed in done {
-            match deed {
-                DiskOperation::Write(file, at, bytes) => torn = Some((*file, *at, bytes)),
-                DiskOperation::SyncFile(file) => {
-                    let (_, at, bytes) = torn.take().expect("what is synced was written");
-                    overwrite(&mut safe[*file], at, bytes);
+    /// Returns the disk images that a power cut after the first `operation_count` operations could leave. An
+    /// unsynced write appears torn in each of the ways of [`torn_writes`]. Of the unsynced directory changes,
+    /// any prefix may have persisted.
+    pub(super) fn images_after_power_cut(&self, operation_count: usize) -> Vec<DiskImage> {
+        let state = self.lock();
+        let operations = &state.operations[..operation_count];
+        let mut durable_contents = vec![Vec::new(); state.contents.len()];
+        let mut unsynced_write: Option<(usize, usize, &Vec<u8>)> = None;
+        for operation in operations {
+            match operation {
+                DiskOperation::Write(file_id, offset, bytes) => {
+                    unsynced_write = Some((*file_id, *offset, bytes));
+                }
+                DiskOperation::SyncFile(file_id) => {
+                    let (_, offset, bytes) = unsynced_write.take().expect("what is synced was written");
+                    overwrite(&mut durable_contents[*file_id], offset, bytes);
                 }
                 DiskOperation::Create(..)
                 | DiskOperation::Rename(..)
@@ -97,27 +101,34 @@ impl FakeDisk {
                 | DiskOperation::SyncDirectory => {}
             }
         }
-        let contents = torn.map_or_else(
-            || vec![safe.clone()],
-            |(file, at, bytes)| {
-                let with = |left| {
-                    let mut contents = safe.clone();
-                    contents[file] = left;
+        let possible_contents = unsynced_write.map_or_else(
+            || vec![durable_contents.clone()],
+            |(file_id, offset, bytes)| {
+                let with_torn_file = |torn_contents| {
+                    let mut contents = durable_contents.clone();
+                    contents[file_id] = torn_contents;
                     contents
                 };
-                torn_writes_at(&safe[file], at, bytes).into_iter().map(with).collect()
+                torn_writes_at(&durable_contents[file_id], offset, bytes)
+                    .into_iter()
+                    .map(with_torn_file)
+                    .collect()
             },
         );
-        let sure = done.iter().rposition(|deed| matches!(deed, DiskOperation::SyncDirectory)).unwrap_or(0);
-        let mut listings: Vec<_> = (sure..=moment).map(|last| file_ids_after(&done[..last])).collect();
-        // Most deeds change no name.
+        let last_directory_sync = operations
+            .iter()
+            .rposition(|operation| matches!(operation, DiskOperation::SyncDirectory))
+            .unwrap_or(0);
+        let mut listings: Vec<_> =
+            (last_directory_sync..=operation_count).map(|end| file_ids_after(&operations[..end])).collect();
+        // Most operations leave the directory listing unchanged.
         listings.dedup();
         let mut images = Vec::new();
-        for names in listings {
-            let image = |contents: &Vec<Vec<u8>>| {
-                names.iter().map(|(name, file)| (name.clone(), contents[*file].clone())).collect()
+        for file_ids in listings {
+            let to_image = |contents: &Vec<Vec<u8>>| {
+                file_ids.iter().map(|(name, file_id)| (name.clone(), contents[*file_id].clone())).collect()
             };
-            images.extend(contents.iter().map(image));
+            images.extend(possible_contents.iter().map(to_image));
         }
         images
     }
@@ -129,66 +140,68 @@ impl FakeDisk {
 
 impl FakeDiskState {
     fn used_bytes(&self) -> usize {
-        self.file_ids.values().map(|file| self.contents[*file].len()).sum()
+        self.file_ids.values().map(|file_id| self.contents[*file_id].len()).sum()
     }
 }
 
 impl FileSystem for FakeDisk {
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>> {
-        let mut inner = self.lock();
-        if inner.file_failing_next_read.take_if(|failing| failing == file).is_some() {
+        let mut state = self.lock();
+        if state.file_failing_next_read.take_if(|failing_file| failing_file == file).is_some() {
             return Err(io::ErrorKind::Other.into());
         }
-        if let Some((_, kind)) = inner.unreadable_files.iter().find(|(unreadable, _)| unreadable == file) {
+        if let Some((_, kind)) =
+            state.unreadable_files.iter().find(|(unreadable_file, _)| unreadable_file == file)
+        {
             return Err((*kind).into());
         }
-        Ok(inner.file_ids.get(file).map(|file| inner.contents[*file].clone()))
+        Ok(state.file_ids.get(file).map(|file_id| state.contents[*file_id].clone()))
     }
 
     fn len(&self, file: &str) -> io::Result<usize> {
-        let inner = self.lock();
-        Ok(inner.file_ids.get(file).map_or(0, |file| inner.contents[*file].len()))
+        let state = self.lock();
+        Ok(state.file_ids.get(file).map_or(0, |file_id| state.contents[*file_id].len()))
     }
 
-    fn write(&self, file: &str, at: usize, bytes: &[u8]) -> io::Result<()> {
-        let mut inner = self.lock();
-        let inner = &mut *inner;
-        let number = *inner.file_ids.entry(file.to_owned()).or_insert_with(|| {
-            inner.contents.push(Vec::new());
-            inner.operations.push(DiskOperation::Create(file.to_owned(), inner.contents.len() - 1));
-            inner.contents.len() - 1
+    fn write(&self, file: &str, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.lock();
+        let state = &mut *state;
+        let file_id = *state.file_ids.entry(file.to_owned()).or_insert_with(|| {
+            state.contents.push(Vec::new());
+            state.operations.push(DiskOperation::Create(file.to_owned(), state.contents.len() - 1));
+            state.contents.len() - 1
         });
-        let used = inner.used_bytes();
-        let has = inner.contents[number].len();
-        let fits = inner
-            .capacity
-            .map_or(bytes.len(), |room| bytes.len().min((room + has - used).saturating_sub(at)));
-        overwrite(&mut inner.contents[number], at, &bytes[..fits]);
-        inner.operations.push(DiskOperation::Write(number, at, bytes[..fits].to_vec()));
-        if fits < bytes.len() {
+        let used_bytes = state.used_bytes();
+        let file_len = state.contents[file_id].len();
+        let writable_len = state.capacity.map_or(bytes.len(), |capacity| {
+            bytes.len().min((capacity + file_len - used_bytes).saturating_sub(offset))
+        });
+        overwrite(&mut state.contents[file_id], offset, &bytes[..writable_len]);
+        state.operations.push(DiskOperation::Write(file_id, offset, bytes[..writable_len].to_vec()));
+        if writable_len < bytes.len() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        inner.operations.push(DiskOperation::SyncFile(number));
+        state.operations.push(DiskOperation::SyncFile(file_id));
         Ok(())
     }
 
-    /// Makes the bytes safe at once. Tests that need them lost remove the file from the image.
+    /// Makes the bytes durable at once. A test that needs them to be lost removes the file from the image.
     fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
         self.write(file, 0, bytes)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut inner = self.lock();
-        let file = inner.file_ids.remove(from).ok_or(io::ErrorKind::NotFound)?;
-        inner.file_ids.insert(to.to_owned(), file);
-        inner.operations.push(DiskOperation::Rename(from.to_owned(), to.to_owned()));
+        let mut state = self.lock();
+        let file_id = state.file_ids.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        state.file_ids.insert(to.to_owned(), file_id);
+        state.operations.push(DiskOperation::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
     fn remove(&self, file: &str) -> io::Result<()> {
-        let mut inner = self.lock();
-        if inner.file_ids.remove(file).is_some() {
-            inner.operations.push(DiskOperation::Remove(file.to_owned()));
+        let mut state = self.lock();
+        if state.file_ids.remove(file).is_some() {
+            state.operations.push(DiskOperation::Remove(file.to_owned()));
         }
         Ok(())
     }
@@ -199,62 +212,64 @@ impl FileSystem for FakeDisk {
     }
 }
 
-/// The names of all files after the deeds `done`, with the number of each file.
-fn file_ids_after(done: &[DiskOperation]) -> BTreeMap<String, usize> {
-    let mut names = BTreeMap::new();
-    for deed in done {
-        match deed {
-            DiskOperation::Create(name, file) => drop(names.insert(name.clone(), *file)),
+/// Returns the directory listing after `operations`, as a map from file name to file id.
+fn file_ids_after(operations: &[DiskOperation]) -> BTreeMap<String, usize> {
+    let mut file_ids = BTreeMap::new();
+    for operation in operations {
+        match operation {
+            DiskOperation::Create(name, file_id) => drop(file_ids.insert(name.clone(), *file_id)),
             DiskOperation::Rename(from, to) => {
-                let file = names.remove(from).expect("what is renamed is there");
-                names.insert(to.clone(), file);
+                let file_id = file_ids.remove(from).expect("what is renamed is there");
+                file_ids.insert(to.clone(), file_id);
             }
-            DiskOperation::Remove(name) => drop(names.remove(name)),
+            DiskOperation::Remove(name) => drop(file_ids.remove(name)),
             DiskOperation::SyncDirectory | DiskOperation::Write(..) | DiskOperation::SyncFile(_) => {}
         }
     }
-    names
+    file_ids
 }
 
-fn overwrite(contents: &mut Vec<u8>, at: usize, bytes: &[u8]) {
-    contents.resize(contents.len().max(at), 0);
-    let (over, beyond) = bytes.split_at(bytes.len().min(contents.len() - at));
-    contents[at..at + over.len()].copy_from_slice(over);
-    contents.extend_from_slice(beyond);
+fn overwrite(contents: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    contents.resize(contents.len().max(offset), 0);
+    let (overlapping, appended) = bytes.split_at(bytes.len().min(contents.len() - offset));
+    contents[offset..offset + overlapping.len()].copy_from_slice(overlapping);
+    contents.extend_from_slice(appended);
 }
 
-/// What a power cut could leave of `old` while `new` is written over it from `at` on.
-fn torn_writes_at(old: &[u8], at: usize, new: &[u8]) -> Vec<Vec<u8>> {
-    let mut before = old.to_vec();
-    before.resize(old.len().max(at), 0);
-    let torn = torn_writes(&before.split_off(at), new).into_iter();
-    torn.map(|rest| [before.as_slice(), &rest].concat()).collect()
+/// Returns the contents that a power cut could leave while `new` is written over `old`, starting at `offset`.
+fn torn_writes_at(old: &[u8], offset: usize, new: &[u8]) -> Vec<Vec<u8>> {
+    let mut prefix = old.to_vec();
+    prefix.resize(old.len().max(offset), 0);
+    let torn_tails = torn_writes(&prefix.split_off(offset), new).into_iter();
+    torn_tails.map(|tail| [prefix.as_slice(), &tail].concat()).collect()
 }
 
-/// The same from the start on. The new bytes end at any byte of the first 150 and the last 50, and at some in between,
-/// before old bytes or before NULs. Or, with sectors of either size, all sectors but one are new, or only one is, or only
-/// the last ones are.
+/// Returns the contents that a power cut could leave while `new` is written over the start of `old`.
+///
+/// The write may stop at any of its first 150 or last 50 bytes, or at a sample of those in between, and be
+/// followed by old bytes or by NULs. Alternatively, with sectors of 512 or 4,096 bytes, all sectors but one
+/// are new, only one is new, or only the last ones are new.
 fn torn_writes(old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
     let mut before = old.to_vec();
     before.resize(old.len().max(new.len()), 0);
     let mut after = old.to_vec();
     overwrite(&mut after, 0, new);
-    let mut tears = vec![old.to_vec()];
-    let is_tried = |cut: &usize| *cut < 150 || cut.is_multiple_of(61) || new.len() - cut < 50;
-    for cut in (0..=new.len()).filter(is_tried) {
-        let mut short = old.to_vec();
-        overwrite(&mut short, 0, &new[..cut]);
-        tears.push(short);
-        tears.push([&new[..cut], &before[cut..]].concat());
-        tears.push([&new[..cut], &vec![0; new.len() - cut], &before[new.len()..]].concat());
+    let mut outcomes = vec![old.to_vec()];
+    let is_sampled = |cut: &usize| *cut < 150 || cut.is_multiple_of(61) || new.len() - cut < 50;
+    for cut in (0..=new.len()).filter(is_sampled) {
+        let mut partly_written = old.to_vec();
+        overwrite(&mut partly_written, 0, &new[..cut]);
+        outcomes.push(partly_written);
+        outcomes.push([&new[..cut], &before[cut..]].concat());
+        outcomes.push([&new[..cut], &vec![0; new.len() - cut], &before[new.len()..]].concat());
     }
-    for sector in [512, 4_096] {
-        for start in (0..new.len()).step_by(sector) {
-            let end = (start + sector).min(new.len());
-            tears.push([&after[..start], &before[start..end], &after[end..]].concat());
-            tears.push([&before[..start], &after[start..end], &before[end..]].concat());
-            tears.push([&before[..start], &after[start..]].concat());
+    for sector_bytes in [512, 4_096] {
+        for start in (0..new.len()).step_by(sector_bytes) {
+            let end = (start + sector_bytes).min(new.len());
+            outcomes.push([&after[..start], &before[start..end], &after[end..]].concat());
+            outcomes.push([&before[..start], &after[start..end], &before[end..]].concat());
+            outcomes.push([&before[..start], &after[start..]].concat());
         }
     }
-    tears
+    outcomes
 }

@@ -1,4 +1,5 @@
-//! What the data directory needs of a disk, and the disk of this machine.
+//! The file operations that the data directory needs, as a trait, and their implementation on the real file
+//! system.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -7,34 +8,34 @@ use std::path::{Path, PathBuf};
 
 use super::fsync;
 
-/// The files of a directory, by name. Tests use a disk in memory instead, which can be full or lose its power at any
-/// moment.
+/// Access by name to the files of one directory. Tests substitute an in-memory disk that can fill up or lose
+/// power at any moment.
 pub(crate) trait FileSystem: fmt::Debug + Send + Sync {
-    /// The content of a file. `None` if the file does not exist.
+    /// Returns the contents of a file, or `None` if the file does not exist.
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>>;
 
-    /// How many bytes a file has. None if it does not exist.
+    /// Returns the size of a file in bytes, or zero if the file does not exist.
     fn len(&self, file: &str) -> io::Result<usize>;
 
-    /// Writes `bytes` in place, from `at` on. Returns once they are safe. The file is created if it does not exist. It
-    /// never gets shorter, so that it keeps the room that it once had.
-    fn write(&self, file: &str, at: usize, bytes: &[u8]) -> io::Result<()>;
+    /// Overwrites a file in place, starting at `offset`, and returns once the bytes are durable. Creates the
+    /// file if necessary. Never truncates, so that the file keeps the disk space that it once had.
+    fn write(&self, file: &str, offset: usize, bytes: &[u8]) -> io::Result<()>;
 
-    /// Overwrites the start of a file, like [`write`](Self::write), but does not wait for the disk. The bytes survive the
-    /// end of the process. A power cut may lose or tear them.
+    /// Overwrites the start of a file like [`write`](Self::write), but without syncing. The bytes survive a
+    /// crash of the process, but a power cut may lose or tear them.
     fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()>;
 
-    /// Renames a file, and replaces the file that had the new name.
+    /// Renames a file, replacing any file that already has the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file, if it exists.
     fn remove(&self, file: &str) -> io::Result<()>;
 
-    /// Returns once all changes of names are safe.
+    /// Syncs the directory, so that all earlier creations, renames and removals are durable.
     fn sync_directory(&self) -> io::Result<()>;
 }
 
-/// A directory of this machine.
+/// A directory on the operating system's file system.
 #[derive(Debug)]
 pub(crate) struct OsDirectory(pub(crate) PathBuf);
 
@@ -50,13 +51,13 @@ impl FileSystem for OsDirectory {
     }
 
     fn len(&self, file: &str) -> io::Result<usize> {
-        let found = none_if_missing(fs::metadata(self.0.join(file)))?;
-        Ok(found.map_or(0, |found| usize::try_from(found.len()).unwrap_or(usize::MAX)))
+        let metadata = none_if_missing(fs::metadata(self.0.join(file)))?;
+        Ok(metadata.map_or(0, |metadata| usize::try_from(metadata.len()).unwrap_or(usize::MAX)))
     }
 
-    fn write(&self, file: &str, at: usize, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, file: &str, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let mut file = self.open_for_writing(file)?;
-        file.seek(SeekFrom::Start(at as u64))?;
+        file.seek(SeekFrom::Start(offset as u64))?;
         file.write_all(bytes)?;
         fsync::sync_data(&file)
     }
@@ -78,27 +79,29 @@ impl FileSystem for OsDirectory {
     }
 }
 
-/// Creates `dir`, with the directories above it that do not exist. Each is new in another one, which is then given to
-/// `sync`: without that, a power cut could take all that was saved in `dir`.
-pub(super) fn create_dir_durably(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    let all = dir.ancestors().filter(|dir| !dir.as_os_str().is_empty());
-    let new: Vec<_> = all.take_while(|dir| !dir.exists()).collect();
+/// Creates `dir` and its missing ancestors, and calls `sync_dir` on the parent of each new directory. Without
+/// those syncs, a power cut could lose `dir` and everything saved in it.
+pub(super) fn create_dir_durably(dir: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let ancestors = dir.ancestors().filter(|dir| !dir.as_os_str().is_empty());
+    let missing_dirs: Vec<_> = ancestors.take_while(|dir| !dir.exists()).collect();
     fs::create_dir_all(dir)?;
-    let above = |dir: &Path| match dir.parent() {
-        Some(above) if !above.as_os_str().is_empty() => above.to_owned(),
+    let parent_or_current = |dir: &Path| match dir.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
         _ => PathBuf::from("."),
     };
-    new.into_iter().try_for_each(|dir| sync(&above(dir)))
+    missing_dirs.into_iter().try_for_each(|dir| sync_dir(&parent_or_current(dir)))
 }
 
-/// Returns a function that adds the name of `file` to an error, since the system's errors name no file.
+/// Returns a function that adds the name of `file` to an error, because errors of the operating system do not
+/// name the file.
 pub(super) fn with_file_context(file: &str) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{file}: {error}"))
 }
 
-/// Whether a failed read says something about the file, and not about the permissions or resources of this process.
+/// Returns whether a read error indicates a damaged file, rather than a lack of permissions or resources in
+/// this process.
 pub(super) fn is_file_damage(error: &io::Error) -> bool {
-    // std has no error kind for these two, and all Unix systems number them alike.
+    // std has no `ErrorKind` for these two errors, but they have the same numbers on all Unix systems.
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
     let lacks_descriptors = cfg!(unix) && matches!(error.raw_os_error(), Some(ENFILE | EMFILE));
@@ -109,7 +112,7 @@ pub(super) fn is_file_damage(error: &io::Error) -> bool {
 /// Turns the error for a missing file into `None`.
 fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Ok(found) => Ok(Some(found)),
+        Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
@@ -122,14 +125,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_directory_is_safe_with_all_that_is_above_it() {
-        let top = tempfile::tempdir().unwrap();
-        let top = top.path();
-        let synced = RefCell::new(Vec::new());
+    fn creating_a_directory_syncs_the_parent_of_each_new_level() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        let synced_dirs = RefCell::new(Vec::new());
         for _ in 0..2 {
-            let note = |dir: &Path| fsync::sync_dir(dir).map(|()| synced.borrow_mut().push(dir.to_owned()));
-            create_dir_durably(&top.join("a/b"), note).unwrap();
+            let sync_and_record =
+                |dir: &Path| fsync::sync_dir(dir).map(|()| synced_dirs.borrow_mut().push(dir.to_owned()));
+            create_dir_durably(&root.join("a/b"), sync_and_record).unwrap();
         }
-        assert_eq!(synced.take(), [top.join("a"), top.to_owned()]);
+        assert_eq!(synced_dirs.take(), [root.join("a"), root.to_owned()]);
     }
 }

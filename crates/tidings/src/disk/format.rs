@@ -1,5 +1,7 @@
-//! The files of the data directory as bytes. Each begins with a mark that says that it is from Tidings, and a checksum
-//! says whether it is whole.
+//! The byte formats of the files in the data directory.
+//!
+//! Each file and each journal record starts with a magic number that identifies its kind, and ends with a
+//! CRC-32 that shows whether it is intact.
 
 use std::net::SocketAddr;
 
@@ -9,11 +11,11 @@ use tidings_core::{Generation, Key, Moment, NodeName, SavedChanges, SavedState, 
 const MAGIC: &[u8; 8] = b"tidings\x01";
 const SLOT_MAGIC: &[u8; 8] = b"tidings\x02";
 const RECORD_MAGIC: &[u8; 8] = b"tidings\x03";
-/// What a record of the journal takes beside its body.
+/// The size of a journal record's header and checksum, in bytes.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 28;
 
-/// A slot that holds `body`: the mark, the sequence number, the length of the body, the body, and the checksum. In the
-/// file, bytes of a longer state may follow.
+/// Encodes a slot: magic number, sequence number, body length, `body` and checksum. In the file, leftover
+/// bytes of an earlier, longer state may follow.
 pub(crate) fn encode_slot(sequence: u64, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(body.len()).expect("an owner's state is far below 4 GiB");
     let mut bytes = [&SLOT_MAGIC[..], &sequence.to_be_bytes(), &len.to_be_bytes(), body].concat();
@@ -22,37 +24,42 @@ pub(crate) fn encode_slot(sequence: u64, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The sequence number and the body of a slot. `None` if the slot is not whole.
+/// Decodes a slot into its sequence number and body. Returns `None` if the slot is damaged.
 pub(crate) fn decode_slot(bytes: &[u8]) -> Option<(u64, &[u8])> {
     const HEADER_BYTES: usize = 20;
     let (sequence, rest) = bytes.strip_prefix(SLOT_MAGIC)?.split_first_chunk::<8>()?;
     let (len, rest) = rest.split_first_chunk::<4>()?;
     let (body, rest) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?)?;
     let (checksum, _) = rest.split_first_chunk::<4>()?;
-    let whole = crc32fast::hash(bytes.get(..HEADER_BYTES + body.len())?) == u32::from_be_bytes(*checksum);
-    whole.then_some((u64::from_be_bytes(*sequence), body))
+    let is_intact = crc32fast::hash(bytes.get(..HEADER_BYTES + body.len())?) == u32::from_be_bytes(*checksum);
+    is_intact.then_some((u64::from_be_bytes(*sequence), body))
 }
 
-/// A record of the journal: the mark, the sequence number of the slots that it follows, its own number, the length of the
-/// body, the body, and the checksum.
+/// Encodes a journal record: magic number, `sequence` of the state that the record extends, the record's
+/// `index` in the journal, body length, `body` and checksum.
 pub(crate) fn encode_record(sequence: u64, index: u32, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(body.len()).expect("changes are far below 4 GiB");
-    let numbers = [&sequence.to_be_bytes()[..], &index.to_be_bytes(), &len.to_be_bytes()].concat();
-    let mut bytes = [&RECORD_MAGIC[..], &numbers, body].concat();
+    let header_fields = [&sequence.to_be_bytes()[..], &index.to_be_bytes(), &len.to_be_bytes()].concat();
+    let mut bytes = [&RECORD_MAGIC[..], &header_fields, body].concat();
     let checksum = crc32fast::hash(&bytes);
     bytes.extend_from_slice(&checksum.to_be_bytes());
     bytes
 }
 
-/// The body of the record `index` that follows the slots `sequence`. `None` if it is another one, or not whole.
+/// Returns the body of the record at the start of `bytes`. Returns `None` if the record is damaged, or does
+/// not have the expected `sequence` and `index`.
 pub(crate) fn decode_record(bytes: &[u8], sequence: u64, index: u32) -> Option<&[u8]> {
-    let (_, _, len) = decode_record_header(bytes).filter(|of| (of.0, of.1) == (sequence, index))?;
-    let (whole, rest) = bytes.split_at_checked(RECORD_OVERHEAD_BYTES - 4 + usize::try_from(len).ok()?)?;
+    let (_, _, len) =
+        decode_record_header(bytes).filter(|header| (header.0, header.1) == (sequence, index))?;
+    let (checksummed, rest) =
+        bytes.split_at_checked(RECORD_OVERHEAD_BYTES - 4 + usize::try_from(len).ok()?)?;
     let (checksum, _) = rest.split_first_chunk::<4>()?;
-    (crc32fast::hash(whole) == u32::from_be_bytes(*checksum)).then(|| &whole[RECORD_OVERHEAD_BYTES - 4..])
+    (crc32fast::hash(checksummed) == u32::from_be_bytes(*checksum))
+        .then(|| &checksummed[RECORD_OVERHEAD_BYTES - 4..])
 }
 
-/// Which slots a record follows, its own number, and the length of its body. `None` if no record begins here.
+/// Decodes the header of a journal record into the state's sequence number, the record's index and the body
+/// length. Returns `None` if `bytes` do not start with a record.
 pub(crate) fn decode_record_header(bytes: &[u8]) -> Option<(u64, u32, u32)> {
     let (sequence, rest) = bytes.strip_prefix(RECORD_MAGIC)?.split_first_chunk::<8>()?;
     let (index, rest) = rest.split_first_chunk::<4>()?;
@@ -60,7 +67,7 @@ pub(crate) fn decode_record_header(bytes: &[u8]) -> Option<(u64, u32, u32)> {
     Some((u64::from_be_bytes(*sequence), u32::from_be_bytes(*index), u32::from_be_bytes(*len)))
 }
 
-/// A file that holds `body`: the mark, the body, and the checksum.
+/// Wraps `body` in a magic number and a checksum, ready to be written as a file.
 pub(crate) fn add_checksum(body: &[u8]) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend_from_slice(body);
@@ -69,99 +76,114 @@ pub(crate) fn add_checksum(body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The body of such a file. `None` if the file is not whole.
+/// Returns the body of a file that [`add_checksum`] produced, or `None` if the file is damaged.
 pub(crate) fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (content, checksum) = bytes.split_last_chunk::<4>()?;
-    let whole = crc32fast::hash(content) == u32::from_be_bytes(*checksum);
-    content.strip_prefix(MAGIC).filter(|_| whole)
+    let is_intact = crc32fast::hash(content) == u32::from_be_bytes(*checksum);
+    if is_intact { content.strip_prefix(MAGIC) } else { None }
 }
 
-/// What the node `name` keeps from life to life.
+/// Encodes the state that the node `name` keeps across restarts.
 pub(crate) fn encode_state(name: &NodeName, saved: &SavedState) -> Vec<u8> {
-    let mut out = Writer::default();
-    out.write_length_prefixed(name.as_str().as_bytes());
+    let mut writer = Writer::default();
+    writer.write_length_prefixed(name.as_str().as_bytes());
     let numbers = [saved.generation.0, saved.accepted.0, saved.max.0, saved.gc.0, saved.entries.len() as u64];
-    numbers.into_iter().for_each(|number| out.write_varint(number));
+    for number in numbers {
+        writer.write_varint(number);
+    }
     for (key, entry) in &saved.entries {
-        wire::write_entry(&mut out, Version(0), key, entry);
+        wire::write_entry(&mut writer, Version(0), key, entry);
     }
-    // If a value has a time to live, the state also says when it was saved. What is left of that time counts from then
-    // on.
+    // Remaining times to live count from the time of the save, so that time is stored if any value expires.
     if saved.entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER) {
-        out.write_varint(saved.wall.0);
+        writer.write_varint(saved.wall.0);
     }
-    out.into_bytes()
+    writer.into_bytes()
 }
 
-/// Reads what [`encode_state`] wrote. `None` for all other bytes. No bytes make it panic.
+/// Decodes the output of [`encode_state`]. Returns `None` for any other input, and never panics.
 pub(crate) fn decode_state(bytes: &[u8]) -> Option<(NodeName, SavedState)> {
-    let mut bytes = Reader::new(bytes);
-    let name = NodeName::new(std::str::from_utf8(bytes.read_length_prefixed().ok()?).ok()?).ok()?;
-    let generation = Generation(bytes.read_varint().ok()?);
-    let accepted = Generation(bytes.read_varint().ok()?);
-    let max = Version(bytes.read_varint().ok()?);
-    let gc = Version(bytes.read_varint().ok()?);
-    if max >= VERSION_LIMIT {
+    let mut reader = Reader::new(bytes);
+    let name = NodeName::new(std::str::from_utf8(reader.read_length_prefixed().ok()?).ok()?).ok()?;
+    let generation = Generation(reader.read_varint().ok()?);
+    let accepted_generation = Generation(reader.read_varint().ok()?);
+    let max_version = Version(reader.read_varint().ok()?);
+    let gc_version = Version(reader.read_varint().ok()?);
+    if max_version >= VERSION_LIMIT {
         return None;
     }
-    let count = bytes.read_item_count(4).ok()?;
-    let entries = (0..count).map(|_| wire::read_entry(&mut bytes, Version(0), max));
+    let entry_count = reader.read_item_count(4).ok()?;
+    let entries = (0..entry_count).map(|_| wire::read_entry(&mut reader, Version(0), max_version));
     let entries: Vec<_> = entries.collect::<Result<_, _>>().ok()?;
-    let ends = entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);
-    let wall = if ends { WallClock(bytes.read_varint().ok()?) } else { WallClock::default() };
-    let saved = SavedState { generation, accepted, max, gc, entries, wall };
-    bytes.is_empty().then_some((name, saved))
+    let has_expiring_entry = entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);
+    let saved_at =
+        if has_expiring_entry { WallClock(reader.read_varint().ok()?) } else { WallClock::default() };
+    let saved = SavedState {
+        generation,
+        accepted: accepted_generation,
+        max: max_version,
+        gc: gc_version,
+        entries,
+        wall: saved_at,
+    };
+    reader.is_empty().then_some((name, saved))
 }
 
-/// What changed of the state of the node `name`, and when that was saved.
+/// Encodes changes to the state of the node `name`, together with the time of the save.
 pub(crate) fn encode_changes(name: &NodeName, changes: &SavedChanges) -> Vec<u8> {
-    let mut out = Writer::default();
-    out.write_varint(changes.state.wall.0);
-    out.write_length_prefixed(&encode_state(name, &changes.state));
-    out.write_varint(changes.dropped.len() as u64);
-    changes.dropped.iter().for_each(|key| out.write_length_prefixed(key.as_str().as_bytes()));
-    out.into_bytes()
+    let mut writer = Writer::default();
+    writer.write_varint(changes.state.wall.0);
+    writer.write_length_prefixed(&encode_state(name, &changes.state));
+    writer.write_varint(changes.dropped.len() as u64);
+    for key in &changes.dropped {
+        writer.write_length_prefixed(key.as_str().as_bytes());
+    }
+    writer.into_bytes()
 }
 
-/// Reads what [`encode_changes`] wrote. `None` for all other bytes. No bytes make it panic.
+/// Decodes the output of [`encode_changes`]. Returns `None` for any other input, and never panics.
 pub(crate) fn decode_changes(bytes: &[u8]) -> Option<SavedChanges> {
-    let mut bytes = Reader::new(bytes);
-    let wall = WallClock(bytes.read_varint().ok()?);
-    let (_, state) = decode_state(bytes.read_length_prefixed().ok()?)?;
-    let dropped = (0..bytes.read_item_count(1).ok()?).map(|_| {
-        let key = std::str::from_utf8(bytes.read_length_prefixed().ok()?).ok()?;
+    let mut reader = Reader::new(bytes);
+    let saved_at = WallClock(reader.read_varint().ok()?);
+    let (_, state) = decode_state(reader.read_length_prefixed().ok()?)?;
+    let dropped_keys = (0..reader.read_item_count(1).ok()?).map(|_| {
+        let key = std::str::from_utf8(reader.read_length_prefixed().ok()?).ok()?;
         Key::new(key).ok()
     });
-    let dropped = dropped.collect::<Option<_>>()?;
-    bytes.is_empty().then_some(SavedChanges { state: SavedState { wall, ..state }, dropped })
+    let dropped_keys = dropped_keys.collect::<Option<_>>()?;
+    reader
+        .is_empty()
+        .then_some(SavedChanges { state: SavedState { wall: saved_at, ..state }, dropped: dropped_keys })
 }
 
-/// How many records the journal of the slots `sequence` has.
-pub(crate) fn encode_record_count(sequence: u64, records: u32) -> Vec<u8> {
-    [&sequence.to_be_bytes()[..], &records.to_be_bytes()].concat()
+/// Encodes the number of journal records that extend the state with the number `sequence`.
+pub(crate) fn encode_record_count(sequence: u64, record_count: u32) -> Vec<u8> {
+    [&sequence.to_be_bytes()[..], &record_count.to_be_bytes()].concat()
 }
 
-/// Reads what [`encode_record_count`] wrote. `None` for all other bytes.
+/// Decodes the output of [`encode_record_count`] into the sequence number and the count. Returns `None` for
+/// any other input.
 pub(crate) fn decode_record_count(bytes: &[u8]) -> Option<(u64, u32)> {
-    let (sequence, records) = bytes.split_first_chunk::<8>()?;
-    Some((u64::from_be_bytes(*sequence), u32::from_be_bytes(records.try_into().ok()?)))
+    let (sequence, record_count) = bytes.split_first_chunk::<8>()?;
+    Some((u64::from_be_bytes(*sequence), u32::from_be_bytes(record_count.try_into().ok()?)))
 }
 
-/// The addresses of other nodes.
+/// Encodes the addresses of other nodes for the file `peers`.
 pub(crate) fn encode_peers(peers: &[SocketAddr]) -> Vec<u8> {
-    let mut out = Writer::default();
-    wire::write_addresses(&mut out, peers);
-    out.into_bytes()
+    let mut writer = Writer::default();
+    wire::write_addresses(&mut writer, peers);
+    writer.into_bytes()
 }
 
-/// No owner reaches this version, since the bound on versions is far lower.
+/// The version at and above which a saved state is rejected as invalid. The protocol's own bound on versions
+/// is far lower.
 const VERSION_LIMIT: Version = Version(1 << 60);
 
-/// Reads what [`encode_peers`] wrote. `None` for all other bytes. No bytes make it panic.
+/// Decodes the output of [`encode_peers`]. Returns `None` for any other input, and never panics.
 pub(crate) fn decode_peers(bytes: &[u8]) -> Option<Vec<SocketAddr>> {
-    let mut bytes = Reader::new(bytes);
-    let peers = wire::read_addresses(&mut bytes).ok()?;
-    bytes.is_empty().then_some(peers)
+    let mut reader = Reader::new(bytes);
+    let peers = wire::read_addresses(&mut reader).ok()?;
+    reader.is_empty().then_some(peers)
 }
 
 #[cfg(test)]
@@ -170,11 +192,11 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(crate) fn name() -> NodeName {
+    pub(crate) fn node_name() -> NodeName {
         NodeName::new("api-1").unwrap()
     }
 
-    pub(crate) fn saved() -> SavedState {
+    pub(crate) fn saved_state() -> SavedState {
         let entry = |version, value: Option<&str>| Entry::new(value.map(Value::from), Version(version));
         let key = |key| Key::new(key).unwrap();
         SavedState {
@@ -187,18 +209,19 @@ pub(super) mod tests {
         }
     }
 
-    /// The same state, with a value that has three seconds to live.
-    fn with_a_life() -> SavedState {
-        let mut saved = saved();
-        let wall = WallClock(1_800_000_000_001);
+    /// Returns the state of [`saved_state`], with one value that expires in three seconds.
+    fn saved_state_with_ttl() -> SavedState {
+        let mut saved = saved_state();
+        let saved_at = WallClock(1_800_000_000_001);
         saved.entries[0].1.expires = Moment::from_micros(3_000_000);
-        saved.wall = wall;
+        saved.wall = saved_at;
         saved
     }
 
-    /// A later release has to read what this one wrote. If these bytes change, nodes forget their state.
+    /// Later releases must read what this one wrote. If these bytes change, nodes lose their state on
+    /// upgrade.
     #[test]
-    fn r43_golden_state_is_written_and_read_byte_for_byte() {
+    fn state_encoding_matches_golden_bytes() {
         let golden = [
             &b"tidings\x01"[..],
             b"\x05api-1",
@@ -208,21 +231,21 @@ pub(super) mod tests {
             b"\x16\x5d\xff\xe4",
         ]
         .concat();
-        assert_eq!(add_checksum(&encode_state(&name(), &saved())), golden);
-        assert_eq!(verify_checksum(&golden).and_then(decode_state), Some((name(), saved())));
+        assert_eq!(add_checksum(&encode_state(&node_name(), &saved_state())), golden);
+        assert_eq!(verify_checksum(&golden).and_then(decode_state), Some((node_name(), saved_state())));
     }
 
-    /// The same for a slot. Bytes that follow it do not matter.
+    /// The slot format must not change between releases. Bytes after the slot's checksum are ignored.
     #[test]
-    fn r43_golden_slot_is_written_and_read_byte_for_byte() {
+    fn slot_encoding_matches_golden_bytes() {
         let golden = b"tidings\x02\0\0\0\0\0\0\x01\x07\0\0\0\x04body\x52\x61\x54\x6b";
         assert_eq!(encode_slot(0x107, b"body"), golden);
         assert_eq!(decode_slot(&[golden, &b"left"[..]].concat()), Some((0x107, &b"body"[..])));
     }
 
-    /// If a value has a time to live, the state has what is left of that, and when it was saved.
+    /// If a value has a time to live, the encoding includes the remaining time and the time of the save.
     #[test]
-    fn r43_golden_lives_are_written_and_read_byte_for_byte() {
+    fn state_with_a_ttl_matches_golden_bytes() {
         let golden = [
             &b"\x05api-1"[..],
             b"\x80\xa0\xf1\xc2\xb1\x34\x80\xd0\x95\xff\xbc\x31\x09\x02\x02",
@@ -231,29 +254,28 @@ pub(super) mod tests {
             b"\x81\xa0\xf1\xc2\xb1\x34",
         ]
         .concat();
-        assert_eq!(encode_state(&name(), &with_a_life()), golden);
-        assert_eq!(decode_state(&golden), Some((name(), with_a_life())));
+        assert_eq!(encode_state(&node_name(), &saved_state_with_ttl()), golden);
+        assert_eq!(decode_state(&golden), Some((node_name(), saved_state_with_ttl())));
     }
 
-    /// A file is not believed if it is cut at any byte, or has any bit flipped.
     #[test]
-    fn a_damaged_file_is_not_believed() {
-        let whole = add_checksum(&encode_state(&name(), &saved()));
-        for len in 0..whole.len() {
-            assert_eq!(verify_checksum(&whole[..len]), None, "cut at {len}");
+    fn checksum_rejects_any_truncation_or_bit_flip() {
+        let intact = add_checksum(&encode_state(&node_name(), &saved_state()));
+        for len in 0..intact.len() {
+            assert_eq!(verify_checksum(&intact[..len]), None, "cut at {len}");
         }
-        for bit in 0..8 * whole.len() {
-            let mut flipped = whole.clone();
+        for bit in 0..8 * intact.len() {
+            let mut flipped = intact.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(verify_checksum(&flipped), None, "bit {bit}");
         }
     }
 
-    /// A state with the right checksum can still be nonsense. No bytes make reading it panic.
+    /// A state can be malformed even if its checksum is right, and decoding it must not panic.
     #[test]
-    fn a_state_that_does_not_parse_is_none() {
-        for saved in [saved(), with_a_life()] {
-            let body = encode_state(&name(), &saved);
+    fn rejects_a_truncated_state_or_trailing_bytes() {
+        for saved in [saved_state(), saved_state_with_ttl()] {
+            let body = encode_state(&node_name(), &saved);
             for len in 0..body.len() {
                 assert_eq!(decode_state(&body[..len]), None);
             }

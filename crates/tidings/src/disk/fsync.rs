@@ -21,34 +21,36 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     let dir = match File::open(dir) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
-        opened => opened?,
+        open_result => open_result?,
     };
     match sync_all(&dir) {
         Err(error) if is_unsupported(&error) => Ok(()),
-        synced => synced,
+        sync_result => sync_result,
     }
 }
 
-/// On Apple systems, std syncs with `F_FULLFSYNC`, which SMB mounts and others refuse although they support `fsync`.
-/// Other errors are not retried: a second sync can succeed even though the data is lost.
+/// Retries a sync with plain `fsync` if it failed as unsupported. On Apple systems, std syncs with
+/// `F_FULLFSYNC`, which SMB mounts and others refuse although they support `fsync`.
+///
+/// Other errors are not retried, because a second sync can succeed even though the data is lost.
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
-fn fall_back_to_fsync(synced: io::Result<()>, file: &File) -> io::Result<()> {
-    match synced {
+fn fall_back_to_fsync(sync_result: io::Result<()>, file: &File) -> io::Result<()> {
+    match sync_result {
         Err(error) if is_unsupported(&error) => Ok(rustix::fs::fsync(file)?),
-        synced => synced,
+        sync_result => sync_result,
     }
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
-fn fall_back_to_fsync(synced: io::Result<()>, _: &File) -> io::Result<()> {
-    synced
+fn fall_back_to_fsync(sync_result: io::Result<()>, _: &File) -> io::Result<()> {
+    sync_result
 }
 
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 fn is_unsupported(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS, Errno::NOTTY];
-    Errno::from_io_error(error).is_some_and(|errno| unsupported.contains(&errno))
+    let unsupported_errnos = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS, Errno::NOTTY];
+    Errno::from_io_error(error).is_some_and(|errno| unsupported_errnos.contains(&errno))
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
@@ -62,9 +64,9 @@ mod tests {
 
     use super::*;
 
-    /// procfs answers every `fsync` with `EINVAL`.
+    /// Uses procfs, which fails every `fsync` with `EINVAL`.
     #[test]
-    fn an_unsupported_sync_is_ignored_for_directories_only() {
+    fn ignores_an_unsupported_sync_for_directories_only() {
         assert!(File::open("/proc").unwrap().sync_all().is_err());
         sync_dir(Path::new("/proc")).unwrap();
         assert!(sync_data(&File::open("/proc/self/status").unwrap()).is_err());
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_full_sync_falls_back_to_fsync_and_a_failed_one_does_not() {
+    fn falls_back_to_fsync_only_when_full_sync_is_unsupported() {
         let file = tempfile::tempfile().unwrap();
         fall_back_to_fsync(Err(Errno::NOTSUP.into()), &file).unwrap();
         assert!(fall_back_to_fsync(Err(Errno::IO.into()), &file).is_err());

@@ -1,13 +1,14 @@
-//! The journal: what changed since the whole state was written. So a write costs the same however large the state is.
+//! The journal: a write-ahead log of the changes since the full state was last written. With it, the cost of
+//! a write does not depend on the size of the state.
 //!
-//! Each record fills blocks of its own. So writing one never touches those before it. A record belongs to the state of
-//! one sequence number, and those of an earlier one are overwritten. The file is as long as it may get before the first
-//! record is written: on a disk that is full, there is either room for a record, or the state is written whole.
+//! Each record is padded to whole blocks, so writing one never touches an earlier record. A record belongs to
+//! the state with one sequence number, and records of earlier states are overwritten. The file is
+//! preallocated, so on a full disk there is either room for a record, or the full state is written instead.
 //!
-//! The journal alone can't show that its last records are gone: what remains looks like a shorter journal. So the file
-//! `journal.count` says how many records there are. It is updated after a record is safe and before the write is
-//! acknowledged, without a sync of its own. It is therefore exact after `kill -9`, and never too high after a power cut.
-//! Earlier releases neither read nor write it.
+//! The journal alone cannot show that its last records are lost, because the rest looks like a shorter
+//! journal. The file `journal.count` therefore stores the number of records. It is updated after a record is
+//! durable and before the write is acknowledged, but is not synced. The count is thus exact after `kill -9`,
+//! and never too high after a power cut. Earlier releases neither read nor write it.
 
 use std::io;
 
@@ -19,62 +20,65 @@ use super::format;
 pub(super) const JOURNAL_FILE: &str = "journal";
 pub(super) const RECORD_COUNT_FILE: &str = "journal.count";
 
-/// What a disk writes at once.
+/// The size of a disk block, which the disk writes as one unit, in bytes.
 const BLOCK_BYTES: usize = 4_096;
-/// How long the journal is at least.
+/// The minimum size to which the journal file is preallocated, in bytes.
 const MIN_JOURNAL_BYTES: usize = if cfg!(test) { 4 * BLOCK_BYTES } else { 64 * BLOCK_BYTES };
 
-/// The journal of the state that was written last.
+/// The write position in the journal that extends the most recently written state.
 #[derive(Debug)]
 pub(super) struct Journal {
-    /// The sequence number of that state.
+    /// The sequence number of the state that this journal extends.
     sequence: u64,
     record_count: u32,
-    /// Where the next record begins, and where the file ends.
+    /// The file offset at which the next record starts.
     next_offset: usize,
+    /// The file offset at which the usable space ends.
     end_offset: usize,
 }
 
-/// Whether a replay found all changes.
+/// The verdict of a replay on whether it recovered all changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum JournalIntegrity {
     Intact,
-    /// The journal ends in an unexpected way, which may be a write that was never acknowledged.
+    /// The journal ends with a damaged or missing record, which may belong to a write that was never
+    /// acknowledged.
     TornEnd,
-    /// Records that were safe once are missing or damaged.
+    /// Records that had been durable are missing or damaged.
     RecordsLost,
 }
 
 impl Journal {
-    /// The journal of the state `sequence`, which is `len` bytes long. If there is no room for the file to grow, it stays
-    /// as long as it is.
-    pub(super) fn create(files: &dyn FileSystem, sequence: u64, len: usize) -> io::Result<Self> {
-        let is = files.len(JOURNAL_FILE)?;
-        // A longer state is written again more rarely, since that takes longer.
-        let wanted = len.next_multiple_of(BLOCK_BYTES).max(MIN_JOURNAL_BYTES);
-        let has_grown = is >= wanted || files.write(JOURNAL_FILE, is, &vec![0; wanted - is]).is_ok();
-        let end = if has_grown { is.max(wanted) } else { is };
+    /// Starts an empty journal for the state with the number `sequence`, whose encoding has `state_len`
+    /// bytes. If the disk has no room to extend the file, the journal uses the file's current size.
+    pub(super) fn create(files: &dyn FileSystem, sequence: u64, state_len: usize) -> io::Result<Self> {
+        let current_len = files.len(JOURNAL_FILE)?;
+        // A larger state takes longer to rewrite, so it gets a larger journal and is rewritten less often.
+        let target_len = state_len.next_multiple_of(BLOCK_BYTES).max(MIN_JOURNAL_BYTES);
+        let has_target_len = current_len >= target_len
+            || files.write(JOURNAL_FILE, current_len, &vec![0; target_len - current_len]).is_ok();
+        let file_len = if has_target_len { current_len.max(target_len) } else { current_len };
         let journal = Self {
             sequence,
             record_count: 0,
             next_offset: 0,
-            end_offset: end.min(wanted) / BLOCK_BYTES * BLOCK_BYTES,
+            end_offset: file_len.min(target_len) / BLOCK_BYTES * BLOCK_BYTES,
         };
         journal.save_record_count(files);
         Ok(journal)
     }
 
-    /// How many bytes the next record may have.
+    /// Returns the maximum size of the next record's body, in bytes.
     pub(super) fn remaining_capacity(&self) -> usize {
         (self.end_offset - self.next_offset).saturating_sub(format::RECORD_OVERHEAD_BYTES)
     }
 
-    /// Whether there is any record.
+    /// Returns whether the journal has no records.
     pub(super) fn is_empty(&self) -> bool {
         self.record_count == 0
     }
 
-    /// Adds a record. Once this returns, it is safe.
+    /// Appends a record, which is durable once this returns.
     pub(super) fn append(&mut self, files: &dyn FileSystem, body: &[u8]) -> io::Result<()> {
         let mut record = format::encode_record(self.sequence, self.record_count, body);
         record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
@@ -88,25 +92,30 @@ impl Journal {
         Ok(())
     }
 
-    /// A failure refuses no write: the records are safe, and a count that is too low only makes damage harder to see.
+    /// Writes the record count to its file. A failure is only logged, because the records are already durable
+    /// and a count that is too low only makes damage harder to detect.
     fn save_record_count(&self, files: &dyn FileSystem) {
-        let count = format::add_checksum(&format::encode_record_count(self.sequence, self.record_count));
-        if let Err(error) = files.write_unsynced(RECORD_COUNT_FILE, &count) {
+        let count_bytes =
+            format::add_checksum(&format::encode_record_count(self.sequence, self.record_count));
+        if let Err(error) = files.write_unsynced(RECORD_COUNT_FILE, &count_bytes) {
             tracing::debug!(%error, "the journal's record count could not be saved");
         }
     }
 }
 
-/// How many records were saved after the state `sequence`, at least. `None` if that is unknown.
+/// Returns a lower bound on the number of records that were saved for the state with the number `sequence`,
+/// or `None` if no valid count exists for that state.
 fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
     let bytes = files.read(RECORD_COUNT_FILE).ok()??;
-    let (counted_sequence, records) = format::decode_record_count(format::verify_checksum(&bytes)?)?;
-    (counted_sequence == sequence).then_some(records)
+    let (counted_sequence, record_count) = format::decode_record_count(format::verify_checksum(&bytes)?)?;
+    (counted_sequence == sequence).then_some(record_count)
 }
 
-/// Overwrites the journal, which has `bytes`, if it does not follow the state `sequence`. Sequence numbers are used again
-/// after both slots were damaged, or replaced by older ones: what is left here would then follow a state that it does not
-/// belong to.
+/// Zeroes the journal file, whose contents are `bytes`, unless it extends the state with the number
+/// `sequence`.
+///
+/// Sequence numbers are reused after both slots were damaged or replaced by older copies. Leftover records
+/// could then be applied to a state that they do not belong to.
 pub(super) fn clear_if_stale(files: &dyn FileSystem, bytes: &[u8], sequence: u64) -> io::Result<()> {
     let is_blank = bytes.chunks(BLOCK_BYTES).all(|block| *block == [0; BLOCK_BYTES][..block.len()]);
     if is_blank || format::decode_record(bytes, sequence, 0).is_some() {
@@ -115,45 +124,53 @@ pub(super) fn clear_if_stale(files: &dyn FileSystem, bytes: &[u8], sequence: u64
     files.write(JOURNAL_FILE, 0, &vec![0; bytes.len()])
 }
 
-/// Applies the changes in the journal, which has `bytes`, to the state `saved`, which was written as `sequence`. Stops at
-/// the first record that is not whole.
+/// Applies the changes in the journal, whose contents are `bytes`, to `state`, which has the number
+/// `sequence`. Stops at the first damaged record. Also returns whether any records appear to be lost.
 pub(super) fn replay(
     files: &dyn FileSystem,
     bytes: &[u8],
     sequence: u64,
-    saved: SavedState,
+    state: SavedState,
 ) -> (SavedState, JournalIntegrity) {
-    let mut blocks = bytes;
+    let mut remaining = bytes;
     let mut changes: Vec<SavedChanges> = Vec::new();
     let mut index = 0;
-    while let Some(body) = format::decode_record(blocks, sequence, index)
+    while let Some(body) = format::decode_record(remaining, sequence, index)
         && let Some(change) = format::decode_changes(body)
     {
-        let len = (format::RECORD_OVERHEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
-        blocks = blocks.get(len..).unwrap_or_default();
+        let padded_len = (format::RECORD_OVERHEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
+        remaining = remaining.get(padded_len..).unwrap_or_default();
         changes.push(change);
         index += 1;
     }
-    let count = load_record_count(files, sequence);
-    // Records are written one after the other. So there is one after a damaged one only if that was whole once.
-    let is_later =
-        |block: &[u8]| format::decode_record_header(block).is_some_and(|of| of.0 == sequence && of.1 > index);
-    // Without a count, the only sign of truncation is a file that is shorter than it was made, and ends with its records.
-    let looks_truncated =
-        count.is_none() && index > 0 && bytes.len() < MIN_JOURNAL_BYTES && blocks.len() < BLOCK_BYTES;
-    let integrity = if count.is_some_and(|count| count > index) || blocks.chunks(BLOCK_BYTES).any(is_later) {
+    let saved_count = load_record_count(files, sequence);
+    // Records are written in order, so a record after the damaged one proves that the damaged one was once
+    // intact.
+    let is_later_record = |block: &[u8]| {
+        format::decode_record_header(block).is_some_and(|header| header.0 == sequence && header.1 > index)
+    };
+    // Without a count, the only sign of truncation is a file that is below its preallocated size and ends
+    // with its last record.
+    let looks_truncated = saved_count.is_none()
+        && index > 0
+        && bytes.len() < MIN_JOURNAL_BYTES
+        && remaining.len() < BLOCK_BYTES;
+    let integrity = if saved_count.is_some_and(|saved_count| saved_count > index)
+        || remaining.chunks(BLOCK_BYTES).any(is_later_record)
+    {
         JournalIntegrity::RecordsLost
-    } else if looks_truncated || starts_with_broken_block(blocks, sequence, index) {
+    } else if looks_truncated || starts_with_damaged_single_block_record(remaining, sequence, index) {
         JournalIntegrity::TornEnd
     } else {
         JournalIntegrity::Intact
     };
-    (saved.with_changes(changes), integrity)
+    (state.with_changes(changes), integrity)
 }
 
-/// Whether `bytes`, which replay could not use, start with the record `index` and that fits one block. Only a power cut
-/// or damage breaks such a record, whereas `kill -9` can interrupt the write of a longer one.
-fn starts_with_broken_block(bytes: &[u8], sequence: u64, index: u32) -> bool {
+/// Returns whether `bytes`, which replay could not decode, start with the header of record `index`, and that
+/// record fits in one block. Only a power cut or disk damage can break such a record, whereas `kill -9` can
+/// interrupt the write of a longer one.
+fn starts_with_damaged_single_block_record(bytes: &[u8], sequence: u64, index: u32) -> bool {
     format::decode_record_header(bytes).is_some_and(|(found_sequence, found_index, len)| {
         (found_sequence, found_index) == (sequence, index)
             && len as usize <= BLOCK_BYTES - format::RECORD_OVERHEAD_BYTES

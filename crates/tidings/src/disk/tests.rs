@@ -1,230 +1,266 @@
-//! What a node finds in its data directory after anything that may happen to a disk.
+//! Tests of what a node recovers from its data directory after power cuts, damage and a full disk.
 
 use std::path::Path;
 
 use tidings_core::{Entry, Generation, Key, Value, Version};
 
 use super::fake::{DiskImage, FakeDisk};
-use super::format::tests::{name, saved};
+use super::format::tests::{node_name, saved_state};
 use super::journal::RECORD_COUNT_FILE;
 use super::*;
 
-fn open_fake_disk(fake: &FakeDisk) -> (Disk, RecoveredState) {
-    Disk::from_files(Box::new(fake.clone()), Path::new(""), &name(), None, None)
-        .expect("it opens, whatever is there")
+fn open_fake_disk(fake_disk: &FakeDisk) -> (Disk, RecoveredState) {
+    Disk::from_files(Box::new(fake_disk.clone()), Path::new(""), &node_name(), None, None)
+        .expect("the disk opens whatever its contents")
 }
 
-/// A state of `generation` at `version`, with a value of `len` bytes.
-fn sample_state(generation: u64, version: u64, len: usize) -> SavedState {
-    let value = Value::from("x".repeat(len).into_bytes());
+/// Returns a state with the given generation and version, and one value of `value_len` bytes.
+fn sample_state(generation: u64, version: u64, value_len: usize) -> SavedState {
+    let value = Value::from("x".repeat(value_len).into_bytes());
     let entries = vec![(Key::new("key").unwrap(), Entry::new(Some(value), Version(version)))];
     SavedState {
         generation: Generation(generation),
         max: Version(version),
         gc: Version(0),
         entries,
-        ..saved()
+        ..saved_state()
     }
 }
 
-/// The states of three lives, which grow and shrink.
-fn states_of_three_incarnations(len: usize) -> Vec<SavedState> {
-    let writes = [(5, 1, 9), (5, 2, len), (5, 3, 2), (6, 3, 2), (6, 4, len), (9, 5, 30), (9, 6, 31)];
-    writes.map(|(generation, version, len)| sample_state(generation, version, len)).to_vec()
+/// Returns successive states of three incarnations of a node, whose sizes grow and shrink.
+fn states_of_three_incarnations(large_value_len: usize) -> Vec<SavedState> {
+    let writes = [
+        (5, 1, 9),
+        (5, 2, large_value_len),
+        (5, 3, 2),
+        (6, 3, 2),
+        (6, 4, large_value_len),
+        (9, 5, 30),
+        (9, 6, 31),
+    ];
+    writes.map(|(generation, version, value_len)| sample_state(generation, version, value_len)).to_vec()
 }
 
 #[test]
-fn what_was_saved_is_found() {
+fn reopening_recovers_the_saved_state_and_peers() {
     let dir = tempfile::tempdir().unwrap();
     let peers = vec!["10.0.0.7:8434".parse().unwrap(), "[::1]:9".parse().unwrap()];
     {
-        let (disk, found) = Disk::open(dir.path(), &name(), None).unwrap();
-        assert!(found.saved.is_none() && found.peers.is_empty());
+        let (disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
+        assert!(recovered.saved.is_none() && recovered.peers.is_empty());
         for saved in states_of_three_incarnations(20_000) {
             disk.save(&saved).unwrap();
         }
         disk.save_peers(&peers).unwrap();
-        assert!(matches!(Disk::open(dir.path(), &name(), None), Err(Error::DataDirInUse { .. })));
+        assert!(matches!(Disk::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
     }
-    let (_disk, found) = Disk::open(dir.path(), &name(), None).unwrap();
-    assert_eq!((found.saved, found.peers), (states_of_three_incarnations(0).pop(), peers));
-    assert!(found.damage.quarantined_files.is_empty() && found.damage.recoveries.is_empty());
+    let (_disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
+    assert_eq!((recovered.saved, recovered.peers), (states_of_three_incarnations(0).pop(), peers));
+    assert!(recovered.damage.quarantined_files.is_empty() && recovered.damage.recoveries.is_empty());
 }
 
 #[test]
-fn another_nodes_directory_is_refused() {
+fn refuses_the_directory_of_another_node_unless_it_was_renamed() {
     let dir = tempfile::tempdir().unwrap();
-    Disk::open(dir.path(), &name(), None).unwrap().0.save(&saved()).unwrap();
-    let other = NodeName::new("api-2").unwrap();
+    Disk::open(dir.path(), &node_name(), None).unwrap().0.save(&saved_state()).unwrap();
+    let other_name = NodeName::new("api-2").unwrap();
     assert!(
-        matches!(Disk::open(dir.path(), &other, None), Err(Error::DataDirOfAnother { owner, .. }) if owner == "api-1")
+        matches!(Disk::open(dir.path(), &other_name, None), Err(Error::DataDirOfAnother { owner, .. }) if owner == "api-1")
     );
-    let (disk, found) = Disk::open(dir.path(), &other, Some(&name())).unwrap();
-    assert_eq!(found.saved.as_ref().map(|saved| saved.generation), Some(saved().generation));
-    disk.save(&saved()).unwrap();
+    let (disk, recovered) = Disk::open(dir.path(), &other_name, Some(&node_name())).unwrap();
+    assert_eq!(recovered.saved.as_ref().map(|saved| saved.generation), Some(saved_state().generation));
+    disk.save(&saved_state()).unwrap();
     drop(disk);
-    assert!(Disk::open(dir.path(), &other, None).is_ok(), "it is its own from then on");
+    assert!(Disk::open(dir.path(), &other_name, None).is_ok(), "it is its own from then on");
 }
 
-/// R69: the power fails at any moment. Sectors are torn, NULs stand where bytes were not safe, or a change of names is
-/// not there. The node finds the old state or the new one, with a generation that was not passed yet, and can save
-/// again.
+/// Cuts the power after every disk operation, with torn sectors, NULs in place of unsynced bytes, and lost
+/// renames. The node must recover either the last acknowledged state or the next one, and must be able to
+/// save again.
 #[test]
-fn r69_after_a_power_cut_the_state_of_before_or_the_new_one_is_found() {
-    let peers = |n: u16| -> Vec<SocketAddr> { (1..=n).map(|port| ([10, 0, 0, 7], port).into()).collect() };
-    let mut cuts = 0;
-    let mut halves = 0;
-    for len in [300, 9_000] {
-        let fake = FakeDisk::default();
-        let begins = fake.operation_count();
-        let (mut disk, found) = open_fake_disk(&fake);
-        // What may be found after this many deeds: the last acknowledged state, or the next one.
-        let mut found_before = vec![(begins, found.saved)];
-        let mut known = vec![(begins, found.peers)];
-        for (turn, saved) in (1..).zip(states_of_three_incarnations(len)) {
-            if found_before.last().unwrap().1.as_ref().is_some_and(|last| last.generation < saved.generation)
+fn recovers_the_old_or_new_state_after_a_power_cut() {
+    let make_peers =
+        |count: u16| -> Vec<SocketAddr> { (1..=count).map(|port| ([10, 0, 0, 7], port).into()).collect() };
+    let mut power_cut_count = 0;
+    let mut damaged_slot_count = 0;
+    for large_value_len in [300, 9_000] {
+        let fake_disk = FakeDisk::default();
+        let first_operation = fake_disk.operation_count();
+        let (mut disk, recovered) = open_fake_disk(&fake_disk);
+        // Each entry is the operation count at which a state was acknowledged, and that state.
+        let mut acknowledged_states = vec![(first_operation, recovered.saved)];
+        let mut acknowledged_peers = vec![(first_operation, recovered.peers)];
+        for (step, saved) in (1..).zip(states_of_three_incarnations(large_value_len)) {
+            if acknowledged_states
+                .last()
+                .unwrap()
+                .1
+                .as_ref()
+                .is_some_and(|previous| previous.generation < saved.generation)
             {
-                disk = open_fake_disk(&fake).0;
+                disk = open_fake_disk(&fake_disk).0;
             }
             disk.save(&saved).unwrap();
-            found_before.push((fake.operation_count(), Some(saved)));
-            disk.save_peers(&peers(10 - turn)).unwrap();
-            known.push((fake.operation_count(), peers(10 - turn)));
+            acknowledged_states.push((fake_disk.operation_count(), Some(saved)));
+            disk.save_peers(&make_peers(10 - step)).unwrap();
+            acknowledged_peers.push((fake_disk.operation_count(), make_peers(10 - step)));
         }
-        for moment in begins..=fake.operation_count() {
-            let acknowledged = found_before.iter().rposition(|(at, _)| *at <= moment).unwrap();
-            let may_be: Vec<_> =
-                found_before[acknowledged..].iter().take(2).map(|(_, saved)| saved).collect();
-            let at = known.iter().rposition(|(at, _)| *at <= moment).unwrap();
-            for image in fake.images_after_power_cut(moment) {
-                let left = FakeDisk::from_image(&image);
-                let (disk, found) = open_fake_disk(&left);
+        for cut_point in first_operation..=fake_disk.operation_count() {
+            let last_acknowledged = acknowledged_states
+                .iter()
+                .rposition(|(acknowledged_at, _)| *acknowledged_at <= cut_point)
+                .unwrap();
+            let allowed_states: Vec<_> =
+                acknowledged_states[last_acknowledged..].iter().take(2).map(|(_, saved)| saved).collect();
+            let last_peers_index = acknowledged_peers
+                .iter()
+                .rposition(|(acknowledged_at, _)| *acknowledged_at <= cut_point)
+                .unwrap();
+            for image in fake_disk.images_after_power_cut(cut_point) {
+                let surviving_disk = FakeDisk::from_image(&image);
+                let (disk, recovered) = open_fake_disk(&surviving_disk);
                 assert!(
-                    may_be.contains(&&found.saved),
-                    "{moment}: {:?} in the place of {may_be:?}",
-                    found.saved
+                    allowed_states.contains(&&recovered.saved),
+                    "{cut_point}: {:?} in the place of {allowed_states:?}",
+                    recovered.saved
                 );
-                assert!(known[at..].iter().take(2).any(|(_, peers)| *peers == found.peers), "{moment}");
-                cuts += 1;
-                halves += u32::from(found.damage.recoveries == [Recovery::DamagedSlot]);
-                let next = sample_state(4_000_000_000_000, 7, 40);
-                disk.save(&next).unwrap();
-                assert_eq!(open_fake_disk(&left).1.saved, Some(next), "it goes on from there");
+                assert!(
+                    acknowledged_peers[last_peers_index..]
+                        .iter()
+                        .take(2)
+                        .any(|(_, peers)| *peers == recovered.peers),
+                    "{cut_point}"
+                );
+                power_cut_count += 1;
+                damaged_slot_count += u32::from(recovered.damage.recoveries == [Recovery::DamagedSlot]);
+                let next_state = sample_state(4_000_000_000_000, 7, 40);
+                disk.save(&next_state).unwrap();
+                assert_eq!(
+                    open_fake_disk(&surviving_disk).1.saved,
+                    Some(next_state),
+                    "it goes on from there"
+                );
             }
         }
     }
-    println!("{cuts} power cuts; one slot was not whole in {halves}");
-    assert!(cuts > 5_000 && halves > 2_000, "{cuts}, {halves}");
+    println!("{power_cut_count} power cuts; one slot was not whole in {damaged_slot_count}");
+    assert!(power_cut_count > 5_000 && damaged_slot_count > 2_000, "{power_cut_count}, {damaged_slot_count}");
 }
 
-/// R69: any bit of a slot flips. The other slot has the same state. If no slot is whole, both are set aside.
+/// Flips each bit of each slot in turn, and expects the state from the other slot. If both slots are damaged,
+/// both are quarantined.
 #[test]
-fn r69_a_damaged_slot_costs_nothing() {
-    let fake = FakeDisk::default();
-    let disk = open_fake_disk(&fake).0;
-    let lives = states_of_three_incarnations(40);
-    for saved in &lives {
+fn one_damaged_slot_loses_no_data() {
+    let fake_disk = FakeDisk::default();
+    let disk = open_fake_disk(&fake_disk).0;
+    let states = states_of_three_incarnations(40);
+    for saved in &states {
         disk.save(saved).unwrap();
-        let image = fake.images_after_power_cut(fake.operation_count()).pop().unwrap();
+        let image = fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap();
         for slot in SLOT_FILES {
-            let used = format::decode_slot(&image[slot]).map_or(0, |(_, body)| body.len() + 24);
-            for bit in 0..8 * used {
+            let slot_len = format::decode_slot(&image[slot]).map_or(0, |(_, body)| body.len() + 24);
+            for bit in 0..8 * slot_len {
                 let mut image = image.clone();
                 image.get_mut(slot).unwrap()[bit / 8] ^= 1 << (bit % 8);
-                let (_, found) = open_fake_disk(&FakeDisk::from_image(&image));
-                let found_saved = found.saved.expect("the other one is whole");
+                let (_, recovered) = open_fake_disk(&FakeDisk::from_image(&image));
+                let recovered_state = recovered.saved.expect("the other one is whole");
                 assert!(
-                    found.damage.recoveries == [Recovery::DamagedSlot]
-                        && found.damage.quarantined_files.is_empty()
+                    recovered.damage.recoveries == [Recovery::DamagedSlot]
+                        && recovered.damage.quarantined_files.is_empty()
                 );
-                assert_eq!(&found_saved, saved, "{slot}, bit {bit}");
+                assert_eq!(&recovered_state, saved, "{slot}, bit {bit}");
             }
         }
-        let damaged: DiskImage =
+        let damaged_image: DiskImage =
             image.into_iter().map(|(file, bytes)| (file, bytes[..10].to_vec())).collect();
-        let left = FakeDisk::from_image(&damaged);
-        let (disk, found) = open_fake_disk(&left);
+        let surviving_disk = FakeDisk::from_image(&damaged_image);
+        let (disk, recovered) = open_fake_disk(&surviving_disk);
         assert_eq!(
-            (found.saved, found.damage.quarantined_files.len(), found.damage.recoveries),
+            (recovered.saved, recovered.damage.quarantined_files.len(), recovered.damage.recoveries),
             (None, 2, vec![])
         );
         assert_eq!(
-            left.read(found.damage.quarantined_files[0].to_str().unwrap()).unwrap(),
-            Some(damaged[SLOT_FILES[0]].clone())
+            surviving_disk.read(recovered.damage.quarantined_files[0].to_str().unwrap()).unwrap(),
+            Some(damaged_image[SLOT_FILES[0]].clone())
         );
         disk.save(saved).unwrap();
-        assert_eq!(open_fake_disk(&left).1.saved.as_ref(), Some(saved));
+        assert_eq!(open_fake_disk(&surviving_disk).1.saved.as_ref(), Some(saved));
     }
 }
 
-/// R69: a slot cannot be read. The other one counts. If neither can be read, the node does not start, and nothing is
-/// set aside.
+/// With one unreadable slot, the other slot is used. With two, the node refuses to start and quarantines
+/// nothing.
 #[test]
-fn r69_a_slot_that_cannot_be_read_is_done_without() {
+fn starts_with_one_unreadable_slot_but_not_with_two() {
     for slot in [0, 1] {
-        let fake = FakeDisk::default();
-        let disk = open_fake_disk(&fake).0;
-        states_of_three_incarnations(40)[..2].iter().for_each(|saved| disk.save(saved).unwrap());
-        fake.set_unreadable(SLOT_FILES[slot]);
-        let (_, found) = open_fake_disk(&fake);
+        let fake_disk = FakeDisk::default();
+        let disk = open_fake_disk(&fake_disk).0;
+        for saved in &states_of_three_incarnations(40)[..2] {
+            disk.save(saved).unwrap();
+        }
+        fake_disk.set_unreadable(SLOT_FILES[slot]);
+        let (_, recovered) = open_fake_disk(&fake_disk);
         assert!(
-            found.damage.recoveries == [Recovery::DamagedSlot]
-                && states_of_three_incarnations(40)[..2].contains(&found.saved.unwrap())
+            recovered.damage.recoveries == [Recovery::DamagedSlot]
+                && states_of_three_incarnations(40)[..2].contains(&recovered.saved.unwrap())
         );
-        fake.set_unreadable(SLOT_FILES[1 - slot]);
-        let refused = Disk::from_files(Box::new(fake), Path::new(""), &name(), None, None);
-        assert!(matches!(refused, Err(Error::DataDir { .. })));
+        fake_disk.set_unreadable(SLOT_FILES[1 - slot]);
+        let open_result = Disk::from_files(Box::new(fake_disk), Path::new(""), &node_name(), None, None);
+        assert!(matches!(open_result, Err(Error::DataDir { .. })));
     }
 }
 
-/// R70: there is no more room at some byte of a save. The save fails, the state before it is still there, and the node
-/// can save again once there is room.
+/// Fills the disk at various bytes of a save. The save fails, the previous state survives, and the node can
+/// save again once there is free space.
 #[test]
-fn r70_a_full_disk_keeps_what_was_saved_and_recovers() {
-    let lives = states_of_three_incarnations(700);
-    for more in (0..1_500).step_by(17) {
-        let fake = FakeDisk::default();
-        let disk = open_fake_disk(&fake).0;
-        fake.set_free_space(Some(more));
-        let mut last = None;
-        for saved in &lives {
+fn a_save_on_a_full_disk_keeps_the_previous_state() {
+    let states = states_of_three_incarnations(700);
+    for free_bytes in (0..1_500).step_by(17) {
+        let fake_disk = FakeDisk::default();
+        let disk = open_fake_disk(&fake_disk).0;
+        fake_disk.set_free_space(Some(free_bytes));
+        let mut last_saved = None;
+        for saved in &states {
             let result = disk.save(saved);
-            for image in fake.images_after_power_cut(fake.operation_count()) {
-                let found = open_fake_disk(&FakeDisk::from_image(&image)).1.saved;
+            for image in fake_disk.images_after_power_cut(fake_disk.operation_count()) {
+                let recovered = open_fake_disk(&FakeDisk::from_image(&image)).1.saved;
                 // A save that failed at its second slot may have written the first one.
-                assert!(found == last || found.as_ref() == Some(saved), "room for {more}");
-                assert!(result.is_err() || found.as_ref() == Some(saved));
+                assert!(
+                    recovered == last_saved || recovered.as_ref() == Some(saved),
+                    "room for {free_bytes}"
+                );
+                assert!(result.is_err() || recovered.as_ref() == Some(saved));
             }
             if result.is_err() {
-                fake.set_free_space(None);
+                fake_disk.set_free_space(None);
                 disk.save(saved).expect("there is room again");
-                fake.set_free_space(Some(more));
+                fake_disk.set_free_space(Some(free_bytes));
             }
-            last = Some(saved.clone());
+            last_saved = Some(saved.clone());
         }
-        fake.set_free_space(Some(0));
+        fake_disk.set_free_space(Some(0));
         for _ in 0..4 {
-            disk.save(&lives[6]).expect("what had room once needs no more");
+            disk.save(&states[6]).expect("what had room once needs no more");
         }
     }
 }
 
-/// A node can start on a full disk, as long as it needs no more room.
+/// A node can start and save on a full disk, as long as its state does not grow.
 #[test]
-fn r70_a_full_disk_is_read_at_the_start() {
-    let fake = FakeDisk::default();
-    open_fake_disk(&fake).0.save(&states_of_three_incarnations(40)[1]).unwrap();
-    fake.set_free_space(Some(0));
-    let (disk, found) = open_fake_disk(&fake);
-    assert_eq!(found.saved.as_ref(), Some(&states_of_three_incarnations(40)[1]));
-    let next = SavedState { generation: Generation(6), ..states_of_three_incarnations(40)[1].clone() };
-    disk.save(&next).unwrap();
-    assert_eq!(open_fake_disk(&fake).1.saved, Some(next));
+fn starts_on_a_full_disk() {
+    let fake_disk = FakeDisk::default();
+    open_fake_disk(&fake_disk).0.save(&states_of_three_incarnations(40)[1]).unwrap();
+    fake_disk.set_free_space(Some(0));
+    let (disk, recovered) = open_fake_disk(&fake_disk);
+    assert_eq!(recovered.saved.as_ref(), Some(&states_of_three_incarnations(40)[1]));
+    let next_state = SavedState { generation: Generation(6), ..states_of_three_incarnations(40)[1].clone() };
+    disk.save(&next_state).unwrap();
+    assert_eq!(open_fake_disk(&fake_disk).1.saved, Some(next_state));
 }
 
-/// Another value of `key`, of `len` bytes.
-fn sample_changes(key: &str, version: u64, len: usize) -> SavedChanges {
-    let value = Value::from("y".repeat(len).into_bytes());
+/// Returns changes that set `key` to a value of `value_len` bytes at `version`.
+fn sample_changes(key: &str, version: u64, value_len: usize) -> SavedChanges {
+    let value = Value::from("y".repeat(value_len).into_bytes());
     let entries = vec![(Key::new(key).unwrap(), Entry::new(Some(value), Version(version)))];
     SavedChanges {
         state: SavedState { max: Version(version), entries, ..sample_state(5, 1, 9) },
@@ -232,15 +268,15 @@ fn sample_changes(key: &str, version: u64, len: usize) -> SavedChanges {
     }
 }
 
-/// R69: the power fails while changes are saved, or while the whole state takes the place of the journal.
+/// Cuts the power while changes are appended to the journal, and while a full save replaces the journal.
 #[test]
-fn r69_after_a_power_cut_all_acknowledged_changes_are_found() {
-    let fake = FakeDisk::default();
-    let disk = open_fake_disk(&fake).0;
+fn recovers_all_acknowledged_changes_after_a_power_cut() {
+    let fake_disk = FakeDisk::default();
+    let disk = open_fake_disk(&fake_disk).0;
     let mut saved = sample_state(5, 1, 9);
     disk.save(&saved).unwrap();
-    let mut found_before = vec![(fake.operation_count(), saved.clone())];
-    let mut wholes = 0;
+    let mut acknowledged_states = vec![(fake_disk.operation_count(), saved.clone())];
+    let mut full_save_count = 0;
     for version in 2..9 {
         let changes =
             sample_changes(&format!("key-{}", version % 3), version, 5_000 * usize::from(version == 4));
@@ -248,200 +284,220 @@ fn r69_after_a_power_cut_all_acknowledged_changes_are_found() {
         if disk.journal_capacity() > 5_100 {
             disk.save_changes(&changes).unwrap();
         } else {
-            wholes += 1;
+            full_save_count += 1;
             disk.save(&saved).unwrap();
         }
-        found_before.push((fake.operation_count(), saved.clone()));
+        acknowledged_states.push((fake_disk.operation_count(), saved.clone()));
     }
-    assert_eq!(wholes, 1);
-    for moment in found_before[0].0..=fake.operation_count() {
-        let acknowledged = found_before.iter().rposition(|(at, _)| *at <= moment).unwrap();
-        let may_be = &found_before[acknowledged..found_before.len().min(acknowledged + 2)];
-        for image in fake.images_after_power_cut(moment) {
-            let found = open_fake_disk(&FakeDisk::from_image(&image)).1;
-            assert!(may_be.iter().any(|(_, saved)| Some(saved) == found.saved.as_ref()), "{moment}");
-            assert!(found.damage.warnings().is_empty(), "{moment}: {:?}", found.damage);
+    assert_eq!(full_save_count, 1);
+    for cut_point in acknowledged_states[0].0..=fake_disk.operation_count() {
+        let last_acknowledged = acknowledged_states
+            .iter()
+            .rposition(|(acknowledged_at, _)| *acknowledged_at <= cut_point)
+            .unwrap();
+        let allowed_states =
+            &acknowledged_states[last_acknowledged..acknowledged_states.len().min(last_acknowledged + 2)];
+        for image in fake_disk.images_after_power_cut(cut_point) {
+            let recovered = open_fake_disk(&FakeDisk::from_image(&image)).1;
+            assert!(
+                allowed_states.iter().any(|(_, saved)| Some(saved) == recovered.saved.as_ref()),
+                "{cut_point}"
+            );
+            assert!(recovered.damage.warnings().is_empty(), "{cut_point}: {:?}", recovered.damage);
         }
     }
 }
 
-/// The files after a crash, with the state at version 1 and a record for each of the versions 2 to 4.
+/// Returns the disk image after a crash, with the state at version 1 and one journal record for each of the
+/// versions 2 to 4.
 fn image_with_three_records() -> DiskImage {
-    let fake = FakeDisk::default();
-    let disk = open_fake_disk(&fake).0;
+    let fake_disk = FakeDisk::default();
+    let disk = open_fake_disk(&fake_disk).0;
     disk.save(&sample_state(5, 1, 9)).unwrap();
-    (2..5).for_each(|version| disk.save_changes(&sample_changes("key", version, 9)).unwrap());
-    fake.images_after_power_cut(fake.operation_count()).pop().unwrap()
+    for version in 2..5 {
+        disk.save_changes(&sample_changes("key", version, 9)).unwrap();
+    }
+    fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap()
 }
 
-/// The version of the state that a start finds in `image`, and what it reports.
-fn recover(image: &DiskImage) -> (u64, Vec<Recovery>) {
-    let found = open_fake_disk(&FakeDisk::from_image(image)).1;
-    (found.saved.unwrap().max.0, found.damage.recoveries)
+/// Opens `image`, and returns the version of the recovered state and the damage that was recovered from.
+fn recover_version_and_damage(image: &DiskImage) -> (u64, Vec<Recovery>) {
+    let recovered = open_fake_disk(&FakeDisk::from_image(image)).1;
+    (recovered.saved.unwrap().max.0, recovered.damage.recoveries)
 }
 
 #[test]
-fn damage_to_any_byte_of_any_record_is_reported() {
+fn reports_damage_to_any_byte_of_a_journal_record() {
     let image = image_with_three_records();
     for record in 0..3 {
         let start = 4_096 * record;
-        let (_, _, len) = format::decode_record_header(&image[JOURNAL_FILE][start..]).unwrap();
-        for byte in start..start + format::RECORD_OVERHEAD_BYTES + len as usize {
+        let (_, _, body_len) = format::decode_record_header(&image[JOURNAL_FILE][start..]).unwrap();
+        for byte in start..start + format::RECORD_OVERHEAD_BYTES + body_len as usize {
             let mut image = image.clone();
             image.get_mut(JOURNAL_FILE).unwrap()[byte] ^= 1;
-            assert_eq!(recover(&image), (1 + record as u64, vec![Recovery::LostRecords]), "byte {byte}");
+            assert_eq!(
+                recover_version_and_damage(&image),
+                (1 + record as u64, vec![Recovery::LostRecords]),
+                "byte {byte}"
+            );
         }
     }
 }
 
-/// Earlier releases write no record count, and a power cut can lose it.
+/// The count can be missing, because earlier releases do not write it and a power cut can lose it.
 #[test]
-fn without_a_record_count_damage_is_reported_where_the_journal_shows_it() {
+fn detects_journal_damage_without_a_record_count() {
     let mut image = image_with_three_records();
     image.remove(RECORD_COUNT_FILE).unwrap();
-    let after = |edit: fn(&mut Vec<u8>)| {
+    let recover_after = |edit: fn(&mut Vec<u8>)| {
         let mut image = image.clone();
         edit(image.get_mut(JOURNAL_FILE).unwrap());
-        recover(&image)
+        recover_version_and_damage(&image)
     };
-    assert_eq!(after(|_| {}), (4, vec![]));
-    assert_eq!(after(|journal| journal[4_096 + 40] ^= 1), (2, vec![Recovery::LostRecords]));
-    assert_eq!(after(|journal| journal[2 * 4_096 + 40] ^= 1), (3, vec![Recovery::DamagedJournalEnd]));
-    assert_eq!(after(|journal| journal.truncate(4_096)), (2, vec![Recovery::DamagedJournalEnd]));
+    assert_eq!(recover_after(|_| {}), (4, vec![]));
+    assert_eq!(recover_after(|journal| journal[4_096 + 40] ^= 1), (2, vec![Recovery::LostRecords]));
+    assert_eq!(recover_after(|journal| journal[2 * 4_096 + 40] ^= 1), (3, vec![Recovery::DamagedJournalEnd]));
+    assert_eq!(recover_after(|journal| journal.truncate(4_096)), (2, vec![Recovery::DamagedJournalEnd]));
 }
 
 #[test]
-fn the_directory_of_a_release_without_a_journal_is_not_damaged() {
+fn reports_no_damage_for_a_directory_without_a_journal() {
     let mut image = image_with_three_records();
     image.retain(|file, _| SLOT_FILES.contains(&file.as_str()));
-    let fake = FakeDisk::from_image(&image);
+    let fake_disk = FakeDisk::from_image(&image);
     // The second start finds the empty journal that the first one created.
     for _ in 0..2 {
-        assert_eq!(open_fake_disk(&fake).1.damage.recoveries, []);
+        assert_eq!(open_fake_disk(&fake_disk).1.damage.recoveries, []);
     }
 }
 
-/// After a downgrade, the older release moves on to later slots and leaves the count behind.
+/// After a downgrade, the older release writes newer slots but leaves the old record count in place.
 #[test]
-fn the_record_count_of_an_earlier_state_is_ignored() {
+fn ignores_the_record_count_of_an_earlier_state() {
     let mut image = image_with_three_records();
     for slot in SLOT_FILES {
         image.insert(
             slot.to_owned(),
-            format::encode_slot(2, &format::encode_state(&name(), &sample_state(6, 9, 9))),
+            format::encode_slot(2, &format::encode_state(&node_name(), &sample_state(6, 9, 9))),
         );
     }
-    assert_eq!(recover(&image), (9, vec![]));
+    assert_eq!(recover_version_and_damage(&image), (9, vec![]));
 }
 
-/// The kernel checks for a fatal signal between the pages of a write.
+/// `kill -9` can interrupt a long write, because the kernel checks for fatal signals between pages.
 #[test]
-fn a_kill_in_the_middle_of_a_long_record_is_not_damage() {
-    let fake = FakeDisk::default();
-    let disk = open_fake_disk(&fake).0;
+fn reports_no_damage_after_a_kill_during_a_multi_block_record() {
+    let fake_disk = FakeDisk::default();
+    let disk = open_fake_disk(&fake_disk).0;
     disk.save(&sample_state(5, 1, 9)).unwrap();
-    let mut image = fake.images_after_power_cut(fake.operation_count()).pop().unwrap();
+    let mut image = fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap();
     disk.save_changes(&sample_changes("key", 2, 5_000)).unwrap();
-    let written = fake.read(JOURNAL_FILE).unwrap().unwrap();
-    image.get_mut(JOURNAL_FILE).unwrap()[..4_096].copy_from_slice(&written[..4_096]);
-    assert_eq!(recover(&image), (1, vec![]));
+    let journal_bytes = fake_disk.read(JOURNAL_FILE).unwrap().unwrap();
+    image.get_mut(JOURNAL_FILE).unwrap()[..4_096].copy_from_slice(&journal_bytes[..4_096]);
+    assert_eq!(recover_version_and_damage(&image), (1, vec![]));
 }
 
 #[test]
-fn a_journal_that_a_full_disk_kept_short_is_not_damaged() {
+fn reports_no_damage_for_a_journal_that_could_not_be_preallocated() {
     let mut image = image_with_three_records();
     image.get_mut(JOURNAL_FILE).unwrap().truncate(4_096);
-    let fake = FakeDisk::from_image(&image);
-    let disk = open_fake_disk(&fake).0;
-    fake.set_free_space(Some(0));
+    let fake_disk = FakeDisk::from_image(&image);
+    let disk = open_fake_disk(&fake_disk).0;
+    fake_disk.set_free_space(Some(0));
     disk.save(&sample_state(6, 1, 9)).unwrap();
     disk.save_changes(&sample_changes("key", 2, 9)).unwrap();
     assert_eq!(disk.journal_capacity(), 0);
-    assert_eq!(open_fake_disk(&fake).1.damage.recoveries, []);
+    assert_eq!(open_fake_disk(&fake_disk).1.damage.recoveries, []);
 }
 
-/// Starting without the journal would lose writes that a `chown` brings back.
+/// Starting without the journal would lose writes that a simple `chown` could recover.
 #[test]
-fn a_journal_that_this_process_may_not_read_stops_the_start() {
-    let fake = FakeDisk::from_image(&image_with_three_records());
-    fake.fail_reads(JOURNAL_FILE, io::ErrorKind::PermissionDenied);
-    let refused =
-        Disk::from_files(Box::new(fake.clone()), Path::new("data"), &name(), None, None).unwrap_err();
-    assert_eq!(refused.to_string(), "cannot use the data directory data: journal: permission denied");
-    assert_eq!(fake.images_after_power_cut(fake.operation_count()), [image_with_three_records()]);
+fn refuses_to_start_without_permission_to_read_the_journal() {
+    let fake_disk = FakeDisk::from_image(&image_with_three_records());
+    fake_disk.fail_reads(JOURNAL_FILE, io::ErrorKind::PermissionDenied);
+    let open_result =
+        Disk::from_files(Box::new(fake_disk.clone()), Path::new("data"), &node_name(), None, None)
+            .unwrap_err();
+    assert_eq!(open_result.to_string(), "cannot use the data directory data: journal: permission denied");
+    assert_eq!(fake_disk.images_after_power_cut(fake_disk.operation_count()), [image_with_three_records()]);
 }
 
 #[test]
-fn one_failed_read_of_the_journal_loses_nothing() {
-    let fake = FakeDisk::from_image(&image_with_three_records());
-    fake.fail_next_read(JOURNAL_FILE);
-    let found = open_fake_disk(&fake).1;
-    assert_eq!(found.saved.unwrap().max, Version(4));
-    assert!(matches!(found.damage.recoveries[..], [Recovery::JournalReread { .. }]));
+fn retries_a_failed_read_of_the_journal() {
+    let fake_disk = FakeDisk::from_image(&image_with_three_records());
+    fake_disk.fail_next_read(JOURNAL_FILE);
+    let recovered = open_fake_disk(&fake_disk).1;
+    assert_eq!(recovered.saved.unwrap().max, Version(4));
+    assert!(matches!(recovered.damage.recoveries[..], [Recovery::JournalReread { .. }]));
 }
 
 #[test]
 fn a_damaged_member_list_is_reported_once() {
     let mut image = image_with_three_records();
     image.insert(MEMBERS_FILE.to_owned(), b"damage".to_vec());
-    let fake = FakeDisk::from_image(&image);
+    let fake_disk = FakeDisk::from_image(&image);
     assert!(matches!(
-        open_fake_disk(&fake).1.damage.recoveries[..],
+        open_fake_disk(&fake_disk).1.damage.recoveries[..],
         [Recovery::UnusableNodeList { file: MEMBERS_FILE, .. }]
     ));
-    assert_eq!(open_fake_disk(&fake).1.damage.recoveries, []);
+    assert_eq!(open_fake_disk(&fake_disk).1.damage.recoveries, []);
 }
 
 #[test]
 fn the_records_of_an_earlier_state_are_not_replayed() {
-    let fake = FakeDisk::from_image(&image_with_three_records());
-    open_fake_disk(&fake).0.save(&sample_state(5, 9, 9)).unwrap();
-    let found = open_fake_disk(&fake).1;
-    assert_eq!((found.saved, found.damage.recoveries), (Some(sample_state(5, 9, 9)), vec![]));
+    let fake_disk = FakeDisk::from_image(&image_with_three_records());
+    open_fake_disk(&fake_disk).0.save(&sample_state(5, 9, 9)).unwrap();
+    let recovered = open_fake_disk(&fake_disk).1;
+    assert_eq!((recovered.saved, recovered.damage.recoveries), (Some(sample_state(5, 9, 9)), vec![]));
 }
 
-/// Releases without a journal read the slots alone.
+/// This matters for a downgrade, because releases without a journal read only the slots.
 #[test]
-fn a_disk_that_settled_has_everything_in_its_slots() {
-    let fake = FakeDisk::default();
-    let disk = open_fake_disk(&fake).0;
+fn compaction_moves_all_changes_into_the_slots() {
+    let fake_disk = FakeDisk::default();
+    let disk = open_fake_disk(&fake_disk).0;
     disk.save(&sample_state(5, 1, 9)).unwrap();
     disk.save_changes(&sample_changes("other", 2, 9)).unwrap();
-    let whole = sample_state(5, 1, 9).with_changes([sample_changes("other", 2, 9)]);
+    let full_state = sample_state(5, 1, 9).with_changes([sample_changes("other", 2, 9)]);
     disk.compact_journal().unwrap();
     for slot in SLOT_FILES {
         let Ok(SlotContent::Intact(_, _, saved)) = disk.read_slot(slot) else {
             panic!("{slot} is not whole")
         };
-        assert_eq!(saved, whole);
+        assert_eq!(saved, full_state);
     }
 }
 
-/// Where the journal has no room, there is room for the whole state.
+/// A nearly full disk can still fit a small state, although it cannot fit one journal block.
 #[test]
-fn r70_a_disk_without_room_for_a_journal_takes_whole_states() {
-    let fake = FakeDisk::default();
-    let disk = open_fake_disk(&fake).0;
-    fake.set_free_space(Some(300));
+fn saves_full_states_when_there_is_no_room_for_a_journal() {
+    let fake_disk = FakeDisk::default();
+    let disk = open_fake_disk(&fake_disk).0;
+    fake_disk.set_free_space(Some(300));
     disk.save(&sample_state(5, 1, 9)).unwrap();
     assert_eq!(disk.journal_capacity(), 0);
     assert!(disk.save_changes(&sample_changes("key", 2, 9)).is_err());
     disk.save(&sample_state(5, 2, 9)).unwrap();
-    assert_eq!(open_fake_disk(&fake).1.saved, Some(sample_state(5, 2, 9)));
+    assert_eq!(open_fake_disk(&fake_disk).1.saved, Some(sample_state(5, 2, 9)));
 }
 
-/// Sequence numbers begin anew where no slot is whole. What the journal had then belongs to no later state.
+/// Sequence numbers restart when no slot is intact, so old journal records could otherwise match a later
+/// state.
 #[test]
-fn changes_of_a_lost_state_do_not_return() {
-    let fake = FakeDisk::default();
-    let disk = open_fake_disk(&fake).0;
+fn does_not_replay_the_journal_of_a_lost_state() {
+    let fake_disk = FakeDisk::default();
+    let disk = open_fake_disk(&fake_disk).0;
     disk.save(&sample_state(5, 1, 9)).unwrap();
-    (2..5).for_each(|version| disk.save_changes(&sample_changes("lost", version, 9)).unwrap());
-    let mut image = fake.images_after_power_cut(fake.operation_count()).pop().unwrap();
-    SLOT_FILES.iter().for_each(|slot| image.get_mut(*slot).unwrap().truncate(10));
-    let left = FakeDisk::from_image(&image);
-    let (disk, found) = open_fake_disk(&left);
-    assert_eq!((found.saved, found.damage.quarantined_files.len()), (None, 2));
+    for version in 2..5 {
+        disk.save_changes(&sample_changes("lost", version, 9)).unwrap();
+    }
+    let mut image = fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap();
+    for slot in SLOT_FILES {
+        image.get_mut(slot).unwrap().truncate(10);
+    }
+    let surviving_disk = FakeDisk::from_image(&image);
+    let (disk, recovered) = open_fake_disk(&surviving_disk);
+    assert_eq!((recovered.saved, recovered.damage.quarantined_files.len()), (None, 2));
     disk.save(&sample_state(9, 1, 9)).unwrap();
-    assert_eq!(open_fake_disk(&left).1.saved, Some(sample_state(9, 1, 9)));
+    assert_eq!(open_fake_disk(&surviving_disk).1.saved, Some(sample_state(9, 1, 9)));
 }

@@ -1,4 +1,5 @@
-//! What is found, as users see it.
+//! The public result types of [`Builder::diagnose`](crate::Builder::diagnose), which checks why a node cannot
+//! reach its cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,99 +8,102 @@ use tidings_core::NodeName;
 
 use crate::error::Error;
 
-/// What [`Builder::diagnose`](crate::Builder::diagnose) found.
+/// The findings of [`Builder::diagnose`](crate::Builder::diagnose) about this machine and the node's seeds.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Diagnosis {
-    /// The name of the node.
+    /// The name of the diagnosed node.
     pub name: NodeName,
-    /// The address that it listens on, or would.
+    /// The address on which the node listens, or would listen if it were started.
     pub listen: SocketAddr,
-    /// The address that it advertises to others.
+    /// The address that the node advertises to other nodes.
     pub advertised: SocketAddr,
-    /// Whether it runs already. Then its port was taken, and the others were asked from another one. So what a firewall or
-    /// a router does with its own port is not known.
+    /// Whether the node is already running. If so, its port was in use and the probes were sent from another
+    /// port, so they do not show how a firewall or router treats the node's own port.
     pub runs: bool,
-    /// Why the node could not start here now, or not with its keys.
+    /// The errors that would prevent the node from starting on this machine now, including errors in its key
+    /// file.
     pub faults: Vec<Error>,
-    /// The address of another process that has the node's name.
+    /// The address of another process that uses the node's name, if there is one.
     pub namesake: Option<SocketAddr>,
-    /// The length of the longest datagram that the node sends.
+    /// The size of the largest datagram that the node sends, in bytes.
     pub datagram: usize,
-    /// The seeds, or the neighbours.
+    /// The findings for each seed, or for each neighbour if the node has neighbours.
     pub seeds: Vec<SeedDiagnosis>,
 }
 
-/// What is known of a seed.
+/// The findings for one seed: whether its name resolves, and how its addresses respond.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct SeedDiagnosis {
-    /// The seed, with its port.
+    /// The seed's hostname or IP address, with its port.
     pub seed: String,
-    /// Why its name was not found.
+    /// The error from resolving the seed's name. `None` if the name resolved.
     pub error: Option<String>,
-    /// Its addresses, 16 at most, and what came of asking there.
+    /// The findings for each of the seed's addresses, up to 16.
     pub addresses: Vec<AddressDiagnosis>,
 }
 
-/// How the node at an address is reached.
+/// The results of probing one address of a seed with datagrams and a stream.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct AddressDiagnosis {
-    /// The address.
+    /// The address that was probed.
     pub address: SocketAddr,
-    /// Whether it leads back to the node that asks.
+    /// Whether the address leads back to the diagnosed node itself.
     pub is_self: bool,
-    /// Whether the node listens for this family of IP. If not, nobody was asked.
+    /// Whether the node's socket supports the IP version of this address. If not, the address was not probed.
     pub is_covered: bool,
-    /// Whether a datagram was answered.
+    /// Whether a node at this address answered a datagram.
     pub answers: bool,
-    /// Why this machine sends no datagram there.
+    /// The error with which this machine refused to send a datagram to the address, if any.
     pub unsent: Option<String>,
-    /// What came of a stream.
+    /// The result of opening a stream to the address.
     pub stream: StreamDiagnosis,
-    /// The length of the longest datagram that was answered by one as long, or by the longest that the other node sends.
-    /// `None` if the other node is of a release that does not say how datagrams arrive.
+    /// The size in bytes of the largest datagram that made the round trip. The reply is padded to the same
+    /// size, up to the largest that the other node sends. `None` if no size probe was answered, for example
+    /// because the other node runs an older release.
     pub longest: Option<usize>,
-    /// The address from which the other node saw the question come.
+    /// The source address of the probe as the other node saw it, which reveals NAT. `None` if no size probe
+    /// was answered.
     pub seen: Option<SocketAddr>,
-    /// How far the clock there is ahead.
+    /// The offset of the other node's clock from this machine's. `None` if no size probe was answered.
     pub clock: Option<ClockDifference>,
-    /// The fingerprint of the key that is in use there, if this node does not have it.
+    /// The fingerprint of the other node's encryption key, if the diagnosed node lacks that key.
     pub other_key: Option<String>,
-    /// Whether the node there understands only what is not encrypted, although this one encrypts.
+    /// Whether the other node accepts only unencrypted traffic, although the diagnosed node encrypts.
     pub is_plain: bool,
 }
 
-/// What came of opening a stream.
+/// The result of opening a stream (a TCP connection) to a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StreamDiagnosis {
-    /// A node of the cluster answered.
+    /// A node of this cluster answered on the stream.
     Answered,
-    /// Something took the stream, and did not answer as a node of the cluster does.
+    /// The stream was accepted, but the other side did not answer like a node of this cluster.
     Opened,
-    /// It was refused: nothing listens there, or the way there ends.
+    /// The stream was refused, because nothing listens on the port or there is no route to it.
     Refused,
-    /// Nothing came back.
+    /// The connection attempt got no response.
     Silent,
 }
 
-/// How far two clocks are apart.
+/// The measured offset between another node's wall clock and this machine's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClockDifference {
-    /// By how many milliseconds the other clock is ahead. Negative if it is behind.
+    /// The number of milliseconds by which the other clock is ahead. Negative if that clock is behind.
     pub ahead: i64,
-    /// How wrong that can be: half of the time that the answer took, and two milliseconds.
+    /// The maximum error of the measurement: half the round-trip time plus two milliseconds.
     pub error: Duration,
 }
 
 impl ClockDifference {
-    /// From which difference on the node that is behind ignores the clock of the other one.
+    /// The clock difference at which the node that is behind starts to ignore the other node's clock.
     pub const MAX_TOLERATED: Duration = Duration::from_secs(24 * 3_600);
 
-    /// How far the clocks are apart, whichever is ahead.
+    /// Returns the absolute difference between the two clocks.
     #[must_use]
     pub fn magnitude(&self) -> Duration {
         Duration::from_millis(self.ahead.unsigned_abs())

@@ -1,4 +1,5 @@
-//! The port of the node, and a socket to ask from.
+//! The UDP socket from which a diagnosis sends its probes. Opening it also checks whether the node's port is
+//! free.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -8,52 +9,65 @@ use tokio::net::UdpSocket;
 use crate::error::Error;
 use crate::net::{bind_tcp, bind_udp};
 
-/// The node's own port, or another one if the node can't have that.
+/// A UDP socket on the node's own port, or on an ephemeral port if the node's port is unavailable.
 #[derive(Debug)]
 pub(super) struct ProbeSocket {
     pub socket: UdpSocket,
-    /// Where the node listens, or would.
+    /// The address on which the node listens, or would listen if it were started.
     pub listen_address: SocketAddr,
-    /// Why it cannot listen there now.
+    /// The error that the node would get from binding its address now. `None` if the address is available.
     pub bind_error: Option<Error>,
 }
 
 impl ProbeSocket {
-    /// Opens a socket at `listen`, as the node does. If that is refused, it takes any port of the same address, and then
-    /// of any address.
-    pub(super) fn open(listen: SocketAddr) -> Result<Self, Error> {
-        let refused = match bind_udp_and_check_tcp(listen) {
-            Ok((socket, listens)) => return Ok(Self { socket, listen_address: listens, bind_error: None }),
-            Err(refused) => refused,
+    /// Binds `listen_address` as the node would. If that fails, falls back to an ephemeral port on the same
+    /// IP, and then on the wildcard address.
+    pub(super) fn open(listen_address: SocketAddr) -> Result<Self, Error> {
+        let listen_error = match bind_udp_and_check_tcp(listen_address) {
+            Ok((socket, bound_address)) => {
+                return Ok(Self { socket, listen_address: bound_address, bind_error: None });
+            }
+            Err(listen_error) => listen_error,
         };
-        let anywhere: SocketAddr = match listen {
+        let wildcard_address: SocketAddr = match listen_address {
             SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
             SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
         };
-        let mut other = listen;
-        other.set_port(0);
-        let socket = bind_udp(other).or_else(|_| bind_udp(anywhere)).and_then(UdpSocket::from_std);
-        let bind = |source| Error::Bind { address: listen, source };
-        Ok(Self { socket: socket.map_err(bind)?, listen_address: listen, bind_error: Some(bind(refused)) })
+        let mut ephemeral_address = listen_address;
+        ephemeral_address.set_port(0);
+        let socket =
+            bind_udp(ephemeral_address).or_else(|_| bind_udp(wildcard_address)).and_then(UdpSocket::from_std);
+        let to_bind_error = |source| Error::Bind { address: listen_address, source };
+        Ok(Self {
+            socket: socket.map_err(to_bind_error)?,
+            listen_address,
+            bind_error: Some(to_bind_error(listen_error)),
+        })
     }
 
-    /// Where to ask who has the port.
+    /// Returns the local address to probe in order to find out which process holds the node's port.
     pub(super) fn local_probe_address(&self) -> SocketAddr {
-        let mut here = self.listen_address;
-        if here.ip().is_unspecified() {
-            here.set_ip(if here.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+        let mut address = self.listen_address;
+        if address.ip().is_unspecified() {
+            address.set_ip(if address.is_ipv4() {
+                Ipv4Addr::LOCALHOST.into()
+            } else {
+                Ipv6Addr::LOCALHOST.into()
+            });
         }
-        here
+        address
     }
 }
 
-/// A socket for datagrams, if streams can be had at the same port.
-fn bind_udp_and_check_tcp(listen: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
-    let socket = UdpSocket::from_std(bind_udp(listen)?)?;
-    let listens = socket.local_addr()?;
-    // With port 0, a node goes on until it finds a port that is free for both.
-    if listen.port() != 0 {
-        bind_tcp(listens)?;
+/// Binds a UDP socket, and checks that the TCP port with the same number is free. Returns the socket and its
+/// address.
+fn bind_udp_and_check_tcp(listen_address: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
+    let socket = UdpSocket::from_std(bind_udp(listen_address)?)?;
+    let bound_address = socket.local_addr()?;
+    // Port 0 needs no check, because a node then retries until it finds a port that is free for both UDP and
+    // TCP.
+    if listen_address.port() != 0 {
+        bind_tcp(bound_address)?;
     }
-    Ok((socket, listens))
+    Ok((socket, bound_address))
 }

@@ -1,4 +1,7 @@
-//! Asks all addresses at the same time, by datagrams and by streams.
+//! The prober of a diagnosis: sends datagrams and opens streams to all target addresses concurrently.
+//!
+//! It uses the protocol's messages without running a `Gossiper`, so it does not join the cluster. Unanswered
+//! probes are repeated on every tick, for up to three seconds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,70 +25,76 @@ use crate::seeds::{canonical_address, to_socket_family};
 use crate::socket::StreamConnector;
 use crate::streams::{ENCRYPTED_MARKER, StreamEvent, Streams};
 
-/// How often open questions are asked again, and how many times.
+/// The interval between two ticks. On each tick, unanswered probes are sent again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of ticks after which the prober gives up.
 const MAX_TICKS: u32 = 12;
-/// Each so many turns, another stream is opened where none was answered: the first packets of one may be lost.
+/// The number of ticks after which an unanswered stream is opened again, because its first packets may have
+/// been lost.
 const STREAM_RETRY_TICKS: u32 = 4;
-/// How many addresses are asked that other nodes named.
+/// The maximum number of additional addresses to probe because a seed reports this node's name there.
 const MAX_CONFLICT_TARGETS: usize = 4;
-/// The longest message on a stream that is read. The answer to an empty request is short.
+/// The maximum size of a message that is read from a stream, in bytes. The reply to the prober's empty
+/// request is short.
 const MAX_STREAM_MESSAGE_BYTES: usize = 64 << 10;
 
-/// Asks, and keeps what came back.
+/// The state of one diagnosis run, which probes all targets and collects their replies.
 pub(super) struct Prober {
     local_id: NodeId,
-    /// Who asks, wherever the node's own name does not matter. So no node takes the question for one of the node.
+    /// A random sender id for probes that do not concern the node's name, so that no peer attributes them to
+    /// the real node.
     anonymous_id: NodeId,
     config: Config,
-    /// The length of the node's longest datagram.
+    /// The size of the largest datagram that the node sends, in bytes, including encryption.
     max_datagram_bytes: usize,
     rng: Rng,
     codec: MessageCodec,
-    sealer: Option<Encryptor>,
+    encryptor: Option<Encryptor>,
     accepts_plaintext: bool,
     streams: Streams,
-    /// The place of the address that each stream goes to, and whether it is encrypted if this node has keys.
+    /// For each stream id, the index of its target and whether encryption was requested for the stream.
     opened_streams: Vec<(usize, bool)>,
     stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
     started_at: Instant,
     tick: u32,
-    /// The questions by their numbers: the place of the address, what was asked, and when.
+    /// The probes sent so far, by exchange id: the index of the target, the kind of probe and the time of
+    /// sending.
     sent_probes: BTreeMap<u32, (usize, ProbeKind, Instant)>,
     targets: Vec<ProbeTarget>,
 }
 
 impl Prober {
-    /// Asks for the node `name` with this configuration. Its longest datagram has `full` bytes, which leaves room for the
-    /// encryption by `sealer`.
+    /// Creates a prober for the node `name`. `max_datagram_bytes` is the size of the node's largest datagram,
+    /// including the overhead of `encryptor`.
     pub(super) fn new(
         name: &NodeName,
         config: &Config,
-        full: usize,
-        mut sealer: Option<Encryptor>,
-        accepts_plain: bool,
+        max_datagram_bytes: usize,
+        mut encryptor: Option<Encryptor>,
+        accepts_plaintext: bool,
     ) -> Result<Self, Error> {
         let entropy = getrandom::u64()
             .map_err(|error| Error::Bind { address: ([0; 4], 0).into(), source: error.into() })?;
         let mut rng = Rng::new(entropy);
-        let seal = MessageCodec::new(&config.cluster);
-        let (mut streams, news) = Streams::new(seal.clone(), MAX_STREAM_MESSAGE_BYTES, StreamConnector::Tcp);
-        if let Some(sealer) = &mut sealer {
-            sealer.set_accept_plaintext(accepts_plain);
-            streams.set_cipher_factory(sealer.cipher_factory());
+        let codec = MessageCodec::new(&config.cluster);
+        let (mut streams, stream_events) =
+            Streams::new(codec.clone(), MAX_STREAM_MESSAGE_BYTES, StreamConnector::Tcp);
+        if let Some(encryptor) = &mut encryptor {
+            encryptor.set_accept_plaintext(accepts_plaintext);
+            streams.set_cipher_factory(encryptor.cipher_factory());
         }
         Ok(Self {
             local_id: name.id(),
             anonymous_id: NodeId(rng.next_u64()),
             config: config.clone(),
-            max_datagram_bytes: full,
+            max_datagram_bytes,
             rng,
-            codec: seal,
-            sealer,
-            accepts_plaintext: accepts_plain,
+            codec,
+            encryptor,
+            accepts_plaintext,
             streams,
             opened_streams: Vec::new(),
-            stream_events: news,
+            stream_events,
             started_at: Instant::now(),
             tick: 0,
             sent_probes: BTreeMap::new(),
@@ -93,19 +102,26 @@ impl Prober {
         })
     }
 
-    /// Adds an address, unless it is there.
+    /// Adds a target, unless its address is already being probed.
     pub(super) fn add_target(&mut self, mut target: ProbeTarget) {
         target.is_ip_version_supported = self.config.reach.covers(target.address);
-        if self.targets.iter().all(|known| known.address != target.address) {
+        if self.targets.iter().all(|existing| existing.address != target.address) {
             self.targets.push(target);
         }
     }
 
-    /// Asks from `socket` until all have answered, or for three seconds. If the node does not run, its `own` address is not
-    /// asked when others name it.
-    pub(super) async fn probe_all(mut self, socket: &UdpSocket, own: Option<SocketAddr>) -> Vec<ProbeTarget> {
-        let mut turns = interval(RETRY_INTERVAL);
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    /// Probes all targets from `socket` until all are done or three seconds have passed, and returns them
+    /// with their results.
+    ///
+    /// `own_address` is set if the node is not running. It is not probed when a seed reports the node's name
+    /// there.
+    pub(super) async fn probe_all(
+        mut self,
+        socket: &UdpSocket,
+        own_address: Option<SocketAddr>,
+    ) -> Vec<ProbeTarget> {
+        let mut ticker = interval(RETRY_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut buffer = vec![0; 65_535];
         while !self
             .targets
@@ -113,65 +129,69 @@ impl Prober {
             .all(|target| target.is_done(self.tick, self.local_id, self.max_datagram_bytes))
         {
             tokio::select! {
-                _ = turns.tick() => {
+                _ = ticker.tick() => {
                     if self.tick == MAX_TICKS {
                         break;
                     }
-                    for place in 0..self.targets.len() {
-                        self.probe_target(socket, place).await;
-                        if self.tick.is_multiple_of(STREAM_RETRY_TICKS) && self.targets[place].should_open_stream() {
-                            self.open_stream(place, true);
+                    for target_index in 0..self.targets.len() {
+                        self.probe_target(socket, target_index).await;
+                        if self.tick.is_multiple_of(STREAM_RETRY_TICKS) && self.targets[target_index].should_open_stream() {
+                            self.open_stream(target_index, true);
                         }
                     }
                     self.tick += 1;
                 }
                 Ok((len, from)) = socket.recv_from(&mut buffer) => {
-                    if let Some(place) = self.receive_datagram(buffer.get(..len).unwrap_or_default(), canonical_address(from), own) {
-                        self.probe_target(socket, place).await;
+                    if let Some(target_index) = self.receive_datagram(buffer.get(..len).unwrap_or_default(), canonical_address(from), own_address) {
+                        self.probe_target(socket, target_index).await;
                     }
                     self.flush_encrypted(socket).await;
                 }
-                Some((stream, news)) = self.stream_events.recv() => self.on_stream_event(stream, &news),
+                Some((stream, event)) = self.stream_events.recv() => self.on_stream_event(stream, &event),
             }
         }
         self.targets
     }
 
-    /// Asks what is open at an address.
-    async fn probe_target(&mut self, socket: &UdpSocket, place: usize) {
+    /// Sends the probes that are due for one target.
+    async fn probe_target(&mut self, socket: &UdpSocket, target_index: usize) {
         let now = self.now();
-        if let Some(sealer) = &mut self.sealer {
-            sealer.handle_timeout(now);
+        if let Some(encryptor) = &mut self.encryptor {
+            encryptor.handle_timeout(now);
         }
-        let to = self.targets[place].address;
-        for what in self.targets[place].due_probes(
+        let to = self.targets[target_index].address;
+        for kind in self.targets[target_index].due_probes(
             self.tick,
             self.local_id,
             self.max_datagram_bytes,
-            self.sealer.is_some(),
+            self.encryptor.is_some(),
         ) {
-            let message = self.build_probe(place, what);
-            match &mut self.sealer {
-                Some(sealer) if what != ProbeKind::IdentifyInPlaintext => sealer.send(now, to, &message),
+            let message = self.build_probe(target_index, kind);
+            match &mut self.encryptor {
+                Some(encryptor) if kind != ProbeKind::IdentifyInPlaintext => {
+                    encryptor.send(now, to, &message);
+                }
                 _ => self.send_datagram(socket, to, &self.codec.encode(&message)).await,
             }
         }
         self.flush_encrypted(socket).await;
     }
 
-    fn build_probe(&mut self, place: usize, what: ProbeKind) -> Message {
-        #[allow(clippy::cast_possible_truncation)] // The low half of a random word is as random.
-        let number = self.rng.next_u64() as u32;
-        self.sent_probes.insert(number, (place, what, Instant::now()));
-        let process = ProcessId(self.rng.next_u64());
-        let (id, body) = match what {
-            ProbeKind::Identify | ProbeKind::IdentifyInPlaintext => (self.anonymous_id, Body::Who(process)),
-            ProbeKind::NameConflict => (self.local_id, Body::Who(process)),
+    fn build_probe(&mut self, target_index: usize, kind: ProbeKind) -> Message {
+        #[allow(clippy::cast_possible_truncation)] // The low 32 bits of a random number are still random.
+        let exchange_id = self.rng.next_u64() as u32;
+        self.sent_probes.insert(exchange_id, (target_index, kind, Instant::now()));
+        let process_id = ProcessId(self.rng.next_u64());
+        let (sender_id, body) = match kind {
+            ProbeKind::Identify | ProbeKind::IdentifyInPlaintext => {
+                (self.anonymous_id, Body::Who(process_id))
+            }
+            ProbeKind::NameConflict => (self.local_id, Body::Who(process_id)),
             ProbeKind::DatagramSize(_) => (self.anonymous_id, Body::Check(Padding(0))),
         };
-        let mut message = Message { sender: probe_sender(id), exchange: number, body };
-        if let ProbeKind::DatagramSize(len) = what {
-            // Encryption takes the rest.
+        let mut message = Message { sender: probe_sender(sender_id), exchange: exchange_id, body };
+        if let ProbeKind::DatagramSize(len) = kind {
+            // The padding leaves room for the encryption overhead.
             let len = len.saturating_sub(self.max_datagram_bytes - self.config.datagram);
             message.body = Body::Check(padding_to(len, &message).unwrap_or_default());
         }
@@ -179,115 +199,135 @@ impl Prober {
     }
 
     async fn flush_encrypted(&mut self, socket: &UdpSocket) {
-        while let Some((to, bytes)) = self.sealer.as_mut().and_then(Encryptor::poll_datagram) {
+        while let Some((to, bytes)) = self.encryptor.as_mut().and_then(Encryptor::poll_datagram) {
             self.send_datagram(socket, to, &bytes).await;
         }
     }
 
     async fn send_datagram(&mut self, socket: &UdpSocket, to: SocketAddr, bytes: &[u8]) {
-        let sent = socket.send_to(bytes, to_socket_family(to, self.config.reach)).await;
+        let send_result = socket.send_to(bytes, to_socket_family(to, self.config.reach)).await;
         if let (Err(error), Some(target)) =
-            (sent, self.targets.iter_mut().find(|target| target.address == to))
+            (send_result, self.targets.iter_mut().find(|target| target.address == to))
         {
             target.send_error = Some(error.to_string());
         }
     }
 
-    /// Takes a datagram. Returns the place of the address that answered, if there is more to ask now.
-    fn receive_datagram(&mut self, bytes: &[u8], from: SocketAddr, own: Option<SocketAddr>) -> Option<usize> {
-        if let &[ENCRYPTED_MARKER, 3, a, b, c, d] = bytes {
-            self.on_key_hint(from, format!("{:08x}", u32::from_be_bytes([a, b, c, d])));
+    /// Handles a received datagram. Returns the index of a target that should be probed right away, if there
+    /// is one.
+    fn receive_datagram(
+        &mut self,
+        bytes: &[u8],
+        from: SocketAddr,
+        own_address: Option<SocketAddr>,
+    ) -> Option<usize> {
+        if let &[ENCRYPTED_MARKER, 3, byte_0, byte_1, byte_2, byte_3] = bytes {
+            self.on_key_hint(from, format!("{:08x}", u32::from_be_bytes([byte_0, byte_1, byte_2, byte_3])));
         }
-        let is_plain = bytes.first() != Some(&ENCRYPTED_MARKER);
+        let is_plaintext = bytes.first() != Some(&ENCRYPTED_MARKER);
         let now = self.now();
-        let message = match &mut self.sealer {
-            Some(sealer) if !is_plain || self.accepts_plaintext => {
-                sealer.decrypt_datagram(now, from, bytes).ok()??.0
+        let message = match &mut self.encryptor {
+            Some(encryptor) if !is_plaintext || self.accepts_plaintext => {
+                encryptor.decrypt_datagram(now, from, bytes).ok()??.0
             }
             _ => self.codec.decode(bytes).ok()?,
         };
-        let &(place, what, at) = self.sent_probes.get(&message.exchange)?;
-        let target = self.targets.get_mut(place)?;
-        let is_first = target.responder.is_none();
-        match (message.body, what) {
-            // The question itself came back.
+        let &(target_index, kind, sent_at) = self.sent_probes.get(&message.exchange)?;
+        let target = self.targets.get_mut(target_index)?;
+        let is_first_reply = target.responder.is_none();
+        match (message.body, kind) {
+            // The probe itself came back, so the address leads to this socket.
             (Body::Who(_) | Body::Check(_), _) => {
                 target.loops_back = true;
                 return None;
             }
-            (Body::Namesake(namesake), ProbeKind::NameConflict) => target.name_check_reply = Some(namesake),
+            (Body::Namesake(name_holder), ProbeKind::NameConflict) => {
+                target.name_check_reply = Some(name_holder);
+            }
             (Body::Namesake(_), ProbeKind::Identify) => {}
             (Body::Namesake(_), ProbeKind::IdentifyInPlaintext) => target.is_plaintext_only = true,
-            (Body::Seen(seen), ProbeKind::DatagramSize(len)) => {
+            (Body::Seen(response), ProbeKind::DatagramSize(len)) => {
                 target.max_answered_bytes = target.max_answered_bytes.max(len);
-                target.diagnostic_reply = Some(seen);
-                let clock = clock_difference(&seen, at.elapsed());
-                target.clock_difference =
-                    Some(target.clock_difference.filter(|known| known.error <= clock.error).unwrap_or(clock));
+                target.diagnostic_reply = Some(response);
+                let measured = clock_difference(&response, sent_at.elapsed());
+                // The measurement with the smallest error is kept.
+                if target.clock_difference.is_none_or(|previous| measured.error < previous.error) {
+                    target.clock_difference = Some(measured);
+                }
             }
             _ => return None,
         }
         target.responder = Some(message.sender);
-        let named = target.name_check_reply.and_then(|namesake| match namesake {
+        let holder_address = target.name_check_reply.and_then(|name_holder| match name_holder {
             NameHolder::At(address) => Some(address),
             NameHolder::Gone(address) => address,
             NameHolder::Me(_) | NameHolder::Replacement(_) | NameHolder::Nobody => None,
         });
-        if let Some(address) = named.filter(|_| what == ProbeKind::NameConflict) {
-            return self.on_name_conflict(from, address, own);
+        if kind == ProbeKind::NameConflict
+            && let Some(address) = holder_address
+        {
+            return self.on_name_conflict(from, address, own_address);
         }
-        is_first.then_some(place)
+        is_first_reply.then_some(target_index)
     }
 
-    /// The node at `from` says which key is in use there.
-    fn on_key_hint(&mut self, from: SocketAddr, key: String) {
-        let is_here = self.sealer.as_ref().is_some_and(|sealer| sealer.fingerprints().contains(&key));
-        if let Some(target) = self.targets.iter_mut().find(|target| target.address == from && !is_here) {
-            target.unknown_key_fingerprint = Some(key);
+    /// Records the fingerprint of the key that the node at `from` uses, if this node lacks that key.
+    fn on_key_hint(&mut self, from: SocketAddr, fingerprint: String) {
+        let is_known_key =
+            self.encryptor.as_ref().is_some_and(|encryptor| encryptor.fingerprints().contains(&fingerprint));
+        if let Some(target) = self.targets.iter_mut().find(|target| target.address == from && !is_known_key) {
+            target.unknown_key_fingerprint = Some(fingerprint);
         }
     }
 
-    /// The node at `from` knows the name of this one at `address`. That may be where it was before.
+    /// Handles a report from `from` that this node's name is at `address`, which may be only its former
+    /// address. Adds the address as a target and returns its index, unless probing it would be pointless.
     fn on_name_conflict(
         &mut self,
         from: SocketAddr,
         address: SocketAddr,
-        own: Option<SocketAddr>,
+        own_address: Option<SocketAddr>,
     ) -> Option<usize> {
-        let named = self.targets.iter().filter(|target| !target.is_seed).count();
-        let is_elsewhere = address.ip().is_loopback() && !from.ip().is_loopback();
+        let conflict_target_count = self.targets.iter().filter(|target| !target.is_seed).count();
+        let is_remote_loopback = address.ip().is_loopback() && !from.ip().is_loopback();
         let is_known = self.targets.iter().any(|target| target.address == address);
-        if Some(address) == own || is_elsewhere || is_known || named >= MAX_CONFLICT_TARGETS {
+        if Some(address) == own_address
+            || is_remote_loopback
+            || is_known
+            || conflict_target_count >= MAX_CONFLICT_TARGETS
+        {
             return None;
         }
         self.add_target(ProbeTarget::for_name_conflict(address));
         Some(self.targets.len() - 1)
     }
 
-    /// Opens a stream, and asks for nothing on it: even that is answered.
-    fn open_stream(&mut self, place: usize, is_sealed: bool) {
+    /// Opens a stream to a target and sends an empty fetch request, which every node answers.
+    fn open_stream(&mut self, target_index: usize, is_encrypted: bool) {
         let stream = StreamId(self.opened_streams.len() as u64);
-        self.opened_streams.push((place, is_sealed));
-        self.streams.open(stream, self.targets[place].address, is_sealed);
+        self.opened_streams.push((target_index, is_encrypted));
+        self.streams.open(stream, self.targets[target_index].address, is_encrypted);
         let body = Body::Fetch(Fetch { lines: Vec::new(), window: None });
         self.streams.send(stream, &Message { sender: probe_sender(self.anonymous_id), exchange: 0, body });
     }
 
-    fn on_stream_event(&mut self, StreamId(stream): StreamId, news: &StreamEvent) {
-        let opened = usize::try_from(stream).ok().and_then(|stream| self.opened_streams.get(stream));
-        let Some(&(place, is_sealed)) = opened else { return };
-        let target = &mut self.targets[place];
-        target.stream = match (news, target.stream) {
+    fn on_stream_event(&mut self, StreamId(stream): StreamId, event: &StreamEvent) {
+        let opened_stream = usize::try_from(stream).ok().and_then(|stream| self.opened_streams.get(stream));
+        let Some(&(target_index, is_encrypted)) = opened_stream else { return };
+        let target = &mut self.targets[target_index];
+        target.stream = match (event, target.stream) {
             (StreamEvent::Message(..), _) | (_, StreamDiagnosis::Answered) => StreamDiagnosis::Answered,
-            (StreamEvent::Closed(StreamEnd::Refused), before) if before != StreamDiagnosis::Opened => {
+            (StreamEvent::Closed(StreamEnd::Refused), previous) if previous != StreamDiagnosis::Opened => {
                 StreamDiagnosis::Refused
             }
             _ => StreamDiagnosis::Opened,
         };
-        let has_ended = matches!(news, StreamEvent::Closed(_));
-        if has_ended && target.stream == StreamDiagnosis::Opened && is_sealed && self.accepts_plaintext {
-            // The node there may have no keys, and this one speaks with such nodes, too.
-            return self.open_stream(place, false);
+        let has_ended = matches!(event, StreamEvent::Closed(_));
+        if has_ended && target.stream == StreamDiagnosis::Opened && is_encrypted && self.accepts_plaintext {
+            // The other node may have no keys, and this node accepts plaintext, so the stream is retried
+            // unencrypted.
+            self.open_stream(target_index, false);
+            return;
         }
         target.has_stream_ended |= has_ended || target.stream == StreamDiagnosis::Answered;
     }
@@ -297,19 +337,21 @@ impl Prober {
     }
 }
 
-/// A sender of whose numbers each node believes all.
-fn probe_sender(id: NodeId) -> Sender {
-    let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
-    Sender { id, head, max: Version(0) }
+/// Returns a sender header with the lowest generation, heartbeat and version, which every node accepts as
+/// plausible.
+fn probe_sender(sender_id: NodeId) -> Sender {
+    let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
+    Sender { id: sender_id, head: heartbeat_state, max: Version(0) }
 }
 
-/// How far the clock in an answer is ahead, which came after `took`. Both clocks are read in whole milliseconds.
-fn clock_difference(seen: &CheckResponse, took: Duration) -> ClockDifference {
-    let half = i64::try_from(took.as_millis() / 2).unwrap_or(i64::MAX);
-    let [theirs, ours] =
-        [seen.clock, wall_clock_now()].map(|clock| i64::try_from(clock.0).unwrap_or(i64::MAX));
+/// Estimates how far the responder's clock is ahead, assuming that it was read halfway through `round_trip`.
+/// Both clocks have a resolution of one millisecond.
+fn clock_difference(response: &CheckResponse, round_trip: Duration) -> ClockDifference {
+    let half_round_trip_ms = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);
+    let [remote_ms, local_ms] =
+        [response.clock, wall_clock_now()].map(|clock| i64::try_from(clock.0).unwrap_or(i64::MAX));
     ClockDifference {
-        ahead: theirs.saturating_sub(ours).saturating_add(half),
-        error: took / 2 + Duration::from_millis(2),
+        ahead: remote_ms.saturating_sub(local_ms).saturating_add(half_round_trip_ms),
+        error: round_trip / 2 + Duration::from_millis(2),
     }
 }

@@ -1,4 +1,4 @@
-//! An address that is asked, and what has come from there.
+//! One address that a diagnosis probes: the replies received so far, and which probes are still due.
 
 use std::net::SocketAddr;
 
@@ -6,54 +6,58 @@ use tidings_core::{CheckResponse, Generation, NameHolder, NodeId, NodeName, Send
 
 use super::diagnosis::{AddressDiagnosis, ClockDifference, StreamDiagnosis};
 
-/// A question.
+/// The kinds of datagram that a diagnosis sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProbeKind {
-    /// Who is there? Each release answers that.
+    /// Asks which node is at the address. All releases answer this probe.
     Identify,
-    /// The same without encryption, by a node with keys.
+    /// Like `Identify`, but unencrypted although this node has keys.
     IdentifyInPlaintext,
-    /// Who has this node's name?
+    /// Asks which process, if any, is known under this node's name.
     NameConflict,
-    /// How does a datagram of this length arrive?
+    /// Checks whether a datagram of this many bytes arrives. The reply also carries the responder's clock and
+    /// the source address that it saw.
     DatagramSize(usize),
 }
 
-/// An address that is asked.
+/// An address that is being probed, with the results so far.
 #[derive(Debug)]
 pub(super) struct ProbeTarget {
     pub address: SocketAddr,
-    /// Whether it is a seed's. Otherwise it is only asked who is there.
+    /// Whether the address belongs to a seed. Other addresses only get `Identify` probes.
     pub is_seed: bool,
-    /// Whether this node's socket can send there.
+    /// Whether this node's socket supports the IP version of the address.
     pub is_ip_version_supported: bool,
-    /// Whether questions came back to the socket that they came from.
+    /// Whether probes to the address came back to the socket that sent them.
     pub loops_back: bool,
-    /// The node that answers.
+    /// The node that answered at the address. `None` until one has answered.
     pub responder: Option<Sender>,
-    /// What that node knows of the name.
+    /// The responder's report on which process uses this node's name. `None` until that probe is answered.
     pub name_check_reply: Option<NameHolder>,
     pub diagnostic_reply: Option<CheckResponse>,
     pub clock_difference: Option<ClockDifference>,
-    /// The length of the longest check that was answered.
+    /// The size of the largest `DatagramSize` probe that was answered, in bytes.
     pub max_answered_bytes: usize,
     pub stream: StreamDiagnosis,
-    /// Whether nothing more is to come on the stream.
+    /// Whether the stream check is finished, because the stream was answered or closed.
     pub has_stream_ended: bool,
     pub unknown_key_fingerprint: Option<String>,
     pub is_plaintext_only: bool,
     pub send_error: Option<String>,
 }
 
-/// The length of a question whose answer tells the clock and the address. The answer is not longer in any case.
+/// The size of the small probe that fetches the responder's clock and the observed address, in bytes. The
+/// reply is never larger than the probe.
 const SMALL_PROBE_BYTES: usize = 150;
-/// Lengths that are tried if the longest does not arrive. The first one is about the least that a node can be told to send.
+/// The datagram sizes, in bytes, to try if the largest datagram does not arrive. The first is about the
+/// smallest size that a node can be configured with.
 const FALLBACK_PROBE_SIZES: [usize; 10] = [550, 600, 700, 800, 900, 1_000, 1_100, 1_200, 1_400, 4_000];
-/// At which turn a long datagram that was not answered is taken for lost.
+/// The tick from which an unanswered full-size datagram counts as lost, so that the fallback sizes are tried.
 const SIZE_FALLBACK_TICK: u32 = 2;
-/// At which turn a node that does not say how datagrams arrive is taken for one that can't.
+/// The tick from which a node that has answered no size probe is assumed not to support them.
 const SIZE_PROBE_GIVE_UP_TICK: u32 = 5;
-/// At which turn a node that answers nothing is asked without encryption, too. One with keys warns of that.
+/// The tick from which a silent node is also probed without encryption. This comes late, because a node with
+/// keys warns about unencrypted datagrams.
 const PLAINTEXT_FALLBACK_TICK: u32 = 6;
 
 impl ProbeTarget {
@@ -61,7 +65,7 @@ impl ProbeTarget {
         Self { is_seed: true, ..Self::for_name_conflict(address) }
     }
 
-    /// Not a seed, but an address at which a node with this node's name may be.
+    /// Creates a target for an address at which another process may be using this node's name.
     pub(super) fn for_name_conflict(address: SocketAddr) -> Self {
         Self {
             address,
@@ -81,60 +85,72 @@ impl ProbeTarget {
         }
     }
 
-    /// What to ask in this turn. `me` is the id of the node's name, and `full` the length of its longest datagram.
-    pub(super) fn due_probes(&self, turn: u32, me: NodeId, full: usize, has_keys: bool) -> Vec<ProbeKind> {
+    /// Returns the probes to send to this target at `tick`. `max_datagram_bytes` is the size of the node's
+    /// largest datagram.
+    pub(super) fn due_probes(
+        &self,
+        tick: u32,
+        local_id: NodeId,
+        max_datagram_bytes: usize,
+        has_keys: bool,
+    ) -> Vec<ProbeKind> {
         if !self.is_ip_version_supported || self.loops_back {
             return Vec::new();
         }
-        let Some(node) = self.responder else {
-            let others = [
-                (ProbeKind::DatagramSize(full), turn == 0),
-                (ProbeKind::IdentifyInPlaintext, has_keys && turn >= PLAINTEXT_FALLBACK_TICK),
-            ];
-            let others =
-                others.into_iter().filter(|(_, is_due)| *is_due && self.is_seed).map(|(what, _)| what);
-            return [ProbeKind::Identify].into_iter().chain(others).collect();
+        let Some(responder) = self.responder else {
+            let mut probes = vec![ProbeKind::Identify];
+            if self.is_seed && tick == 0 {
+                probes.push(ProbeKind::DatagramSize(max_datagram_bytes));
+            }
+            if self.is_seed && has_keys && tick >= PLAINTEXT_FALLBACK_TICK {
+                probes.push(ProbeKind::IdentifyInPlaintext);
+            }
+            return probes;
         };
-        let mut all = Vec::new();
+        let mut probes = Vec::new();
         if !self.is_seed || self.is_plaintext_only {
-            return all;
+            return probes;
         }
-        if self.name_check_reply.is_none() && node.id != me {
-            all.push(ProbeKind::NameConflict);
+        if self.name_check_reply.is_none() && responder.id != local_id {
+            probes.push(ProbeKind::NameConflict);
         }
-        if self.diagnostic_reply.is_none() && turn < SIZE_PROBE_GIVE_UP_TICK {
-            all.push(ProbeKind::DatagramSize(SMALL_PROBE_BYTES));
+        if self.diagnostic_reply.is_none() && tick < SIZE_PROBE_GIVE_UP_TICK {
+            probes.push(ProbeKind::DatagramSize(SMALL_PROBE_BYTES));
         }
-        if self.diagnostic_reply.is_some() && self.max_answered_bytes < full {
-            all.push(ProbeKind::DatagramSize(full));
-            let steps = FALLBACK_PROBE_SIZES.into_iter().filter(|step| {
-                turn >= SIZE_FALLBACK_TICK && (self.max_answered_bytes + 1..full).contains(step)
+        if self.diagnostic_reply.is_some() && self.max_answered_bytes < max_datagram_bytes {
+            probes.push(ProbeKind::DatagramSize(max_datagram_bytes));
+            let fallback_sizes = FALLBACK_PROBE_SIZES.into_iter().filter(|size| {
+                tick >= SIZE_FALLBACK_TICK && (self.max_answered_bytes + 1..max_datagram_bytes).contains(size)
             });
-            all.extend(steps.map(ProbeKind::DatagramSize));
+            probes.extend(fallback_sizes.map(ProbeKind::DatagramSize));
         }
-        all
+        probes
     }
 
-    /// Whether to open a stream there.
+    /// Returns whether this target still needs a stream check.
     pub(super) fn should_open_stream(&self) -> bool {
         self.is_seed && self.is_ip_version_supported && !self.loops_back && !self.has_stream_ended
     }
 
-    /// Whether nothing more is to come from there.
-    pub(super) fn is_done(&self, turn: u32, me: NodeId, full: usize) -> bool {
-        let has_other_key = self.unknown_key_fingerprint.is_some() && turn > 1;
-        let Some(node) = self.responder else {
-            return !self.is_ip_version_supported || self.loops_back || has_other_key;
+    /// Returns whether all checks of this target have finished, or cannot succeed.
+    pub(super) fn is_done(&self, tick: u32, local_id: NodeId, max_datagram_bytes: usize) -> bool {
+        let has_unknown_key = self.unknown_key_fingerprint.is_some() && tick > 1;
+        let Some(responder) = self.responder else {
+            return !self.is_ip_version_supported || self.loops_back || has_unknown_key;
         };
-        let is_checked = self.max_answered_bytes >= full
-            || self.diagnostic_reply.is_none() && turn >= SIZE_PROBE_GIVE_UP_TICK;
-        let is_named = node.id == me || self.name_check_reply.is_some();
-        !self.is_seed || self.is_plaintext_only || is_checked && is_named && self.has_stream_ended
+        let lacks_size_probes = self.diagnostic_reply.is_none() && tick >= SIZE_PROBE_GIVE_UP_TICK;
+        let is_size_checked = self.max_answered_bytes >= max_datagram_bytes || lacks_size_probes;
+        let is_name_checked = responder.id == local_id || self.name_check_reply.is_some();
+        !self.is_seed
+            || self.is_plaintext_only
+            || (is_size_checked && is_name_checked && self.has_stream_ended)
     }
 
-    /// The life of the node `name`, if that answers here.
+    /// Returns the generation of the responder at this address, if that responder is the node `name`.
     pub(super) fn generation_if_named(&self, name: &NodeName) -> Option<Generation> {
-        self.responder.filter(|node| node.id == name.id()).map(|node| node.head.generation)
+        self.responder
+            .filter(|responder| responder.id == name.id())
+            .map(|responder| responder.head.generation)
     }
 
     pub(super) fn diagnosis(&self, is_self: bool) -> AddressDiagnosis {
@@ -146,7 +162,7 @@ impl ProbeTarget {
             unsent: self.send_error.clone(),
             stream: self.stream,
             longest: self.diagnostic_reply.map(|_| self.max_answered_bytes),
-            seen: self.diagnostic_reply.map(|seen| seen.from),
+            seen: self.diagnostic_reply.map(|response| response.from),
             clock: self.clock_difference,
             other_key: self.unknown_key_fingerprint.clone(),
             is_plain: self.is_plaintext_only,

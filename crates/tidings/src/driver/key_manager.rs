@@ -1,4 +1,9 @@
-//! The keys of the node and of its cluster: read, changed, heard of and saved.
+//! The driver's management of encryption keys: reloading the key file, changing the cluster's keyring and
+//! saving it.
+//!
+//! A key change spreads by gossip. The changing node publishes the new keyring, encrypted, in its node
+//! description, and the other nodes adopt it if it is newer than their own. The same descriptions also
+//! announce address changes, so those are applied here too.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +27,7 @@ use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
 
 impl Driver {
-    /// Borrows what key management may change.
+    /// Returns a [`KeyManager`] that borrows the driver fields that key management needs.
     pub(super) fn key_manager(&mut self) -> KeyManager<'_> {
         KeyManager {
             events: &self.events,
@@ -38,25 +43,27 @@ impl Driver {
     }
 }
 
-/// Returns the present moment, for what is sealed or opened now. If this machine may have been copied since the last one,
-/// the node first parts from its copies.
+/// Returns the current time for encrypting or decrypting a datagram. If the clock has jumped, the machine may
+/// have been cloned or restored from a snapshot, so the encryption session is renewed first.
 pub(super) fn now_for_encryption(clock: &mut Clock, encryption: &mut Option<Encryptor>) -> Moment {
     let now = clock.now().moment;
-    if let (true, Some(encryption)) = (clock.take_jump_flag(), encryption) {
+    let has_clock_jumped = clock.take_jump_flag();
+    if has_clock_jumped && let Some(encryption) = encryption {
         tracing::debug!("this machine slept, or its clock was set: what others sealed before is refused");
         encryption.renew_session();
     }
     now
 }
 
-/// Publishes what this node says about itself.
-pub(super) fn publish_description(core: &mut Gossiper, now: Time, about: &NodeDescription) {
-    if let Err(error) = core.describe(now, about.to_value()) {
+/// Publishes this node's description to the cluster, and logs a warning if that fails.
+pub(super) fn publish_description(core: &mut Gossiper, now: Time, description: &NodeDescription) {
+    if let Err(error) = core.describe(now, description.to_value()) {
         tracing::warn!(%error, "the other nodes can't be informed of this node's encryption keys or address");
     }
 }
 
-/// Reads, changes and saves the encryption keys, and applies what other nodes say about themselves.
+/// The part of the driver that reloads, changes and saves the encryption keys, and applies other nodes'
+/// descriptions.
 pub(super) struct KeyManager<'a> {
     events: &'a broadcast::Sender<Arc<Event>>,
     core: &'a mut Gossiper,
@@ -70,30 +77,30 @@ pub(super) struct KeyManager<'a> {
 }
 
 impl KeyManager<'_> {
-    pub(super) fn set_accept_plaintext(&mut self, accepts: bool) {
+    pub(super) fn set_accept_plaintext(&mut self, accepts_plaintext: bool) {
         if let Some(encryption) = &mut self.encryption {
-            encryption.set_accept_plaintext(accepts);
-            self.stats.accepts_plaintext = accepts;
+            encryption.set_accept_plaintext(accepts_plaintext);
+            self.stats.accepts_plaintext = accepts_plaintext;
         }
     }
 
-    /// Demands encryption of all nodes, or no longer does. Returns the live nodes that this would lock out. If there are
-    /// some, nothing has changed.
-    pub(super) fn require_encryption(&mut self, demands: bool) -> Vec<NodeName> {
+    /// Sets whether all nodes must use encryption. Returns the live nodes that this would lock out; if there
+    /// are any, the setting is left unchanged.
+    pub(super) fn require_encryption(&mut self, is_required: bool) -> Vec<NodeName> {
         let now = self.clock.now();
         let view = DriverView { core: self.core, now, stats: self.stats, events: self.events };
-        let without = if demands { view.nodes_without_primary_key() } else { Vec::new() };
-        if without.is_empty() {
-            self.set_accept_plaintext(!demands);
+        let locked_out = if is_required { view.nodes_without_primary_key() } else { Vec::new() };
+        if locked_out.is_empty() {
+            self.set_accept_plaintext(!is_required);
         }
-        without
+        locked_out
     }
 
     pub(super) fn begin_reload(&self) -> Option<KeyReload> {
         self.encryption.as_ref().map(Encryptor::begin_reload)
     }
 
-    /// Uses the keys that were read from the key file. Returns whether they changed.
+    /// Applies the keys that a reload read from the key file. Returns whether the keys changed.
     pub(super) fn finish_reload(&mut self, keys: ReloadedKeys) -> bool {
         let has_changed = self.encryption.as_mut().is_some_and(|encryption| encryption.finish_reload(keys));
         if has_changed {
@@ -102,38 +109,44 @@ impl KeyManager<'_> {
         has_changed
     }
 
-    /// Gives the keys to the streams that begin from now on, and tells the status of them.
+    /// Passes the current keys on to new streams, and their fingerprints to the status and this node's
+    /// description.
     pub(super) fn apply_current_keys(&mut self) {
         if let Some(encryption) = &self.encryption {
             self.streams.set_cipher_factory(encryption.cipher_factory());
             self.stats.key_fingerprints = encryption.fingerprints();
             self.stats.unknown_peer_key = encryption.unknown_peer_key(self.clock.now().moment);
             self.description.keys.clone_from(&self.stats.key_fingerprints);
-            let (keyring, since) = encryption.sealed_keyring();
-            self.description.keyring = keyring;
-            self.description.keys_since = since;
+            let (sealed_keyring, changed_at_ms) = encryption.sealed_keyring();
+            self.description.keyring = sealed_keyring;
+            self.description.keys_since = changed_at_ms;
             publish_description(self.core, self.clock.now(), self.description);
         }
     }
 
-    /// Changes the keys of the cluster, unless that locks out a node. All nodes hear of it.
+    /// Changes the cluster's keys, saves them and publishes them to all nodes. Fails if the change would lock
+    /// out a node, unless `is_forced` is true.
     pub(super) fn change_keys(&mut self, change: &KeyChange, is_forced: bool) -> Result<(), Error> {
         let now = self.clock.now();
-        let said = self.core.descriptions().into_iter();
-        let about: BTreeMap<_, _> =
-            said.map(|(name, about)| (name, NodeDescription::from_value(&about))).collect();
-        let nodes = self.nodes_locked_out_by(change, &about, now.moment);
+        let descriptions: BTreeMap<_, _> = self
+            .core
+            .descriptions()
+            .into_iter()
+            .map(|(name, value)| (name, NodeDescription::from_value(&value)))
+            .collect();
+        let locked_out = self.nodes_locked_out_by(change, &descriptions, now.moment);
         let Some(encryption) = &mut self.encryption else { return Err(Error::NoKeys) };
-        if !is_forced && !nodes.is_empty() {
-            return Err(Error::LockedOut { nodes });
+        if !is_forced && !locked_out.is_empty() {
+            return Err(Error::LockedOut { nodes: locked_out });
         }
-        let newest = about.values().map(|about| about.keys_since).max().unwrap_or_default();
-        encryption.change_keys(change, now.wall.0, newest)?;
+        let latest_change_ms =
+            descriptions.values().map(|description| description.keys_since).max().unwrap_or_default();
+        encryption.change_keys(change, now.wall.0, latest_change_ms)?;
         tracing::info!("the encryption keys of the cluster were changed");
-        if !nodes.is_empty() {
+        if !locked_out.is_empty() {
             tracing::warn!(
                 "the key change was forced: copy the key file to {} before they rejoin",
-                format_node_names(&nodes)
+                format_node_names(&locked_out)
             );
         }
         self.save_keys();
@@ -141,34 +154,36 @@ impl KeyManager<'_> {
         Ok(())
     }
 
-    /// The known nodes that could no longer take part after `change`. Those that left count, since a node also leaves for
-    /// a reboot.
+    /// Returns the known nodes that could no longer communicate with the cluster after `change`. Departed
+    /// nodes are included, because a node also leaves when it reboots.
     fn nodes_locked_out_by(
         &self,
         change: &KeyChange,
-        about: &BTreeMap<NodeName, NodeDescription>,
+        descriptions: &BTreeMap<NodeName, NodeDescription>,
         now: Moment,
     ) -> Vec<NodeName> {
         let is_locked_out = |member: &Member| {
             if member.standing != MemberState::Departed {
-                return about.get(&member.name).is_some_and(|about| change.locks_out(&about.keys));
+                return descriptions
+                    .get(&member.name)
+                    .is_some_and(|description| change.locks_out(&description.keys));
             }
             match self.saved_fingerprints.get(&member.name) {
-                Some(keys) => change.locks_out(keys),
+                Some(fingerprints) => change.locks_out(fingerprints),
                 None => change.may_lock_out_unknown_node(&self.stats.key_fingerprints),
             }
         };
         self.core.members(now).into_iter().filter(is_locked_out).map(|member| member.name).collect()
     }
 
-    /// Takes over what other nodes tell of: the address to which they moved, and newer keys.
+    /// Applies changes in other nodes' descriptions: a new address of a node that moved, and a newer keyring.
     pub(super) fn apply_peer_descriptions(&mut self) {
-        while let Some((node, about)) = self.core.poll_description() {
+        while let Some((node, description)) = self.core.poll_description() {
             if node == *self.core.name() {
                 continue;
             }
             let NodeDescription { keyring, moved_to, keys, keys_unsaved, .. } =
-                NodeDescription::from_value(&about);
+                NodeDescription::from_value(&description);
             if let Some(address) = moved_to {
                 self.core.handle_address_changed(self.clock.now(), &node, address);
             }
@@ -184,7 +199,8 @@ impl KeyManager<'_> {
         }
     }
 
-    /// Saves the keys. If they change meanwhile, they are saved again.
+    /// Starts saving the keys to the key file in the background. If a save is already running, another one
+    /// follows it.
     fn save_keys(&mut self) {
         self.stats.keys_changed_during_save = true;
         self.description.keys_unsaved = true;
@@ -195,18 +211,19 @@ impl KeyManager<'_> {
         }
     }
 
-    pub(super) fn on_keys_saved(&mut self, saved: io::Result<()>) {
-        if let Err(error) = &saved {
+    pub(super) fn on_keys_saved(&mut self, result: io::Result<()>) {
+        if let Err(error) = &result {
             tracing::error!(%error, "the key file can't be written: after a restart, this node has its former keys");
         }
-        self.stats.keyring_save_error = saved.err().map(|error| error.to_string());
+        self.stats.keyring_save_error = result.err().map(|error| error.to_string());
         if self.stats.keys_changed_during_save {
-            return self.save_keys();
+            self.save_keys();
+            return;
         }
-        let is_unsaved = self.stats.keyring_save_error.is_some();
-        if self.description.keys_unsaved != is_unsaved || self.description.keys_save_failed != is_unsaved {
-            self.description.keys_unsaved = is_unsaved;
-            self.description.keys_save_failed = is_unsaved;
+        let has_failed = self.stats.keyring_save_error.is_some();
+        if self.description.keys_unsaved != has_failed || self.description.keys_save_failed != has_failed {
+            self.description.keys_unsaved = has_failed;
+            self.description.keys_save_failed = has_failed;
             publish_description(self.core, self.clock.now(), self.description);
         }
     }
@@ -228,27 +245,27 @@ mod tests {
     use crate::seeds::{ContactPoints, IsolationFlag};
     use crate::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
 
-    async fn driver(keys: &Keyring) -> Driver {
+    async fn driver_with_keys(keys: &Keyring) -> Driver {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("keys");
         let mut config = Config::new("test");
         std::fs::write(&path, keys.to_key_file(0)).expect("it is written");
-        let sealer = encryption::load_encryptor(Some(&path), &mut config).await.expect("a key");
-        let listen = (Ipv4Addr::LOCALHOST, 0);
-        let socket = Udp::bind(listen).await.expect("a port");
-        let listener = TcpListener::bind(listen).await.expect("a port");
+        let encryptor = encryption::load_encryptor(Some(&path), &mut config).await.expect("a key");
+        let listen_address = (Ipv4Addr::LOCALHOST, 0);
+        let socket = Udp::bind(listen_address).await.expect("a port");
+        let listener = TcpListener::bind(listen_address).await.expect("a port");
         let name = NodeName::new("ann").expect("a name");
-        let me = Identity { name, address: socket.local_addr().expect("an address"), saved: None };
-        let (handle, commands) = mpsc::channel(1);
+        let identity = Identity { name, address: socket.local_addr().expect("an address"), saved: None };
+        let (command_sender, commands) = mpsc::channel(1);
         let mut clock = Clock::start();
-        let core = Gossiper::new(config, me, 1, clock.now()).expect("it works");
+        let core = Gossiper::new(config, identity, 1, clock.now()).expect("it works");
         Driver::new(DriverSetup {
             core,
             codec: MessageCodec::new("test"),
             sockets: (DatagramSocket::Udp(socket), StreamListener::Tcp(listener), StreamConnector::Tcp),
             clock,
             commands,
-            command_sender: handle.downgrade(),
+            command_sender: command_sender.downgrade(),
             events: broadcast::channel(1).0,
             disk: None,
             contact_points: ContactPoints {
@@ -259,37 +276,50 @@ mod tests {
             startup_reply: oneshot::channel().0,
             name_conflict: Arc::default(),
         })
-        .with_encryption(sealer, false, NodeDescription::default())
+        .with_encryption(encryptor, false, NodeDescription::default())
     }
 
-    /// Sends `content` from `other` to `driver`, and carries greetings. Returns why datagrams were refused.
-    fn send(other: &mut DatagramCipher, driver: &mut Driver, content: &[u8]) -> Vec<&'static str> {
-        let here = driver.core.address();
-        let there = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+    /// Sends `content` from `peer` to `driver`, including any handshake. Returns the reasons for which the
+    /// driver dropped datagrams.
+    fn send_and_collect_drop_reasons(
+        peer: &mut DatagramCipher,
+        driver: &mut Driver,
+        content: &[u8],
+    ) -> Vec<&'static str> {
+        let driver_address = driver.core.address();
+        let peer_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let now = now_for_encryption(&mut driver.clock, &mut driver.encryption);
-        other.send(now, here, content.to_vec());
-        while let Some((_, bytes)) = other.poll_datagram() {
-            driver.receive_datagram(&bytes, there);
+        peer.send(now, driver_address, content.to_vec());
+        while let Some((_, bytes)) = peer.poll_datagram() {
+            driver.receive_datagram(&bytes, peer_address);
             while let Some((_, bytes)) = driver.encryption.as_mut().and_then(Encryptor::poll_datagram) {
-                other.receive(now, here, &bytes).expect("it is for the other one");
+                peer.receive(now, driver_address, &bytes).expect("the peer accepts the driver's datagram");
             }
         }
         std::mem::take(&mut driver.stats.dropped).into_keys().collect()
     }
 
-    /// No message, so that a node that can open it refuses what is in it.
-    const CONTENT: &[u8] = &[0xff; 40];
+    /// Bytes that are not a valid message, so a node that decrypts them drops them with a decoding error.
+    const INVALID_MESSAGE: &[u8] = &[0xff; 40];
 
     #[tokio::test]
-    async fn a_node_parts_from_its_copies_after_the_machine_slept() {
+    async fn renews_its_encryption_session_after_a_suspend() {
         let keys = Keyring::new([Key::new([7; 32])]).expect("a key");
-        let mut driver = driver(&keys).await;
-        let mut other = DatagramCipher::new("test", &keys, [1; 32], 10);
-        let opened = send(&mut other, &mut driver, CONTENT);
-        assert!(opened.len() == 1 && opened != ["unauthentic"]);
-        assert_eq!(send(&mut other, &mut driver, CONTENT), opened);
+        let mut driver = driver_with_keys(&keys).await;
+        let mut peer = DatagramCipher::new("test", &keys, [1; 32], 10);
+        let decode_errors = send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE);
+        assert!(decode_errors.len() == 1 && decode_errors != ["unauthentic"]);
+        assert_eq!(send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE), decode_errors);
         driver.clock.simulate_suspend();
-        assert_eq!(send(&mut other, &mut driver, CONTENT), ["unauthentic"], "it was sealed before");
-        assert_eq!(send(&mut other, &mut driver, CONTENT), opened, "after one greeting");
+        assert_eq!(
+            send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE),
+            ["unauthentic"],
+            "it was sealed before"
+        );
+        assert_eq!(
+            send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE),
+            decode_errors,
+            "after one greeting"
+        );
     }
 }

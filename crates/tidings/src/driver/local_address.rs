@@ -1,4 +1,8 @@
-//! The address of this node. One that chose by itself where to listen follows its machine to another address.
+//! Tracks this node's own address, and moves the node when its machine gets another one, such as a new DHCP
+//! lease.
+//!
+//! A node that chose its listen address automatically rebinds its sockets and announces the new address to
+//! the cluster. A node with a configured address only warns when the machine loses that address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -21,15 +25,17 @@ use crate::status_report::DriverStats;
 use tidings_core::Gossiper;
 use tidings_services::NodeDescription;
 
-/// How long a node waits at least, and at most, until it looks again whether its machine still has its address. In between,
-/// it does so when it wakes for something else.
+/// The minimum and maximum time between two checks that the machine still has the node's address. Within this
+/// range, the check runs whenever the driver's timer fires for another reason.
 const CHECK_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
-/// To how many others it looks for a way.
+/// The maximum number of remote addresses, per IP version, whose routes are looked up when choosing a new
+/// address.
 const MAX_ROUTE_LOOKUPS: usize = 32;
-/// For how long it waits for an address of the same IP version. Others may know it by this one alone.
+/// How long a node that lost its address waits for another of the same IP version before it tries the other
+/// version. The wait matters because some peers may be reachable over the original version only.
 const IP_VERSION_SWITCH_DELAY: Duration = Duration::from_secs(5);
 
-/// Where a node is reached, as its handles see it.
+/// The node's advertised address, which the driver updates and the `Node` handles read.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedAddress(Arc<RwLock<SocketAddr>>);
 
@@ -47,23 +53,27 @@ impl SharedAddress {
     }
 }
 
-/// How a node came to its address.
+/// The node's own address, how it was chosen, and the state of the checks that the machine still has it.
 #[derive(Debug)]
 pub(crate) struct LocalAddress {
     pub(crate) address: SharedAddress,
-    /// Whether the node itself chose where to listen.
+    /// Whether the node chose its listen address automatically, and may therefore move to another one.
     pub(crate) is_auto_selected: bool,
-    /// Whether the node began with an IPv4 address.
+    /// Whether the node started with an IPv4 address.
     pub(crate) started_on_ipv4: bool,
-    /// When the node last looked whether its machine has its address.
+    /// When the node last checked that the machine still has its address.
     pub(crate) checked_at: Instant,
-    /// Since when this machine lacks the address on which the node listens.
+    /// When the node noticed that the machine had lost the listen address. `None` while the machine has the
+    /// address.
     pub(crate) lost_at: Option<Instant>,
-    /// What the user says to advertise: the first of these that the socket's IP version allows.
+    /// The addresses that the user configured for advertising. The first one that suits the socket's IP
+    /// version is used.
     pub(crate) advertise_candidates: Vec<SocketAddr>,
-    /// Whether HTTP is served at the address of the node, whichever that is.
+    /// Whether the HTTP API is served on the node's own IP, so that the advertised API address changes with
+    /// that IP.
     pub(crate) api_follows_address: bool,
-    /// The advertised address, once this machine had it. A router may have it as well.
+    /// The advertised IP, if it has been seen on this machine. An IP that was never local, such as that of a
+    /// NAT router, is not reported as lost.
     pub(crate) verified_local_ip: Option<IpAddr>,
 }
 
@@ -81,14 +91,14 @@ impl LocalAddress {
         }
     }
 
-    /// By when the node has to wake, since it has to look whether its machine has its address.
+    /// Returns the latest time at which the next address check must run.
     pub(super) fn check_deadline(&self) -> Instant {
         self.checked_at + CHECK_INTERVAL_RANGE.1
     }
 }
 
 impl Driver {
-    /// Borrows what a change of address may change.
+    /// Returns a [`Relocator`] that borrows the driver fields that an address change needs.
     pub(super) fn relocator(&mut self) -> Relocator<'_> {
         Relocator {
             contact_points: &self.contact_points,
@@ -104,7 +114,8 @@ impl Driver {
     }
 }
 
-/// Whether this machine has the address `ip`. `None` if that can't be found out, as when no more files can be opened.
+/// Returns whether this machine has the address `ip`, or `None` if the check fails, for example because the
+/// process has run out of file descriptors.
 pub(crate) fn is_local_ip(ip: IpAddr) -> Option<bool> {
     if ip.is_loopback() || ip.is_unspecified() {
         return Some(true);
@@ -112,7 +123,8 @@ pub(crate) fn is_local_ip(ip: IpAddr) -> Option<bool> {
     net::has_address((ip, 0).into())
 }
 
-/// Follows the machine to another address, and tells the cluster.
+/// The part of the driver that moves the node to a new address of its machine, and announces the move to the
+/// cluster.
 pub(super) struct Relocator<'a> {
     contact_points: &'a ContactPoints,
     core: &'a mut Gossiper,
@@ -126,129 +138,143 @@ pub(super) struct Relocator<'a> {
 }
 
 impl Relocator<'_> {
-    /// Looks whether this machine still has the address of this node, unless it did so just now. If the node may listen
-    /// on another one, it does.
+    /// Checks that the machine still has the node's address, unless the last check was very recent. Moves the
+    /// node to a better address if it may, and updates the status warning.
     pub(super) async fn check_local_address(&mut self) {
         if self.local_address.checked_at.elapsed() < CHECK_INTERVAL_RANGE.0 {
             return;
         }
         self.local_address.checked_at = Instant::now();
         let DatagramSocket::Udp(socket) = &self.socket else { return };
-        let Ok(mut here) = socket.local_addr() else { return };
-        let mut trouble = None;
-        // Each such question opens a socket, so it is asked once.
-        let Some(mut is_lost) = is_local_ip(here.ip()).map(|has| !has) else { return };
-        if let Some(new) = self.choose_new_address(here, is_lost) {
-            match bind_sockets(new).await {
+        let Ok(mut listen_address) = socket.local_addr() else { return };
+        let mut warning = None;
+        // Each `is_local_ip` call opens a socket, so the result is reused below.
+        let Some(is_local) = is_local_ip(listen_address.ip()) else { return };
+        let mut is_lost = !is_local;
+        if let Some(new_address) = self.choose_new_address(listen_address, is_lost) {
+            match bind_sockets(new_address).await {
                 Ok((socket, listener, _)) => {
-                    tracing::info!(from = %here, to = %new, "this machine has another address: the node listens there now");
+                    tracing::info!(from = %listen_address, to = %new_address, "this machine has another address: the node listens there now");
                     *self.socket = socket;
                     *self.listener = listener;
                     *self.seed_socket = SeedSocket::default();
-                    here = new;
+                    listen_address = new_address;
                     is_lost = false;
-                    self.core.handle_reach(self.clock.now(), socket_address_family(new));
+                    self.core.handle_reach(self.clock.now(), socket_address_family(new_address));
                     self.reapply_seeds();
                     if let Err(error) = self.publish_address() {
-                        trouble = Some(error.to_string());
+                        warning = Some(error.to_string());
                     }
                 }
                 Err(error) => {
-                    trouble = Some(format!("this node can't listen on its new address {new}: {error}"));
+                    warning =
+                        Some(format!("this node can't listen on its new address {new_address}: {error}"));
                 }
             }
         }
-        let trouble = trouble.or_else(|| self.lost_address_warning(here.ip(), is_lost));
-        match (&self.stats.lost_address_warning, &trouble) {
-            (None, Some(trouble)) => tracing::warn!("{trouble}"),
+        let warning = warning.or_else(|| self.lost_address_warning(listen_address.ip(), is_lost));
+        match (&self.stats.lost_address_warning, &warning) {
+            (None, Some(warning)) => tracing::warn!("{warning}"),
             (Some(_), None) => tracing::info!("this machine has the address of the node"),
             _ => {}
         }
-        self.stats.lost_address_warning = trouble;
+        self.stats.lost_address_warning = warning;
     }
 
-    /// Another address to listen on, if the node may choose it, and the present one is gone or leads to nobody.
-    fn choose_new_address(&mut self, here: SocketAddr, is_lost: bool) -> Option<SocketAddr> {
-        let [(_, live), ..] = self.core.member_counts();
+    /// Returns a new address to listen on if the current one is lost or has no route to any other node.
+    /// Returns `None` if the node should stay, or if the user configured its address.
+    fn choose_new_address(&mut self, listen_address: SocketAddr, is_lost: bool) -> Option<SocketAddr> {
+        let [(_, live_count), ..] = self.core.member_counts();
         self.local_address.lost_at = is_lost.then(|| self.local_address.lost_at.unwrap_or_else(Instant::now));
-        if !self.local_address.is_auto_selected || here.ip().is_loopback() || !is_lost && live > 1 {
+        let may_move = self.local_address.is_auto_selected && !listen_address.ip().is_loopback();
+        let is_address_working = !is_lost && live_count > 1;
+        if !may_move || is_address_working {
             return None;
         }
         let is_lost_for_long =
-            self.local_address.lost_at.is_some_and(|at| at.elapsed() >= IP_VERSION_SWITCH_DELAY);
-        let usual = self.local_address.started_on_ipv4;
-        let others = self.remote_addresses();
-        let mut versions = vec![usual];
-        if is_lost_for_long || here.is_ipv4() != usual {
-            versions.push(!usual);
+            self.local_address.lost_at.is_some_and(|lost_at| lost_at.elapsed() >= IP_VERSION_SWITCH_DELAY);
+        let started_on_ipv4 = self.local_address.started_on_ipv4;
+        let remote_addresses = self.remote_addresses();
+        let mut ip_versions = vec![started_on_ipv4];
+        if is_lost_for_long || listen_address.is_ipv4() != started_on_ipv4 {
+            ip_versions.push(!started_on_ipv4);
         }
-        for is_v4 in versions {
-            let others = others.iter().filter(|to| to.is_ipv4() == is_v4).take(MAX_ROUTE_LOOKUPS);
-            let ways = others.filter_map(|to| source_ip_for(*to).map(|from| (from == to.ip(), from)));
-            let ways: Vec<_> = ways.collect();
-            if !is_lost && ways.iter().any(|(_, from)| *from == here.ip()) {
+        for is_ipv4 in ip_versions {
+            let routes: Vec<_> = remote_addresses
+                .iter()
+                .filter(|remote| remote.is_ipv4() == is_ipv4)
+                .take(MAX_ROUTE_LOOKUPS)
+                .filter_map(|remote| {
+                    source_ip_for(*remote).map(|source_ip| (source_ip == remote.ip(), source_ip))
+                })
+                .collect();
+            if !is_lost && routes.iter().any(|(_, source_ip)| *source_ip == listen_address.ip()) {
                 return None;
             }
-            // A seed may be this machine itself. Any other one is a better guide.
-            if let Some((_, ip)) = ways.into_iter().min_by_key(|(is_self, _)| *is_self) {
-                return Some((ip, here.port()).into());
+            // A seed may be this machine itself. A route to any other machine is a better guide.
+            if let Some((_, source_ip)) = routes.into_iter().min_by_key(|(is_self, _)| *is_self) {
+                return Some((source_ip, listen_address.port()).into());
             }
         }
         None
     }
 
-    /// The addresses of seeds and other nodes on other machines.
+    /// Returns the addresses of the seeds and of some peers, without loopback addresses.
     fn remote_addresses(&self) -> Vec<SocketAddr> {
         let seeds = self.stats.seeds.as_ref().map_or_else(Vec::new, |seeds| seeds.borrow().addresses());
-        let others = seeds.into_iter().chain(self.core.peer_addresses(MAX_ROUTE_LOOKUPS));
-        others.filter(|to| !to.ip().is_loopback()).collect()
+        let remote_addresses = seeds.into_iter().chain(self.core.peer_addresses(MAX_ROUTE_LOOKUPS));
+        remote_addresses.filter(|remote| !remote.ip().is_loopback()).collect()
     }
 
-    /// What is wrong if this machine has lost the address `here`, at which the node listens, or the one that it advertises.
-    fn lost_address_warning(&mut self, here: IpAddr, is_lost: bool) -> Option<String> {
-        let told = self.core.address().ip();
+    /// Returns a warning if this machine has lost `listen_ip`, or the IP that the node advertises.
+    fn lost_address_warning(&mut self, listen_ip: IpAddr, is_lost: bool) -> Option<String> {
+        let advertised_ip = self.core.address().ip();
         if is_lost {
             return Some(if self.local_address.is_auto_selected {
-                let others = self.remote_addresses();
-                let alone = match others.first().map(SocketAddr::is_ipv4) {
-                    Some(is_v4) if others.iter().any(|to| to.is_ipv4() != is_v4) => "",
+                let remote_addresses = self.remote_addresses();
+                let ip_version_note = match remote_addresses.first().map(SocketAddr::is_ipv4) {
+                    Some(is_ipv4) if remote_addresses.iter().any(|remote| remote.is_ipv4() != is_ipv4) => "",
                     Some(true) => ", of which only IPv4 addresses are known",
                     Some(false) => ", of which only IPv6 addresses are known",
                     None => "",
                 };
                 format!(
-                    "this machine no longer has the address {here}, and no other one leads to the other nodes{alone}: check its network"
+                    "this machine no longer has the address {listen_ip}, and no other one leads to the other nodes{ip_version_note}: check its network"
                 )
             } else {
                 format!(
-                    "this machine no longer has the address {here}, on which this node listens: restart the node with the present one"
+                    "this machine no longer has the address {listen_ip}, on which this node listens: restart the node with the present one"
                 )
             });
         }
-        let has_told = if told == here { Some(true) } else { is_local_ip(told) };
-        let Some(has_told) = has_told else { return self.stats.lost_address_warning.clone() };
-        if has_told {
-            self.local_address.verified_local_ip = Some(told);
+        let is_advertised_ip_local =
+            if advertised_ip == listen_ip { Some(true) } else { is_local_ip(advertised_ip) };
+        let Some(is_advertised_ip_local) = is_advertised_ip_local else {
+            return self.stats.lost_address_warning.clone();
+        };
+        if is_advertised_ip_local {
+            self.local_address.verified_local_ip = Some(advertised_ip);
             return None;
         }
-        (self.local_address.verified_local_ip == Some(told)).then(|| {
-            format!("this machine no longer has the address {told}, which this node advertises: advertise the present one")
+        (self.local_address.verified_local_ip == Some(advertised_ip)).then(|| {
+            format!("this machine no longer has the address {advertised_ip}, which this node advertises: advertise the present one")
         })
     }
 
-    /// Advertises `address` from now on.
+    /// Advertises `address` to the cluster from now on. On error, the previous address stays in use.
     pub(super) fn advertise(&mut self, address: SocketAddr) -> Result<(), Error> {
-        let before = std::mem::replace(&mut self.local_address.advertise_candidates, vec![address]);
-        self.publish_address().inspect_err(|_| self.local_address.advertise_candidates = before)
+        let previous_candidates =
+            std::mem::replace(&mut self.local_address.advertise_candidates, vec![address]);
+        self.publish_address().inspect_err(|_| self.local_address.advertise_candidates = previous_candidates)
     }
 
-    /// Tells all where this node is reached, if that has changed.
+    /// Announces the node's advertised address to the cluster, if that address has changed.
     fn publish_address(&mut self) -> Result<(), Error> {
-        let local = self
+        let listen_address = self
             .socket
             .local_addr()
             .map_err(|source| Error::Bind { address: self.core.address(), source })?;
-        let address = advertised_address(&self.local_address.advertise_candidates, local)?;
+        let address = advertised_address(&self.local_address.advertise_candidates, listen_address)?;
         if address == self.core.address() {
             return Ok(());
         }
@@ -257,21 +283,21 @@ impl Relocator<'_> {
         self.core.handle_address_changed(now, &name, address);
         self.local_address.address.set(address);
         self.local_address.verified_local_ip = Some(address.ip()).filter(|ip| is_local_ip(*ip) == Some(true));
-        // What this machine refused before says nothing of the new address.
+        // Send errors from the old address say nothing about the new one.
         self.stats.send_errors = SocketErrors::default();
         self.description.moved_to = Some(address);
-        self.description
-            .api
-            .iter_mut()
-            .filter(|_| self.local_address.api_follows_address)
-            .for_each(|api| api.set_ip(address.ip()));
+        if self.local_address.api_follows_address
+            && let Some(api_address) = &mut self.description.api
+        {
+            api_address.set_ip(address.ip());
+        }
         publish_description(self.core, self.clock.now(), self.description);
         self.reapply_seeds();
         Ok(())
     }
 
-    /// Tells the core the addresses of the seeds again. One may have been this node until now, or may be this node from now
-    /// on. And others may be within the reach of the socket now.
+    /// Passes the seed addresses to the core again after an address change. The change can affect which seed
+    /// is this node itself, and which seeds the socket's IP version can reach.
     fn reapply_seeds(&mut self) {
         if let Some(seeds) = &self.stats.seeds {
             let addresses = seeds.borrow().addresses();

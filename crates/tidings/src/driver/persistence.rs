@@ -1,4 +1,8 @@
-//! What the node asks of its disk, and what goes on while that does not answer.
+//! The driver's use of the data directory: saves the node's state and its peers on blocking threads.
+//!
+//! At most one save of each kind runs at a time, so the event loop never waits for the disk. When a save is
+//! slow, writes that need no disk go ahead, waiting callers are released, and the status reports the hung
+//! disk.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,25 +23,27 @@ use tidings_core::Gossiper;
 use tidings_core::Version;
 use tokio::task::JoinHandle;
 
-/// After how long the disk is late. What the node says of its present does not wait for longer.
+/// How long a save may take before it counts as overdue. Announcements, which need no disk, wait no longer
+/// than this.
 const SLOW_SAVE_THRESHOLD: Duration = Duration::from_millis(250);
-/// After how long nobody waits any more for something to be saved that shows already.
+/// How long a save may take before callers stop waiting for already visible writes to reach the disk.
 const SAVE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// After how long the status says that the disk does not answer.
+/// How long a save may take before the status warns that the disk is not responding.
 const HUNG_DISK_THRESHOLD: Duration = Duration::from_secs(3);
-/// How long a node that has ended waits for its disk.
+/// How long a stopping node waits for its last saves to finish.
 const SHUTDOWN_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many addresses are saved at most.
+/// The maximum number of peer addresses that are saved for the next start.
 const MAX_SAVED_PEERS: usize = 256;
 
-/// What the disk was asked to save last, and who waits for that.
+/// The most recently started save of the node's state, and the callers that wait for saves to finish.
 #[derive(Debug)]
 pub(super) struct PendingSave {
     mark: PersistMark,
-    /// Since when it has been asked, and when it is late, or late again.
+    /// When the save started.
     started_at: Instant,
+    /// When the save is next reported to the core as overdue.
     overdue_at: Instant,
-    /// Those who wait until something is saved, by the mark that says so.
+    /// The waiting callers, each with the mark of the save that it waits for.
     waiters: Vec<(PersistMark, oneshot::Sender<()>)>,
 }
 
@@ -56,21 +62,21 @@ impl PendingSave {
         self.overdue_at = now + SLOW_SAVE_THRESHOLD;
     }
 
-    /// Returns when the disk is late.
+    /// Waits until the running save is overdue.
     pub(super) async fn wait_until_overdue(&self) {
         sleep_until(self.overdue_at).await;
     }
 
-    /// Answers those who wait for something up to `mark`. Some of them may have gone.
+    /// Wakes the callers that wait for a save up to and including `mark`. Callers that have gone are ignored.
     fn notify_waiters(&mut self, mark: PersistMark) {
-        for (_, caller) in self.waiters.extract_if(.., |(awaited, _)| *awaited <= mark) {
-            let _ = caller.send(());
+        for (_, reply) in self.waiters.extract_if(.., |(awaited_mark, _)| *awaited_mark <= mark) {
+            let _ = reply.send(());
         }
     }
 }
 
 impl Driver {
-    /// Borrows what saving may change.
+    /// Returns a [`Persistence`] that borrows the driver fields that saving needs.
     pub(super) fn persistence(&mut self) -> Persistence<'_> {
         Persistence {
             disk: &self.disk,
@@ -87,7 +93,8 @@ impl Driver {
         }
     }
 
-    /// Waits for the disk, so that nothing is written after the node has stopped. A disk that does not answer keeps nobody.
+    /// Waits for pending saves, so that nothing is written after the node has stopped. Gives up after
+    /// [`SHUTDOWN_SAVE_TIMEOUT`], so that a hung disk cannot block the shutdown.
     pub(super) async fn shut_down(mut self) {
         if timeout(SHUTDOWN_SAVE_TIMEOUT, self.finish_pending_saves()).await.is_err() {
             tracing::warn!("the disk does not answer: the last state may not be saved");
@@ -96,27 +103,28 @@ impl Driver {
 
     async fn finish_pending_saves(&mut self) {
         if self.state_save_task.is_some() {
-            let saved = join_or_pending(&mut self.state_save_task).await;
-            self.persistence().on_state_saved(saved);
+            let result = join_or_pending(&mut self.state_save_task).await;
+            self.persistence().on_state_saved(result);
             self.complete_pending_writes();
         }
         if self.keyring_save_task.is_some() {
-            let saved = join_or_pending(&mut self.keyring_save_task).await;
-            self.key_manager().on_keys_saved(saved);
+            let result = join_or_pending(&mut self.keyring_save_task).await;
+            self.key_manager().on_keys_saved(result);
         }
-        // Whoever has dropped the node may be about to remove its directory. The others are saved every few seconds anyway.
+        // A caller that dropped the node may be about to delete its data directory, so no new save is started
+        // then. Little is lost, because the peers are saved every few seconds anyway.
         if !self.commands.is_closed() {
             self.persistence().save_peers();
             self.persistence().compact_journal().await;
         }
         if self.peers_save_task.is_some() {
-            let saved = join_or_pending(&mut self.peers_save_task).await;
-            self.persistence().on_peers_saved(saved);
+            let result = join_or_pending(&mut self.peers_save_task).await;
+            self.persistence().on_peers_saved(result);
         }
     }
 }
 
-/// Saves the node's state and its peers, and handles the disk's answers.
+/// The part of the driver that saves the node's state and its peers, and handles the results of those saves.
 pub(super) struct Persistence<'a> {
     disk: &'a Option<Arc<Disk>>,
     core: &'a mut Gossiper,
@@ -132,50 +140,54 @@ pub(super) struct Persistence<'a> {
 }
 
 impl Persistence<'_> {
-    /// Saves what the core wants saved, one state after the other.
+    /// Starts the next save that the core requests, unless a save of the state is still running.
     pub(super) fn start_next_save(&mut self) {
         let (Some(disk), None) = (&self.disk, &self.state_save_task) else { return };
-        if let Some(SaveRequest { mark, what }) = self.core.poll_save(disk.journal_capacity()) {
+        if let Some(SaveRequest { mark, what: payload }) = self.core.poll_save(disk.journal_capacity()) {
             let disk = Arc::clone(disk);
             self.pending_save.start(mark);
             let save = move || {
-                let saved = match what {
-                    SavePayload::Whole(saved) => disk.save(&saved),
+                let result = match payload {
+                    SavePayload::Whole(state) => disk.save(&state),
                     SavePayload::Changes(changes) => disk.save_changes(&changes),
                 };
-                (mark, saved)
+                (mark, result)
             };
             *self.state_save_task = Some(tokio::task::spawn_blocking(save));
         }
     }
 
-    /// Lets what needs no disk go on, since the disk is late.
+    /// Handles a save that is overdue: lets writes that need no disk go ahead and, after longer delays,
+    /// releases waiting callers and reports the disk as hung.
     pub(super) fn on_save_overdue(&mut self) {
         let now = self.clock.now();
-        let asked = self.pending_save.started_at;
+        let started_at = self.pending_save.started_at;
         self.pending_save.overdue_at = Instant::now() + SLOW_SAVE_THRESHOLD;
-        let moved = self.core.handle_persist_late(now, self.pending_save.mark);
+        let reassigned_versions = self.core.handle_persist_late(now, self.pending_save.mark);
         for (version, _) in self.pending_writes.iter_mut() {
-            *version = moved.get(version).copied().unwrap_or(*version);
+            *version = reassigned_versions.get(version).copied().unwrap_or(*version);
         }
-        if asked.elapsed() >= SAVE_WAIT_TIMEOUT {
+        if started_at.elapsed() >= SAVE_WAIT_TIMEOUT {
             self.pending_save.notify_waiters(PersistMark(u64::MAX));
         }
-        if asked.elapsed() >= HUNG_DISK_THRESHOLD && self.stats.disk_hung_since.replace(asked).is_none() {
+        if started_at.elapsed() >= HUNG_DISK_THRESHOLD
+            && self.stats.disk_hung_since.replace(started_at).is_none()
+        {
             tracing::error!("the disk does not answer: writes wait for it");
         }
     }
 
-    /// Answers the caller once all that shows now is saved, or at once if the disk is in trouble.
-    pub(super) fn reply_when_saved(&mut self, caller: oneshot::Sender<()>) {
+    /// Replies once all currently visible writes are saved. Replies at once if the disk has failed or is too
+    /// slow.
+    pub(super) fn reply_when_saved(&mut self, reply: oneshot::Sender<()>) {
         let is_slow =
             self.state_save_task.is_some() && self.pending_save.started_at.elapsed() >= SAVE_WAIT_TIMEOUT;
         match self.core.pending_persist_mark() {
             Some(mark) if self.stats.state_save_error.is_none() && !is_slow => {
-                self.pending_save.waiters.push((mark, caller));
+                self.pending_save.waiters.push((mark, reply));
             }
             // The caller may have gone.
-            _ => drop(caller.send(())),
+            _ => drop(reply.send(())),
         }
     }
 
@@ -184,7 +196,7 @@ impl Persistence<'_> {
         if self.stats.disk_hung_since.take().is_some() {
             tracing::info!("the disk answers again");
         }
-        // Nobody waits for a disk that failed.
+        // After a failure, all waiting callers are released, because their save may never succeed.
         self.pending_save.notify_waiters(if result.is_ok() { mark } else { PersistMark(u64::MAX) });
         match result {
             Ok(()) => {
@@ -194,54 +206,56 @@ impl Persistence<'_> {
                 self.core.handle_persisted(now, mark);
             }
             Err(error) => {
-                // The core tries again in each interval. One line in the log is enough.
+                // The core retries in every gossip interval, so only the first failure is logged.
                 if self.stats.state_save_error.replace(error.to_string()).is_none() {
                     tracing::error!(%error, "the state could not be saved: writes are refused until the disk works again");
                 }
                 self.core.handle_persist_failed(now, mark);
                 let generation = self.core.generation();
                 for (version, reply) in self.pending_writes.drain(..) {
-                    // What need not last shows all the same.
-                    let shows = self.core.is_write_visible(version);
-                    let _ = reply.send(if shows {
+                    // A write that need not be durable is visible despite the failure.
+                    let is_visible = self.core.is_write_visible(version);
+                    let outcome = if is_visible {
                         Ok((generation, version))
                     } else {
                         Err(Error::Disk(error.to_string()))
-                    });
+                    };
+                    let _ = reply.send(outcome);
                 }
-                // No other node may hear of a generation that is not on disk.
-                if let Some(starter) = self.startup_reply.take() {
+                // The start must fail, because no other node may learn of a generation that is not on disk.
+                if let Some(startup_reply) = self.startup_reply.take() {
                     *self.has_failed_to_start = true;
-                    let _ = starter.send(Err(error));
+                    let _ = startup_reply.send(Err(error));
                 }
             }
         }
     }
 
-    /// Saves the addresses and the names of other nodes, if they changed.
+    /// Starts saving the addresses and names of the other nodes, if they changed since the last save.
     pub(super) fn save_peers(&mut self) {
         let now = self.clock.now().moment;
         let (Some(disk), None) = (&self.disk, &self.peers_save_task) else { return };
-        let known = self.core.members(now).into_iter().filter(|member| !member.is_self);
-        let (gone, here): (Vec<_>, Vec<_>) =
-            known.partition(|member| member.standing == MemberState::Departed);
-        let mut members: Vec<_> = here.into_iter().map(|member| member.name).collect();
+        let other_members = self.core.members(now).into_iter().filter(|member| !member.is_self);
+        let (departed, present): (Vec<_>, Vec<_>) =
+            other_members.partition(|member| member.standing == MemberState::Departed);
+        let mut members: Vec<_> = present.into_iter().map(|member| member.name).collect();
         members.sort_unstable();
-        // Nodes that were there before the start stay on the list until something is known of them.
-        let gone = gone.into_iter().map(|member| member.name);
-        let gone: BTreeSet<_> =
-            gone.chain(self.core.forgotten_nodes(now).into_iter().map(|forgotten| forgotten.name)).collect();
+        // Members from before the restart stay in the saved list until this node learns what became of them.
+        let departed_names = departed.into_iter().map(|member| member.name);
+        let gone_names: BTreeSet<_> = departed_names
+            .chain(self.core.forgotten_nodes(now).into_iter().map(|forgotten| forgotten.name))
+            .collect();
         self.stats
             .missing_previous_members
-            .retain(|name| members.binary_search(name).is_err() && !gone.contains(name));
+            .retain(|name| members.binary_search(name).is_err() && !gone_names.contains(name));
         members.extend(self.stats.missing_previous_members.iter().cloned());
         members.sort_unstable();
-        let others = (self.core.peer_addresses(MAX_SAVED_PEERS), members);
-        if !others.0.is_empty() && others != *self.saved_peers {
+        let peers = (self.core.peer_addresses(MAX_SAVED_PEERS), members);
+        if !peers.0.is_empty() && peers != *self.saved_peers {
             let disk = Arc::clone(disk);
             let save = move || {
-                disk.save_members(&others.1)?;
-                disk.save_peers(&others.0).map(|()| others)
+                disk.save_members(&peers.1)?;
+                disk.save_peers(&peers.0).map(|()| peers)
             };
             *self.peers_save_task = Some(tokio::task::spawn_blocking(save));
         }
@@ -249,7 +263,10 @@ impl Persistence<'_> {
 
     pub(super) fn on_peers_saved(&mut self, result: io::Result<SavedPeers>) {
         match result {
-            Ok(peers) => (*self.saved_peers, self.stats.peers_save_error) = (peers, None),
+            Ok(peers) => {
+                *self.saved_peers = peers;
+                self.stats.peers_save_error = None;
+            }
             Err(error) => {
                 if self.stats.peers_save_error.replace(error.to_string()).is_none() {
                     tracing::error!(%error, "the addresses of the other nodes could not be saved");
@@ -258,7 +275,8 @@ impl Persistence<'_> {
         }
     }
 
-    /// Leaves the state as earlier releases read it, too.
+    /// Merges the journal into the state file, so that earlier releases, which ignore the journal, read the
+    /// full state.
     async fn compact_journal(&self) {
         let Some(disk) = self.disk.clone() else { return };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.compact_journal()).await {

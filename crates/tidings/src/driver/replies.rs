@@ -1,78 +1,85 @@
-//! Answers to the node's users, whose writes show or whose requests are over. And questions to them: which requests of
-//! other nodes to grant.
+//! The driver's replies to callers that wait for a write to become visible or for a change request to finish.
+//!
+//! This module also passes change requests from other nodes to the application's request handler.
 
 use std::time::Duration;
 
-use tidings_core::{NodeName, Request, RequestId, Time, UnansweredReason, Version, WriteError};
+use tidings_core::{Request, RequestId, Time, UnansweredReason, Version, WriteError};
 use tokio::sync::oneshot;
 
-use super::{Driver, RequestReplySender, WriteReplyReceiver, WriteReplySender};
+use super::{Driver, WriteReplyReceiver, WriteReplySender};
 use crate::error::Error;
 use crate::queries::QueryReplies;
 
 impl Driver {
+    /// Queues `reply` until the write is visible, or replies at once if the core refused the write.
     pub(super) fn reply_when_visible(
         &mut self,
-        written: Result<Version, WriteError>,
+        write_result: Result<Version, WriteError>,
         reply: WriteReplySender,
     ) {
-        match written {
+        match write_result {
             Ok(version) => self.pending_writes.push((version, reply)),
-            Err(refused) => {
+            Err(error) => {
                 // The caller may have gone.
-                let _ = reply.send(Err(refused.into()));
+                let _ = reply.send(Err(error.into()));
             }
         }
     }
 
-    /// Writes, and asks all nodes how that came to them.
+    /// Performs the write in `request`, and starts a query that asks all nodes how the write reached them.
     pub(super) fn start_trace(
         &mut self,
         now: Time,
         request: Request,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<(QueryReplies, WriteReplyReceiver), Error> {
-        let (asked, version) = self.queries.start_trace(&mut self.core, now, request, wait)?;
-        let (reply, written) = oneshot::channel();
+        let (query_replies, version) = self.queries.start_trace(&mut self.core, now, request, timeout)?;
+        let (reply, write_receiver) = oneshot::channel();
         self.pending_writes.push((version, reply));
-        Ok((asked, written))
+        Ok((query_replies, write_receiver))
     }
 
-    /// Answers the callers whose writes show by now.
+    /// Replies to the callers whose writes have become visible.
     pub(super) fn complete_pending_writes(&mut self) {
         let generation = self.core.generation();
-        let shown = self.core.own_version();
-        for (version, reply) in self.pending_writes.extract_if(.., |(version, _)| *version <= shown) {
+        let visible_version = self.core.own_version();
+        for (version, reply) in self.pending_writes.extract_if(.., |(version, _)| *version <= visible_version)
+        {
             let _ = reply.send(Ok((generation, version)));
         }
     }
 
-    /// Asks the user's function about the requests of other nodes, one after the other.
+    /// Passes the next change request from another node to the application's handler, unless the handler is
+    /// still busy.
     pub(super) fn start_next_decision(&mut self) {
-        let (Some(decider), None) = (&self.request_handler, &self.decision_task) else { return };
-        self.decision_task =
-            self.core.poll_incoming_request().map(|question| decider.spawn_decision(question));
+        let (Some(handler), None) = (&self.request_handler, &self.decision_task) else { return };
+        self.decision_task = self.core.poll_incoming_request().map(|request| handler.spawn_decision(request));
     }
 
-    /// Answers the callers whose requests are over, and withdraws the requests of callers that have gone.
+    /// Replies to the callers whose change requests have finished, and withdraws the requests of callers that
+    /// have gone.
     pub(super) fn complete_pending_requests(&mut self) {
-        let is_over = |(id, (.., reply)): (&RequestId, &(NodeName, Duration, RequestReplySender))| {
-            reply.is_closed().then_some(*id)
-        };
-        for id in self.pending_requests.iter().filter_map(is_over).collect::<Vec<_>>() {
-            self.pending_requests.remove(&id);
-            self.core.withdraw_request(self.clock.now(), id);
+        let abandoned_requests: Vec<RequestId> = self
+            .pending_requests
+            .iter()
+            .filter(|(_, (.., reply))| reply.is_closed())
+            .map(|(request_id, _)| *request_id)
+            .collect();
+        for request_id in abandoned_requests {
+            self.pending_requests.remove(&request_id);
+            self.core.withdraw_request(self.clock.now(), request_id);
         }
-        while let Some((id, answer)) = self.core.poll_request_outcome() {
-            let Some((owner, wait, reply)) = self.pending_requests.remove(&id) else { continue };
-            let answer = answer.map_err(|none| match none {
-                UnansweredReason::Late => Error::NoAnswer { owner, wait },
+        while let Some((request_id, outcome)) = self.core.poll_request_outcome() {
+            let Some((owner, timeout, reply)) = self.pending_requests.remove(&request_id) else { continue };
+            let outcome = outcome.map_err(|reason| match reason {
+                UnansweredReason::Late => Error::NoAnswer { owner, wait: timeout },
                 UnansweredReason::Left => Error::Stopped,
                 UnansweredReason::Unsaved => Error::Disk(
                     self.stats.state_save_error.clone().unwrap_or_else(|| "the disk failed".into()),
                 ),
             });
-            let _ = reply.send(answer);
+            let _ = reply.send(outcome);
         }
     }
 }

@@ -1,5 +1,7 @@
-//! Another port, for seeds behind a load balancer. The load balancer chooses a node by the port that a datagram comes
-//! from, and may choose the node that asks. Then this node asks again from another port.
+//! A second UDP socket, for contacting seeds that are behind a load balancer.
+//!
+//! A load balancer picks its backend by the datagram's source port, and may pick the sender itself. When a
+//! seed leads back to this node, the driver therefore contacts that seed again from a new ephemeral port.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,10 +9,11 @@ use std::net::SocketAddr;
 
 use crate::socket::DatagramSocket;
 
-/// How many times a seed is asked again at once. After that, it is asked as often as any other seed that led back.
+/// How often a seed that led back to this node is retried immediately. After that, the core retries it on its
+/// normal schedule for such seeds.
 const MAX_IMMEDIATE_RETRIES: u8 = 8;
 
-/// The other port, and how often each seed that is asked from it has led back to this node.
+/// The socket on the ephemeral port, if one is bound, and how often each seed has led back to this node.
 #[derive(Debug, Default)]
 pub(super) struct SeedSocket {
     socket: Option<DatagramSocket>,
@@ -18,7 +21,8 @@ pub(super) struct SeedSocket {
 }
 
 impl SeedSocket {
-    /// The socket for datagrams to `to`, if they leave from the other port.
+    /// Returns the seed socket if datagrams to `to` must be sent from it, or `None` if the main socket
+    /// applies.
     pub(super) fn socket_for(&self, to: SocketAddr) -> Option<&DatagramSocket> {
         let socket = self.socket.as_ref()?;
         self.loopbacks_by_seed.contains_key(&to).then_some(socket)
@@ -28,7 +32,7 @@ impl SeedSocket {
         self.socket.as_ref()
     }
 
-    /// Waits until a datagram can be read at the other port. Waits for ever if there is none.
+    /// Waits until the seed socket is readable. Never completes if no seed socket is bound.
     pub(super) async fn readable(&self) -> io::Result<()> {
         match &self.socket {
             Some(socket) => socket.readable().await,
@@ -36,12 +40,16 @@ impl SeedSocket {
         }
     }
 
-    /// Opens a new port on the IP address of `usual`, because `seed` led back to this node. Returns whether to ask the
-    /// seed again at once.
-    pub(super) async fn rebind(&mut self, usual: &DatagramSocket, seed: SocketAddr) -> io::Result<bool> {
-        self.socket = Some(usual.bind_ephemeral_port().await?);
-        let tries = self.loopbacks_by_seed.entry(seed).or_default();
-        *tries = tries.saturating_add(1);
-        Ok(*tries <= MAX_IMMEDIATE_RETRIES)
+    /// Binds a new ephemeral port on the IP of `main_socket`, because `seed` led back to this node. Returns
+    /// whether the seed should be retried immediately.
+    pub(super) async fn rebind(
+        &mut self,
+        main_socket: &DatagramSocket,
+        seed: SocketAddr,
+    ) -> io::Result<bool> {
+        self.socket = Some(main_socket.bind_ephemeral_port().await?);
+        let loopback_count = self.loopbacks_by_seed.entry(seed).or_default();
+        *loopback_count = loopback_count.saturating_add(1);
+        Ok(*loopback_count <= MAX_IMMEDIATE_RETRIES)
     }
 }

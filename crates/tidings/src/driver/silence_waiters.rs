@@ -1,43 +1,53 @@
-//! Callers that wait until a live node does not answer. No event tells of that, and a timer of their own would wake an
-//! idle node.
+//! The callers of `Node::wait_for_silent`, which wait until some live node stops responding.
+//!
+//! The core emits no event for a silent node, so the driver polls on their behalf. It does so when its timer
+//! fires anyway, because a separate timer would wake an idle node.
 
 use std::time::Duration;
 
 use tidings_core::{Gossiper, Moment, UnresponsiveNodes};
 use tokio::sync::oneshot;
 
-/// All that wait.
+/// The callers that are waiting for a live node to become silent.
 #[derive(Debug, Default)]
 pub(super) struct SilenceWaiters(Vec<SilenceWaiter>);
 
 #[derive(Debug)]
 struct SilenceWaiter {
-    /// When the caller began to wait, or when the node last looked for it.
+    /// When the driver last checked on behalf of this caller, or when the caller started waiting.
     checked_at: Moment,
     check_interval: Duration,
     reply: oneshot::Sender<UnresponsiveNodes>,
 }
 
 impl SilenceWaiters {
-    pub(super) fn add(&mut self, now: Moment, every: Duration, reply: oneshot::Sender<UnresponsiveNodes>) {
-        self.0.push(SilenceWaiter { checked_at: now, check_interval: every, reply });
+    pub(super) fn add(
+        &mut self,
+        now: Moment,
+        check_interval: Duration,
+        reply: oneshot::Sender<UnresponsiveNodes>,
+    ) {
+        self.0.push(SilenceWaiter { checked_at: now, check_interval, reply });
     }
 
-    /// Looks for silent nodes if that is due for a caller. Forgets the callers that have gone.
+    /// Checks for silent nodes if any caller's interval has elapsed, and replies to those callers if there
+    /// are some. Also removes callers that have gone.
     pub(super) fn check_and_notify(&mut self, core: &Gossiper, now: Moment) {
         self.0.retain(|waiter| !waiter.reply.is_closed());
         let is_due = |waiter: &SilenceWaiter| now.since(waiter.checked_at) >= waiter.check_interval;
         if !self.0.iter().any(is_due) {
             return;
         }
-        let silence = core.unresponsive_nodes(now);
-        if silence.nodes.is_empty() {
-            self.0.iter_mut().filter(|waiter| is_due(waiter)).for_each(|waiter| waiter.checked_at = now);
+        let unresponsive = core.unresponsive_nodes(now);
+        if unresponsive.nodes.is_empty() {
+            for waiter in self.0.iter_mut().filter(|waiter| is_due(waiter)) {
+                waiter.checked_at = now;
+            }
             return;
         }
         for waiter in self.0.extract_if(.., |waiter| is_due(waiter)) {
-            // The caller may have gone just now.
-            let _ = waiter.reply.send(silence.clone());
+            // The caller may have gone since the check above.
+            let _ = waiter.reply.send(unresponsive.clone());
         }
     }
 }

@@ -1,4 +1,8 @@
-//! Sends datagrams, unless there is trouble on purpose, and notes exchanges while somebody looks at them.
+//! The driver's send path: encodes or encrypts each message, applies any injected faults, and writes it to a
+//! socket.
+//!
+//! Sending also feeds the traffic counters, the record of attempts to reach seeds, and the optional exchange
+//! log.
 
 use std::net::SocketAddr;
 
@@ -20,7 +24,7 @@ use tidings_core::Gossiper;
 use tidings_core::MessageCodec;
 
 impl Driver {
-    /// Borrows what sending may change.
+    /// Returns a [`Transmitter`] that borrows the driver fields that sending needs.
     pub(super) fn transmitter(&mut self) -> Transmitter<'_> {
         Transmitter {
             codec: &self.codec,
@@ -36,7 +40,8 @@ impl Driver {
         }
     }
 
-    /// Tells the core whether its answers may say that this node is informed, although it has met no other node yet.
+    /// Tells the core whether this node founds the cluster, in which case it may report itself as joined
+    /// before it has met another node.
     pub(super) fn update_founder_flag(&mut self) {
         if !self.core.has_joined() {
             let view = DriverView {
@@ -50,18 +55,22 @@ impl Driver {
         }
     }
 
-    /// When to wake, if nothing but the core and late datagrams matter.
-    pub(super) fn next_wakeup(&self, core: Instant) -> Instant {
-        self.fault_injector.as_ref().map_or(core, |trouble| trouble.next_wakeup(core))
+    /// Returns the earlier of `protocol_deadline` and the time at which the next deliberately delayed
+    /// datagram is due.
+    pub(super) fn next_wakeup(&self, protocol_deadline: Instant) -> Instant {
+        self.fault_injector
+            .as_ref()
+            .map_or(protocol_deadline, |fault_injector| fault_injector.next_wakeup(protocol_deadline))
     }
 
-    /// The last exchanges. From now on they are noted for a while.
+    /// Returns the recent gossip exchanges. The call also turns on the exchange log, which stays on for a
+    /// while.
     pub(super) fn recent_exchanges(&mut self) -> Vec<Exchange> {
         self.exchange_log.get_or_insert_with(|| Box::new(ExchangeLog::new())).read()
     }
 }
 
-/// Sends datagrams and opens streams, with encryption and injected faults.
+/// The part of the driver that sends datagrams and opens streams, with encryption and injected faults.
 pub(super) struct Transmitter<'a> {
     codec: &'a MessageCodec,
     socket: &'a DatagramSocket,
@@ -77,10 +86,10 @@ pub(super) struct Transmitter<'a> {
 
 impl Transmitter<'_> {
     pub(super) async fn send_message(&mut self, to: SocketAddr, message: &Message) {
-        // Most of the time, nobody looks.
-        if let Some(exchanges) = &mut self.exchange_log {
-            exchanges.on_message_sent(to, message);
-            self.exchange_log.take_if(|exchanges| !exchanges.has_recent_reader());
+        // The log exists only while a user reads it, so most sends skip this.
+        if let Some(exchange_log) = &mut self.exchange_log {
+            exchange_log.on_message_sent(to, message);
+            self.exchange_log.take_if(|exchange_log| !exchange_log.has_recent_reader());
         }
         if let Some(seeds) = &self.stats.seeds {
             self.stats.seed_attempts.on_message_sent(&seeds.borrow(), to, message);
@@ -88,16 +97,18 @@ impl Transmitter<'_> {
         let now = now_for_encryption(self.clock, self.encryption);
         if let Some(encryption) = &mut self.encryption {
             encryption.send(now, to, message);
-            return self.flush_encrypted().await;
+            self.flush_encrypted().await;
+            return;
         }
         let bytes = self.codec.encode(message);
         self.send_with_faults(to, bytes).await;
     }
 
-    /// Sends what was sealed, and greetings. Counts what could not wait for an answer to them.
+    /// Sends the encryptor's queued datagrams, including handshake messages. Also counts the messages that
+    /// the encryptor dropped while it waited for a handshake.
     pub(super) async fn flush_encrypted(&mut self) {
-        while let Some((reason, times)) = self.encryption.as_mut().and_then(Encryptor::poll_dropped) {
-            *self.stats.dropped.entry(reason).or_default() += times;
+        while let Some((reason, count)) = self.encryption.as_mut().and_then(Encryptor::poll_dropped) {
+            *self.stats.dropped.entry(reason).or_default() += count;
         }
         while let Some((to, bytes)) = self.encryption.as_mut().and_then(Encryptor::poll_datagram) {
             self.send_with_faults(to, bytes).await;
@@ -105,13 +116,14 @@ impl Transmitter<'_> {
     }
 
     async fn send_with_faults(&mut self, to: SocketAddr, mut bytes: Vec<u8>) {
-        if let Some(trouble) = &mut self.fault_injector {
+        if let Some(fault_injector) = &mut self.fault_injector {
             let len = bytes.len();
-            match trouble.apply(to, bytes) {
-                FaultAction::Deliver(whole) => bytes = whole,
+            match fault_injector.apply(to, bytes) {
+                FaultAction::Deliver(delivered) => bytes = delivered,
                 FaultAction::Discard => {
                     self.stats.sent.record_datagram(len);
-                    return self.stats.count_drop("lost");
+                    self.stats.count_drop("lost");
+                    return;
                 }
                 FaultAction::Delay => return,
             }
@@ -132,18 +144,19 @@ impl Transmitter<'_> {
         }
     }
 
-    /// Opens a stream, unless the network is cut there.
+    /// Opens a stream to `to`, or reports it as refused if an injected partition blocks that address.
     pub(super) fn open_stream(&mut self, stream: StreamId, to: SocketAddr) {
         self.stats.sent.streams += 1;
-        if self.fault_injector.as_ref().is_some_and(|trouble| trouble.is_blocked(to)) {
+        if self.fault_injector.as_ref().is_some_and(|fault_injector| fault_injector.is_blocked(to)) {
             let now = self.clock.now();
-            return self.core.handle_stream_closed(now, stream, StreamEnd::Refused);
+            self.core.handle_stream_closed(now, stream, StreamEnd::Refused);
+            return;
         }
-        let is_sealed = self.encryption.as_ref().is_none_or(|encryption| encryption.is_encrypted_to(to));
-        self.streams.open(stream, to, is_sealed);
+        let is_encrypted = self.encryption.as_ref().is_none_or(|encryption| encryption.is_encrypted_to(to));
+        self.streams.open(stream, to, is_encrypted);
     }
 
-    /// Sends the datagrams that were late on purpose.
+    /// Sends the datagrams whose injected delay has elapsed.
     pub(super) async fn send_delayed(&mut self) {
         while let Some((to, bytes)) = self.fault_injector.as_deref_mut().and_then(FaultInjector::poll_delayed)
         {

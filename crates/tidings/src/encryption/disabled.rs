@@ -1,4 +1,6 @@
-//! The types of a build without encryption. They are uninhabited, so an `Option` of one is always `None`.
+//! Stand-ins for the encryption types in a build without the `encryption` feature.
+//!
+//! The types are uninhabited, so an `Option` of one is always `None` and their methods can never be called.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,7 +10,7 @@ use tidings_core::{Config, Message, Moment};
 use crate::error::Error;
 use crate::key_file::KeyChange;
 
-/// It has no value.
+/// An uninhabited type: a struct that contains it can never be constructed.
 #[derive(Debug, Clone)]
 enum Never {}
 
@@ -30,7 +32,7 @@ pub(crate) struct KeyReload(Never);
 #[derive(Debug)]
 pub(crate) struct ReloadedKeys(Never);
 
-/// Encrypts nothing: without the feature, no node has keys.
+/// Returns `None`, because a build without the `encryption` feature never has keys.
 pub(crate) async fn load_encryptor(_: Option<&Path>, _: &mut Config) -> Result<Option<Encryptor>, Error> {
     Ok(None)
 }

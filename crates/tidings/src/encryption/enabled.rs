@@ -1,4 +1,7 @@
-//! Sealer between nodes: reads the keys of the cluster, and seals messages with them.
+//! Connects the driver to the `tidings-encryption` crate, which does no I/O itself.
+//!
+//! This module loads the cluster's keys, supplies randomness, encrypts and decrypts datagrams, creates the
+//! ciphers of streams, and applies changes to the keyring.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,30 +16,33 @@ use crate::error::Error;
 use crate::key_file::{self, KeyChange};
 use crate::recent_drops::WARNING_WINDOW;
 
-/// How long a reload waits for the key file.
+/// How long a reload waits for the key file to be read.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What seals the datagrams of a node, and opens those of others.
+/// A node's encryption state: its keys, the cipher for its datagrams, and the factory for the ciphers of its
+/// streams.
 #[derive(Debug)]
 pub(crate) struct Encryptor {
     key_file: key_file::KeyFileReader,
     datagrams: DatagramCipher,
     cipher_factory: StreamCipherFactory,
-    /// Since when the keys are as they are, in milliseconds since 1970.
+    /// When the keys last changed, in milliseconds since the Unix epoch.
     keys_changed_at_ms: u64,
-    /// The keys as they were last changed by command, sealed for all nodes.
+    /// The keyring from the latest key change command, encrypted for distribution to all nodes. `None` if the
+    /// current keys came from the key file.
     sealed_keyring: Option<String>,
 }
 
-/// A reload of the key file that has yet to read it. That happens outside the driver, since it can hang.
+/// A key file reload that has started but not yet read the file. The read runs outside the driver, because it
+/// can hang.
 #[derive(Debug)]
 pub(crate) struct KeyReload {
     key_file: key_file::KeyFileReader,
-    /// The last change by command when the reload began.
+    /// The encryptor's `sealed_keyring` when the reload started, used to detect a key change during the read.
     sealed_keyring_at_start: Option<String>,
 }
 
-/// What a [`KeyReload`] found in the key file.
+/// The keys that a [`KeyReload`] read from the key file.
 #[derive(Debug)]
 pub(crate) struct ReloadedKeys {
     keys: Keyring,
@@ -46,37 +52,37 @@ pub(crate) struct ReloadedKeys {
 
 impl KeyReload {
     pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
-        let (keys, since) = self.key_file.read(RELOAD_TIMEOUT).await?;
+        let (keys, changed_at_ms) = self.key_file.read(RELOAD_TIMEOUT).await?;
         Ok(ReloadedKeys {
             keys,
-            keys_changed_at_ms: since,
+            keys_changed_at_ms: changed_at_ms,
             sealed_keyring_at_start: self.sealed_keyring_at_start,
         })
     }
 }
 
-/// Makes the ciphers of streams.
+/// A factory that creates one cipher per stream from the cluster's keys.
 #[derive(Debug, Clone)]
 pub(crate) struct StreamCipherFactory {
     keys: Keyring,
     cluster: String,
 }
 
-/// The encryption of a node with this configuration and the key file at `path`, if it has one. Leaves room for it in
-/// each datagram.
+/// Creates the encryptor from the key file at `path`, or returns `None` without a path. Reduces
+/// `config.datagram` by the encryption overhead, so that encrypted datagrams still fit the configured size.
 pub(crate) async fn load_encryptor(
     path: Option<&Path>,
     config: &mut Config,
 ) -> Result<Option<Encryptor>, Error> {
     let Some(path) = path else { return Ok(None) };
-    let least = Config::DATAGRAM_SIZE_RANGE.start() + DATAGRAM_OVERHEAD_BYTES;
-    let most = *Config::DATAGRAM_SIZE_RANGE.end();
-    if !(least..=most).contains(&config.datagram) {
+    let min_size = Config::DATAGRAM_SIZE_RANGE.start() + DATAGRAM_OVERHEAD_BYTES;
+    let max_size = *Config::DATAGRAM_SIZE_RANGE.end();
+    if !(min_size..=max_size).contains(&config.datagram) {
         return Err(Error::Config(ConfigError::Range {
             what: "the datagram size with encryption",
             given: config.datagram.to_string(),
-            least: least.to_string(),
-            most: most.to_string(),
+            least: min_size.to_string(),
+            most: max_size.to_string(),
         }));
     }
     config.datagram -= DATAGRAM_OVERHEAD_BYTES;
@@ -84,32 +90,34 @@ pub(crate) async fn load_encryptor(
 }
 
 impl Encryptor {
-    /// For a node of the cluster named `cluster`, with the key file at `path`, that knows `most` nodes at most.
-    async fn from_key_file(path: &Path, cluster: &str, most: usize) -> Result<Self, Error> {
-        let file = key_file::KeyFileReader::new(path);
-        // The file may be a pipe from a program that takes its time to fetch the secret.
-        let (keys, since) = file.read(Duration::MAX).await?;
-        let wrong =
+    /// Creates an encryptor from the key file at `path`, for a cluster with up to `max_nodes` nodes.
+    async fn from_key_file(path: &Path, cluster: &str, max_nodes: usize) -> Result<Self, Error> {
+        let key_file = key_file::KeyFileReader::new(path);
+        // There is no timeout, because the file may be a pipe from a program that is slow to fetch the
+        // secret.
+        let (keys, changed_at_ms) = key_file.read(Duration::MAX).await?;
+        let key_error =
             |error: getrandom::Error| Error::Keys { path: path.to_owned(), reason: error.to_string() };
-        let entropy = random_bytes().map_err(wrong)?;
-        let datagrams = DatagramCipher::new(cluster, &keys, entropy, most);
-        let ciphers = StreamCipherFactory { keys, cluster: cluster.to_owned() };
+        let entropy = random_bytes().map_err(key_error)?;
+        let datagram_cipher = DatagramCipher::new(cluster, &keys, entropy, max_nodes);
+        let cipher_factory = StreamCipherFactory { keys, cluster: cluster.to_owned() };
         Ok(Self {
-            key_file: file,
-            datagrams,
-            cipher_factory: ciphers,
-            keys_changed_at_ms: since,
+            key_file,
+            datagrams: datagram_cipher,
+            cipher_factory,
+            keys_changed_at_ms: changed_at_ms,
             sealed_keyring: None,
         })
     }
 
-    /// Begins to reload the key file. [`finish_reload`](Self::finish_reload) takes what was read.
+    /// Starts a reload of the key file. Pass the keys that it reads to
+    /// [`finish_reload`](Self::finish_reload).
     pub(crate) fn begin_reload(&self) -> KeyReload {
         KeyReload { key_file: self.key_file.clone(), sealed_keyring_at_start: self.sealed_keyring.clone() }
     }
 
-    /// Uses the reloaded keys from now on, unless a command changed the keys during the read: that change is newer, and
-    /// replaces the file. Returns whether the keys changed.
+    /// Switches to the reloaded keys, and returns whether the keys changed. The reloaded keys are ignored if
+    /// a command changed the keys during the read, because that change is newer and overwrites the file.
     pub(crate) fn finish_reload(&mut self, reloaded: ReloadedKeys) -> bool {
         let is_outdated =
             self.sealed_keyring.is_some() && self.sealed_keyring != reloaded.sealed_keyring_at_start;
@@ -121,91 +129,110 @@ impl Encryptor {
         has_changed
     }
 
-    /// Changes the keys here, and for all nodes that hear of it. `newest` is since when the keys of any node are as they
-    /// are.
-    pub(crate) fn change_keys(&mut self, change: &KeyChange, now: u64, newest: u64) -> Result<(), Error> {
-        let wrong = |reason: String| Error::Keys { path: self.key_file.path().to_owned(), reason };
-        let own = &self.cipher_factory.keys;
-        let print = |key: &String| key.parse().map_err(|_| Error::UnknownKey { key: key.clone() });
-        let unknown = |key: &String| Error::UnknownKey { key: key.clone() };
+    /// Applies `change` to the local keys, and encrypts the resulting keyring for distribution to the other
+    /// nodes.
+    ///
+    /// `latest_change_ms` is the latest key change that any node reports. The new change is timestamped after
+    /// it, so that all nodes adopt it even if their clocks differ.
+    pub(crate) fn change_keys(
+        &mut self,
+        change: &KeyChange,
+        now_ms: u64,
+        latest_change_ms: u64,
+    ) -> Result<(), Error> {
+        let key_error = |reason: String| Error::Keys { path: self.key_file.path().to_owned(), reason };
+        let current_keys = &self.cipher_factory.keys;
+        let parse_fingerprint =
+            |key: &String| key.parse().map_err(|_| Error::UnknownKey { key: key.clone() });
+        let unknown_key_error = |key: &String| Error::UnknownKey { key: key.clone() };
         let keys = match change {
             KeyChange::Install(text) => {
-                let new = Keyring::parse(text)
-                    .map_err(|error| wrong(format!("of the keys to install: {error}")))?;
-                own.merged_with(&new).map_err(|error| wrong(error.to_string()))?
+                let new_keys = Keyring::parse(text)
+                    .map_err(|error| key_error(format!("of the keys to install: {error}")))?;
+                current_keys.merged_with(&new_keys).map_err(|error| key_error(error.to_string()))?
             }
-            KeyChange::Use(key) => own.with_primary(print(key)?).ok_or_else(|| unknown(key))?,
+            KeyChange::Use(key) => {
+                current_keys.with_primary(parse_fingerprint(key)?).ok_or_else(|| unknown_key_error(key))?
+            }
             KeyChange::Remove(key) => {
-                let print = print(key)?;
-                if !own.fingerprints().contains(&print) {
-                    return Err(unknown(key));
+                let fingerprint = parse_fingerprint(key)?;
+                if !current_keys.fingerprints().contains(&fingerprint) {
+                    return Err(unknown_key_error(key));
                 }
-                own.without(print).ok_or_else(|| wrong("no key would be left".to_owned()))?
+                current_keys
+                    .without(fingerprint)
+                    .ok_or_else(|| key_error("no key would be left".to_owned()))?
             }
         };
-        // Another node may claim any time.
-        let since = now.max(newest.saturating_add(1));
-        // The key that sealed until now is the one that all nodes have.
-        self.sealed_keyring = Some(keys.seal(&own.keys()[0], &self.cipher_factory.cluster, since));
-        self.set_keys(keys, since);
+        // The addition saturates because another node may report any timestamp.
+        let changed_at_ms = now_ms.max(latest_change_ms.saturating_add(1));
+        // The previous primary key encrypts the new keyring, because it is the key that all nodes have.
+        self.sealed_keyring =
+            Some(keys.seal(&current_keys.keys()[0], &self.cipher_factory.cluster, changed_at_ms));
+        self.set_keys(keys, changed_at_ms);
         Ok(())
     }
 
-    /// Takes the keys that another node tells of, if they are newer. Returns whether they are.
-    pub(crate) fn adopt_keyring_if_newer(&mut self, keyring: &str) -> bool {
-        if self.sealed_keyring.as_deref() == Some(keyring) {
+    /// Adopts a keyring that another node published, if it can be decrypted and is newer than the local keys.
+    /// Returns whether the keyring was adopted.
+    pub(crate) fn adopt_keyring_if_newer(&mut self, sealed_keyring: &str) -> bool {
+        if self.sealed_keyring.as_deref() == Some(sealed_keyring) {
             return false;
         }
-        let Some((keys, since)) = self.cipher_factory.keys.open(&self.cipher_factory.cluster, keyring) else {
+        let Some((keys, changed_at_ms)) =
+            self.cipher_factory.keys.open(&self.cipher_factory.cluster, sealed_keyring)
+        else {
             return false;
         };
-        if since <= self.keys_changed_at_ms {
+        if changed_at_ms <= self.keys_changed_at_ms {
             return false;
         }
-        self.sealed_keyring = Some(keyring.to_owned());
-        self.set_keys(keys, since);
+        self.sealed_keyring = Some(sealed_keyring.to_owned());
+        self.set_keys(keys, changed_at_ms);
         true
     }
 
-    fn set_keys(&mut self, keys: Keyring, since: u64) {
+    fn set_keys(&mut self, keys: Keyring, changed_at_ms: u64) {
         self.datagrams.change_keys(&keys);
         self.cipher_factory.keys = keys;
-        self.keys_changed_at_ms = since;
+        self.keys_changed_at_ms = changed_at_ms;
     }
 
-    /// What saves the present keys in the key file. It may take a while.
+    /// Returns a blocking closure that writes the current keys to the key file.
     pub(crate) fn save_keys_job(&self) -> impl FnOnce() -> std::io::Result<()> + Send + 'static {
         let path = self.key_file.path().to_owned();
         let text = self.cipher_factory.keys.to_key_file(self.keys_changed_at_ms);
         move || key_file::save(&path, &text)
     }
 
-    /// The keys as they were last changed by command, sealed for all nodes, and since when the keys are as they are.
+    /// Returns the encrypted keyring from the latest key change command, if any, and the time at which the
+    /// keys last changed, in milliseconds since the Unix epoch.
     pub(crate) fn sealed_keyring(&self) -> (Option<String>, u64) {
         (self.sealed_keyring.clone(), self.keys_changed_at_ms)
     }
 
-    /// Seals `message` for the process at `to`.
+    /// Encrypts `message` for the node at `to`, and queues it for [`poll_datagram`](Self::poll_datagram).
     pub(crate) fn send(&mut self, now: Moment, to: SocketAddr, message: &Message) {
         self.datagrams.send(now, to, encode_bare(message));
     }
 
-    /// Parts this process from its copies: what is sealed for one of them is then worth nothing at another.
+    /// Starts a new session with fresh randomness. If this process was cloned, for example with its virtual
+    /// machine, a datagram encrypted for one clone is then rejected by the others.
     pub(crate) fn renew_session(&mut self) {
         self.datagrams.renew_session(random_bytes().expect(RNG_WORKED_AT_STARTUP));
     }
 
-    /// Sets whether this node also speaks without encryption.
-    pub(crate) fn set_accept_plaintext(&mut self, accepts: bool) {
-        self.datagrams.set_accept_plaintext(accepts);
+    /// Sets whether this node also exchanges unencrypted traffic.
+    pub(crate) fn set_accept_plaintext(&mut self, accepts_plaintext: bool) {
+        self.datagrams.set_accept_plaintext(accepts_plaintext);
     }
 
-    /// Whether a stream to `to` is encrypted.
+    /// Returns whether a stream to the address `to` should be encrypted.
     pub(crate) fn is_encrypted_to(&self, to: SocketAddr) -> bool {
         self.datagrams.is_encrypted_to(to)
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout) next.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next.
     pub(crate) fn poll_timeout(&self) -> Moment {
         self.datagrams.poll_timeout()
     }
@@ -214,52 +241,59 @@ impl Encryptor {
         self.datagrams.handle_timeout(now);
     }
 
-    /// The next datagram to send.
+    /// Returns the next queued datagram and its destination.
     pub(crate) fn poll_datagram(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
         self.datagrams.poll_datagram()
     }
 
-    /// Why messages were dropped before they could be sent, and how many since this last told.
+    /// Returns a reason for which outgoing messages were dropped, and how many were dropped since it was last
+    /// returned.
     pub(crate) fn poll_dropped(&mut self) -> Option<(&'static str, u64)> {
         self.datagrams.poll_dropped()
     }
 
-    /// Takes a datagram that came in. Returns the message in it, if there is one, and how long it would be without
-    /// encryption. An error is the reason why the datagram is dropped.
+    /// Decrypts a received datagram. Returns its message and the length in bytes that the datagram would have
+    /// unencrypted, or `None` if it carries no message, as in a handshake. An error is the reason for
+    /// dropping the datagram.
     pub(crate) fn decrypt_datagram(
         &mut self,
         now: Moment,
         from: SocketAddr,
         bytes: &[u8],
     ) -> Result<Option<(Message, usize)>, &'static str> {
-        let content = self.datagrams.receive(now, from, bytes).map_err(|refused| refused.reason())?;
+        let content = self.datagrams.receive(now, from, bytes).map_err(|error| error.reason())?;
         let Some(content) = content else { return Ok(None) };
         let message = decode_bare(&content).map_err(|error| error.reason())?;
         Ok(Some((message, content.len() + BARE_SAVED_BYTES)))
     }
 
-    /// The fingerprints of the keys of this node. The first one seals.
+    /// Returns the fingerprints of this node's keys. The first is that of the primary key, which encrypts.
     pub(crate) fn fingerprints(&self) -> Vec<String> {
         self.cipher_factory.keys.fingerprints().iter().map(ToString::to_string).collect()
     }
 
-    /// The key that another node said is in use there, if this node does not have it. Anybody can say so. So it counts
-    /// for as long as other warnings do.
+    /// Returns the fingerprint of a key that another node claims to use and this node lacks. The claim is
+    /// unauthenticated, so it expires after the same time as other warnings.
     pub(crate) fn unknown_peer_key(&self, now: Moment) -> Option<String> {
-        let note = self.datagrams.key_hint().filter(|note| now.since(note.at) < WARNING_WINDOW)?;
-        Some(note.key.to_string())
+        let hint = self.datagrams.key_hint().filter(|hint| now.since(hint.at) < WARNING_WINDOW)?;
+        Some(hint.key.to_string())
     }
 
-    /// What makes the ciphers of streams.
+    /// Returns a factory for stream ciphers that uses the current keys.
     pub(crate) fn cipher_factory(&self) -> StreamCipherFactory {
         self.cipher_factory.clone()
     }
 }
 
 impl StreamCipherFactory {
-    /// The cipher of a new stream. `is_opener` says whether this node opened it.
-    pub(crate) fn new_cipher(&self, is_opener: bool) -> StreamCipher {
-        StreamCipher::new(&self.cluster, &self.keys, is_opener, random_bytes().expect(RNG_WORKED_AT_STARTUP))
+    /// Creates the cipher for a new stream. `is_initiator` is true if this node opened the stream.
+    pub(crate) fn new_cipher(&self, is_initiator: bool) -> StreamCipher {
+        StreamCipher::new(
+            &self.cluster,
+            &self.keys,
+            is_initiator,
+            random_bytes().expect(RNG_WORKED_AT_STARTUP),
+        )
     }
 }
 

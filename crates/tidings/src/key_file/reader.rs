@@ -1,4 +1,6 @@
 //! Reads the key file without blocking the node or the runtime's shutdown, even on a mount that hangs.
+//!
+//! Each read runs on its own detached thread, and the number of such threads is limited.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,19 +14,20 @@ use tokio::sync::Semaphore;
 use super::file;
 use crate::error::Error;
 
-/// How many reads may be stuck at a time. Each of them holds a thread.
+/// The maximum number of reads in progress at once. The limit exists because each hung read occupies a
+/// thread.
 const MAX_CONCURRENT_READS: usize = 8;
 
 type ReadResult = Result<(Keyring, u64), Error>;
 
-/// Reads one key file. Clones share the limit on stuck reads.
+/// A reader of one key file. Its clones share the limit on concurrent reads.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyFileReader {
     path: PathBuf,
     read_permits: Arc<Semaphore>,
 }
 
-/// Ends the wait for a read when its future is dropped.
+/// A guard that wakes the blocking task that waits for a read, when the future of that read is dropped.
 struct CancelOnDrop(mpsc::Sender<Option<ReadResult>>);
 
 impl KeyFileReader {
@@ -36,14 +39,15 @@ impl KeyFileReader {
         &self.path
     }
 
-    /// Returns the keys, and since when they are as they are. Fails if that takes longer than `timeout`.
+    /// Returns the keys and the time of their last change, in milliseconds since the Unix epoch. Fails if the
+    /// read takes longer than `timeout`.
     pub(crate) async fn read(&self, timeout: Duration) -> ReadResult {
-        let failed = |reason: String| Error::Keys { path: self.path.clone(), reason };
+        let key_error = |reason: String| Error::Keys { path: self.path.clone(), reason };
         let permit = Arc::clone(&self.read_permits).try_acquire_owned();
-        let permit =
-            permit.map_err(|_| failed(format!("{MAX_CONCURRENT_READS} earlier reads of it still hang")))?;
+        let permit = permit
+            .map_err(|_| key_error(format!("{MAX_CONCURRENT_READS} earlier reads of it still hang")))?;
         let (sender, receiver) = mpsc::channel();
-        let _cancel = CancelOnDrop(sender.clone());
+        let _cancel_guard = CancelOnDrop(sender.clone());
         let path = self.path.clone();
         // A runtime that shuts down waits for its blocking tasks, so the read gets a detached thread.
         let read = move || {
@@ -53,12 +57,12 @@ impl KeyFileReader {
             let _ = sender.send(Some(result));
         };
         let spawned = thread::Builder::new().name("tidings-key-file".to_owned()).spawn(read);
-        spawned.map_err(|error| failed(error.to_string()))?;
+        spawned.map_err(|error| key_error(error.to_string()))?;
         // Unlike a timer, a blocking task keeps tokio's paused test clock from running past the timeout.
         match tokio::task::spawn_blocking(move || receiver.recv_timeout(timeout)).await {
             Ok(Ok(Some(result))) => result,
             Ok(Err(RecvTimeoutError::Timeout)) => {
-                Err(failed(format!("reading it timed out after {timeout:?}")))
+                Err(key_error(format!("reading it timed out after {timeout:?}")))
             }
             Ok(Ok(None) | Err(RecvTimeoutError::Disconnected)) | Err(_) => Err(Error::Stopped),
         }
@@ -67,7 +71,7 @@ impl KeyFileReader {
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        // Usually the wait is over already.
+        // Sending fails harmlessly in the usual case, in which the wait has already ended.
         let _ = self.0.send(None);
     }
 }

@@ -1,6 +1,8 @@
-//! Finds out when all live nodes have this node's ledgers, so that the claims in them can be used.
+//! Confirms that all live nodes have received this node's rate limit ledgers, so that the shares claimed in
+//! them can be used.
 //!
-//! The question of a query is a key of the asking node, written after the ledgers. So a node that answers has them.
+//! The confirmation is a query. A query is stored as a key of the querying node and is written after the
+//! ledgers, so any node that answers it has also received the ledgers.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,39 +16,40 @@ use crate::node::Node;
 use crate::queries;
 use crate::rate_limit::SharedLimit;
 
-/// How long to wait for the answers. After that, a claim is used without them anyway.
+/// How long to wait for all nodes to answer. After that time, a claim is used without confirmation anyway.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A query that confirms the claims of some limits.
+/// A running query whose answers confirm this node's claims to shares of some rate limits.
 pub(super) struct ClaimConfirmation {
     limits: Vec<Weak<SharedLimit>>,
     query_task: JoinHandle<Vec<NodeView>>,
 }
 
 impl ClaimConfirmation {
-    /// Asks all nodes. The ledgers of `limits` must have been written.
+    /// Starts the query to all nodes. The ledgers of `limits` must already have been written.
     pub(super) async fn begin(node: &Node, limits: &[Arc<SharedLimit>]) -> Result<Self, Error> {
-        let asked = node.call_driver(|reply| Command::QueryViews(CONFIRMATION_TIMEOUT, reply)).await??;
+        let replies = node.call_driver(|reply| Command::QueryViews(CONFIRMATION_TIMEOUT, reply)).await??;
         let limits = limits.iter().map(Arc::downgrade).collect();
-        Ok(Self { limits, query_task: tokio::spawn(asked.collect_views()) })
+        Ok(Self { limits, query_task: tokio::spawn(replies.collect_views()) })
     }
 
-    /// Waits until the query is over. This is safe to cancel.
+    /// Waits for the query to finish, and returns the answers. This method is cancel safe.
     pub(super) async fn wait_for_views(&mut self) -> Vec<NodeView> {
         (&mut self.query_task).await.unwrap_or_default()
     }
 
-    /// Confirms the claims if `views` has the answers of all live nodes.
+    /// Confirms the claims if `views` contains an up-to-date answer from every live node.
     pub(super) async fn confirm_if_all_answered(
         self,
         node: &Node,
         views: Vec<NodeView>,
     ) -> Result<(), Error> {
         let up_to_date = views.into_iter().filter(|view| !view.behind.contains_key(node.name()));
-        let heard = up_to_date.map(|view| view.node).collect();
-        let (silent, older) =
-            node.inspect(move |view| queries::classify_non_responders(view.core, view.now, &heard)).await?;
-        if silent.is_empty() && older.is_empty() {
+        let responders = up_to_date.map(|view| view.node).collect();
+        let (silent_nodes, older_nodes) = node
+            .inspect(move |view| queries::classify_non_responders(view.core, view.now, &responders))
+            .await?;
+        if silent_nodes.is_empty() && older_nodes.is_empty() {
             for limit in self.limits.iter().filter_map(Weak::upgrade) {
                 if let Some(quota) = &mut limit.lock_state().quota {
                     quota.confirm_claim();

@@ -1,4 +1,8 @@
-//! The task that follows a node's limits: it reads what the other nodes tell of theirs, and tells what changes here.
+//! The background task that keeps a node's cluster-wide rate limits in sync with the other nodes.
+//!
+//! Each node publishes a ledger, which records its share of a limit, as an ephemeral key. This task watches
+//! the other nodes' ledgers, feeds them to each limit's `Quota`, and publishes the ledgers that change as a
+//! result.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -15,45 +19,47 @@ use crate::rate_limit::confirmation::ClaimConfirmation;
 use crate::rate_limit::{LimitRegistry, LimitState, SharedLimit, SyncTaskSignal};
 use crate::watch::Watch;
 
-/// How often limits are looked at while requests come, and otherwise.
+/// The interval between two updates of the limits while any of them is receiving requests.
 const BUSY_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between two updates of the limits while all of them are idle.
 const IDLE_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node waits until it has joined. Then it takes itself for the only one.
+/// How long a node waits to join its cluster before it assumes that it is alone. Strict limits wait
+/// indefinitely.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The subject of the warnings about limits.
+/// The subject under which warnings about rate limits appear in the status.
 const WARNING_SUBJECT: &str = "limits";
 
-/// What the task knows.
+/// The state of the task that synchronises the ledgers of this node's rate limits.
 struct LedgerSync {
     node: WeakNode,
     local_name: NodeName,
     watch: Watch,
     has_joined: bool,
-    /// What the others tell of each limit.
+    /// The other nodes' ledgers, by limit name and then by node.
     peer_ledgers: BTreeMap<String, BTreeMap<NodeName, PeerLedger>>,
-    /// The unreachable nodes, and since when they are.
+    /// The unreachable nodes, each with the time at which it became unreachable.
     unreachable_since: BTreeMap<NodeName, Moment>,
-    /// What is not told yet. `None` deletes a key.
+    /// This node's ledgers that have yet to be written, by key. `None` means that the key must be deleted.
     unpublished_ledgers: BTreeMap<String, Option<Value>>,
     warnings: Vec<String>,
     confirmation: Option<ClaimConfirmation>,
 }
 
-/// How many nodes may share a new limit.
+/// The number of nodes among which a new limit is initially divided, if that is known.
 #[derive(Clone, Copy)]
 enum ClusterSize {
-    /// No limit was new.
+    /// The nodes were not counted, because there is no new limit.
     NotCounted,
-    /// This node has not fetched the state of the others yet.
+    /// This node has not yet fetched the state of all live nodes.
     Unknown,
     Known(usize),
 }
 
-/// Follows the limits of `node` until it ends.
-pub(super) async fn run(node: WeakNode, limits: LimitRegistry, follower: Arc<SyncTaskSignal>) {
+/// Synchronises the rate limits of `node` until the node stops, and then makes them refuse all requests.
+pub(super) async fn run(node: WeakNode, limits: LimitRegistry, signal: Arc<SyncTaskSignal>) {
     // The only error is that the node has stopped.
-    if let Ok(mut known) = LedgerSync::new(node).await {
-        while known.step(&limits, &follower).await.is_ok() {}
+    if let Ok(mut sync) = LedgerSync::new(node).await {
+        while sync.step(&limits, &signal).await.is_ok() {}
     }
     for limit in limits.lock().by_name.values().filter_map(Weak::upgrade) {
         limit.lock_state().quota = None;
@@ -62,50 +68,51 @@ pub(super) async fn run(node: WeakNode, limits: LimitRegistry, follower: Arc<Syn
 
 impl LedgerSync {
     async fn new(node: WeakNode) -> Result<Self, Error> {
-        let running = node.upgrade().ok_or(Error::Stopped)?;
-        let own = running.name().clone();
-        let watch = running.watch(Ledger::PREFIX).await?;
-        let others = BTreeMap::new();
-        let lost = BTreeMap::new();
-        let news = BTreeMap::new();
+        let strong_node = node.upgrade().ok_or(Error::Stopped)?;
+        let local_name = strong_node.name().clone();
+        let watch = strong_node.watch(Ledger::PREFIX).await?;
+        let peer_ledgers = BTreeMap::new();
+        let unreachable_since = BTreeMap::new();
+        let unpublished_ledgers = BTreeMap::new();
         Ok(Self {
             node,
-            local_name: own,
+            local_name,
             watch,
             has_joined: false,
-            peer_ledgers: others,
-            unreachable_since: lost,
-            unpublished_ledgers: news,
+            peer_ledgers,
+            unreachable_since,
+            unpublished_ledgers,
             warnings: Vec::new(),
             confirmation: None,
         })
     }
 
-    /// Looks at all limits, and waits until there may be something to do.
-    async fn step(&mut self, limits: &LimitRegistry, follower: &SyncTaskSignal) -> Result<(), Error> {
+    /// Updates and publishes all limits once, and then waits for the next event or update interval.
+    async fn step(&mut self, limits: &LimitRegistry, signal: &SyncTaskSignal) -> Result<(), Error> {
         // This comes first, so that the ledgers read next are at least as new as the node count.
         let cluster_size = self.cluster_size_for_new_limits(limits).await?;
         while let Ok(notice) = timeout(Duration::ZERO, self.watch.next()).await {
-            self.apply_notice(notice.ok_or(Error::Stopped)?, follower.now());
+            self.apply_notice(notice.ok_or(Error::Stopped)?, signal.now());
         }
-        let is_busy = self.update_limits(limits, cluster_size, follower.now()).await?;
+        let is_busy = self.update_limits(limits, cluster_size, signal.now()).await?;
         self.publish_ledgers().await?;
         self.request_confirmation(limits).await?;
         tokio::select! {
-            notice = self.watch.next() => self.apply_notice(notice.ok_or(Error::Stopped)?, follower.now()),
+            notice = self.watch.next() => self.apply_notice(notice.ok_or(Error::Stopped)?, signal.now()),
             views = confirmation_views(&mut self.confirmation) => {
                 if let Some(confirmation) = self.confirmation.take() {
                     confirmation.confirm_if_all_answered(&self.upgrade_node()?, views).await?;
                 }
             }
-            () = follower.wake.notified() => {}
+            () = signal.wake.notified() => {}
             () = sleep(if is_busy { BUSY_UPDATE_INTERVAL } else { IDLE_UPDATE_INTERVAL }) => {}
         }
         Ok(())
     }
 
-    /// How many nodes the cluster has, if there is a new limit and this node has the state of all live nodes. Otherwise
-    /// the limit may be in use at a node whose ledger has not arrived yet.
+    /// Counts the nodes in the cluster if there is a new limit. The size is unknown until this node has the
+    /// state of all live nodes, because the limit may already be in use at a node whose ledger has not
+    /// arrived.
     async fn cluster_size_for_new_limits(&mut self, limits: &LimitRegistry) -> Result<ClusterSize, Error> {
         if !self.has_joined {
             self.has_joined = self.upgrade_node()?.status().await?.joined;
@@ -119,28 +126,29 @@ impl LedgerSync {
         let node = self.upgrade_node()?;
         node.inspect(|view| {
             // Each node writes its description first, so a node without one has not been fetched.
-            let described = view.core.descriptions();
+            let descriptions = view.core.descriptions();
             let mut members = view.core.members(view.now.moment);
             members.retain(|member| member.standing != MemberState::Departed);
-            let is_complete = members
-                .iter()
-                .all(|member| member.standing != MemberState::Live || described.contains_key(&member.name));
+            let is_complete = members.iter().all(|member| {
+                member.standing != MemberState::Live || descriptions.contains_key(&member.name)
+            });
             if is_complete { ClusterSize::Known(members.len()) } else { ClusterSize::Unknown }
         })
         .await
     }
 
-    /// Has the other nodes confirm the claims that were told, with one query for all limits.
+    /// Starts one query that asks the other nodes to confirm the published claims of all limits.
     async fn request_confirmation(&mut self, limits: &LimitRegistry) -> Result<(), Error> {
         if self.confirmation.is_some() || !self.unpublished_ledgers.is_empty() {
             return Ok(());
         }
-        let mut claiming = limits.active_limits();
-        claiming.retain(|limit| limit.lock_state().quota.as_ref().is_some_and(Quota::has_unconfirmed_claim));
-        if claiming.is_empty() {
+        let mut claiming_limits = limits.active_limits();
+        claiming_limits
+            .retain(|limit| limit.lock_state().quota.as_ref().is_some_and(Quota::has_unconfirmed_claim));
+        if claiming_limits.is_empty() {
             return Ok(());
         }
-        match ClaimConfirmation::begin(&self.upgrade_node()?, &claiming).await {
+        match ClaimConfirmation::begin(&self.upgrade_node()?, &claiming_limits).await {
             Ok(confirmation) => self.confirmation = Some(confirmation),
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => tracing::debug!(%error, "the other nodes could not be asked to confirm a share"),
@@ -154,52 +162,56 @@ impl LedgerSync {
 
     fn apply_notice(&mut self, notice: Notice, now: Moment) {
         let Notice::Event(Event { node, kind, .. }) = notice else {
-            // The whole state follows.
+            // After a gap, the watch delivers the full state again.
             self.peer_ledgers.clear();
-            return self.unreachable_since.clear();
+            self.unreachable_since.clear();
+            return;
         };
         if node == self.local_name {
             return;
         }
         match kind {
             EventKind::Set { key, value, .. } => {
-                let Some(name) = key.as_str().strip_prefix(Ledger::PREFIX) else { return };
-                let all = self.peer_ledgers.entry(name.to_owned()).or_default();
+                let Some(limit_name) = key.as_str().strip_prefix(Ledger::PREFIX) else { return };
+                let ledgers = self.peer_ledgers.entry(limit_name.to_owned()).or_default();
                 match Ledger::from_value(&value) {
                     Some(ledger) => {
-                        let lost = self.unreachable_since.get(&node).copied();
-                        all.insert(node, PeerLedger { ledger, lost });
+                        let unreachable_since = self.unreachable_since.get(&node).copied();
+                        ledgers.insert(node, PeerLedger { ledger, lost: unreachable_since });
                     }
-                    // It is a key of the program's own.
-                    None => drop(all.remove(&node)),
+                    // The value is not a ledger, so the application uses this key for something else.
+                    None => drop(ledgers.remove(&node)),
                 }
             }
             EventKind::Deleted { key, .. } => {
-                let name = key.as_str().strip_prefix(Ledger::PREFIX);
-                let all = name.and_then(|name| self.peer_ledgers.get_mut(name));
-                all.into_iter().for_each(|all| drop(all.remove(&node)));
+                let limit_name = key.as_str().strip_prefix(Ledger::PREFIX);
+                if let Some(ledgers) = limit_name.and_then(|limit_name| self.peer_ledgers.get_mut(limit_name))
+                {
+                    ledgers.remove(&node);
+                }
             }
             EventKind::Live => self.set_unreachable_since(&node, None),
             EventKind::Unreachable { .. } => self.set_unreachable_since(&node, Some(now)),
             EventKind::Restarted | EventKind::Departed | EventKind::Forgotten { .. } => {
                 self.set_unreachable_since(&node, None);
-                self.peer_ledgers.values_mut().for_each(|all| drop(all.remove(&node)));
+                for ledgers in self.peer_ledgers.values_mut() {
+                    ledgers.remove(&node);
+                }
             }
             EventKind::Joined | EventKind::StreamFailed { .. } => {}
         }
-        self.peer_ledgers.retain(|_, all| !all.is_empty());
+        self.peer_ledgers.retain(|_, ledgers| !ledgers.is_empty());
     }
 
-    /// Sets since when a node is lost.
-    fn set_unreachable_since(&mut self, node: &NodeName, lost: Option<Moment>) {
-        match lost {
+    /// Records when `node` became unreachable, also in each of its ledgers. `None` clears that time.
+    fn set_unreachable_since(&mut self, node: &NodeName, unreachable_since: Option<Moment>) {
+        match unreachable_since {
             Some(since) => drop(self.unreachable_since.insert(node.clone(), since)),
             None => drop(self.unreachable_since.remove(node)),
         }
-        self.peer_ledgers
-            .values_mut()
-            .filter_map(|all| all.get_mut(node))
-            .for_each(|other| other.lost = lost);
+        for peer_ledger in self.peer_ledgers.values_mut().filter_map(|ledgers| ledgers.get_mut(node)) {
+            peer_ledger.lost = unreachable_since;
+        }
     }
 
     /// Updates each limit from the other nodes' shares, and collects the changes to publish. Returns whether a limit needs
@@ -207,41 +219,43 @@ impl LedgerSync {
     async fn update_limits(
         &mut self,
         limits: &LimitRegistry,
-        size: ClusterSize,
+        cluster_size: ClusterSize,
         now: Moment,
     ) -> Result<bool, Error> {
         let mut is_busy = false;
         let mut warnings = Vec::new();
-        let all = limits.lock().by_name.clone();
-        for (name, limit) in all {
-            let key = format!("{}{name}", Ledger::PREFIX);
+        let limits_by_name = limits.lock().by_name.clone();
+        for (limit_name, limit) in limits_by_name {
+            let key = format!("{}{limit_name}", Ledger::PREFIX);
             let Some(limit) = limit.upgrade() else {
-                limits.remove_if_unused(&name);
+                limits.remove_if_unused(&limit_name);
                 self.unpublished_ledgers.insert(key, None);
                 continue;
             };
-            let others: Vec<_> =
-                self.peer_ledgers.get(&name).into_iter().flat_map(BTreeMap::values).collect();
-            warnings.extend(self.rate_mismatch_warning(&name, &limit));
-            let mut part = limit.lock_state();
-            let LimitState { unreachable_share_ttl: keep, is_new, .. } = *part;
-            let Some(quota) = &mut part.quota else { continue };
-            if !self.has_joined && (keep.is_none() || now.since(Moment::default()) < JOIN_TIMEOUT) {
+            let peer_ledgers: Vec<_> =
+                self.peer_ledgers.get(&limit_name).into_iter().flat_map(BTreeMap::values).collect();
+            warnings.extend(self.rate_mismatch_warning(&limit_name, &limit));
+            let mut state = limit.lock_state();
+            let LimitState { unreachable_share_ttl, is_new, .. } = *state;
+            let Some(quota) = &mut state.quota else { continue };
+            if !self.has_joined
+                && (unreachable_share_ttl.is_none() || now.since(Moment::default()) < JOIN_TIMEOUT)
+            {
                 is_busy = true;
                 continue;
             }
-            match size {
-                // It was created during this step, and has woken the task for another one.
+            match cluster_size {
+                // The limit was created during this step, and has already woken the task for another step.
                 ClusterSize::NotCounted if is_new => continue,
-                ClusterSize::Known(nodes) if is_new => quota.enable_fast_start(nodes),
+                ClusterSize::Known(node_count) if is_new => quota.enable_fast_start(node_count),
                 ClusterSize::NotCounted | ClusterSize::Unknown | ClusterSize::Known(_) => {}
             }
-            if let Some(ledger) = quota.update(&others, keep, now) {
+            if let Some(ledger) = quota.update(&peer_ledgers, unreachable_share_ttl, now) {
                 self.unpublished_ledgers.insert(key, Some(ledger.to_value()));
             }
             let is_idle = quota.is_idle(now);
-            part.is_new = false;
-            part.is_idle = is_idle;
+            state.is_new = false;
+            state.is_idle = is_idle;
             is_busy = is_busy || !is_idle;
         }
         if warnings != self.warnings {
@@ -251,34 +265,34 @@ impl LedgerSync {
         Ok(is_busy)
     }
 
-    /// A warning if another node has another number for this limit.
-    fn rate_mismatch_warning(&self, name: &str, limit: &SharedLimit) -> Option<String> {
-        let own = limit.lock_state().quota.as_ref()?.limit();
-        let (node, other) = self
+    /// Returns a warning if another node has configured a different rate for this limit.
+    fn rate_mismatch_warning(&self, limit_name: &str, limit: &SharedLimit) -> Option<String> {
+        let local_rate = limit.lock_state().quota.as_ref()?.limit();
+        let (node, peer_ledger) = self
             .peer_ledgers
-            .get(name)?
+            .get(limit_name)?
             .iter()
-            .find(|(_, other)| other.ledger.limit.total_cmp(&own).is_ne())?;
+            .find(|(_, peer_ledger)| peer_ledger.ledger.limit.total_cmp(&local_rate).is_ne())?;
         Some(format!(
-            "the limit {name:?} is {own} a second here, and {} on {node}: the lowest holds for all nodes until you give \
+            "the limit {limit_name:?} is {local_rate} a second here, and {} on {node}: the lowest holds for all nodes until you give \
              them the same",
-            other.ledger.limit
+            peer_ledger.ledger.limit
         ))
     }
 
-    /// Tells the news. What can't be written now is told later.
+    /// Writes or deletes the unpublished ledgers. Those that fail stay queued for the next step.
     async fn publish_ledgers(&mut self) -> Result<(), Error> {
         if self.unpublished_ledgers.is_empty() {
             return Ok(());
         }
         let node = self.upgrade_node()?;
-        let gone: Vec<_> = self
+        let keys_to_delete: Vec<_> = self
             .unpublished_ledgers
             .iter()
             .filter(|(_, value)| value.is_none())
             .map(|(key, _)| key.clone())
             .collect();
-        for key in gone {
+        for key in keys_to_delete {
             match node.delete(&key).await {
                 Ok(_) | Err(Error::Write(WriteError::Absent { .. })) => {
                     drop(self.unpublished_ledgers.remove(&key));
@@ -287,16 +301,16 @@ impl LedgerSync {
                 Err(error) => tracing::debug!(%key, %error, "the end of a limit could not be told"),
             }
         }
-        let pairs: Vec<_> = self
+        let ledgers_to_write: Vec<_> = self
             .unpublished_ledgers
             .iter()
             .filter_map(|(key, value)| Some((key.clone(), value.clone()?)))
             .collect();
-        if pairs.is_empty() {
+        if ledgers_to_write.is_empty() {
             return Ok(());
         }
-        // They end with the node.
-        match node.set_with_lifetime(pairs, Lifetime::ephemeral()).await {
+        // The ledgers are ephemeral, so that they do not outlive this incarnation of the node.
+        match node.set_with_lifetime(ledgers_to_write, Lifetime::ephemeral()).await {
             Ok(_) => self.unpublished_ledgers.retain(|_, value| value.is_none()),
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => tracing::debug!(%error, "shares of limits could not be told"),
@@ -305,7 +319,7 @@ impl LedgerSync {
     }
 }
 
-/// The answers to the `confirmation` under way. Waits forever if there is none.
+/// Waits for the answers to the running `confirmation`. Never completes if there is none.
 async fn confirmation_views(confirmation: &mut Option<ClaimConfirmation>) -> Vec<NodeView> {
     match confirmation {
         Some(confirmation) => confirmation.wait_for_views().await,

@@ -1,4 +1,6 @@
-//! Counts the exchanges that a node begins with its seeds, and notes the last answer of each.
+//! Counts the unanswered gossip exchanges with each seed, and records when each seed last answered.
+//!
+//! `Node::seeds` reports these figures.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,20 +12,20 @@ use super::ResolvedSeeds;
 use crate::status::SeedContact;
 use crate::status_report::DriverView;
 
-/// The exchanges with each address of a seed.
+/// The record of gossip exchanges with the seeds, by address.
 #[derive(Debug, Default)]
 pub(crate) struct SeedAttempts(BTreeMap<SocketAddr, AddressAttempts>);
 
 #[derive(Debug, Default)]
 struct AddressAttempts {
-    /// How many there were since the last answer, and the number of the last one.
+    /// The number of exchanges that were started with this address since it last answered.
     unanswered_count: u64,
     last_exchange_id: u32,
     answered_at: Option<Instant>,
 }
 
 impl SeedAttempts {
-    /// Notes a message to `to`, if it begins an exchange with one of `seeds`.
+    /// Counts an attempt if `message` is a SYN and `to` is the address of one of the `seeds`.
     pub(crate) fn on_message_sent(&mut self, seeds: &ResolvedSeeds, to: SocketAddr, message: &Message) {
         if !matches!(message.body, Body::Syn(_)) {
             return;
@@ -34,46 +36,53 @@ impl SeedAttempts {
             return;
         }
         if !self.0.contains_key(&to) {
-            // Their names may have moved on to other machines.
+            // A new address suggests that a seed's name has moved, so addresses that are no longer seeds are
+            // dropped.
             self.0.retain(|address, _| is_seed(address));
         }
-        let known = self.0.entry(to).or_default();
-        known.unanswered_count += 1;
-        known.last_exchange_id = message.exchange;
+        let attempts = self.0.entry(to).or_default();
+        attempts.unanswered_count += 1;
+        attempts.last_exchange_id = message.exchange;
     }
 
-    /// Notes that the exchange with this number was answered.
-    pub(crate) fn on_exchange_answered(&mut self, exchange: u32) {
-        let known = self
+    /// Records an answer to the exchange `exchange_id`, if that is the latest exchange with a seed.
+    pub(crate) fn on_exchange_answered(&mut self, exchange_id: u32) {
+        let attempts = self
             .0
             .values_mut()
-            .find(|known| known.unanswered_count > 0 && known.last_exchange_id == exchange);
-        if let Some(known) = known {
-            known.unanswered_count = 0;
-            known.answered_at = Some(Instant::now());
+            .find(|attempts| attempts.unanswered_count > 0 && attempts.last_exchange_id == exchange_id);
+        if let Some(attempts) = attempts {
+            attempts.unanswered_count = 0;
+            attempts.answered_at = Some(Instant::now());
         }
     }
 }
 
-/// The number of the exchange that `message` answers, if it answers one.
+/// Returns the id of the exchange that `message` answers, or `None` if the message is not an ACK or a
+/// refusal.
 pub(crate) fn answered_exchange_id(message: &Message) -> Option<u32> {
     matches!(message.body, Body::Ack(_) | Body::Refusal(_)).then_some(message.exchange)
 }
 
 impl DriverView<'_> {
-    /// The seeds or the neighbours, and whether they answer.
+    /// Returns each seed (or neighbour) with its addresses, its unanswered attempts and the age of its last
+    /// answer.
     pub(crate) fn seed_contacts(&self) -> Vec<SeedContact> {
         let Some(seeds) = &self.stats.seeds else { return Vec::new() };
-        let contact = |(seed, addresses): &(String, Vec<SocketAddr>)| {
-            let known: Vec<_> =
+        let to_contact = |(seed, addresses): &(String, Vec<SocketAddr>)| {
+            let attempts: Vec<_> =
                 addresses.iter().filter_map(|address| self.stats.seed_attempts.0.get(address)).collect();
             SeedContact {
                 seed: seed.clone(),
                 addresses: addresses.clone(),
-                attempts: known.iter().map(|known| known.unanswered_count).sum(),
-                answered: known.iter().filter_map(|known| known.answered_at).map(|at| at.elapsed()).min(),
+                attempts: attempts.iter().map(|attempts| attempts.unanswered_count).sum(),
+                answered: attempts
+                    .iter()
+                    .filter_map(|attempts| attempts.answered_at)
+                    .map(|answered_at| answered_at.elapsed())
+                    .min(),
             }
         };
-        seeds.borrow().seeds.iter().map(contact).collect()
+        seeds.borrow().seeds.iter().map(to_contact).collect()
     }
 }

@@ -15,31 +15,36 @@ pub(super) struct ResolverFiles {
 }
 
 impl ResolverFiles {
-    /// Reads both files, and blocks meanwhile. A file that can't be read counts as empty, as it does for the C library.
+    /// Reads both files with blocking I/O. An unreadable file counts as empty, as it does for the C library.
     pub(super) fn read() -> Self {
-        let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        Self { resolv_conf: parse_resolv_conf(&read("/etc/resolv.conf")), hosts_file: read("/etc/hosts") }
+        let read_text = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+        Self {
+            resolv_conf: parse_resolv_conf(&read_text("/etc/resolv.conf")),
+            hosts_file: read_text("/etc/hosts"),
+        }
     }
 }
 
-/// Parses `resolv.conf` as leniently as glibc: what is not understood is skipped. The parser of `domain` instead drops
-/// the rest of the file at the first such word, so it only gets to see one setting at a time.
+/// Parses `resolv.conf` as leniently as glibc does, skipping anything that it does not understand. The parser
+/// of the `domain` crate would drop the rest of the file at the first such word, so it is given one setting
+/// at a time.
 fn parse_resolv_conf(text: &str) -> ResolvConf {
     let mut conf = ResolvConf::new();
-    let mut apply = |keyword: &str, value: &str| {
+    let mut apply_setting = |keyword: &str, value: &str| {
         let _ = conf.parse(&mut format!("{keyword} {value}").as_bytes());
     };
     for line in text.lines() {
         match words_before_comment(line, &['#', ';']).as_slice() {
-            ["nameserver", server, ..] if is_ip_address(server) => apply("nameserver", server),
-            ["domain", domain, ..] => apply("domain", domain),
+            ["nameserver", server, ..] if is_ip_address(server) => apply_setting("nameserver", server),
+            ["domain", domain, ..] => apply_setting("domain", domain),
             ["search", domains @ ..] if !domains.is_empty() => {
-                let valid = domains.iter().copied().filter(|domain| domain.parse::<SearchSuffix>().is_ok());
-                apply("search", &valid.collect::<Vec<_>>().join(" "));
+                let valid_domains =
+                    domains.iter().copied().filter(|domain| domain.parse::<SearchSuffix>().is_ok());
+                apply_setting("search", &valid_domains.collect::<Vec<_>>().join(" "));
             }
             ["options", options @ ..] => {
                 for option in options {
-                    apply("options", option);
+                    apply_setting("options", option);
                 }
             }
             _ => {}
@@ -51,23 +56,23 @@ fn parse_resolv_conf(text: &str) -> ResolvConf {
     conf
 }
 
-/// The addresses that the text of a hosts file gives for `host`.
-pub(super) fn static_addresses(hosts: &str, host: &str) -> Vec<IpAddr> {
-    let address_in = |line| {
+/// Returns the addresses that the text of a hosts file lists for `host`.
+pub(super) fn static_addresses(hosts_file: &str, host: &str) -> Vec<IpAddr> {
+    let address_if_match = |line| {
         let words = words_before_comment(line, &['#']);
         let (address, names) = words.split_first()?;
-        let is_named = names.iter().any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host));
-        if is_named { address.parse().ok() } else { None }
+        let has_host = names.iter().any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host));
+        if has_host { address.parse().ok() } else { None }
     };
-    hosts.lines().filter_map(address_in).collect()
+    hosts_file.lines().filter_map(address_if_match).collect()
 }
 
-/// The words of `line` before a comment.
+/// Splits `line` into words, ignoring everything from the first comment mark on.
 fn words_before_comment<'a>(line: &'a str, comment_marks: &[char]) -> Vec<&'a str> {
     line.split(comment_marks).next().unwrap_or_default().split_whitespace().collect()
 }
 
-/// Whether `text` is an IP address, with or without a zone such as `%eth0`.
+/// Returns whether `text` is an IP address, with or without a zone such as `%eth0`.
 fn is_ip_address(text: &str) -> bool {
     text.split_once('%').map_or(text, |(address, _)| address).parse::<IpAddr>().is_ok()
 }
@@ -76,18 +81,18 @@ fn is_ip_address(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn servers(conf: &ResolvConf) -> Vec<String> {
+    fn server_ips(conf: &ResolvConf) -> Vec<String> {
         conf.servers.iter().map(|server| server.addr.ip().to_string()).collect()
     }
 
-    fn search(conf: &ResolvConf) -> Vec<String> {
+    fn search_domains(conf: &ResolvConf) -> Vec<String> {
         let domains = conf.options.search.as_slice().iter().filter(|domain| !domain.is_root());
         domains.map(ToString::to_string).collect()
     }
 
     #[test]
-    fn an_unusual_line_does_not_hide_the_rest_of_resolv_conf() {
-        for start in [
+    fn keeps_parsing_resolv_conf_after_an_unusual_line() {
+        for first_lines in [
             "nameserver 127.0.0.53 # local",
             "nameserver 127.0.0.53 ; local",
             "nameserver 127.0.0.53#local",
@@ -99,30 +104,31 @@ mod tests {
             "domain corp # ours\nsortlist 10.0.0.0/8\nnameserver 127.0.0.53",
             "options ndots: timeout:1s trust-ad\nnameserver 127.0.0.53",
         ] {
-            let conf = parse_resolv_conf(&format!("{start}\nnameserver ::1\nsearch test example.org\n"));
-            assert_eq!(servers(&conf), ["127.0.0.53", "::1"], "{start:?}");
-            assert_eq!(search(&conf), ["test", "example.org"], "{start:?}");
+            let conf =
+                parse_resolv_conf(&format!("{first_lines}\nnameserver ::1\nsearch test example.org\n"));
+            assert_eq!(server_ips(&conf), ["127.0.0.53", "::1"], "{first_lines:?}");
+            assert_eq!(search_domains(&conf), ["test", "example.org"], "{first_lines:?}");
         }
     }
 
     #[test]
-    fn unusual_words_in_a_line_are_skipped() {
+    fn skips_invalid_words_in_a_resolv_conf_line() {
         assert_eq!(
-            search(&parse_resolv_conf("search a.test b..test c.test. # not this")),
+            search_domains(&parse_resolv_conf("search a.test b..test c.test. # not this")),
             ["a.test", "c.test"]
         );
-        assert_eq!(search(&parse_resolv_conf("search a.test\nsearch\n")), ["a.test"]);
+        assert_eq!(search_domains(&parse_resolv_conf("search a.test\nsearch\n")), ["a.test"]);
         assert!(parse_resolv_conf("options ndots:x use-vc").options.use_vc);
         assert_eq!(parse_resolv_conf("options timeout:0").servers[0].request_timeout, Duration::from_secs(1));
-        assert_eq!(servers(&parse_resolv_conf("nameserver fe80::1%1")), ["fe80::1"]);
-        assert_eq!(servers(&parse_resolv_conf("")), ["127.0.0.1"]);
+        assert_eq!(server_ips(&parse_resolv_conf("nameserver fe80::1%1")), ["fe80::1"]);
+        assert_eq!(server_ips(&parse_resolv_conf("")), ["127.0.0.1"]);
     }
 
     #[test]
     fn the_hosts_file_is_searched_by_name_and_alias() {
-        let hosts = "10.0.0.7 node-1.example node-1 # node-2\nfd00::7\tNODE-1\n# 10.0.0.9 node-1\n";
+        let hosts_file = "10.0.0.7 node-1.example node-1 # node-2\nfd00::7\tNODE-1\n# 10.0.0.9 node-1\n";
         let expected: [IpAddr; 2] = ["10.0.0.7", "fd00::7"].map(|ip| ip.parse().unwrap());
-        assert_eq!(static_addresses(hosts, "node-1"), expected);
-        assert!(static_addresses(hosts, "node-2").is_empty());
+        assert_eq!(static_addresses(hosts_file, "node-1"), expected);
+        assert!(static_addresses(hosts_file, "node-2").is_empty());
     }
 }

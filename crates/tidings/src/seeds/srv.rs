@@ -1,4 +1,7 @@
-//! Seeds by SRV records: one name has the hosts and ports of all nodes.
+//! Resolves seeds that are given as DNS SRV records (RFC 2782), where one name lists the hosts and ports of
+//! all nodes.
+//!
+//! Priorities and weights are ignored, because any live node serves as a seed.
 
 use std::fmt::Display;
 use std::io;
@@ -12,19 +15,19 @@ use tokio::task::JoinSet;
 
 use super::resolver_files::{ResolverFiles, static_addresses};
 
-/// How many hosts of one name count at most. Any live one is enough.
+/// The maximum number of targets that are used from one SRV name. One live target is enough to join.
 const MAX_SRV_TARGETS: usize = 64;
 
-/// Whether `name` has the form of a name with SRV records, such as `_tidings._udp.example.org`.
+/// Returns whether `name` has the form of an SRV name, such as `_tidings._udp.example.org`.
 pub(super) fn is_srv_name(name: &str) -> bool {
-    let is_marked = |label: &str| label.len() > 1 && label.starts_with('_');
+    let is_underscore_label = |label: &str| label.len() > 1 && label.starts_with('_');
     let labels: Vec<_> = name.splitn(3, '.').collect();
-    matches!(labels[..], [service, protocol, domain] if is_marked(service) && is_marked(protocol) && !domain.is_empty())
+    matches!(labels[..], [service, protocol, domain] if is_underscore_label(service) && is_underscore_label(protocol) && !domain.is_empty())
 }
 
-/// The addresses of the hosts in the SRV records of `name`.
+/// Returns the addresses of the targets in the SRV records of `name`.
 pub(super) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
-    // The files are read anew each time, since the name servers of a machine change.
+    // The files are read for every lookup, because a machine's DNS servers can change.
     let files = tokio::task::spawn_blocking(ResolverFiles::read).await?;
     resolve_with(&StubResolver::from_conf(files.resolv_conf), &files.hosts_file, resolve_host, name).await
 }
@@ -33,7 +36,8 @@ async fn resolve_host(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
     tokio::net::lookup_host((host, port)).await.map(Vec::from_iter)
 }
 
-/// Looks up the SRV records of `name` with `resolver`, and their targets in `hosts_file` or else with `resolve_host`.
+/// Looks up the SRV records of `name` with `resolver`. Each target is then resolved from `hosts_file`, or
+/// else with `resolve_host`.
 async fn resolve_with<R>(
     resolver: &StubResolver,
     hosts_file: &str,
@@ -43,58 +47,59 @@ async fn resolve_with<R>(
 where
     R: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
 {
-    let mut found = Vec::new();
-    let mut failed = None;
-    let mut hosts = JoinSet::new();
+    let mut resolved = Vec::new();
+    let mut last_error = None;
+    let mut lookups = JoinSet::new();
     for (host, port) in search_srv_targets(resolver, name).await?.into_iter().take(MAX_SRV_TARGETS) {
         // A target is an absolute name: without its final dot, the C library may try the search domains first. With the
         // dot, however, it recognizes neither IP addresses nor the names in the hosts file.
-        let known =
+        let static_ips =
             host.parse::<IpAddr>().map_or_else(|_| static_addresses(hosts_file, &host), |ip| vec![ip]);
-        if known.is_empty() {
-            hosts.spawn(resolve_host(format!("{host}."), port));
+        if static_ips.is_empty() {
+            lookups.spawn(resolve_host(format!("{host}."), port));
         }
-        found.extend(known.into_iter().map(|ip| SocketAddr::new(ip, port)));
+        resolved.extend(static_ips.into_iter().map(|ip| SocketAddr::new(ip, port)));
     }
-    while let Some(host) = hosts.join_next().await {
-        match host {
-            Ok(Ok(addresses)) => found.extend(addresses),
-            Ok(Err(error)) => failed = Some(error),
-            Err(error) => failed = Some(error.into()),
+    while let Some(lookup_result) = lookups.join_next().await {
+        match lookup_result {
+            Ok(Ok(addresses)) => resolved.extend(addresses),
+            Ok(Err(error)) => last_error = Some(error),
+            Err(error) => last_error = Some(error.into()),
         }
     }
-    found.sort_unstable();
-    found.dedup();
-    match failed {
-        Some(error) if found.is_empty() => Err(error),
-        Some(_) | None => Ok(found),
+    resolved.sort_unstable();
+    resolved.dedup();
+    match last_error {
+        Some(error) if resolved.is_empty() => Err(error),
+        Some(_) | None => Ok(resolved),
     }
 }
 
-/// The hosts and ports in the SRV records of `name`. If there are none, the name is looked up below each domain that
-/// this machine searches. There are none for certain only if all answers say so.
+/// Returns the hosts and ports in the SRV records of `name`, trying the machine's search domains if the name
+/// itself has none. The error is `NotFound` only if every query definitely found no records.
 async fn search_srv_targets(resolver: &StubResolver, name: &str) -> io::Result<Vec<(String, u16)>> {
-    let invalid = |error: &dyn Display| io::Error::new(io::ErrorKind::InvalidInput, error.to_string());
-    let absolute: Name<Vec<u8>> = name.parse().map_err(|error| invalid(&error))?;
+    let invalid_name = |error: &dyn Display| io::Error::new(io::ErrorKind::InvalidInput, error.to_string());
+    let absolute: Name<Vec<u8>> = name.parse().map_err(|error| invalid_name(&error))?;
     let relative: RelativeName<Vec<u8>> =
-        name.trim_end_matches('.').parse().map_err(|error| invalid(&error))?;
-    let mut names = vec![absolute];
+        name.trim_end_matches('.').parse().map_err(|error| invalid_name(&error))?;
+    let mut candidates = vec![absolute];
     if !name.ends_with('.') {
         let suffixes = resolver.options().search.as_slice().iter();
-        names.extend(suffixes.filter_map(|suffix| relative.clone().chain(suffix).ok()?.try_to_name().ok()));
+        candidates
+            .extend(suffixes.filter_map(|suffix| relative.clone().chain(suffix).ok()?.try_to_name().ok()));
     }
-    let mut none = io::Error::new(io::ErrorKind::NotFound, "it has no SRV records");
-    for name in names {
+    let mut not_found_error = io::Error::new(io::ErrorKind::NotFound, "it has no SRV records");
+    for name in candidates {
         match query_srv_targets(resolver, &name).await {
-            Ok(hosts) if hosts.is_empty() => {}
-            Ok(hosts) => return Ok(hosts),
-            Err(error) => none = error,
+            Ok(targets) if targets.is_empty() => {}
+            Ok(targets) => return Ok(targets),
+            Err(error) => not_found_error = error,
         }
     }
-    Err(none)
+    Err(not_found_error)
 }
 
-/// The hosts and ports in the SRV records of exactly this name.
+/// Returns the hosts and ports in the SRV records of exactly `name`, without trying search domains.
 async fn query_srv_targets(resolver: &StubResolver, name: &Name<Vec<u8>>) -> io::Result<Vec<(String, u16)>> {
     let answer = resolver.query((name, Rtype::SRV)).await?;
     if !answer.is_final() {
@@ -102,9 +107,9 @@ async fn query_srv_targets(resolver: &StubResolver, name: &Name<Vec<u8>>) -> io:
     }
     let records = answer.answer().map_err(io::Error::other)?.limit_to_in::<Srv<_>>();
     let records = records.filter_map(Result::ok).map(|record| record.into_data());
-    // A service that is not there can have a record for no host.
-    let hosts = records.filter(|record| record.port() != 0 && !record.target().is_root());
-    Ok(hosts.map(|record| (record.target().to_string(), record.port())).collect())
+    // A record whose target is the root means that the service is not available (RFC 2782).
+    let targets = records.filter(|record| record.port() != 0 && !record.target().is_root());
+    Ok(targets.map(|record| (record.target().to_string(), record.port())).collect())
 }
 
 #[cfg(test)]
@@ -119,41 +124,42 @@ mod tests {
 
     use super::*;
 
-    /// Answers as a name server does that knows the records of one name, and fails for those below `broken`.
-    async fn serve(socket: UdpSocket, known: &str, records: &[(&str, u16)]) {
-        let known: Name<Vec<u8>> = known.parse().unwrap();
+    /// Runs a DNS server that has `records` for `srv_name`. It answers SERVFAIL for names that contain
+    /// `broken`, and NXDOMAIN for all others.
+    async fn run_fake_dns_server(socket: UdpSocket, srv_name: &str, records: &[(&str, u16)]) {
+        let srv_name: Name<Vec<u8>> = srv_name.parse().unwrap();
         let mut buffer = [0; 512];
         loop {
             let (len, from) = socket.recv_from(&mut buffer).await.unwrap();
             let query = Message::from_octets(&buffer[..len]).unwrap();
             let question = query.sole_question().unwrap();
-            let is_known = question.qname().to_vec() == known;
+            let is_known = question.qname().to_vec() == srv_name;
             let is_broken = question.qname().to_string().contains("broken");
-            let code = match (is_known, is_broken) {
+            let response_code = match (is_known, is_broken) {
                 (true, _) => Rcode::NOERROR,
                 (false, true) => Rcode::SERVFAIL,
                 (false, false) => Rcode::NXDOMAIN,
             };
-            let mut answer = MessageBuilder::new_vec().start_answer(&query, code).unwrap();
+            let mut answer = MessageBuilder::new_vec().start_answer(&query, response_code).unwrap();
             for (host, port) in records.iter().filter(|_| is_known) {
                 let host: Name<Vec<u8>> = host.parse().unwrap();
-                answer.push((&known, Ttl::from_secs(1), Srv::new(0, 0, *port, host))).unwrap();
+                answer.push((&srv_name, Ttl::from_secs(1), Srv::new(0, 0, *port, host))).unwrap();
             }
             socket.send_to(&answer.finish(), from).await.unwrap();
         }
     }
 
-    /// A resolver whose name server has these records for `_gossip._udp.east.example.org`.
-    async fn resolver_with(records: &'static [(&str, u16)]) -> StubResolver {
+    /// Returns a resolver whose DNS server has the given SRV `records` for `_gossip._udp.east.example.org`.
+    async fn resolver_with_records(records: &'static [(&str, u16)]) -> StubResolver {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let mut conf = ResolvConf::new();
         conf.servers = vec![ServerConf::new(socket.local_addr().unwrap(), Transport::UdpTcp)];
         conf.options.search.push("example.org".parse().unwrap());
-        tokio::spawn(serve(socket, "_gossip._udp.east.example.org", records));
+        tokio::spawn(run_fake_dns_server(socket, "_gossip._udp.east.example.org", records));
         StubResolver::from_conf(conf)
     }
 
-    /// Resolves like the C library with `ndots:5` and a search domain that has a wildcard record.
+    /// Resolves `host` as the C library does with `ndots:5` and a search domain that has a wildcard record.
     async fn resolve_with_wildcard(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
         match host.as_str() {
             "node-1.example.org." => Ok(vec![([127, 0, 0, 7], port).into()]),
@@ -163,24 +169,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn srv_records_name_hosts_and_ports() {
-        let resolver = resolver_with(&[("127.0.0.1", 7), ("localhost", 8)]).await;
-        let look_up =
+    async fn resolves_srv_records_to_addresses_and_ports() {
+        let resolver = resolver_with_records(&[("127.0.0.1", 7), ("localhost", 8)]).await;
+        let resolve_name =
             async |name| resolve_with(&resolver, "127.0.0.1 localhost", resolve_with_wildcard, name).await;
-        let known = ["_gossip._udp.east.example.org", "_Gossip._udp.East.example.org.", "_gossip._udp.east"];
-        for name in known {
+        let equivalent_names =
+            ["_gossip._udp.east.example.org", "_Gossip._udp.East.example.org.", "_gossip._udp.east"];
+        for name in equivalent_names {
             let expected = [7, 8].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-            assert_eq!(look_up(name).await.unwrap(), expected, "{name}");
+            assert_eq!(resolve_name(name).await.unwrap(), expected, "{name}");
         }
-        let kind = async |name| look_up(name).await.unwrap_err().kind();
-        assert_eq!(kind("_gossip._udp.west").await, io::ErrorKind::NotFound);
-        assert_ne!(kind("_gossip._udp.broken").await, io::ErrorKind::NotFound, "nothing is known of it");
+        let error_kind = async |name| resolve_name(name).await.unwrap_err().kind();
+        assert_eq!(error_kind("_gossip._udp.west").await, io::ErrorKind::NotFound);
+        assert_ne!(
+            error_kind("_gossip._udp.broken").await,
+            io::ErrorKind::NotFound,
+            "nothing is known of it"
+        );
     }
 
     #[tokio::test]
-    async fn targets_are_not_looked_up_below_search_domains() {
-        let resolver = resolver_with(&[("node-1.example.org", 7), ("gone.example.org", 8)]).await;
-        let found = resolve_with(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
-        assert_eq!(found, [SocketAddr::from(([127, 0, 0, 7], 7))]);
+    async fn does_not_apply_search_domains_to_srv_targets() {
+        let resolver = resolver_with_records(&[("node-1.example.org", 7), ("gone.example.org", 8)]).await;
+        let resolved = resolve_with(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
+        assert_eq!(resolved, [SocketAddr::from(([127, 0, 0, 7], 7))]);
     }
 }

@@ -1,4 +1,7 @@
-//! Whether the seeds answer, as the status and the log say it.
+//! Decides whether the node has joined or founded its cluster, and explains in warnings why seeds do not
+//! answer.
+//!
+//! The warnings appear in the status and, at most once an hour, in the log.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,23 +14,27 @@ use crate::driver::local_address::is_local_ip;
 use crate::net::address_argument;
 use crate::status_report::{DriverView, ISOLATION_WARNING};
 
-/// After this many rounds, and ten more for each known node, each seed should have answered once. A node that is alone tries
-/// its seeds alone, and knows it sooner.
+/// The base number of gossip rounds within which every seed should have answered. Ten more are allowed per
+/// known node, because gossip is then spread over more peers.
 const SILENT_SEED_ROUNDS: u32 = 60;
+/// The number of gossip rounds within which every seed should have answered a node that is alone. It is lower
+/// because such a node contacts only its seeds.
 const SILENT_SEED_ROUNDS_WHEN_ALONE: u32 = 10;
-/// How often the log says that seeds do not answer.
+/// The interval at which the log repeats that seeds do not answer.
 const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// When the log last said that seeds do not answer. `None` if they do.
+/// The time at which a warning about silent seeds was last logged. `None` while the seeds answer.
 #[derive(Debug, Default)]
 pub(crate) struct SeedWarningLog(Option<Instant>);
 
 impl SeedWarningLog {
-    /// Logs what is wrong with the seeds: at once, and then once in an hour. Logs also that nothing is wrong any more.
-    pub(crate) fn update(&mut self, trouble: Option<&str>) {
-        match (trouble, self.0) {
-            (Some(trouble), said) if said.is_none_or(|said| said.elapsed() >= LOG_INTERVAL) => {
-                tracing::warn!("{trouble}");
+    /// Logs `warning` when it first appears, and then once an hour. Also logs when the warning has ended.
+    pub(crate) fn update(&mut self, warning: Option<&str>) {
+        match (warning, self.0) {
+            (Some(warning), logged_at)
+                if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL) =>
+            {
+                tracing::warn!("{warning}");
                 self.0 = Some(Instant::now());
             }
             (None, Some(_)) => {
@@ -40,130 +47,151 @@ impl SeedWarningLog {
 }
 
 impl DriverView<'_> {
-    /// Whether this node has joined its cluster: see [`Status::joined`](crate::Status::joined).
+    /// Returns whether this node has joined its cluster. See [`Status::joined`](crate::Status::joined).
     pub(crate) fn has_joined(&self) -> bool {
         self.stats.seeds.is_none() || self.core.has_joined() || self.is_founder()
     }
 
-    /// Whether this node starts a new cluster, so that newcomers may take its state for complete. A node that remembers
-    /// other members does not, even without seeds: their state is missing until it has met them again.
+    /// Returns whether this node starts a new cluster, so that new nodes may treat its state as complete. A
+    /// node that remembers other members is no founder, even without seeds, because it lacks their state
+    /// until it meets them again.
     pub(crate) fn is_founder(&self) -> bool {
-        let is_first = |seeds: &ResolvedSeeds| !self.stats.expects_others && self.is_the_only_seed(seeds);
+        let is_first_node =
+            |seeds: &ResolvedSeeds| !self.stats.expects_others && self.is_the_only_seed(seeds);
         self.stats.missing_previous_members.is_empty()
-            && self.stats.seeds.as_ref().is_none_or(|seeds| is_first(&seeds.borrow()))
+            && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
     }
 
-    /// Whether all addresses of the seeds are this node's own.
-    fn is_the_only_seed(&self, found: &ResolvedSeeds) -> bool {
-        let mut addresses = found.seeds.iter().map(|(_, addresses)| addresses);
-        found.is_complete
-            && addresses.all(|all| !all.is_empty() && all.iter().all(|address| self.is_own_address(*address)))
+    /// Returns whether every seed has resolved, and only to this node's own addresses.
+    fn is_the_only_seed(&self, seeds: &ResolvedSeeds) -> bool {
+        let mut address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
+        seeds.is_complete
+            && address_lists.all(|addresses| {
+                !addresses.is_empty() && addresses.iter().all(|address| self.is_own_address(*address))
+            })
     }
 
-    /// Whether `address` is this node's own.
+    /// Returns whether `address` is the advertised address of this node, or another local address that leads
+    /// to it.
     fn is_own_address(&self, address: SocketAddr) -> bool {
-        let own = self.core.address();
-        address == own
-            || address.port() == own.port()
-                && self.core.is_self_seed(address)
-                && is_local_ip(address.ip()) != Some(false)
+        let own_address = self.core.address();
+        if address == own_address {
+            return true;
+        }
+        address.port() == own_address.port()
+            && self.core.is_self_seed(address)
+            && is_local_ip(address.ip()) != Some(false)
     }
 
-    /// A warning if no other node answers.
+    /// Returns a warning if all other nodes are unreachable, or else if seeds do not answer.
     pub(crate) fn isolation_warning(&self) -> Option<String> {
-        let [(_, live), (_, unreachable), _] = self.core.member_counts();
-        if live <= 1 && unreachable > 0 {
+        let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
+        if live_count <= 1 && unreachable_count > 0 {
             Some(ISOLATION_WARNING.into())
         } else {
             self.silent_seeds_warning()
         }
     }
 
-    /// A warning if seeds do not answer, or have not for long.
+    /// Returns a warning if some seeds have never answered, or have not answered for a long time.
     pub(crate) fn silent_seeds_warning(&self) -> Option<String> {
-        let [(_, live), (_, unreachable), _] = self.core.member_counts();
+        let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
         let seeds = self.stats.seeds.as_ref()?.borrow().clone();
-        let waited = if live > 1 { u64::from(SILENT_SEED_ROUNDS) + 10 * live as u64 } else { 3 };
-        if self.core.heartbeat().0 <= waited {
+        let grace_rounds =
+            if live_count > 1 { u64::from(SILENT_SEED_ROUNDS) + 10 * live_count as u64 } else { 3 };
+        if self.core.heartbeat().0 <= grace_rounds {
             return None;
         }
-        if live <= 1 && self.is_the_only_seed(&seeds) {
-            let text = "the seeds have only this node's own address: start the other nodes, or check what the name of the seeds resolves to";
-            return (!self.has_joined()).then(|| text.into());
+        if live_count <= 1 && self.is_the_only_seed(&seeds) {
+            let warning = "the seeds have only this node's own address: start the other nodes, or check what the name of the seeds resolves to";
+            return (!self.has_joined()).then(|| warning.into());
         }
-        let others = u32::try_from(live + unreachable).unwrap_or(u32::MAX);
-        let rounds = if live > 1 {
-            SILENT_SEED_ROUNDS.saturating_add(others.saturating_mul(10))
+        let node_count = u32::try_from(live_count + unreachable_count).unwrap_or(u32::MAX);
+        let rounds = if live_count > 1 {
+            SILENT_SEED_ROUNDS.saturating_add(node_count.saturating_mul(10))
         } else {
             SILENT_SEED_ROUNDS_WHEN_ALONE
         };
         let rounds =
             rounds.saturating_add(u32::try_from(seeds.seeds.len()).unwrap_or(u32::MAX).saturating_mul(4));
         let reasons = self.silent_seed_reasons(&seeds, self.core.config().interval.saturating_mul(rounds));
-        let which = match live {
+        let summary = match live_count {
             0 | 1 if self.core.has_joined() => "no other node answers, and none of the seeds",
             0 | 1 => "no seed has answered",
             _ => "not all seeds are there",
         };
-        (!reasons.is_empty()).then(|| format!("{which}: {}", reasons.join("; ")))
+        (!reasons.is_empty()).then(|| format!("{summary}: {}", reasons.join("; ")))
     }
 
-    /// Why seeds do not answer. One that did not for `long` is silent, whatever it did before.
-    fn silent_seed_reasons(&self, seeds: &ResolvedSeeds, long: Duration) -> Vec<String> {
-        let of = |is_so: &dyn Fn(&[SocketAddr]) -> bool| {
-            let names = seeds.seeds.iter().filter(|(_, addresses)| is_so(addresses));
+    /// Returns the reasons why seeds do not answer, each with the affected seeds. A seed counts as silent if
+    /// it has not answered within `silence_threshold`, even if it answered earlier.
+    fn silent_seed_reasons(&self, seeds: &ResolvedSeeds, silence_threshold: Duration) -> Vec<String> {
+        let seeds_where = |predicate: &dyn Fn(&[SocketAddr]) -> bool| {
+            let names = seeds.seeds.iter().filter(|(_, addresses)| predicate(addresses));
             names.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
         };
-        let reach = self.core.config().reach;
+        let family = self.core.config().reach;
         let now = self.now.moment;
-        // The status tells of these in another way.
-        let known: BTreeSet<_> = self.core.members(now).into_iter().map(|member| member.address).collect();
-        let tried = |all: &[SocketAddr]| -> Vec<SocketAddr> {
-            let to = all.iter().filter(|to| reach.covers(**to) && !self.core.is_self_seed(**to));
-            to.copied().collect()
+        // Seeds that are known members are left out, because other warnings cover them.
+        let member_addresses: BTreeSet<_> =
+            self.core.members(now).into_iter().map(|member| member.address).collect();
+        let contacted = |addresses: &[SocketAddr]| -> Vec<SocketAddr> {
+            let usable = addresses
+                .iter()
+                .filter(|usable| family.covers(**usable) && !self.core.is_self_seed(**usable));
+            usable.copied().collect()
         };
-        let since = |to: &SocketAddr| self.core.time_since_seed_answered(*to, now);
-        let is_silent = |to: &SocketAddr| !known.contains(to) && since(to).is_none_or(|ago| ago >= long);
-        let silent = |all: &[SocketAddr]| !tried(all).is_empty() && tried(all).iter().all(is_silent);
-        let has_answered = |all: &[SocketAddr]| tried(all).iter().any(|to| since(to).is_some());
-        let hint = |answered: bool| {
-            let addresses = seeds.seeds.iter().map(|(_, addresses)| addresses);
-            let affected = addresses.filter(|all| silent(all) && has_answered(all) == answered);
-            loopback_hint(affected.flat_map(|all| tried(all)))
+        let time_since_answer = |to: &SocketAddr| self.core.time_since_seed_answered(*to, now);
+        let is_silent = |to: &SocketAddr| {
+            !member_addresses.contains(to)
+                && time_since_answer(to).is_none_or(|elapsed| elapsed >= silence_threshold)
         };
-        let never = of(&|all| silent(all) && !has_answered(all));
-        let no_more = of(&|all| silent(all) && has_answered(all));
+        let are_all_silent = |addresses: &[SocketAddr]| {
+            !contacted(addresses).is_empty() && contacted(addresses).iter().all(is_silent)
+        };
+        let has_answered =
+            |addresses: &[SocketAddr]| contacted(addresses).iter().any(|to| time_since_answer(to).is_some());
+        let hint = |answered_before: bool| {
+            let address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
+            let affected = address_lists
+                .filter(|addresses| are_all_silent(addresses) && has_answered(addresses) == answered_before);
+            loopback_hint(affected.flat_map(|addresses| contacted(addresses)))
+        };
+        let never_answered = seeds_where(&|addresses| are_all_silent(addresses) && !has_answered(addresses));
+        let stopped_answering =
+            seeds_where(&|addresses| are_all_silent(addresses) && has_answered(addresses));
         let cluster = &self.core.config().cluster;
         [
-            (of(&|all| all.is_empty()), "has no address: check the name".to_owned()),
+            (seeds_where(&|addresses| addresses.is_empty()), "has no address: check the name".to_owned()),
             (
-                of(&|all| !all.is_empty() && !all.iter().any(|to| reach.covers(*to))),
+                seeds_where(&|addresses| !addresses.is_empty() && !addresses.iter().any(|to| family.covers(*to))),
                 "has only addresses of the other IP version: listen on [::]".to_owned(),
             ),
             (
-                of(&|all| all.iter().any(|to| self.core.is_self_seed(*to) && !self.is_own_address(*to))),
+                seeds_where(&|addresses| addresses.iter().any(|to| self.core.is_self_seed(*to) && !self.is_own_address(*to))),
                 "is this node itself: give the address of another one".to_owned(),
             ),
             (
-                never,
+                never_answered,
                 format!(
                     "never answered: check that it runs, that its UDP port is open, and that its cluster is {cluster:?}{}",
                     hint(false)
                 ),
             ),
-            (no_more, format!("no longer answers: start it again, or give another seed{}", hint(true))),
+            (stopped_answering, format!("no longer answers: start it again, or give another seed{}", hint(true))),
         ]
         .into_iter()
         .filter(|(names, _)| !names.is_empty())
-        .map(|(names, why)| format!("{names} {why}"))
+        .map(|(names, reason)| format!("{names} {reason}"))
         .collect()
     }
 }
 
-/// Names the most common reason why a running seed on another machine is silent. Empty if all `silent` seeds are local.
-fn loopback_hint(silent: impl Iterator<Item = SocketAddr>) -> String {
-    let remote: Vec<_> = silent.filter(|address| !address.ip().is_loopback()).collect();
-    let argument = match remote[..] {
+/// Returns a hint about the most common reason why a running seed on another machine is silent: it listens on
+/// loopback only. The hint is empty if all `silent_addresses` are loopback addresses.
+fn loopback_hint(silent_addresses: impl Iterator<Item = SocketAddr>) -> String {
+    let remote_addresses: Vec<_> = silent_addresses.filter(|address| !address.ip().is_loopback()).collect();
+    let argument = match remote_addresses[..] {
         [] => return String::new(),
         [address] => address_argument(address),
         _ => "and its own address".to_owned(),

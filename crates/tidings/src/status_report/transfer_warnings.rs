@@ -1,4 +1,6 @@
-//! What the status and the log say when the state of other nodes does not arrive.
+//! Status warnings and log messages for when the state of other nodes does not arrive.
+//!
+//! The causes are updates that exceed a node's limits, a join that does not finish, and blocked streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,30 +9,32 @@ use tidings_core::{Config, Gossiper, NodeName, RejectionCause, StreamEnd};
 use super::{DriverView, MAX_LISTED_NAMES, format_others};
 use crate::status::BlockedStream;
 
-/// After how many rounds the status warns that the node has not joined. Most nodes join in their first.
+/// The number of gossip rounds after which the status warns that the node has not joined. Most nodes join in
+/// their first round.
 const JOIN_WARNING_ROUNDS: u64 = 3;
 
-/// Logs when this node begins to reject the updates of an owner, and when that ends.
+/// The owners whose updates are currently rejected, kept so that the start and end of each rejection are
+/// logged once.
 #[derive(Debug, Default)]
 pub(crate) struct RejectionLog(BTreeSet<NodeName>);
 
 impl RejectionLog {
     pub(super) fn update(&mut self, core: &Gossiper) {
-        let mut before = std::mem::take(&mut self.0);
+        let mut previously_rejected = std::mem::take(&mut self.0);
         for owner in core.rejected_owners() {
-            if !before.remove(&owner.name) {
+            if !previously_rejected.remove(&owner.name) {
                 let warning = rejection_warning(owner.name.as_str(), owner.cause, core.config());
                 tracing::warn!(node = %owner.name, "{warning}");
             }
             self.0.insert(owner.name);
         }
-        for name in before {
+        for name in previously_rejected {
             tracing::info!(node = %name, "updates of the node are no longer rejected");
         }
     }
 }
 
-/// One warning for each cause for which updates are rejected.
+/// Returns one warning per cause of rejected updates, each listing the affected owners.
 pub(super) fn rejection_warnings(core: &Gossiper) -> Vec<String> {
     let mut by_cause: BTreeMap<RejectionCause, Vec<String>> = BTreeMap::new();
     for owner in core.rejected_owners() {
@@ -43,15 +47,15 @@ pub(super) fn rejection_warnings(core: &Gossiper) -> Vec<String> {
 }
 
 fn rejection_warning(names: &str, cause: RejectionCause, config: &Config) -> String {
-    let exceeded = |setting: &str, limit: usize| {
+    let limit_warning = |setting: &str, limit: usize| {
         format!(
             "updates from {names} are rejected, because the state exceeds twice this node's `{setting}` ({limit}), so its \
              keys here are out of date and its instances doubtful: give all nodes the same `{setting}`, or delete keys there"
         )
     };
     match cause {
-        RejectionCause::Bytes => exceeded("max_bytes", config.max_bytes),
-        RejectionCause::Keys => exceeded("max_keys", config.max_keys),
+        RejectionCause::Bytes => limit_warning("max_bytes", config.max_bytes),
+        RejectionCause::Keys => limit_warning("max_keys", config.max_keys),
         RejectionCause::Nodes => format!(
             "updates from {names} are rejected, because this node already knows its maximum of {} nodes: remove nodes \
              that are gone",
@@ -64,42 +68,42 @@ fn rejection_warning(names: &str, cause: RejectionCause, config: &Config) -> Str
     }
 }
 
-/// The first few of `names`, and how many more there are.
+/// Formats the first few `names`, followed by a count of the rest, as in "a, b and 3 others".
 fn format_name_list(names: &[String]) -> String {
-    let (first, rest) = names.split_at(names.len().min(MAX_LISTED_NAMES));
-    if rest.is_empty() {
-        first.join(", ")
+    let (listed, unlisted) = names.split_at(names.len().min(MAX_LISTED_NAMES));
+    if unlisted.is_empty() {
+        listed.join(", ")
     } else {
-        format!("{} and {}", first.join(", "), format_others(rest.len()))
+        format!("{} and {}", listed.join(", "), format_others(unlisted.len()))
     }
 }
 
 impl DriverView<'_> {
-    /// A warning if other nodes answer, and this node still has not joined.
+    /// Returns a warning if this node has not joined after several rounds, although other nodes respond.
     pub(super) fn join_warning(&self) -> Option<String> {
-        let [(_, live), ..] = self.core.member_counts();
+        let [(_, live_count), ..] = self.core.member_counts();
         if self.has_joined() || self.core.heartbeat().0 <= JOIN_WARNING_ROUNDS {
             None
         } else if self.core.is_joining() {
             Some("this node is still fetching the state of its cluster: if this lasts, check the link to the seeds".into())
         } else {
-            (live > 1).then(|| {
+            (live_count > 1).then(|| {
                 "only nodes that have not joined either answer: if this lasts, check the seeds".into()
             })
         }
     }
 
-    /// A warning about the addresses to which no stream works.
-    pub(super) fn stream_warning(&self, blocked: &[BlockedStream]) -> Option<String> {
-        let [BlockedStream { address, end }, rest @ ..] = blocked else { return None };
+    /// Returns a warning about the addresses to which streams fail, if there are any.
+    pub(super) fn stream_warning(&self, blocked_streams: &[BlockedStream]) -> Option<String> {
+        let [BlockedStream { address, end }, other_streams @ ..] = blocked_streams else { return None };
         let members = self.core.members(self.now.moment);
         let member = members.iter().find(|member| member.address == *address);
         let mut peers =
             member.map_or_else(|| address.to_string(), |member| format!("{address} ({})", member.name));
-        if !rest.is_empty() {
-            peers = format!("{peers} and {}", format_others(rest.len()));
+        if !other_streams.is_empty() {
+            peers = format!("{peers} and {}", format_others(other_streams.len()));
         }
-        let (fault, fix) = match end {
+        let (problem, advice) = match end {
             StreamEnd::Refused => (
                 format!("no stream to {peers} could be opened ({end})"),
                 "if this stays, open the TCP port with the same number as the UDP port",
@@ -113,11 +117,11 @@ impl DriverView<'_> {
                 "if this stays, check whether that node is overloaded, and what closes TCP connections on the way",
             ),
         };
-        let fix = if self.stats.has_custom_transport {
+        let advice = if self.stats.has_custom_transport {
             "see whether the transport opens streams both ways"
         } else {
-            fix
+            advice
         };
-        Some(format!("{fault}: {fix}"))
+        Some(format!("{problem}: {advice}"))
     }
 }

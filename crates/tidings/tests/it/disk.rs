@@ -1,4 +1,4 @@
-//! What a node does while its disk takes nothing.
+//! Tests of how a node behaves while its disk fails or hangs, and of what survives a restart.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,59 +12,60 @@ use tidings::{
 
 mod damage;
 
-fn builder(name: &str, seeds: &[SocketAddr]) -> tidings::Builder {
+fn node_builder(name: &str, seeds: &[SocketAddr]) -> tidings::Builder {
     let seeds = seeds.iter().map(ToString::to_string);
     Node::builder(name).listen((Ipv4Addr::LOCALHOST, 0)).seeds(seeds).interval(Duration::from_millis(20))
 }
 
-/// The files that have a node's state.
-const FILES: [&str; 3] = ["state-0", "state-1", "journal"];
+/// The files in the data directory that hold a node's state.
+const STATE_FILES: [&str; 3] = ["state-0", "state-1", "journal"];
 
-/// Lets nothing be saved in `dir`, or lets it again: a directory is where each file was.
-fn block(dir: &Path, is_blocked: bool) {
-    for file in FILES {
-        let (file, kept) = (dir.join(file), dir.join(format!("{file}.kept")));
-        if is_blocked {
-            fs::rename(&file, &kept).and_then(|()| fs::create_dir(&file)).unwrap();
+/// Makes all saves in `dir` fail by replacing each state file with a directory, or restores the files.
+fn set_disk_failing(dir: &Path, is_failing: bool) {
+    for file in STATE_FILES {
+        let (file, backup) = (dir.join(file), dir.join(format!("{file}.kept")));
+        if is_failing {
+            fs::rename(&file, &backup).and_then(|()| fs::create_dir(&file)).unwrap();
         } else {
-            fs::remove_dir(&file).and_then(|()| fs::rename(&kept, &file)).unwrap();
+            fs::remove_dir(&file).and_then(|()| fs::rename(&backup, &file)).unwrap();
         }
     }
 }
 
-async fn says(node: &Node, text: &str) -> bool {
+async fn has_warning(node: &Node, text: &str) -> bool {
     node.status().await.unwrap().warnings.iter().any(|warning| warning.contains(text))
 }
 
-/// R70: writes are refused and nothing else: the node gossips, says what is wrong, and takes writes again once it can.
+/// While the disk fails, only writes are refused: the node keeps gossiping, and its status explains the
+/// problem.
 #[tokio::test]
-async fn r70_a_disk_that_takes_nothing_refuses_writes_until_it_does() {
+async fn refuses_writes_while_the_disk_fails_and_recovers_afterwards() {
     let dir = tempfile::tempdir().unwrap();
-    let ann = builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
-    let bob = builder("bob", &[ann.address()]).start().await.unwrap();
+    let ann = node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
+    let bob = node_builder("bob", &[ann.address()]).start().await.unwrap();
     ann.set("color", "green").await.unwrap();
-    block(dir.path(), true);
-    let refused = ann.set("color", "red").await.unwrap_err();
-    assert!(matches!(refused, Error::Disk(_)), "{refused}");
-    assert!(refused.to_string().starts_with("the write could not be saved: "));
-    assert!(refused.suggested_fix().unwrap().starts_with("check the disk"));
-    assert!(says(&ann, "the state cannot be saved (").await);
+    set_disk_failing(dir.path(), true);
+    let error = ann.set("color", "red").await.unwrap_err();
+    assert!(matches!(error, Error::Disk(_)), "{error}");
+    assert!(error.to_string().starts_with("the write could not be saved: "));
+    assert!(error.suggested_fix().unwrap().starts_with("check the disk"));
+    assert!(has_warning(&ann, "the state cannot be saved (").await);
     assert_eq!(ann.status().await.unwrap().disk, DiskHealth::Failing);
     let mut events = ann.events();
     bob.set("shape", "round").await.unwrap();
     while ann.get("bob", "shape").await.unwrap().is_none() {
         events.next().await;
     }
-    let color = async |node: &Node| node.get("ann", "color").await.unwrap().map(|found| found.value);
-    assert_eq!(color(&ann).await.unwrap().as_str(), Some("green"), "what was refused does not show");
+    let read_color = async |node: &Node| node.get("ann", "color").await.unwrap().map(|record| record.value);
+    assert_eq!(read_color(&ann).await.unwrap().as_str(), Some("green"), "what was refused does not show");
 
-    block(dir.path(), false);
-    // The disk is tried again in each interval, whether anybody writes or not.
-    while says(&ann, "the state cannot be saved").await {}
+    set_disk_failing(dir.path(), false);
+    // The node retries the disk in every gossip interval, even without new writes.
+    while has_warning(&ann, "the state cannot be saved").await {}
     assert_eq!(ann.status().await.unwrap().disk, DiskHealth::Well);
     ann.set("color", "blue").await.unwrap();
     let mut events = bob.events();
-    while color(&bob).await.is_none_or(|color| color.as_str() != Some("blue")) {
+    while read_color(&bob).await.is_none_or(|color| color.as_str() != Some("blue")) {
         match events.next().await {
             Some(Notice::Event(event)) => assert!(
                 !matches!(&event.kind, EventKind::Set { value, .. } if value.as_str() == Some("red")),
@@ -76,154 +77,158 @@ async fn r70_a_disk_that_takes_nothing_refuses_writes_until_it_does() {
     }
 }
 
-/// R70: a node that cannot save its generation does not start; once it can, it does, in a new one.
+/// A node that cannot save its generation must not start. Once the disk works, the node starts with a higher
+/// generation.
 #[tokio::test]
-async fn r70_a_node_does_not_start_on_a_disk_that_takes_nothing() {
+async fn does_not_start_on_a_failing_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let ann = builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
+    let ann = node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
     let version = ann.set("color", "green").await.unwrap();
-    let before = ann.status().await.unwrap().generation;
+    let previous_generation = ann.status().await.unwrap().generation;
     ann.stop().await;
-    block(dir.path(), true);
-    let refused = builder("ann", &[]).data_dir(dir.path()).start().await.unwrap_err();
-    assert!(matches!(refused, Error::DataDir { .. }), "{refused}");
-    block(dir.path(), false);
-    let ann = builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
-    let found = ann.get("ann", "color").await.unwrap().unwrap();
-    assert_eq!((found.value.as_str(), found.version), (Some("green"), version));
-    assert!(found.generation > before);
+    set_disk_failing(dir.path(), true);
+    let error = node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap_err();
+    assert!(matches!(error, Error::DataDir { .. }), "{error}");
+    set_disk_failing(dir.path(), false);
+    let ann = node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
+    let record = ann.get("ann", "color").await.unwrap().unwrap();
+    assert_eq!((record.value.as_str(), record.version), (Some("green"), version));
+    assert!(record.generation > previous_generation);
 }
 
-/// R69: of two damaged copies one is enough; without both, the node begins as on an empty disk, in a new life, and says so.
+/// One intact slot is enough to recover. If both are damaged, the node starts empty with a higher generation,
+/// and warns about it.
 #[tokio::test]
-async fn r69_a_node_goes_on_from_a_damaged_disk_and_says_so() {
+async fn starts_from_damaged_slots_and_reports_the_damage() {
     let dir = tempfile::tempdir().unwrap();
-    let start = async || builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
+    let start_node = async || node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
     let slots = ["state-0", "state-1"];
-    let damage = |slot: &str| fs::write(dir.path().join(slot), "damage").unwrap();
-    let ann = start().await;
+    let corrupt_slot = |slot: &str| fs::write(dir.path().join(slot), "damage").unwrap();
+    let ann = start_node().await;
     ann.set("color", "green").await.unwrap();
     ann.set("shape", "round").await.unwrap();
-    let mut before = ann.status().await.unwrap();
-    assert_eq!(before.disk, DiskHealth::Well);
+    let mut previous_status = ann.status().await.unwrap();
+    assert_eq!(previous_status.disk, DiskHealth::Well);
     ann.stop().await;
-    for (damaged, health, left) in [
+    for (damaged_slots, expected_health, is_state_kept) in [
         (&slots[..1], DiskHealth::Recovered, true),
         (&slots[1..], DiskHealth::Recovered, true),
         (&slots[..], DiskHealth::Damaged, false),
     ] {
-        damaged.iter().copied().for_each(damage);
-        let ann = start().await;
+        for slot in damaged_slots {
+            corrupt_slot(slot);
+        }
+        let ann = start_node().await;
         let status = ann.status().await.unwrap();
-        assert!(status.generation > before.generation);
-        assert_eq!(status.disk, health);
-        assert_eq!(status.warnings.len(), if left { 0 } else { 2 }, "{:?}", status.warnings);
+        assert!(status.generation > previous_status.generation);
+        assert_eq!(status.disk, expected_health);
+        assert_eq!(status.warnings.len(), if is_state_kept { 0 } else { 2 }, "{:?}", status.warnings);
         assert!(
             status.warnings.iter().all(|warning| warning.starts_with("a damaged file was set aside as "))
         );
-        assert_eq!(ann.get("ann", "color").await.unwrap().is_some(), left);
+        assert_eq!(ann.get("ann", "color").await.unwrap().is_some(), is_state_kept);
         ann.stop().await;
-        before = status;
+        previous_status = status;
     }
 }
 
-/// Lets all that is to be saved in `dir` take no end: a pipe is where each file was, and nobody reads it.
-fn hang(dir: &Path) {
-    for file in FILES {
+/// Makes all saves in `dir` hang by replacing each state file with a FIFO that has no reader.
+fn hang_disk(dir: &Path) {
+    for file in STATE_FILES {
         let file = dir.join(file);
         let pipe = dir.join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         fs::hard_link(&file, file.with_extension("kept")).unwrap();
-        // There is always something at that place, or the node would begin a new file there.
+        // The rename is atomic, because the node would create a new file if the path were ever missing.
         fs::rename(&pipe, &file).unwrap();
     }
 }
 
-/// Lets it go on.
-fn thaw(dir: &Path) {
-    for file in FILES {
+/// Undoes [`hang_disk`]: unblocks the hung save and restores the state files.
+fn unhang_disk(dir: &Path) {
+    for file in STATE_FILES {
         let file = dir.join(file);
-        // Whoever waits for a reader goes on, and finds that this is no file.
+        // Opening the FIFO unblocks the hung save, which then fails because a FIFO is not a regular file.
         let _reader = fs::OpenOptions::new().read(true).write(true).open(&file).unwrap();
         fs::rename(file.with_extension("kept"), &file).unwrap();
     }
 }
 
-async fn health(node: &Node) -> Option<Health> {
-    let all = node.services().await.unwrap().current().await.unwrap();
-    all.first().map(|instance| instance.health)
+async fn first_instance_health(node: &Node) -> Option<Health> {
+    let instances = node.services().await.unwrap().current().await.unwrap();
+    instances.first().map(|instance| instance.health)
 }
 
-async fn until_health(node: &Node, wanted: Option<Health>) {
+async fn wait_for_health(node: &Node, expected_health: Option<Health>) {
     let mut events = node.events();
-    while health(node).await != wanted {
+    while first_instance_health(node).await != expected_health {
         events.next().await.expect("the node runs");
     }
 }
 
-/// The others learn how a service is, and that it is gone, whether the disk of its node fails or hangs. What has to last
-/// waits, and is there in the end.
+/// Other nodes learn of health changes and deregistrations although the disk fails or hangs. Durable writes
+/// wait for the disk, and the deregistration is saved once the disk recovers.
 #[tokio::test]
-async fn r70_a_disk_in_trouble_keeps_no_health_back() {
-    for hangs in [false, true] {
+async fn health_changes_spread_while_the_disk_fails_or_hangs() {
+    for is_hung in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let ann = builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
-        let bob = builder("bob", &[ann.address()]).start().await.unwrap();
-        let mut web = Registration::new(8080);
-        ann.register("web", "1", &web).await.unwrap();
-        until_health(&bob, Some(Health::Passing)).await;
-        if hangs {
-            hang(dir.path());
+        let ann = node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
+        let bob = node_builder("bob", &[ann.address()]).start().await.unwrap();
+        let mut registration = Registration::new(8080);
+        ann.register("web", "1", &registration).await.unwrap();
+        wait_for_health(&bob, Some(Health::Passing)).await;
+        if is_hung {
+            hang_disk(dir.path());
         } else {
-            block(dir.path(), true);
+            set_disk_failing(dir.path(), true);
         };
         let writer = ann.clone();
-        let written = tokio::spawn(async move { writer.set("color", "red").await });
-        for wanted in [Health::Failing, Health::Passing, Health::Maintenance] {
-            web.health = wanted;
-            ann.register("web", "1", &web).await.unwrap();
-            until_health(&bob, Some(wanted)).await;
+        let pending_write = tokio::spawn(async move { writer.set("color", "red").await });
+        for expected_health in [Health::Failing, Health::Passing, Health::Maintenance] {
+            registration.health = expected_health;
+            ann.register("web", "1", &registration).await.unwrap();
+            wait_for_health(&bob, Some(expected_health)).await;
         }
         assert!(ann.deregister("web", "1").await.unwrap());
-        until_health(&bob, None).await;
+        wait_for_health(&bob, None).await;
         ann.set_with_lifetime([("session", "a")], Lifetime::ephemeral()).await.unwrap();
         assert!(ann.get("ann", "color").await.unwrap().is_none(), "that has to last");
-        if hangs {
-            while !says(&ann, "the disk has not answered for ").await {
+        if is_hung {
+            while !has_warning(&ann, "the disk has not answered for ").await {
                 tokio::task::yield_now().await;
             }
             assert_eq!(ann.status().await.unwrap().disk, DiskHealth::Failing);
-            thaw(dir.path());
+            unhang_disk(dir.path());
         } else {
-            assert!(matches!(written.await.unwrap(), Err(Error::Disk(_))));
-            block(dir.path(), false);
+            assert!(matches!(pending_write.await.unwrap(), Err(Error::Disk(_))));
+            set_disk_failing(dir.path(), false);
         }
         while ann.status().await.unwrap().disk != DiskHealth::Well {
             tokio::task::yield_now().await;
         }
         ann.set("shape", "round").await.unwrap();
         ann.stop().await;
-        let ann = builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
+        let ann = node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
         assert!(ann.get("ann", "shape").await.unwrap().is_some());
-        assert!(health(&ann).await.is_none(), "the end of the service was saved, too");
+        assert!(first_instance_health(&ann).await.is_none(), "the end of the service was saved, too");
     }
 }
 
-/// A disk that hangs keeps nobody from leaving.
+/// A hung disk must not prevent a node from leaving.
 #[tokio::test]
-async fn r70_the_others_are_told_of_a_departure_while_the_disk_hangs() {
+async fn announces_its_departure_while_the_disk_hangs() {
     let dir = tempfile::tempdir().unwrap();
-    let ann = builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
-    let bob = builder("bob", &[ann.address()]).start().await.unwrap();
+    let ann = node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
+    let bob = node_builder("bob", &[ann.address()]).start().await.unwrap();
     let mut events = bob.events();
-    hang(dir.path());
+    hang_disk(dir.path());
     let writer = ann.clone();
-    let written = tokio::spawn(async move { writer.set("color", "red").await });
+    let pending_write = tokio::spawn(async move { writer.set("color", "red").await });
     while ann.status().await.unwrap().disk != DiskHealth::Failing {
         tokio::task::yield_now().await;
     }
     ann.leave().await.unwrap();
-    assert!(matches!(written.await.unwrap(), Err(Error::Stopped)));
+    assert!(matches!(pending_write.await.unwrap(), Err(Error::Stopped)));
     loop {
         match events.next().await.expect("bob runs") {
             Notice::Event(event) if event.node.as_str() == "ann" && event.kind == EventKind::Departed => {
@@ -233,48 +238,50 @@ async fn r70_the_others_are_told_of_a_departure_while_the_disk_hangs() {
             Notice::Gap { .. } => {}
         }
     }
-    thaw(dir.path());
+    unhang_disk(dir.path());
 }
 
-/// After the last handle is gone, the node writes down the others that it knew, and then nothing any more.
+/// The caller may delete the data directory as soon as the dropped node has ended.
 #[tokio::test(start_paused = true)]
-async fn the_directory_of_a_dropped_node_is_free_once_it_has_ended() {
+async fn a_dropped_node_writes_no_new_files_and_releases_its_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let network = tidings::Network::new();
-    let ann = Node::builder("ann").network(&network).start().await.expect("it starts");
-    let mut live = ann.live_nodes().await.expect("it runs");
+    let ann = Node::builder("ann").network(&network).start().await.expect("the node starts");
+    let mut live_nodes = ann.live_nodes().await.expect("the node is running");
     let bob_dir = dir.path().join("bob");
     let bob = Node::builder("bob").network(&network).seeds(["ann"]).data_dir(&bob_dir);
-    let bob = bob.start().await.expect("it starts");
-    live.wait_for(|nodes| nodes.len() == 2).await.expect("it runs");
-    let files = || {
+    let bob = bob.start().await.expect("the node starts");
+    live_nodes.wait_for(|nodes| nodes.len() == 2).await.expect("the node is running");
+    let list_files = || {
         let entries = fs::read_dir(&bob_dir).expect("it is there");
         entries.map(|entry| entry.expect("it can be read").file_name()).collect::<BTreeSet<_>>()
     };
     let ended = bob.ended();
-    let before = files();
+    let files_before = list_files();
     drop(bob);
     ended.await;
-    assert_eq!(files(), before, "nothing new is written for a node that was dropped");
+    assert_eq!(list_files(), files_before, "nothing new is written for a node that was dropped");
     fs::remove_dir_all(&bob_dir).expect("nobody writes there");
-    live.wait_for(|nodes| nodes.len() == 1).await.expect("it runs");
+    live_nodes.wait_for(|nodes| nodes.len() == 1).await.expect("the node is running");
     assert!(!bob_dir.exists());
 }
 
-/// Whoever holds a lease renews it after any number of restarts of the node that has the key.
+/// The holder of a lease can renew it with its last revision, however often the key's owner has restarted.
 #[tokio::test(start_paused = true)]
-async fn a_lease_outlives_restarts_of_its_owner() {
+async fn a_lease_survives_restarts_of_its_owner() {
     let dir = tempfile::tempdir().expect("a directory");
     let network = tidings::Network::new();
-    let start = || Node::builder("owner").network(&network).data_dir(dir.path()).start();
-    let renew = |lease| Request::set("lease", "ann").map(|request| request.expecting(lease)).expect("a key");
-    let mut lease = ABSENT_REVISION;
+    let start_node = || Node::builder("owner").network(&network).data_dir(dir.path()).start();
+    let renew_request = |lease_revision| {
+        Request::set("lease", "ann").map(|request| request.expecting(lease_revision)).expect("a key")
+    };
+    let mut lease_revision = ABSENT_REVISION;
     for restarts in [1, 2, 5] {
-        let owner = start().await.expect("it starts");
-        lease = owner.change(renew(lease)).await.expect("it has the lease");
+        let owner = start_node().await.expect("the node starts");
+        lease_revision = owner.change(renew_request(lease_revision)).await.expect("it has the lease");
         owner.stop().await;
         for _ in 1..restarts {
-            start().await.expect("it starts").stop().await;
+            start_node().await.expect("the node starts").stop().await;
         }
     }
 }

@@ -1,22 +1,23 @@
-//! The library as its users meet it: real nodes on loopback, in one process.
+//! Integration tests of the library's public API. They run real nodes in one process, on loopback or on an
+//! in-memory network.
 
-mod allowed;
+mod allowed_requests;
 mod cluster;
 mod disk;
 mod doctor;
 mod drain;
 #[cfg(feature = "encryption")]
 mod encryption;
-mod example;
+mod examples;
 mod face;
-mod limit;
-mod live;
+mod fault_injection;
+mod live_nodes;
 mod queries;
+mod rate_limit;
 mod requests;
 mod routing;
 mod services;
-mod silence;
+mod silent_nodes;
 mod topics;
 mod transport;
-mod trouble;
 mod watch;

@@ -1,11 +1,11 @@
-//! Queries to the subscribers of a topic, between nodes on sockets.
+//! Tests of queries to the subscribers of a topic, between nodes on loopback sockets.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings::{Builder, Delivery, Error, Node, Subscription};
 
-fn builder(name: &str, seeds: &[SocketAddr]) -> Builder {
+fn node_builder(name: &str, seeds: &[SocketAddr]) -> Builder {
     let seeds = seeds.iter().map(ToString::to_string);
     Node::builder(name)
         .cluster("queries")
@@ -14,12 +14,13 @@ fn builder(name: &str, seeds: &[SocketAddr]) -> Builder {
         .interval(Duration::from_millis(100))
 }
 
-/// Answers the next query with `answer`, and with the question itself.
-async fn answer(mut subscription: Subscription, answer: &str) {
+/// Answers the next query with `prefix` followed by the query's value, and then with a duplicate that must be
+/// ignored.
+async fn answer_next_query(mut subscription: Subscription, prefix: &str) {
     subscription.answer_queries();
     while let Some(delivery) = subscription.next().await {
         if let Delivery::Query(query) = delivery {
-            assert!(query.answer(format!("{answer} {}", query.value)).await.unwrap());
+            assert!(query.answer(format!("{prefix} {}", query.value)).await.unwrap());
             assert!(query.answer("only the first answer counts").await.unwrap());
             return;
         }
@@ -27,33 +28,33 @@ async fn answer(mut subscription: Subscription, answer: &str) {
 }
 
 #[tokio::test]
-async fn all_subscribers_are_asked_and_who_does_not_answer_is_named() {
-    let ann = builder("ann", &[]).start().await.unwrap();
-    let bob = builder("bob", &[ann.address()]).start().await.unwrap();
+async fn a_query_collects_all_answers_and_lists_missing_subscribers() {
+    let ann = node_builder("ann", &[]).start().await.unwrap();
+    let bob = node_builder("bob", &[ann.address()]).start().await.unwrap();
     while ann.members().await.unwrap().len() < 2 {
         tokio::task::yield_now().await;
     }
-    // This one only reads, and is not waited for.
+    // This subscriber does not answer queries, so the query does not wait for it.
     let _reader = bob.subscribe("load").await.unwrap();
-    for (node, text) in [(&ann, "a"), (&bob, "b"), (&bob, "c")] {
-        tokio::spawn(answer(node.subscribe("load").await.unwrap(), text));
+    for (node, prefix) in [(&ann, "a"), (&bob, "b"), (&bob, "c")] {
+        tokio::spawn(answer_next_query(node.subscribe("load").await.unwrap(), prefix));
     }
-    // These two begin to answer once their tasks run.
+    // The subscribers only start to answer queries once their tasks have run.
     tokio::task::yield_now().await;
-    let long = Duration::from_secs(60);
-    let all = ann.query("load", "now", long).await.unwrap();
-    let mut values: Vec<_> = all.answers.iter().map(|answer| answer.value.to_string()).collect();
+    let long_timeout = Duration::from_secs(60);
+    let result = ann.query("load", "now", long_timeout).await.unwrap();
+    let mut values: Vec<_> = result.answers.iter().map(|answer| answer.value.to_string()).collect();
     values.sort();
     assert_eq!(values, ["a now", "b now", "c now"]);
-    assert!(all.missing.is_empty() && all.silent.is_empty() && all.older.is_empty(), "{all:?}");
+    assert!(result.missing.is_empty() && result.silent.is_empty() && result.older.is_empty(), "{result:?}");
 
-    let quiet = bob.subscribe("load").await.unwrap();
-    quiet.answer_queries();
-    let all = ann.query("load", "again", Duration::from_secs(1)).await.unwrap();
+    let silent_subscriber = bob.subscribe("load").await.unwrap();
+    silent_subscriber.answer_queries();
+    let result = ann.query("load", "again", Duration::from_secs(1)).await.unwrap();
     assert_eq!(
-        all.missing.into_iter().map(|(node, number)| (node.to_string(), number)).collect::<Vec<_>>(),
+        result.missing.into_iter().map(|(node, count)| (node.to_string(), count)).collect::<Vec<_>>(),
         [("bob".to_owned(), 1)]
     );
     assert!(!ann.answer_query("0123456789abcdef-0", "nobody asked").await.unwrap());
-    assert!(matches!(ann.query("load", vec![0; 70_000], long).await, Err(Error::Publish(_))));
+    assert!(matches!(ann.query("load", vec![0; 70_000], long_timeout).await, Err(Error::Publish(_))));
 }

@@ -1,4 +1,4 @@
-//! Asking the owner, from one real node to another.
+//! Tests of change requests, with which one node asks the owner of a key to change it.
 
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidings::{Builder, Error, Key, Node, Request, RequestOutcome, WriteError};
 use tokio::runtime::Handle;
 
-fn builder(name: &str) -> Builder {
+fn node_builder(name: &str) -> Builder {
     Node::builder(name).cluster("test").listen((Ipv4Addr::LOCALHOST, 0)).interval(Duration::from_millis(20))
 }
 
@@ -15,125 +15,140 @@ fn key(key: &str) -> Key {
     Key::new(key).unwrap()
 }
 
-/// The owner, and one that knows it.
-async fn two(owner: Builder) -> (Node, Node) {
-    let owner = owner.start().await.unwrap();
-    let other = builder("other").seeds([owner.address().to_string()]).start().await.unwrap();
-    let mut events = other.events();
-    while other.members().await.unwrap().len() < 2 {
+/// Starts the owner and a second node, and waits until the second node knows the owner.
+async fn start_owner_and_requester(owner_builder: Builder) -> (Node, Node) {
+    let owner = owner_builder.start().await.unwrap();
+    let requester_node = node_builder("other").seeds([owner.address().to_string()]).start().await.unwrap();
+    let mut events = requester_node.events();
+    while requester_node.members().await.unwrap().len() < 2 {
         events.next().await;
     }
-    (owner, other)
+    (owner, requester_node)
 }
 
 #[tokio::test]
-async fn the_user_decides_who_may_change_what() {
-    let (owner, other) = two(builder("owner").decide_requests(|question| {
-        let is_small = question.request.value.as_ref().is_none_or(|value| value.as_bytes().len() < 6);
-        match question.requester.as_str() {
-            "other" if is_small => Ok(()),
-            requester => Err(format!("{requester} asks for too much")),
-        }
-    }))
-    .await;
-    let RequestOutcome::Applied(first) =
-        other.request("owner", "color", Some("green".into()), None).await.unwrap()
+async fn the_request_handler_grants_or_refuses_each_request() {
+    let (owner, requester_node) =
+        start_owner_and_requester(node_builder("owner").decide_requests(|incoming| {
+            let is_small = incoming.request.value.as_ref().is_none_or(|value| value.as_bytes().len() < 6);
+            match incoming.requester.as_str() {
+                "other" if is_small => Ok(()),
+                requester => Err(format!("{requester} asks for too much")),
+            }
+        }))
+        .await;
+    let RequestOutcome::Applied(first_revision) =
+        requester_node.request("owner", "color", Some("green".into()), None).await.unwrap()
     else {
         panic!("it is granted")
     };
-    let found = owner.get("owner", "color").await.unwrap().unwrap();
-    assert_eq!(((found.generation, found.version), found.value.as_str()), (first, Some("green")));
-    let refused = other.request("owner", "color", Some("vermilion".into()), None).await.unwrap();
-    assert_eq!(refused, RequestOutcome::Refused("other asks for too much".to_owned()));
+    let record = owner.get("owner", "color").await.unwrap().unwrap();
+    assert_eq!(((record.generation, record.version), record.value.as_str()), (first_revision, Some("green")));
+    let outcome = requester_node.request("owner", "color", Some("vermilion".into()), None).await.unwrap();
+    assert_eq!(outcome, RequestOutcome::Refused("other asks for too much".to_owned()));
     assert!(matches!(
-        other.request("owner", "color", None, Some(first)).await,
+        requester_node.request("owner", "color", None, Some(first_revision)).await,
         Ok(RequestOutcome::Applied(_))
     ));
     assert_eq!(
-        other.request("owner", "color", None, Some(first)).await.unwrap(),
+        requester_node.request("owner", "color", None, Some(first_revision)).await.unwrap(),
         RequestOutcome::Conflict(None)
     );
 }
 
 #[tokio::test]
-async fn what_cannot_be_asked_is_said() {
-    let (owner, other) = two(builder("owner")).await;
-    let unknown = other.request("nobody", "color", None, None).await.unwrap_err();
-    assert_eq!(unknown.to_string(), "no other node nobody is known");
-    let reserved = other.request("owner", "tidings/x", None, None).await;
-    assert!(matches!(reserved, Err(Error::Write(WriteError::Reserved { .. }))));
-    let large = other.request("owner", "color", Some(vec![0; 65_536].into()), None).await;
-    assert!(matches!(large, Err(Error::Write(WriteError::ValueTooLong { .. }))));
-    assert!(matches!(other.request("owner", "color", None, None).await, Ok(RequestOutcome::NotAllowed)));
+async fn invalid_or_unanswered_requests_fail_with_a_reason() {
+    let (owner, requester_node) = start_owner_and_requester(node_builder("owner")).await;
+    let unknown_owner_error = requester_node.request("nobody", "color", None, None).await.unwrap_err();
+    assert_eq!(unknown_owner_error.to_string(), "no other node nobody is known");
+    let reserved_key_result = requester_node.request("owner", "tidings/x", None, None).await;
+    assert!(matches!(reserved_key_result, Err(Error::Write(WriteError::Reserved { .. }))));
+    let oversize_result = requester_node.request("owner", "color", Some(vec![0; 65_536].into()), None).await;
+    assert!(matches!(oversize_result, Err(Error::Write(WriteError::ValueTooLong { .. }))));
+    assert!(matches!(
+        requester_node.request("owner", "color", None, None).await,
+        Ok(RequestOutcome::NotAllowed)
+    ));
     owner.stop().await;
-    let wait = Duration::from_millis(100);
-    let late = other.request_change("owner", Request::new(key("color"), None), wait).await.unwrap_err();
-    let said = "no answer of owner came within 100 ms: the request is withdrawn, and may still be granted";
-    assert_eq!(late.to_string(), said);
+    let timeout = Duration::from_millis(100);
+    let timeout_error =
+        requester_node.request_change("owner", Request::new(key("color"), None), timeout).await.unwrap_err();
+    let expected_message =
+        "no answer of owner came within 100 ms: the request is withdrawn, and may still be granted";
+    assert_eq!(timeout_error.to_string(), expected_message);
 }
 
-/// Who asks for what is its own, writes.
+/// A request that a node addresses to itself is an ordinary write, which needs no permission.
 #[tokio::test]
-async fn a_node_changes_its_own_keys_on_terms() {
-    let node = builder("owner").start().await.unwrap();
-    let RequestOutcome::Applied(first) =
+async fn a_node_changes_its_own_keys_with_compare_and_set() {
+    let node = node_builder("owner").start().await.unwrap();
+    let RequestOutcome::Applied(first_revision) =
         node.request("owner", "color", Some("red".into()), None).await.unwrap()
     else {
         panic!("nobody else decides")
     };
-    let change = |value| Request { expected: Some(first), ..Request::new(key("color"), value) };
-    node.change(change(Some("green".into()))).await.unwrap();
-    let conflict = node.change(change(None)).await.unwrap_err();
-    assert!(matches!(&conflict, Error::Write(WriteError::Conflict { current: Some(_), .. })), "{conflict}");
+    let conditional_request =
+        |value| Request { expected: Some(first_revision), ..Request::new(key("color"), value) };
+    node.change(conditional_request(Some("green".into()))).await.unwrap();
+    let error = node.change(conditional_request(None)).await.unwrap_err();
+    assert!(matches!(&error, Error::Write(WriteError::Conflict { current: Some(_), .. })), "{error}");
     assert!(matches!(
-        node.request("owner", "color", None, Some(first)).await.unwrap(),
-        RequestOutcome::Conflict(Some(now)) if now.1 > first.1
+        node.request("owner", "color", None, Some(first_revision)).await.unwrap(),
+        RequestOutcome::Conflict(Some(current)) if current.1 > first_revision.1
     ));
 }
 
-/// A policy may ask its own node, and one that panics refuses.
+/// A handler that panics refuses the request, and the node keeps running.
 #[tokio::test]
-async fn what_a_policy_does_is_no_danger_to_its_node() {
-    let own = Arc::new(OnceLock::<Node>::new());
-    let me = Arc::clone(&own);
-    let (owner, other) = two(builder("owner").decide_requests(move |question| {
-        let level: u8 = question.request.value.as_ref().unwrap().as_str().unwrap().parse().unwrap();
-        let members = Handle::current().block_on(me.get().unwrap().members()).unwrap();
-        if members.len() == usize::from(level) { Ok(()) } else { Err("count again".to_owned()) }
-    }))
-    .await;
-    own.set(owner.clone()).unwrap();
+async fn a_request_handler_may_panic_or_call_its_own_node() {
+    let owner_cell = Arc::new(OnceLock::<Node>::new());
+    let policy_owner_cell = Arc::clone(&owner_cell);
+    let (owner, requester_node) =
+        start_owner_and_requester(node_builder("owner").decide_requests(move |incoming| {
+            let expected_members: u8 =
+                incoming.request.value.as_ref().unwrap().as_str().unwrap().parse().unwrap();
+            let members = Handle::current().block_on(policy_owner_cell.get().unwrap().members()).unwrap();
+            if members.len() == usize::from(expected_members) {
+                Ok(())
+            } else {
+                Err("count again".to_owned())
+            }
+        }))
+        .await;
+    owner_cell.set(owner.clone()).unwrap();
     for (value, expected) in [
         ("high", RequestOutcome::Refused("its policy for requests failed".to_owned())),
         ("3", RequestOutcome::Refused("count again".to_owned())),
     ] {
-        assert_eq!(other.request("owner", "level", Some(value.into()), None).await.unwrap(), expected);
+        assert_eq!(
+            requester_node.request("owner", "level", Some(value.into()), None).await.unwrap(),
+            expected
+        );
     }
-    let granted = other.request("owner", "level", Some("2".into()), None).await.unwrap();
-    assert!(matches!(granted, RequestOutcome::Applied(_)), "{granted:?}");
+    let outcome = requester_node.request("owner", "level", Some("2".into()), None).await.unwrap();
+    assert!(matches!(outcome, RequestOutcome::Applied(_)), "{outcome:?}");
     assert!(owner.status().await.is_ok());
 }
 
-/// What may be asked for can change while the node runs, and so can its seeds.
 #[tokio::test]
-async fn a_running_node_takes_other_terms() {
-    let (owner, other) = two(builder("owner")).await;
+async fn allowed_requests_patience_and_seeds_can_change_at_runtime() {
+    let (owner, requester_node) = start_owner_and_requester(node_builder("owner")).await;
     assert!(matches!(
-        other.request("owner", "a", Some("1".into()), None).await,
+        requester_node.request("owner", "a", Some("1".into()), None).await,
         Ok(RequestOutcome::NotAllowed)
     ));
     owner.set_allowed_requests(["a*"]).await.unwrap();
     assert!(matches!(
-        other.request("owner", "a", Some("1".into()), None).await,
+        requester_node.request("owner", "a", Some("1".into()), None).await,
         Ok(RequestOutcome::Applied(_))
     ));
     owner.set_patience(7).await.unwrap();
     assert!(matches!(owner.set_patience(1_001).await, Err(Error::Config(_))));
-    let third = builder("third").start().await.unwrap();
-    assert!(matches!(third.set_seeds(["no where"]).await, Err(Error::Seed { .. })));
-    third.set_seeds([owner.address().to_string()]).await.unwrap();
-    let mut events = third.events();
-    while third.members().await.unwrap().len() < 3 {
+    let third_node = node_builder("third").start().await.unwrap();
+    assert!(matches!(third_node.set_seeds(["no where"]).await, Err(Error::Seed { .. })));
+    third_node.set_seeds([owner.address().to_string()]).await.unwrap();
+    let mut events = third_node.events();
+    while third_node.members().await.unwrap().len() < 3 {
         events.next().await;
     }
 }

@@ -1,88 +1,99 @@
-//! Services at hand: their live instances, and readers that do not keep a node running.
+//! Tests of the readers of service instances, including detached readers, which do not keep their node
+//! running.
 
 use std::thread;
 
 use tidings::{BalancingStrategy, Builder, Error, Instance, Lifetime, Network, Node, Registration};
 
-fn web(network: &Network, name: &str) -> Builder {
+fn web_node_builder(network: &Network, name: &str) -> Builder {
     Node::builder(name).network(network).seeds(["ann"]).register("web", "1", Registration::new(80))
 }
 
-fn nodes(all: &[Instance]) -> Vec<&str> {
-    all.iter().map(|one| one.node.as_str()).collect()
+fn node_names(instances: &[Instance]) -> Vec<&str> {
+    instances.iter().map(|instance| instance.node.as_str()).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_live_instances_of_a_service_are_at_hand() {
+async fn live_service_tracks_the_live_instances_of_one_service() {
     let network = Network::new();
-    let ann = web(&network, "ann").start().await.unwrap();
-    let mut live = ann.live_service("Web").await.unwrap();
-    assert_eq!(nodes(&live.changed().await.unwrap()), ["ann"], "at once");
-    let bob = web(&network, "bob").start().await.unwrap();
-    assert_eq!(nodes(&live.changed().await.unwrap()), ["ann", "bob"]);
-    let reader = live.clone();
-    assert_eq!(nodes(&thread::spawn(move || reader.instances()).join().unwrap()), ["ann", "bob"]);
+    let ann = web_node_builder(&network, "ann").start().await.unwrap();
+    let mut live_service = ann.live_service("Web").await.unwrap();
+    assert_eq!(node_names(&live_service.changed().await.unwrap()), ["ann"], "at once");
+    let bob = web_node_builder(&network, "bob").start().await.unwrap();
+    assert_eq!(node_names(&live_service.changed().await.unwrap()), ["ann", "bob"]);
+    let reader = live_service.clone();
+    assert_eq!(node_names(&thread::spawn(move || reader.instances()).join().unwrap()), ["ann", "bob"]);
 
-    // Neither another service nor one that fails is news.
+    // Neither an instance of another service nor a failing instance counts as a change.
     bob.register("db", "1", &Registration::new(81)).await.unwrap();
     bob.register("web", "2", &Registration::new(82).failing("no database")).await.unwrap();
     bob.register("web", "1", &Registration::new(83).with_address([10, 0, 0, 7])).await.unwrap();
-    let changed = live.changed().await.unwrap();
+    let instances = live_service.changed().await.unwrap();
     assert_eq!(
-        (nodes(&changed), changed[1].address.to_string()),
+        (node_names(&instances), instances[1].address.to_string()),
         (vec!["ann", "bob"], "10.0.0.7:83".to_owned())
     );
 
     bob.stop().await;
-    assert_eq!(nodes(&live.wait_for(|all| all.len() < 2).await.unwrap()), ["ann"]);
+    assert_eq!(node_names(&live_service.wait_for(|instances| instances.len() < 2).await.unwrap()), ["ann"]);
     let ended = ann.ended();
     drop(ann);
     ended.await;
-    assert!(matches!(live.wait_for(|all| all.len() > 1).await, Err(Error::Stopped)));
-    assert!(live.instances().is_empty());
+    assert!(matches!(live_service.wait_for(|instances| instances.len() > 1).await, Err(Error::Stopped)));
+    assert!(live_service.instances().is_empty());
     assert!(matches!(bob.live_service("web").await, Err(Error::Stopped)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_of_all_services_begins_with_what_there_is() {
+async fn a_reader_of_all_services_starts_with_the_current_instances() {
     let network = Network::new();
-    let ann = web(&network, "ann").start().await.unwrap();
+    let ann = web_node_builder(&network, "ann").start().await.unwrap();
     let mut services = ann.services().await.unwrap();
     assert_eq!(services.next().await.unwrap().len(), 1);
-    let _bob = web(&network, "bob").start().await.unwrap();
+    let _bob = web_node_builder(&network, "bob").start().await.unwrap();
     assert_eq!(services.next().await.unwrap().len(), 2);
     ann.deregister("web", "1").await.unwrap();
-    while nodes(&services.changed().await.unwrap()) != ["bob"] {}
+    while node_names(&services.changed().await.unwrap()) != ["bob"] {}
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_readers_that_are_not_detached_keep_a_node_running() {
     let network = Network::new();
-    let node = web(&network, "ann").start().await.unwrap();
-    let held = node.balancer("web", BalancingStrategy::default()).await.unwrap();
-    let loose = held.clone().detached();
+    let node = web_node_builder(&network, "ann").start().await.unwrap();
+    let attached_balancer = node.balancer("web", BalancingStrategy::default()).await.unwrap();
+    let detached_balancer = attached_balancer.clone().detached();
     let mut services = node.services().await.unwrap().detached();
     let ended = node.ended();
     drop(node);
-    assert!(loose.pick().await.unwrap().is_some() && services.next().await.is_ok());
-    drop(held);
+    assert!(detached_balancer.pick().await.unwrap().is_some() && services.next().await.is_ok());
+    drop(attached_balancer);
     ended.await;
-    assert!(matches!(loose.pick().await, Err(Error::Stopped)));
+    assert!(matches!(detached_balancer.pick().await, Err(Error::Stopped)));
     assert!(matches!(services.changed().await, Err(Error::Stopped)));
 }
 
-/// A chain of settings goes on, whatever is wrong in it, and the start says it.
+/// Builder methods never fail, so that they can be chained. `start` reports the error instead.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_cannot_begin_with_something_says_so_at_the_start() {
+async fn start_reports_the_first_invalid_builder_setting() {
     let network = Network::new();
-    let wrong = async |builder: Builder| builder.weight(3).start().await.unwrap_err();
-    let begin = || web(&network, "ann");
-    assert!(matches!(wrong(begin().register("a b", "1", Registration::new(1))).await, Error::Service(_)));
-    assert!(matches!(wrong(begin().register("a", "1", Registration::new(0))).await, Error::Registration(_)));
-    assert!(matches!(wrong(begin().set("", "green")).await, Error::Write(_)));
-    let first = begin().set("", "green").register("a b", "1", Registration::new(1));
-    assert!(matches!(wrong(first).await, Error::Write(_)), "the first thing that is wrong");
-    let node =
-        begin().set("a", "1").set_with_lifetime([("b", "2")], Lifetime::ephemeral()).start().await.unwrap();
+    let start_error = async |builder: Builder| builder.weight(3).start().await.unwrap_err();
+    let new_builder = || web_node_builder(&network, "ann");
+    assert!(matches!(
+        start_error(new_builder().register("a b", "1", Registration::new(1))).await,
+        Error::Service(_)
+    ));
+    assert!(matches!(
+        start_error(new_builder().register("a", "1", Registration::new(0))).await,
+        Error::Registration(_)
+    ));
+    assert!(matches!(start_error(new_builder().set("", "green")).await, Error::Write(_)));
+    let twice_invalid = new_builder().set("", "green").register("a b", "1", Registration::new(1));
+    assert!(matches!(start_error(twice_invalid).await, Error::Write(_)), "the first thing that is wrong");
+    let node = new_builder()
+        .set("a", "1")
+        .set_with_lifetime([("b", "2")], Lifetime::ephemeral())
+        .start()
+        .await
+        .unwrap();
     assert_eq!(node.live_nodes().await.unwrap().nodes().get("ann").unwrap().keys_with_prefix("b").count(), 1);
 }

@@ -1,4 +1,4 @@
-//! Nodes over transports that are written here, with public names alone.
+//! Tests of nodes on custom transports, which are implemented here with only the public API.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,61 +12,73 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
-/// Where the datagrams and the streams of a node come in.
-type Doors = (UnboundedSender<(Vec<u8>, SocketAddr)>, UnboundedSender<(ByteStream, SocketAddr)>);
+/// The senders that deliver incoming datagrams and streams to one node.
+type InboundSenders = (UnboundedSender<(Vec<u8>, SocketAddr)>, UnboundedSender<(ByteStream, SocketAddr)>);
 
-/// Carries datagrams between nodes. Of ten, it loses one, repeats one, and lets another one wait for the next.
+/// An in-process network between nodes. Of every ten datagrams, it drops one, duplicates one, and delays one
+/// until after the next.
 #[derive(Default)]
-struct Hub {
-    doors: BTreeMap<SocketAddr, Doors>,
-    datagrams: usize,
-    longest: usize,
-    late: Option<(Vec<u8>, SocketAddr, SocketAddr)>,
+struct LossyHub {
+    senders_by_address: BTreeMap<SocketAddr, InboundSenders>,
+    datagram_count: usize,
+    max_datagram_bytes: usize,
+    delayed_datagram: Option<(Vec<u8>, SocketAddr, SocketAddr)>,
 }
 
-impl Hub {
+impl LossyHub {
     fn deliver(&self, datagram: Vec<u8>, from: SocketAddr, to: SocketAddr) {
-        // Nobody may be there any more.
-        let _ = self.doors.get(&to).map(|(datagrams, _)| datagrams.send((datagram, from)));
+        if let Some((datagram_sender, _)) = self.senders_by_address.get(&to) {
+            // The destination node may have stopped.
+            let _ = datagram_sender.send((datagram, from));
+        }
     }
 }
 
-/// A node's place at the hub.
-struct Place {
-    hub: Arc<Mutex<Hub>>,
+/// The transport that connects one node to the [`LossyHub`].
+struct HubTransport {
+    hub: Arc<Mutex<LossyHub>>,
     address: SocketAddr,
     has_streams: bool,
     datagrams: AsyncMutex<UnboundedReceiver<(Vec<u8>, SocketAddr)>>,
     streams: AsyncMutex<UnboundedReceiver<(ByteStream, SocketAddr)>>,
 }
 
-impl Place {
-    fn new(hub: &Arc<Mutex<Hub>>, last: u8, has_streams: bool) -> Self {
-        let address = ([10, 0, 0, last], 1).into();
-        let (datagrams, inbox) = unbounded_channel();
-        let (streams, opened) = unbounded_channel();
-        hub.lock().unwrap().doors.insert(address, (datagrams, streams));
-        Self { hub: Arc::clone(hub), address, has_streams, datagrams: inbox.into(), streams: opened.into() }
+impl HubTransport {
+    fn new(hub: &Arc<Mutex<LossyHub>>, last_octet: u8, has_streams: bool) -> Self {
+        let address = ([10, 0, 0, last_octet], 1).into();
+        let (datagram_sender, datagram_receiver) = unbounded_channel();
+        let (stream_sender, stream_receiver) = unbounded_channel();
+        hub.lock().unwrap().senders_by_address.insert(address, (datagram_sender, stream_sender));
+        Self {
+            hub: Arc::clone(hub),
+            address,
+            has_streams,
+            datagrams: datagram_receiver.into(),
+            streams: stream_receiver.into(),
+        }
     }
 }
 
-impl Transport for Place {
+impl Transport for HubTransport {
     fn address(&self) -> SocketAddr {
         self.address
     }
 
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         let mut hub = self.hub.lock().unwrap();
-        hub.datagrams += 1;
-        hub.longest = hub.longest.max(datagram.len());
-        match hub.datagrams % 10 {
+        hub.datagram_count += 1;
+        hub.max_datagram_bytes = hub.max_datagram_bytes.max(datagram.len());
+        match hub.datagram_count % 10 {
             3 => {}
-            5 => hub.late = Some((datagram.to_vec(), self.address, to)),
-            7 => (0..2).for_each(|_| hub.deliver(datagram.to_vec(), self.address, to)),
+            5 => hub.delayed_datagram = Some((datagram.to_vec(), self.address, to)),
+            7 => {
+                hub.deliver(datagram.to_vec(), self.address, to);
+                hub.deliver(datagram.to_vec(), self.address, to);
+            }
             _ => hub.deliver(datagram.to_vec(), self.address, to),
         }
-        if hub.datagrams % 10 != 5
-            && let Some((datagram, from, to)) = hub.late.take()
+        if hub.datagram_count % 10 != 5
+            && let Some((datagram, from, to)) = hub.delayed_datagram.take()
         {
             hub.deliver(datagram, from, to);
         }
@@ -81,12 +93,12 @@ impl Transport for Place {
         if !self.has_streams {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        let (here, there) = duplex(1_000);
+        let (local_end, remote_end) = duplex(1_000);
         let hub = self.hub.lock().unwrap();
-        let (_, streams) = hub.doors.get(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
-        let opened = streams.send((ByteStream::new(there), self.address));
-        opened.map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok(ByteStream::new(here))
+        let (_, stream_sender) = hub.senders_by_address.get(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
+        let send_result = stream_sender.send((ByteStream::new(remote_end), self.address));
+        send_result.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        Ok(ByteStream::new(local_end))
     }
 
     async fn accept(&self) -> io::Result<(ByteStream, SocketAddr)> {
@@ -94,76 +106,86 @@ impl Transport for Place {
     }
 }
 
-/// Ann writes the largest value, and the others get it. Then one of them crashes.
-async fn share_and_crash(has_streams: bool) -> (Vec<Node>, Arc<Mutex<Hub>>) {
+/// Starts three nodes, replicates a value of the maximum size, and then crashes the third node. Returns the
+/// two survivors and the hub.
+async fn replicate_large_value_and_crash_a_node(has_streams: bool) -> (Vec<Node>, Arc<Mutex<LossyHub>>) {
     let hub = Arc::default();
     let mut nodes = Vec::new();
-    for (last, name) in [(1, "ann"), (2, "bob"), (3, "cyd")] {
-        let builder = Node::builder(name).transport(Place::new(&hub, last, has_streams));
+    for (last_octet, name) in [(1, "ann"), (2, "bob"), (3, "cyd")] {
+        let builder = Node::builder(name).transport(HubTransport::new(&hub, last_octet, has_streams));
         nodes.push(builder.seeds(["10.0.0.1:1"]).start().await.unwrap());
     }
-    let large = vec![7; 64 << 10];
-    nodes[0].set("large", &large).await.unwrap();
+    let large_value = vec![7; 64 << 10];
+    nodes[0].set("large", &large_value).await.unwrap();
     for node in &nodes {
-        let mut live = node.live_nodes().await.unwrap();
-        let all = live.wait_for(|live| live.len() == 3 && live.get("ann").unwrap().get("large").is_some());
-        assert_eq!(all.await.unwrap().get("ann").unwrap().get("large").unwrap().as_bytes(), large);
+        let mut live_nodes = node.live_nodes().await.unwrap();
+        let replicated = live_nodes.wait_for(|live_nodes| {
+            live_nodes.len() == 3 && live_nodes.get("ann").unwrap().get("large").is_some()
+        });
+        assert_eq!(
+            replicated.await.unwrap().get("ann").unwrap().get("large").unwrap().as_bytes(),
+            large_value
+        );
     }
     nodes.remove(2).stop().await;
     for node in &nodes {
-        node.live_nodes().await.unwrap().wait_for(|live| live.len() == 2).await.unwrap();
+        node.live_nodes().await.unwrap().wait_for(|live_nodes| live_nodes.len() == 2).await.unwrap();
     }
     (nodes, hub)
 }
 
 #[tokio::test(start_paused = true)]
-async fn datagrams_are_enough() {
-    let (nodes, hub) = share_and_crash(false).await;
+async fn a_transport_without_streams_replicates_large_values() {
+    let (nodes, hub) = replicate_large_value_and_crash_a_node(false).await;
     let status = nodes[1].status().await.unwrap();
     assert_eq!((status.warnings, status.blocked_streams), (vec![], vec![]));
     assert_eq!(status.received.stream_bytes, 0);
-    assert!((1_000..=1_200).contains(&hub.lock().unwrap().longest));
+    assert!((1_000..=1_200).contains(&hub.lock().unwrap().max_datagram_bytes));
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_carry_what_is_large() {
-    let (nodes, _) = share_and_crash(true).await;
+async fn large_values_use_streams_if_the_transport_has_them() {
+    let (nodes, _) = replicate_large_value_and_crash_a_node(true).await;
     let status = nodes[1].status().await.unwrap();
     assert!(status.received.stream_bytes > 64 << 10, "{status:?}");
     assert_eq!(status.warnings, Vec::<String>::new());
 }
 
-/// What stands still in a [`Stuck`] transport.
+/// The operation that hangs or fails in a [`FaultyTransport`].
 #[derive(Clone, Copy, PartialEq)]
-enum Still {
+enum FaultyOperation {
     Sending,
     Connecting,
     Receiving,
 }
 
-/// A transport of which a part does not work.
-struct Stuck {
-    place: Place,
-    still: Still,
-    /// Its clones count whether the transport is still there.
-    _there: Arc<()>,
+/// A transport in which connecting always hangs, and sending can hang or receiving can fail as well.
+struct FaultyTransport {
+    inner: HubTransport,
+    faulty_operation: FaultyOperation,
+    /// A token whose reference count shows the test whether this transport has been dropped.
+    _drop_token: Arc<()>,
 }
 
-impl Transport for Stuck {
+impl Transport for FaultyTransport {
     fn address(&self) -> SocketAddr {
-        self.place.address
+        self.inner.address
     }
 
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        if self.still == Still::Sending {
+        if self.faulty_operation == FaultyOperation::Sending {
             std::future::pending::<()>().await;
         }
-        self.place.send(datagram, to).await
+        self.inner.send(datagram, to).await
     }
 
     async fn receive(&self) -> io::Result<(Vec<u8>, SocketAddr)> {
-        let received = self.place.receive().await;
-        if self.still == Still::Receiving { Err(io::Error::other("torn")) } else { received }
+        let received = self.inner.receive().await;
+        if self.faulty_operation == FaultyOperation::Receiving {
+            Err(io::Error::other("torn"))
+        } else {
+            received
+        }
     }
 
     async fn connect(&self, _: SocketAddr) -> io::Result<ByteStream> {
@@ -171,71 +193,79 @@ impl Transport for Stuck {
     }
 }
 
-async fn beside_ann(still: Still) -> (Node, Node, Arc<()>) {
+async fn start_with_faulty_transport(faulty_operation: FaultyOperation) -> (Node, Node, Arc<()>) {
     let hub = Arc::default();
-    let there = Arc::new(());
-    let ann = Node::builder("ann").transport(Place::new(&hub, 1, true)).start().await.unwrap();
+    let drop_token = Arc::new(());
+    let ann = Node::builder("ann").transport(HubTransport::new(&hub, 1, true)).start().await.unwrap();
     ann.set("large", vec![7; 64 << 10]).await.unwrap();
-    let stuck = Stuck { place: Place::new(&hub, 2, true), still, _there: Arc::clone(&there) };
-    let bob = Node::builder("bob").transport(stuck).seeds(["10.0.0.1:1"]).start().await.unwrap();
-    (ann, bob, there)
+    let transport = FaultyTransport {
+        inner: HubTransport::new(&hub, 2, true),
+        faulty_operation,
+        _drop_token: Arc::clone(&drop_token),
+    };
+    let bob = Node::builder("bob").transport(transport).seeds(["10.0.0.1:1"]).start().await.unwrap();
+    (ann, bob, drop_token)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transport_that_hangs_keeps_no_node_from_answering() {
-    let (_ann, bob, _) = beside_ann(Still::Sending).await;
+async fn the_node_stays_responsive_while_sends_hang() {
+    let (_ann, bob, _) = start_with_faulty_transport(FaultyOperation::Sending).await;
     bob.set("color", "green").await.unwrap();
     let status = bob.status().await.unwrap();
     assert!(status.dropped["unsendable"] > 0);
-    assert!(status.warnings.iter().any(|text| text.contains("(the transport takes too long)")), "{status:?}");
+    assert!(
+        status.warnings.iter().any(|warning| warning.contains("(the transport takes too long)")),
+        "{status:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transport_is_asked_again_after_an_error() {
-    let (ann, bob, _) = beside_ann(Still::Receiving).await;
+async fn keeps_receiving_after_transport_errors() {
+    let (ann, bob, _) = start_with_faulty_transport(FaultyOperation::Receiving).await;
     loop {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        let asked = Instant::now();
-        let errors = bob.status().await.unwrap().dropped.get("socket").copied().unwrap_or_default();
-        assert!(asked.elapsed().is_zero(), "the node answers while it rests from an error");
-        if errors == 3 {
+        let requested_at = Instant::now();
+        let error_count = bob.status().await.unwrap().dropped.get("socket").copied().unwrap_or_default();
+        assert!(requested_at.elapsed().is_zero(), "the node answers while it rests from an error");
+        if error_count == 3 {
             break;
         }
     }
     assert!(ann.status().await.unwrap().received.datagrams > 0);
 }
 
-/// What it holds is free again, also if a stream was just being opened.
+/// The transport must be released even if a stream is still connecting.
 #[tokio::test(start_paused = true)]
-async fn a_transport_ends_with_its_node() {
-    let (_ann, bob, there) = beside_ann(Still::Connecting).await;
+async fn the_transport_is_dropped_when_its_node_stops() {
+    let (_ann, bob, drop_token) = start_with_faulty_transport(FaultyOperation::Connecting).await;
     while bob.status().await.unwrap().sent.streams == 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(Arc::strong_count(&there), 2);
+    assert_eq!(Arc::strong_count(&drop_token), 2);
     bob.stop().await;
-    assert_eq!(Arc::strong_count(&there), 1);
+    assert_eq!(Arc::strong_count(&drop_token), 1);
 }
 
 #[tokio::test]
-async fn what_cannot_work_is_refused_with_its_fix() {
+async fn rejects_a_reused_transport_a_diagnosis_and_port_zero() {
     let hub = Arc::default();
-    let builder = Node::builder("ann").transport(Place::new(&hub, 1, false));
+    let builder = Node::builder("ann").transport(HubTransport::new(&hub, 1, false));
     let _ann = builder.clone().start().await.unwrap();
     let error = builder.clone().start().await.unwrap_err();
     assert!(error.to_string().contains("was given to another node"), "{error}");
     assert_eq!(error.suggested_fix().unwrap(), "make another transport for each start");
     let error = builder.diagnose().await.expect_err("there is no UDP");
     assert!(matches!(error, Error::Bind { .. }) && error.to_string().contains("only UDP and TCP"), "{error}");
-    let nowhere = Place { address: ([10, 0, 0, 1], 0).into(), ..Place::new(&hub, 1, false) };
-    let error = Node::builder("ann").transport(nowhere).start().await.unwrap_err();
+    let portless_transport =
+        HubTransport { address: ([10, 0, 0, 1], 0).into(), ..HubTransport::new(&hub, 1, false) };
+    let error = Node::builder("ann").transport(portless_transport).start().await.unwrap_err();
     assert!(matches!(error, Error::Advertise { .. }));
 }
 
-/// A transport whose streams bring 1,000 bytes, and then pause for this long.
-struct Throttled(Place, Duration);
+/// A transport whose streams pause for the given time after every 1,000 bytes that they receive.
+struct ThrottledTransport(HubTransport, Duration);
 
-impl Transport for Throttled {
+impl Transport for ThrottledTransport {
     fn address(&self) -> SocketAddr {
         self.0.address
     }
@@ -249,33 +279,35 @@ impl Transport for Throttled {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<ByteStream> {
-        let (here, near) = duplex(1_000);
-        let (far, there) = duplex(1_000);
-        let opened = self.0.hub.lock().unwrap().doors[&to].1.send((ByteStream::new(there), self.0.address));
-        opened.map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        let (mut requests, mut to_here) = split(near);
-        let (mut answers, mut to_there) = split(far);
+        let (local_end, relay_local_end) = duplex(1_000);
+        let (relay_remote_end, remote_end) = duplex(1_000);
+        let send_result = self.0.hub.lock().unwrap().senders_by_address[&to]
+            .1
+            .send((ByteStream::new(remote_end), self.0.address));
+        send_result.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        let (mut requests, mut to_local) = split(relay_local_end);
+        let (mut responses, mut to_remote) = split(relay_remote_end);
         let pause = self.1;
-        tokio::spawn(async move { copy(&mut requests, &mut to_there).await });
+        tokio::spawn(async move { copy(&mut requests, &mut to_remote).await });
         tokio::spawn(async move {
             let mut chunk = [0; 1_000];
-            while let Ok(len @ 1..) = answers.read(&mut chunk).await {
-                to_here.write_all(&chunk[..len]).await?;
+            while let Ok(len @ 1..) = responses.read(&mut chunk).await {
+                to_local.write_all(&chunk[..len]).await?;
                 tokio::time::sleep(pause).await;
             }
             io::Result::Ok(())
         });
-        Ok(ByteStream::new(here))
+        Ok(ByteStream::new(local_end))
     }
 }
 
-/// The status of bob once he has joined ann, who has a value of 64 KiB, over throttled streams.
+/// Joins bob to ann, who has a 64 KiB value, over throttled streams. Returns bob's status once he has joined.
 async fn join_over_throttled_streams(pause: Duration) -> tidings::Status {
     let hub = Arc::default();
-    let ann = Node::builder("ann").transport(Place::new(&hub, 1, true)).start().await.unwrap();
+    let ann = Node::builder("ann").transport(HubTransport::new(&hub, 1, true)).start().await.unwrap();
     ann.set("large", vec![7; 64 << 10]).await.unwrap();
-    let throttled = Throttled(Place::new(&hub, 2, true), pause);
-    let bob = Node::builder("bob").transport(throttled).seeds(["10.0.0.1:1"]).start().await.unwrap();
+    let transport = ThrottledTransport(HubTransport::new(&hub, 2, true), pause);
+    let bob = Node::builder("bob").transport(transport).seeds(["10.0.0.1:1"]).start().await.unwrap();
     while !bob.status().await.unwrap().joined {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -293,6 +325,6 @@ async fn a_message_may_take_more_than_a_minute_on_a_slow_stream() {
 #[tokio::test(start_paused = true)]
 async fn the_status_names_the_node_whose_stream_stalled() {
     let status = join_over_throttled_streams(Duration::from_secs(3_600)).await;
-    let is_named = |warning: &String| warning.starts_with("a stream to 10.0.0.1:1 (ann) stalled: ");
-    assert!(status.warnings.iter().any(is_named), "{status:?}");
+    let is_stall_warning = |warning: &String| warning.starts_with("a stream to 10.0.0.1:1 (ann) stalled: ");
+    assert!(status.warnings.iter().any(is_stall_warning), "{status:?}");
 }

@@ -1,0 +1,142 @@
+//! Tests of cluster-wide rate limits, on an in-memory network with a paused clock.
+
+use std::time::Duration;
+
+use tidings::{Error, Network, Node, RateLimit};
+use tokio::time::sleep;
+
+mod first_second;
+
+const REQUESTS_PER_SECOND: f64 = 400.0;
+
+async fn start_nodes_with_limit<const N: usize>(network: &Network) -> [(Node, RateLimit); N] {
+    let mut nodes = Vec::new();
+    for index in 0..N {
+        let node =
+            Node::builder(format!("node-{index}")).network(network).seeds(["node-0"]).start().await.unwrap();
+        let limit = node.rate_limit("api", REQUESTS_PER_SECOND).await.unwrap();
+        nodes.push((node, limit));
+    }
+    nodes.try_into().expect("there are N")
+}
+
+/// Sends `demand[i]` requests per second to node `i` for `seconds`. Returns how many requests each node
+/// admitted, and the highest total of all nodes in any one second.
+async fn send_requests<const N: usize>(
+    nodes: &[(Node, RateLimit); N],
+    demand: [u32; N],
+    seconds: usize,
+) -> ([usize; N], usize) {
+    let mut admitted = [0; N];
+    let mut admitted_per_ms = Vec::new();
+    for elapsed_ms in 0..1_000 * u32::try_from(seconds).unwrap() {
+        sleep(Duration::from_millis(1)).await;
+        let admitted_before: usize = admitted.iter().sum();
+        for ((admitted, demand), (_, limit)) in admitted.iter_mut().zip(demand).zip(nodes) {
+            let arrivals = (elapsed_ms + 1) * demand / 1_000 - elapsed_ms * demand / 1_000;
+            *admitted += (0..arrivals).filter(|_| limit.try_acquire(1).is_ok()).count();
+        }
+        admitted_per_ms.push(admitted.iter().sum::<usize>() - admitted_before);
+    }
+    let peak_per_second = admitted_per_ms.windows(1_000).map(|window| window.iter().sum()).max();
+    (admitted, peak_per_second.unwrap_or(0))
+}
+
+#[tokio::test(start_paused = true)]
+async fn shares_move_to_the_node_with_the_most_demand() {
+    let nodes = start_nodes_with_limit::<4>(&Network::new()).await;
+    send_requests(&nodes, [100, 100, 100, 100], 5).await;
+    for busy_index in 0..4 {
+        let demand = [0, 1, 2, 3].map(|index| if index == busy_index { 1_000 } else { 10 });
+        send_requests(&nodes, demand, 1).await;
+        let (admitted, peak_per_second) = send_requests(&nodes, demand, 4).await;
+        let total_admitted: usize = admitted.iter().sum();
+        assert!(total_admitted > 4 * 380, "{admitted:?} of 1600");
+        assert!(peak_per_second <= 420 + 4, "{peak_per_second} in a second");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_keeps_the_limit_until_unreachable_shares_expire() {
+    let network = Network::new();
+    let nodes = start_nodes_with_limit::<4>(&network).await;
+    for (index, (_, limit)) in nodes.iter().enumerate() {
+        // Nodes 0 and 1 take over the shares of unreachable nodes after 40 seconds, whereas nodes 2 and 3
+        // never do.
+        let limit = limit.clone();
+        let _ = if index < 2 {
+            limit.with_unreachable_share_ttl(Duration::from_secs(40))
+        } else {
+            limit.strict()
+        };
+    }
+    send_requests(&nodes, [300, 300, 300, 300], 5).await;
+    network.cut(["node-0", "node-1"], ["node-2", "node-3"]);
+    send_requests(&nodes, [300, 300, 300, 300], 10).await;
+    let (_, peak_per_second) = send_requests(&nodes, [1_000, 10, 10, 1_000], 5).await;
+    assert!(peak_per_second <= 424, "{peak_per_second} in a second");
+    let (admitted, peak_per_second) = send_requests(&nodes, [1_000, 10, 10, 1_000], 20).await;
+    assert!(
+        peak_per_second <= 424 && admitted.iter().sum::<usize>() > 20 * 380,
+        "{peak_per_second} in a second, {admitted:?}"
+    );
+    send_requests(&nodes, [1_000, 10, 10, 1_000], 20).await;
+    let (admitted, _) = send_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
+    assert!((3_800..4_200).contains(&(admitted[0] + admitted[1])), "{admitted:?}");
+    assert!((1_800..2_200).contains(&(admitted[2] + admitted[3])), "{admitted:?}");
+    network.heal();
+    send_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
+    let (_, peak_per_second) = send_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
+    assert!(peak_per_second <= 424, "{peak_per_second} in a second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaving_or_dropping_the_limit_releases_the_share() {
+    let nodes = start_nodes_with_limit::<3>(&Network::new()).await;
+    send_requests(&nodes, [300, 300, 300], 5).await;
+    let [(ann, ann_limit), (bob, bob_limit), (cid, cid_limit)] = nodes;
+    bob.leave().await.unwrap();
+    assert_eq!((bob_limit.try_acquire(1), bob_limit.share()), (Err(Duration::from_secs(1)), 0.0));
+    drop(cid_limit);
+    let remaining = [(ann, ann_limit)];
+    send_requests(&remaining, [1_000], 5).await;
+    let ([admitted], _) = send_requests(&remaining, [1_000], 5).await;
+    assert!((1_950..2_050).contains(&admitted), "{admitted} of 2000");
+    assert_eq!(cid.get("node-2", "limit/api").await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejects_invalid_limits_and_applies_the_lowest_of_mismatched_rates() {
+    let [(ann, ann_limit), (bob, bob_limit)] = start_nodes_with_limit::<2>(&Network::new()).await;
+    for (name, rate, expected_message) in [
+        ("api", 0.0, "0 requests a second can't be a limit"),
+        ("api", -1.0, "-1 requests"),
+        ("api", f64::NAN, "NaN requests"),
+        ("api", f64::INFINITY, "inf requests"),
+        ("", 5.0, "\"\" can't be the name of a limit"),
+        ("a\nb", 5.0, "can't be the name"),
+    ] {
+        let error = ann.rate_limit(name, rate).await.unwrap_err();
+        assert!(matches!(error, Error::Limit(_)) && error.to_string().contains(expected_message), "{error}");
+    }
+    assert_eq!((ann_limit.try_acquire(0), ann_limit.try_acquire(u32::MAX)), (Ok(()), Err(Duration::MAX)));
+    assert_eq!(ann_limit.acquire_timeout(u32::MAX, Duration::from_secs(9)).await, Err(Duration::MAX));
+    for _ in 0..40 {
+        assert_eq!(ann_limit.acquire_timeout(1, Duration::from_secs(1)).await, Ok(()));
+    }
+    // When the rates differ, the lower one applies to both nodes, and both warn about it.
+    bob.rate_limit("api", 100.0).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    assert!((ann_limit.share() + bob_limit.share() - 100.0).abs() < 1.0, "{ann_limit:?} {bob_limit:?}");
+    for node in [&ann, &bob] {
+        let warnings = node.status().await.unwrap().warnings;
+        assert!(warnings.iter().any(|warning| warning.contains("the lowest holds")), "{warnings:?}");
+    }
+    bob.rate_limit("api", REQUESTS_PER_SECOND).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    assert!(
+        (ann_limit.share() + bob_limit.share() - REQUESTS_PER_SECOND).abs() < 4.0,
+        "{ann_limit:?} {bob_limit:?}"
+    );
+    assert_eq!(ann.status().await.unwrap().warnings, Vec::<String>::new());
+}

@@ -1,4 +1,7 @@
-//! Chooses the instance that takes the next request of this process.
+//! [`Balancer`], a client-side load balancer for one service.
+//!
+//! The strategies and the zone logic are in `tidings-services`. This module feeds them the node's current
+//! instances, and counts the requests in flight through the guard [`PickedInstance`].
 
 use std::fmt;
 use std::ops::Deref;
@@ -15,17 +18,45 @@ use crate::error::Error;
 use crate::node::{KeepAlive, Node};
 use crate::services::Services;
 
-/// Chooses an instance of a service for each request of this process, and counts the requests under way.
-/// [`Node::balancer`] makes one.
+/// A client-side load balancer, which picks an instance of one service for each request. Created by
+/// [`Node::balancer`].
 ///
-/// Clones share their counts. A balancer contains a handle to the node, and so keeps the node running, unless it is
-/// [detached](Self::detached). So does a [`PickedInstance`] instance.
+/// The balancer counts this process's requests in flight, and clones share those counts. It keeps the node
+/// running unless it is [detached](Self::detached), and so does each [`PickedInstance`].
+///
+/// # Examples
+/// ```
+/// use tidings::{BalancingStrategy, Registration};
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// node.register("web", "1", &Registration::new(8080)).await?;
+/// node.register("web", "2", &Registration::new(8081)).await?;
+/// let balancer = node.balancer("web", BalancingStrategy::RoundRobin).await?;
+///
+/// // Each request counts as in flight until its instance is dropped.
+/// let first = balancer.choose().await?;
+/// let second = balancer.choose().await?;
+/// assert_ne!(first.address, second.address);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// If no instance is available, [`pick`](Self::pick) returns `None`, and [`choose`](Self::choose) returns
+/// [`Error::NoInstance`] with the reason. Both return [`Error::Stopped`] once the node has stopped.
+///
+/// # Cancel safety
+/// `pick` and `choose` are cancel safe: a dropped future counts no request. After a cancelled call, the
+/// balancer may use the previous instances for up to half a second.
 #[derive(Debug, Clone)]
 pub struct Balancer {
     inner: Arc<SharedBalancer>,
     _keep_alive: Option<KeepAlive>,
 }
 
+/// The data that all clones of a [`Balancer`] share.
 #[derive(Debug)]
 struct SharedBalancer {
     service: Label,
@@ -35,7 +66,8 @@ struct SharedBalancer {
     created_at: Instant,
 }
 
-/// Which instances to choose among. It only looks at them, so a panic in it leaves nothing half done.
+/// The user's predicate for which instances may be picked. It is unwind safe because it only reads an
+/// instance.
 struct InstanceFilter(AssertUnwindSafe<Box<FilterFn>>);
 
 type FilterFn = dyn Fn(&Instance) -> bool + Send + Sync;
@@ -46,124 +78,87 @@ impl fmt::Debug for InstanceFilter {
     }
 }
 
+/// The mutable part of a [`Balancer`], which is never locked across an `await`.
 #[derive(Debug)]
 struct BalancerState {
     zone_preference: ZonePreference,
     picker: ZoneAwarePicker,
-    /// What the chooser was last told, and why it has no instances, if it has none.
+    /// The directory that `picker` was last updated from. `None` forces an update at the next pick.
     last_directory: Option<Arc<Directory>>,
+    /// Why the last update found no instances, or `None` if it found some.
     lookup_error: Option<LookupError>,
 }
 
-/// The instance that takes a request. The request counts as under way until this is dropped.
+/// The instance that a [`Balancer`] picked for a request. The request counts as in flight until this guard is
+/// dropped.
 ///
-/// It keeps the node running, unless its [`Balancer`] is [detached](Balancer::detached).
+/// The guard dereferences to [`Instance`]. It keeps the node running, unless the balancer is
+/// [detached](Balancer::detached).
 #[derive(Debug)]
 pub struct PickedInstance {
     instance: Arc<Instance>,
     balancer: Balancer,
 }
 
-impl Node {
-    /// A balancer among the live instances of `service`. Make one for each service, and keep it, since it adapts to the
-    /// requests that it has seen.
-    ///
-    /// Where nodes and instances have zones, requests stay in the zone of this node as long as its instances get no more
-    /// than their share. [`Balancer::with_zone_preference`] changes that. If no instance is live, one whose node is unreachable is
-    /// chosen. It is [doubtful](Instance::is_doubtful).
-    ///
-    /// ```
-    /// use tidings::{By, Node, Registration};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), tidings::Error> {
-    /// let node = Node::builder("api-1").listen(([127, 0, 0, 1], 0)).start().await?;
-    /// node.register("web", "1", &Registration::new(8080)).await?;
-    /// let balancer = node.balancer("web", By::default()).await?;
-    /// if let Some(instance) = balancer.pick().await? {
-    ///     println!("ask {}", instance.address);
-    ///     // The request is over when `instance` is dropped.
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// The name of the service is not valid ([`Error::Service`]), or the node has stopped.
-    pub async fn balancer(&self, service: &str, by: BalancingStrategy) -> Result<Balancer, Error> {
-        self.balancer_with_filter(service, by, |_| true).await
-    }
-
-    /// A balancer among those live instances of `service` that `fits` takes, such as those with a tag. Otherwise as
-    /// [`balancer`](Self::balancer).
-    ///
-    /// ```
-    /// # use tidings::{By, Error, Node};
-    /// # async fn example(node: Node) -> Result<(), Error> {
-    /// let of_version_2 =
-    ///     |web: &tidings::Instance| web.tags.get("version").is_some_and(|version| version == "2");
-    /// let balancer = node.balancer_among("web", By::default(), of_version_2).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// As for [`balancer`](Self::balancer).
-    pub async fn balancer_with_filter(
-        &self,
-        service: &str,
-        by: BalancingStrategy,
-        fits: impl Fn(&Instance) -> bool + Send + Sync + 'static,
-    ) -> Result<Balancer, Error> {
-        let service = Label::new(service)?;
-        let services = tokio::sync::Mutex::new(self.services().await?.detached());
-        // Callers with the same seed would choose the same instances.
-        let seed = getrandom::u64().unwrap_or_else(|_| self.name().id().0);
-        let within = ZonePreference::default();
-        let chooser = ZoneAwarePicker::new(by, seed);
+impl Balancer {
+    pub(crate) async fn new(
+        node: &Node,
+        service: Label,
+        strategy: BalancingStrategy,
+        filter: Box<FilterFn>,
+    ) -> Result<Self, Error> {
+        let services = tokio::sync::Mutex::new(node.services().await?.detached());
+        // Balancers with the same seed would all pick the same instances.
+        let rng_seed = getrandom::u64().unwrap_or_else(|_| node.name().id().0);
         let state = Mutex::new(BalancerState {
-            zone_preference: within,
-            picker: chooser,
+            zone_preference: ZonePreference::default(),
+            picker: ZoneAwarePicker::new(strategy, rng_seed),
             last_directory: None,
             lookup_error: None,
         });
-        let fits = InstanceFilter(AssertUnwindSafe(Box::new(fits)));
-        let inner =
-            Arc::new(SharedBalancer { service, filter: fits, services, state, created_at: Instant::now() });
-        Ok(Balancer { inner, _keep_alive: Some(self.keep_alive()) })
+        let filter = InstanceFilter(AssertUnwindSafe(filter));
+        let inner = Arc::new(SharedBalancer { service, filter, services, state, created_at: Instant::now() });
+        Ok(Self { inner, _keep_alive: Some(node.keep_alive()) })
     }
-}
 
-impl Balancer {
-    /// The same balancer, which no longer keeps the node running. Clones of before still do.
+    /// Converts this balancer into one that does not keep the node running. Earlier clones still do.
     #[must_use]
     pub fn detached(self) -> Self {
         Self { _keep_alive: None, ..self }
     }
 
-    /// The same balancer, which chooses in these zones. So do its clones.
+    /// Sets which zones the balancer picks instances from. This also affects all of its clones.
     ///
+    /// # Examples
     /// ```
-    /// # use tidings::{By, Error, Node, Within};
-    /// # async fn example(node: Node) -> Result<(), Error> {
-    /// let balancer = node.balancer("web", By::default()).await?.within(Within::Any);
+    /// use tidings::{BalancingStrategy, ZonePreference};
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// let balancer = node.balancer("web", BalancingStrategy::default()).await?;
+    /// let balancer = balancer.with_zone_preference(ZonePreference::Any);
     /// # Ok(())
     /// # }
     /// ```
     #[must_use]
-    pub fn with_zone_preference(self, zones: ZonePreference) -> Self {
+    pub fn with_zone_preference(self, preference: ZonePreference) -> Self {
         {
             let mut state = self.lock_state();
-            state.zone_preference = zones;
+            state.zone_preference = preference;
             state.last_directory = None;
         }
         self
     }
 
-    /// The instance that takes the next request. `None` if there is none: [`choose`](Self::choose) says why.
+    /// Picks the instance for the next request, or returns `None` if no instance is available. Use
+    /// [`choose`](Self::choose) to get the reason.
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is [cancel safe](Self#cancel-safety).
     pub async fn pick(&self) -> Result<Option<PickedInstance>, Error> {
         match self.choose().await {
             Ok(picked) => Ok(Some(picked)),
@@ -172,20 +167,26 @@ impl Balancer {
         }
     }
 
-    /// The instance that takes the next request.
+    /// Picks the instance for the next request like [`pick`](Self::pick), but treats the lack of an instance
+    /// as an error.
     ///
     /// # Errors
-    /// There is none ([`Error::NoInstance`]), or the node has stopped.
+    /// Returns [`Error::NoInstance`] if no instance is available, and [`Error::Stopped`] if the node has
+    /// stopped.
+    ///
+    /// # Cancel safety
+    /// This method is [cancel safe](Self#cancel-safety).
     pub async fn choose(&self) -> Result<PickedInstance, Error> {
-        let SharedBalancer { service, filter: fits, services, created_at: begun, .. } = &*self.inner;
-        let known = services.lock().await.directory().await?;
-        let now = Moment::default() + begun.elapsed();
+        let SharedBalancer { service, filter, services, created_at, .. } = &*self.inner;
+        let directory = services.lock().await.directory().await?;
+        let now = Moment::default() + created_at.elapsed();
         let mut state = self.lock_state();
-        if state.last_directory.as_ref().is_none_or(|last| !Arc::ptr_eq(last, &known)) {
-            let portions = known.traffic_shares(service, &state.zone_preference, |one| (fits.0)(one));
-            state.lookup_error = portions.as_ref().err().copied();
-            state.picker.update(&portions.unwrap_or_default(), now);
-            state.last_directory = Some(Arc::clone(&known));
+        if state.last_directory.as_ref().is_none_or(|last| !Arc::ptr_eq(last, &directory)) {
+            let shares =
+                directory.traffic_shares(service, &state.zone_preference, |instance| (filter.0)(instance));
+            state.lookup_error = shares.as_ref().err().copied();
+            state.picker.update(&shares.unwrap_or_default(), now);
+            state.last_directory = Some(Arc::clone(&directory));
         }
         let picked = state.picker.pick(now);
         let picked = picked.ok_or(Error::NoInstance(state.lookup_error.unwrap_or(LookupError::NoneLive)))?;

@@ -1,5 +1,8 @@
-//! Finds out why a node does not meet its cluster. It looks at this machine and asks the seeds, and needs no node that
-//! runs here.
+//! The checks behind `Builder::diagnose` and `tidings doctor`, which explain why a node cannot join its
+//! cluster.
+//!
+//! They test the local port, key file and data directory as a start would, and then probe every address of
+//! every seed. No node is started, and none needs to be running on this machine.
 
 mod diagnosis;
 mod probe_socket;
@@ -27,7 +30,7 @@ use probe_socket::ProbeSocket;
 use prober::Prober;
 use target::ProbeTarget;
 
-/// A node that is not started.
+/// The settings of the node to diagnose, taken from its builder.
 #[derive(Debug)]
 pub(crate) struct NodeSettings {
     pub(crate) name: NodeName,
@@ -41,73 +44,106 @@ pub(crate) struct NodeSettings {
     pub(crate) accepts_plaintext: bool,
 }
 
-/// How long a name may take to be found.
+/// How long to wait for the seeds' names to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many addresses of a seed are asked.
+/// The maximum number of addresses that are probed for one seed.
 const MAX_ADDRESSES_PER_SEED: usize = 16;
 
-pub(crate) async fn diagnose(plan: NodeSettings) -> Result<Diagnosis, Error> {
-    let NodeSettings { name, mut config, .. } = plan;
+/// Checks this machine and probes the seeds. Problems that would keep the node from starting are collected in
+/// the result, so that one run reports all of them.
+pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error> {
+    let NodeSettings { name, mut config, .. } = settings;
     config.check()?;
-    let found = seeds::resolve_once(plan.seeds, RESOLVE_TIMEOUT).await;
-    let listen = match plan.listen {
+    let resolved_seeds = seeds::resolve_once(settings.seeds, RESOLVE_TIMEOUT).await;
+    let listen = match settings.listen {
         Some(listen) => listen,
-        None => default_listen_address(&found).await,
+        None => default_listen_address(&resolved_seeds).await,
     };
     config.reach = seeds::socket_address_family(listen);
-    let datagram = config.datagram;
+    let max_datagram_bytes = config.datagram;
     let mut faults = Vec::new();
-    let port = ProbeSocket::open(listen)?;
-    let advertised = advertised_address(&plan.advertise, port.listen_address).unwrap_or_else(|error| {
-        faults.push(error);
-        port.listen_address
-    });
-    let sealer =
-        encryption::load_encryptor(plan.key_file.as_deref(), &mut config).await.unwrap_or_else(|error| {
+    let probe_socket = ProbeSocket::open(listen)?;
+    let advertised =
+        advertised_address(&settings.advertise, probe_socket.listen_address).unwrap_or_else(|error| {
+            faults.push(error);
+            probe_socket.listen_address
+        });
+    let encryptor =
+        encryption::load_encryptor(settings.key_file.as_deref(), &mut config).await.unwrap_or_else(|error| {
             faults.push(error);
             None
         });
-    if let Some(dir) = &plan.data_dir {
-        let examine = || std::future::ready(disk::check_data_dir(dir, &name, plan.former_name.as_ref()));
-        faults.extend(reservations::retry_while_in_use(Resource::directory(dir), examine).await.err());
+    if let Some(dir) = &settings.data_dir {
+        let check_dir =
+            || std::future::ready(disk::check_data_dir(dir, &name, settings.former_name.as_ref()));
+        faults.extend(reservations::retry_while_in_use(Resource::directory(dir), check_dir).await.err());
     }
 
-    let found: Vec<_> = found.into_iter().map(|(seed, all)| (seed, all.map(truncate_addresses))).collect();
-    let addresses: BTreeSet<_> = found.iter().flat_map(|(_, all)| all.iter().flatten()).copied().collect();
-    let mut doctor = Prober::new(&name, &config, datagram, sealer, plan.accepts_plaintext)?;
-    addresses.into_iter().for_each(|address| doctor.add_target(ProbeTarget::for_seed(address)));
-    // Whoever has the port is asked, too. It may be this very node.
-    let here = port.bind_error.is_some().then(|| port.local_probe_address());
-    if let Some(here) = here {
-        doctor.add_target(ProbeTarget::for_name_conflict(here));
+    let resolved_seeds: Vec<_> = resolved_seeds
+        .into_iter()
+        .map(|(seed, addresses)| (seed, addresses.map(truncate_addresses)))
+        .collect();
+    let addresses: BTreeSet<_> =
+        resolved_seeds.iter().flat_map(|(_, addresses)| addresses.iter().flatten()).copied().collect();
+    let mut prober = Prober::new(&name, &config, max_datagram_bytes, encryptor, settings.accepts_plaintext)?;
+    for address in addresses {
+        prober.add_target(ProbeTarget::for_seed(address));
     }
-    let own = port.bind_error.is_none().then_some(advertised);
-    let all = doctor.probe_all(&port.socket, own).await;
+    // If the port is in use, probe its owner too, because that may be the node that is being diagnosed.
+    let port_owner = probe_socket.bind_error.is_some().then(|| probe_socket.local_probe_address());
+    if let Some(port_owner) = port_owner {
+        prober.add_target(ProbeTarget::for_name_conflict(port_owner));
+    }
+    let own_address = probe_socket.bind_error.is_none().then_some(advertised);
+    let targets = prober.probe_all(&probe_socket.socket, own_address).await;
 
-    let life_at = |address| all.iter().find(|target| target.address == address)?.generation_if_named(&name);
-    let life: Option<Generation> = here.and_then(life_at);
-    faults.extend(port.bind_error);
-    if life.is_some() {
-        // This node itself has the port and the directory.
+    let generation_at =
+        |address| targets.iter().find(|target| target.address == address)?.generation_if_named(&name);
+    let running_generation: Option<Generation> = port_owner.and_then(generation_at);
+    faults.extend(probe_socket.bind_error);
+    if running_generation.is_some() {
+        // The node itself is running and holds the port and the data directory, so neither is a fault.
         faults.retain(|fault| !fault.is_in_use());
     }
-    let is_other =
-        |target: &&ProbeTarget| target.generation_if_named(&name).is_some_and(|other| Some(other) != life);
-    let namesake = all.iter().find(is_other).map(|target| target.address);
-    let of_address = |address: SocketAddr| {
-        let target = all.iter().find(|target| target.address == address)?;
-        Some(target.diagnosis(life.is_some() && target.generation_if_named(&name) == life))
+    let is_name_conflict = |target: &&ProbeTarget| {
+        target.generation_if_named(&name).is_some_and(|generation| Some(generation) != running_generation)
     };
-    let of_seed = |(seed, addresses): (String, io::Result<Vec<SocketAddr>>)| match addresses {
-        Ok(all) => {
-            SeedDiagnosis { seed, error: None, addresses: all.into_iter().filter_map(of_address).collect() }
+    let conflicting_address = targets.iter().find(is_name_conflict).map(|target| target.address);
+    let diagnose_address = |address: SocketAddr| {
+        let target = targets.iter().find(|target| target.address == address)?;
+        let is_this_node =
+            running_generation.is_some() && target.generation_if_named(&name) == running_generation;
+        Some(target.diagnosis(is_this_node))
+    };
+    let seeds = resolved_seeds
+        .into_iter()
+        .map(|(seed, addresses)| diagnose_seed(seed, addresses, diagnose_address))
+        .collect();
+    Ok(Diagnosis {
+        name,
+        listen: probe_socket.listen_address,
+        advertised,
+        runs: running_generation.is_some(),
+        faults,
+        namesake: conflicting_address,
+        datagram: max_datagram_bytes,
+        seeds,
+    })
+}
+
+/// Combines the result of resolving `seed` with the diagnosis of each of its addresses.
+fn diagnose_seed(
+    seed: String,
+    addresses: io::Result<Vec<SocketAddr>>,
+    diagnose_address: impl Fn(SocketAddr) -> Option<AddressDiagnosis>,
+) -> SeedDiagnosis {
+    match addresses {
+        Ok(addresses) => {
+            let addresses = addresses.into_iter().filter_map(diagnose_address).collect();
+            SeedDiagnosis { seed, error: None, addresses }
         }
         Err(error) => SeedDiagnosis { seed, error: Some(error.to_string()), addresses: Vec::new() },
-    };
-    let seeds = found.into_iter().map(of_seed).collect();
-    let listen = port.listen_address;
-    let runs = life.is_some();
-    Ok(Diagnosis { name, listen, advertised, runs, faults, namesake, datagram, seeds })
+    }
 }
 
 fn truncate_addresses(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
@@ -115,10 +151,12 @@ fn truncate_addresses(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     addresses
 }
 
-/// Where a node with these seeds listens, if the user does not say.
-async fn default_listen_address(found: &[(String, io::Result<Vec<SocketAddr>>)]) -> SocketAddr {
-    let known = found.iter().filter_map(|(seed, all)| Some((seed.clone(), all.as_ref().ok()?.clone())));
-    let known = known.filter(|(_, all)| !all.is_empty()).collect();
-    let (_keep, mut known) = watch::channel(ResolvedSeeds { seeds: known, is_complete: true });
-    seeds::default_listen_address(&mut known, false).await
+/// Returns the address that a node with these seeds would listen on by default.
+async fn default_listen_address(resolved_seeds: &[(String, io::Result<Vec<SocketAddr>>)]) -> SocketAddr {
+    let usable_seeds = resolved_seeds
+        .iter()
+        .filter_map(|(seed, addresses)| Some((seed.clone(), addresses.as_ref().ok()?.clone())));
+    let usable_seeds = usable_seeds.filter(|(_, addresses)| !addresses.is_empty()).collect();
+    let (_sender, mut receiver) = watch::channel(ResolvedSeeds { seeds: usable_seeds, is_complete: true });
+    seeds::default_listen_address(&mut receiver, false).await
 }

@@ -1,127 +1,99 @@
-//! Takes instances out of service, and waits until all nodes know that.
+//! Draining: taking service instances out of service, and waiting until the cluster knows.
+//!
+//! A drained instance stays registered, but lookups no longer return it. To learn which nodes have applied
+//! that write, the node sends a query after it, as a barrier: nodes apply an owner's writes in order, so a
+//! node that responds to the query also has the write.
 
 use std::time::Duration;
 
-use tidings_core::{Key, Lifetime, NodeName, Topic, Value, WriteError};
-use tidings_services::{Health, Label, Registration, mark_drained};
+use tidings_core::{Key, Lifetime, NodeName, Topic, Value};
+use tidings_services::{Health, Registration, mark_drained};
 
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::{Node, WRITE_RETRY_TIMEOUT};
 use crate::queries;
 
-/// Which nodes know that an instance is out of service.
+/// Which nodes have confirmed that an instance is out of service. Returned by [`Node::drain`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[cfg_attr(feature = "serde", serde(rename = "Drained"))]
 #[non_exhaustive]
 pub struct DrainReport {
-    /// The other nodes that know it.
+    /// The other nodes that confirmed that the instance is out of service.
     pub known_by: Vec<NodeName>,
-    /// The live nodes that did not answer in time. They may know it or not.
+    /// The live nodes that did not respond in time. They may still send requests to the instance.
     pub silent: Vec<NodeName>,
-    /// The live nodes whose release can't be asked.
+    /// The live nodes that cannot confirm, because their release does not support queries.
     pub older: Vec<NodeName>,
 }
 
-/// The topic of the question whether a node has all that this one wrote before. It has no subscribers: that a node has
-/// the question is the answer, since it then has each earlier write of the same node.
+/// The topic of the barrier query. It needs no subscribers: a node's response proves that it has received the
+/// query, and therefore every earlier write of the querying node.
 const BARRIER_TOPIC: &str = "tidings/known";
-/// How long a node that leaves waits until all others know that its instances are out of service.
+/// How long a leaving node waits for the others to confirm that its instances are out of service.
 const LEAVE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Takes an instance of this node out of service, and returns once all live nodes know it, or after `wait`. From then
-    /// on, whoever asks one of [`known_by`](DrainReport::known_by) gets another instance, and this one can end without a
-    /// failed request.
-    ///
-    /// It is back in service once it is [registered](Self::register) again, and with a data directory also after a
-    /// restart of this node.
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tidings::{Node, Registration};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), tidings::Error> {
-    /// let node = Node::builder("api-1").listen(([127, 0, 0, 1], 0)).start().await?;
-    /// node.register("web", "1", &Registration::new(8080)).await?;
-    /// let drained = node.drain("web", "1", Duration::from_secs(10)).await?;
-    /// if !drained.silent.is_empty() {
-    ///     println!("these may still name it: {:?}", drained.silent);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// There is no such instance ([`Error::Write`]). Otherwise as for [`register`](Self::register) and
-    /// [`query`](Self::query).
-    pub async fn drain(&self, service: &str, id: &str, wait: Duration) -> Result<DrainReport, Error> {
-        let key = Registration::key(&Label::new(service)?, &Label::new(id)?);
-        let found = self.get(self.name().as_str(), key.as_str()).await?;
-        let instance = found.and_then(|found| {
-            Some((Registration::from_value(&found.value)?, mark_drained(&found.value)?, found.lifetime))
-        });
-        let (registration, out, lifetime) =
-            instance.ok_or_else(|| WriteError::Absent { key: key.clone() })?;
-        if !registration.is_drained() {
-            self.write_drained_registrations(vec![(key, out, lifetime)]).await?;
-        }
-        let drained = self.wait_for_propagation(wait).await?;
-        // This comes last, so that no disk delays what others learn.
-        self.call_driver(Command::WaitUntilSaved).await?;
-        Ok(drained)
-    }
-
-    /// Takes all live instances of this node out of service, since it leaves. Returns once all live nodes know it, or
-    /// after a second.
+    /// Drains all of this node's passing instances before it leaves. Returns once all live nodes have
+    /// confirmed that, or after [`LEAVE_DRAIN_TIMEOUT`].
     pub(crate) async fn drain_all(&self) -> Result<(), Error> {
         let name = self.name().clone();
-        let own = self.inspect(move |view| view.core.state(&name, view.now.moment)).await?;
-        let mut live = Vec::new();
-        let mut has_drained = false;
-        for (key, shown) in own.into_iter().flat_map(|own| own.entries) {
+        let own_state = self.inspect(move |view| view.core.state(&name, view.now.moment)).await?;
+        let mut to_drain = Vec::new();
+        let mut has_drained_instances = false;
+        for (key, entry) in own_state.into_iter().flat_map(|own_state| own_state.entries) {
             let registration =
-                Registration::parse_key(key.as_str()).and_then(|_| Registration::from_value(&shown.value));
+                Registration::parse_key(key.as_str()).and_then(|_| Registration::from_value(&entry.value));
             let Some(registration) = registration else { continue };
-            has_drained |= registration.is_drained();
-            let out = mark_drained(&shown.value).filter(|_| registration.health == Health::Passing);
-            live.extend(out.map(|out| (key, out, shown.lifetime)));
+            has_drained_instances |= registration.is_drained();
+            if registration.health == Health::Passing
+                && let Some(drained_value) = mark_drained(&entry.value)
+            {
+                to_drain.push((key, drained_value, entry.lifetime));
+            }
         }
-        if live.is_empty() && !has_drained {
+        if to_drain.is_empty() && !has_drained_instances {
             return Ok(());
         }
-        self.write_drained_registrations(live).await?;
+        self.write_drained_registrations(to_drain).await?;
         self.wait_for_propagation(LEAVE_DRAIN_TIMEOUT).await.map(drop)
     }
 
-    /// Writes the registrations of instances that are out of service. They stay for as long as the former ones.
-    async fn write_drained_registrations(&self, instances: Vec<(Key, Value, Lifetime)>) -> Result<(), Error> {
-        let (lasting, ending): (Vec<_>, Vec<_>) =
+    /// Writes the registrations of drained instances, each with the remaining lifetime of the registration
+    /// that it replaces.
+    pub(crate) async fn write_drained_registrations(
+        &self,
+        instances: Vec<(Key, Value, Lifetime)>,
+    ) -> Result<(), Error> {
+        let (permanent, expiring): (Vec<_>, Vec<_>) =
             instances.into_iter().partition(|(.., lifetime)| *lifetime == Lifetime::default());
-        for (key, out, lifetime) in ending {
-            // The last millisecond may have begun.
+        for (key, drained_value, lifetime) in expiring {
+            // The remaining time to live may have dropped below the minimum that a write accepts.
             let ttl = lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL));
-            self.set_with_lifetime([(key.as_str(), out)], Lifetime { ttl, ..lifetime }).await?;
+            self.set_with_lifetime([(key.as_str(), drained_value)], Lifetime { ttl, ..lifetime }).await?;
         }
-        if lasting.is_empty() {
+        if permanent.is_empty() {
             return Ok(());
         }
-        let pairs: Vec<_> = lasting.into_iter().map(|(key, out, _)| (key, Some(out))).collect();
+        let pairs: Vec<_> =
+            permanent.into_iter().map(|(key, drained_value, _)| (key, Some(drained_value))).collect();
         self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply))
             .await
             .map(drop)
     }
 
-    /// Waits until all live nodes have all that this one wrote before, for as long as `wait`.
-    async fn wait_for_propagation(&self, wait: Duration) -> Result<DrainReport, Error> {
+    /// Waits up to `timeout` until all live nodes have received this node's earlier writes, and reports which
+    /// ones have.
+    pub(crate) async fn wait_for_propagation(&self, timeout: Duration) -> Result<DrainReport, Error> {
         let topic = Topic::new(BARRIER_TOPIC)?;
-        let command = |reply| Command::Query(topic.clone(), Value::from(b""), wait, reply);
-        let (_, heard) = self.retry_while_busy(WRITE_RETRY_TIMEOUT, command).await?.collect_answers().await;
-        let known_by = heard.iter().filter(|name| *name != self.name()).cloned().collect();
-        let (silent, older) =
-            self.inspect(move |view| queries::classify_non_responders(view.core, view.now, &heard)).await?;
+        let build_command = |reply| Command::Query(topic.clone(), Value::from(b""), timeout, reply);
+        let (_, responders) =
+            self.retry_while_busy(WRITE_RETRY_TIMEOUT, build_command).await?.collect_answers().await;
+        let known_by = responders.iter().filter(|name| *name != self.name()).cloned().collect();
+        let (silent, older) = self
+            .inspect(move |view| queries::classify_non_responders(view.core, view.now, &responders))
+            .await?;
         Ok(DrainReport { known_by, silent, older })
     }
 }

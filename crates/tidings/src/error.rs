@@ -1,4 +1,7 @@
-//! The errors of the library, each with what to do about it.
+//! [`Error`], the error type of the library, with a suggested fix for each error.
+//!
+//! It wraps the errors of the core and of the services crate, so that every method of a node returns the same
+//! type.
 
 use std::fmt;
 use std::io;
@@ -13,167 +16,197 @@ use tidings_core::{
 use tidings_services::limit::InvalidLimit;
 use tidings_services::{InvalidRegistration, LabelError, LookupError};
 
-/// Why a node did not start, or did not do what it was asked to do. [`suggested_fix`](Self::suggested_fix) says what to do about it.
+/// The reason why a node could not start, or could not carry out an operation.
 ///
-/// Its `Debug` is made for people, since a `main` that returns an error prints that: it says the error and the fix.
+/// [`suggested_fix`](Self::suggested_fix) says what to do about an error, and
+/// [`retry_after`](Self::retry_after) whether it is worth retrying. The `Debug` output is the message
+/// followed by the fix, because that is what a `main` function prints when it returns an error.
+///
+/// After most errors, nothing has changed. The exceptions are [`NoAnswer`](Self::NoAnswer),
+/// [`Disk`](Self::Disk), [`KeysLate`](Self::KeysLate) and [`Stopped`](Self::Stopped), after which the
+/// operation may still have taken effect. The same holds for a [cancelled](crate::Node#cancel-safety) call.
+///
+/// # Examples
+/// ```
+/// use tidings::{Error, WriteError};
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// match node.delete("no-such-key").await {
+///     Ok(version) => println!("deleted in version {version}"),
+///     Err(Error::Write(WriteError::Absent { .. })) => println!("nothing to delete"),
+///     Err(error) => return Err(error),
+/// }
+///
+/// node.stop().await;
+/// let error = node.set("color", "green").await.unwrap_err();
+/// assert!(matches!(error, Error::Stopped));
+/// assert!(error.suggested_fix().is_some());
+/// # Ok(())
+/// # }
+/// ```
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The name of a node is not valid.
+    /// A node name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A setting is out of its range, or the cluster's name is not valid.
+    /// A setting is out of range, or the cluster name is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A seed or a neighbour is not valid.
+    /// A seed or neighbour cannot be parsed.
     #[error("the seed {seed:?} is not host:port")]
     Seed {
-        /// The text that was given.
+        /// The invalid seed, as it was given.
         seed: String,
     },
-    /// Both seeds and neighbours were given. A node has one or the other.
+    /// Both seeds and neighbours were configured, but a node can have only one of the two.
     #[error("a node has seeds or neighbours, and not both")]
     SeedsAndNeighbours,
-    /// Another process has this node's name.
+    /// Another process in the cluster uses this node's name.
     #[error("the name {name} is taken: a process at {there} has it, and this one is at {here}")]
     NameTaken {
-        /// The name.
+        /// The node name that both processes use.
         name: NodeName,
-        /// The address of this process.
+        /// The gossip address of this process.
         here: SocketAddr,
-        /// The address of the other process.
+        /// The gossip address of the other process.
         there: SocketAddr,
     },
-    /// No other node can reach this one at its address, because the address is unspecified or multicast.
+    /// The address to advertise is unspecified or multicast, so no other node could reach it.
     #[error("no other node can reach this one at {address}")]
     Advertise {
-        /// The address.
+        /// The rejected address.
         address: SocketAddr,
     },
-    /// The address to advertise is of an IP version for which the node does not listen.
+    /// The address to advertise has an IP version that the node does not listen on.
     #[error(
         "others would look for this node at {address}, and it listens on {listen}, which is of the other IP version"
     )]
     OtherFamily {
-        /// The address.
+        /// The rejected address.
         address: SocketAddr,
         /// The address that the node listens on.
         listen: SocketAddr,
     },
-    /// The address to advertise is a link-local one. It leads elsewhere on each link, so that other machines can't use it.
+    /// The address to advertise is link-local. Other machines cannot use it, because its meaning depends on
+    /// the network interface.
     #[error("other machines can't use the link-local address {address}")]
     LinkLocal {
-        /// The address.
+        /// The rejected address.
         address: SocketAddr,
     },
-    /// The socket could not be opened.
+    /// The gossip socket could not be opened.
     #[error("cannot listen for gossip on {address}: {source}")]
     Bind {
-        /// The address.
+        /// The address that the node tried to listen on.
         address: SocketAddr,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The data directory cannot be used.
+    /// The data directory cannot be read or written.
     #[error("cannot use the data directory {}: {source}", path.display())]
     DataDir {
-        /// The directory, or the file in it.
+        /// The path of the data directory, or of the affected file in it.
         path: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another process uses the data directory, or another node of this process.
+    /// The data directory is locked by another process, or by another node in this process.
     #[error("another process uses the data directory {}, or another node of this one", path.display())]
     DataDirInUse {
-        /// The directory.
+        /// The path of the data directory.
         path: PathBuf,
     },
-    /// The data directory belongs to another node.
+    /// The data directory was written by a node with a different name.
     #[error("the data directory {} belongs to the node {owner}", path.display())]
     DataDirOfAnother {
-        /// The directory.
+        /// The path of the data directory.
         path: PathBuf,
-        /// The name of that node.
+        /// The name of the node that the directory belongs to.
         owner: String,
     },
-    /// The key file cannot be used.
+    /// The encryption key file cannot be read, or its content is invalid.
     #[error("cannot use the key file {}: {reason}", path.display())]
     Keys {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
-        /// What is wrong with it. This has nothing of its text.
+        /// A description of the problem. It never quotes the file, whose content is secret.
         reason: String,
     },
-    /// The node has no keys, so there are none to change.
+    /// The node has no encryption keys, so there are none to change.
     #[error("this node has no keys")]
     NoKeys,
-    /// The node has no such key.
+    /// The node has no encryption key with the given fingerprint.
     #[error("this node has no key {key}")]
     UnknownKey {
         /// The fingerprint that was given.
         key: String,
     },
-    /// Nodes could no longer communicate with the others, since they lack a key. Nothing has changed.
+    /// A change to the encryption settings was rejected, because some nodes lack a key and would be cut off
+    /// from the cluster. Nothing has changed.
     #[error("this would lock out {}", format_node_names(nodes))]
     LockedOut {
-        /// The nodes.
+        /// The nodes that would be locked out.
         nodes: Vec<NodeName>,
     },
-    /// These nodes do not have the present keys yet, or could not save them.
+    /// Some nodes have not received the current encryption keys yet, or could not save them.
     #[error("these nodes have other keys, or can't save them: {}", format_node_names(nodes))]
     KeysLate {
-        /// The nodes.
+        /// The nodes whose keys are out of date or unsaved.
         nodes: Vec<NodeName>,
     },
-    /// A write was refused. Nothing was written.
+    /// A write was rejected. Nothing was written.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// The name of a topic is not valid.
+    /// A topic name is invalid.
     #[error(transparent)]
     Topic(#[from] TopicError),
-    /// A message was not published.
+    /// A message, query or answer was rejected, and was not published.
     #[error(transparent)]
     Publish(PublishError),
-    /// A subscription can't go on at this position.
+    /// The position for resuming a subscription cannot be decoded.
     #[error("this is no position of a subscription")]
     Position,
-    /// A request was not sent. Nothing was asked.
+    /// A request to another node was rejected locally, and was not sent.
     #[error(transparent)]
     Request(RequestError),
-    /// An owner did not answer a request in time. The request is withdrawn. The owner may have made the change, or may
-    /// still make it.
+    /// The key's owner did not respond to a request in time. The request has been withdrawn, but the owner
+    /// may have applied the change, or may still apply it.
     #[error("no answer of {owner} came within {} ms: the request is withdrawn, and may still be granted", wait.as_millis())]
     NoAnswer {
-        /// The owner.
+        /// The node that the request was sent to.
         owner: NodeName,
         /// How long this node waited.
         wait: Duration,
     },
-    /// A node was not removed. Nothing has changed.
+    /// A node could not be removed from the cluster. Nothing has changed.
     #[error(transparent)]
     Remove(#[from] RemoveError),
-    /// The name of a service, or the ID of an instance, is not valid.
+    /// A service name or instance ID is invalid.
     #[error(transparent)]
     Service(#[from] LabelError),
-    /// No client could use the instance that was registered.
+    /// A registration was rejected, because no client could use the instance.
     #[error(transparent)]
     Registration(#[from] InvalidRegistration),
-    /// There is no instance of a service to ask.
+    /// A service has no instance that can take a request.
     #[error(transparent)]
     NoInstance(#[from] LookupError),
-    /// The name of a limit, or its number, can't be used.
+    /// The name or the rate of a rate limit is invalid.
     #[error(transparent)]
     Limit(#[from] InvalidLimit),
-    /// A write could not be saved. It does not show, and will not show until the node restarts. If the node crashes
-    /// before its disk works again, it may have the write after the restart.
+    /// A write could not be saved to disk. It is not visible, and does not become visible while the node
+    /// runs. However, if the node crashes before its disk recovers, the write may be present after the
+    /// restart.
     #[error("the write could not be saved: {0}")]
     Disk(String),
-    /// The node has stopped, or has left. It may have done what it was asked to do just before.
+    /// The node has stopped or left the cluster. The operation may have completed just before that.
     #[error("the node has stopped")]
     Stopped,
 }
 
-/// The text of a key is not valid.
+/// Reports an invalid key as a rejected write.
 impl From<KeyError> for Error {
     fn from(error: KeyError) -> Self {
         Self::Write(error.into())
@@ -188,7 +221,7 @@ impl fmt::Debug for Error {
 }
 
 impl Error {
-    /// What to do about the error, in a sentence. `None` if the error itself says it.
+    /// Returns one sentence on how to fix the error, or `None` if the error message already says that.
     #[must_use]
     pub fn suggested_fix(&self) -> Option<String> {
         match self {
@@ -235,7 +268,7 @@ impl Error {
             Self::KeysLate { .. } => {
                 Some("wait for longer; if that does not help, let these nodes write their key files".into())
             }
-            Self::Write(refused) => write_error_fix(refused),
+            Self::Write(write_error) => write_error_fix(write_error),
             Self::Publish(PublishError::TooLong { .. }) => {
                 Some("store the large content elsewhere, and publish where it is".into())
             }
@@ -247,7 +280,7 @@ impl Error {
                 Some("list the members, and give the name of one".into())
             }
             Self::Request(RequestError::TooMany) => Some("wait for answers before asking for more".into()),
-            Self::Request(RequestError::Write(refused)) => write_error_fix(refused),
+            Self::Request(RequestError::Write(write_error)) => write_error_fix(write_error),
             Self::Remove(RemoveError::Myself { .. }) => {
                 Some("let it leave, or remove it elsewhere once it stopped".into())
             }
@@ -261,20 +294,17 @@ impl Error {
             Self::Stopped => Some("start the node again".into()),
         }
     }
-}
 
-impl Error {
-    /// Whether the port or the data directory is in use.
+    /// Returns whether the error is that the port or the data directory is already in use.
     pub(crate) fn is_in_use(&self) -> bool {
         if let Self::Bind { source, .. } = self {
             return source.kind() == io::ErrorKind::AddrInUse;
         }
         matches!(self, Self::DataDirInUse { .. })
     }
-}
 
-impl Error {
-    /// How long it takes until the same is most likely accepted.
+    /// Returns the delay after which a retry is likely to succeed, if the error is caused by flow control or
+    /// by full topic storage. Returns `None` for all other errors.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         if let Self::Write(WriteError::Busy { wait }) | Self::Publish(PublishError::Full { wait }) = self {
@@ -286,51 +316,55 @@ impl Error {
 
 impl From<PublishError> for Error {
     fn from(error: PublishError) -> Self {
-        if let PublishError::Write(refused) = error { Self::Write(refused) } else { Self::Publish(error) }
+        if let PublishError::Write(write_error) = error {
+            Self::Write(write_error)
+        } else {
+            Self::Publish(error)
+        }
     }
 }
 
 impl From<RequestError> for Error {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::Write(refused) => Self::Write(refused),
+            RequestError::Write(write_error) => Self::Write(write_error),
             RequestError::UnknownOwner { .. } | RequestError::TooMany => Self::Request(error),
         }
     }
 }
 
-/// Some of `nodes`, for an error.
+/// Formats node names for an error message: the first five, and a count of the rest.
 pub(crate) fn format_node_names(nodes: &[NodeName]) -> String {
     const MAX_LISTED_NAMES: usize = 5;
-    let named = nodes.iter().take(MAX_LISTED_NAMES).map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let listed = nodes.iter().take(MAX_LISTED_NAMES).map(ToString::to_string).collect::<Vec<_>>().join(", ");
     if nodes.len() > MAX_LISTED_NAMES {
-        format!("{named} and {} others", nodes.len() - MAX_LISTED_NAMES)
+        format!("{listed} and {} others", nodes.len() - MAX_LISTED_NAMES)
     } else {
-        named
+        listed
     }
 }
 
-/// Whether the disk is full, or a limit on space is reached.
+/// Returns whether `error` means that the disk is full, or that a quota or file size limit is reached.
 fn is_storage_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), FileTooLarge | QuotaExceeded | StorageFull)
 }
 
 fn bind_error_fix(address: SocketAddr, source: &io::Error) -> String {
-    let is = |kind| source.kind() == kind;
-    if is(io::ErrorKind::AddrInUse) {
+    let has_kind = |kind| source.kind() == kind;
+    if has_kind(io::ErrorKind::AddrInUse) {
         format!("stop what uses port {}, or listen on another port; 0 takes any", address.port())
-    } else if is(io::ErrorKind::ResourceBusy) {
+    } else if has_kind(io::ErrorKind::ResourceBusy) {
         "make another transport for each start".into()
-    } else if is(io::ErrorKind::Unsupported) {
+    } else if has_kind(io::ErrorKind::Unsupported) {
         "diagnose a node without a transport of its own".into()
     } else {
         "listen on an address that this machine has".into()
     }
 }
 
-fn write_error_fix(refused: &WriteError) -> Option<String> {
-    let fix = match refused {
+fn write_error_fix(write_error: &WriteError) -> Option<String> {
+    let fix = match write_error {
         WriteError::Key(_) | WriteError::Empty => return None,
         WriteError::Reserved { .. } => "choose a key that does not begin with `tidings/`",
         WriteError::Repeated { .. } => "give each key once",

@@ -1,4 +1,7 @@
-//! Trouble on purpose in the network of a node, for tests and demonstrations.
+//! Network fault injection, for tests and demonstrations: packet loss, delay and partitions.
+//!
+//! [`NetworkFaults`] is the user's description of the faults. The driver passes each outgoing datagram
+//! through a [`FaultInjector`], so the faults work on any transport, and affect only the sending direction.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -10,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::packet_loss::PacketLoss;
 
-/// What goes wrong with all that a node sends, for tests and demonstrations. [`Node::inject_faults`](crate::Node::inject_faults) sets
-/// it. By default, nothing does.
+/// The faults to apply to a node's outgoing traffic, for tests and demonstrations. Pass them to
+/// [`Node::inject_faults`](crate::Node::inject_faults). The default has no faults.
 #[derive(Debug, Clone, Default)]
 pub struct NetworkFaults {
     loss: f64,
@@ -20,59 +23,63 @@ pub struct NetworkFaults {
 }
 
 impl NetworkFaults {
-    /// Loses this share of all datagrams, from 0 to 0.9, as [`Builder::packet_loss`](crate::Builder::packet_loss) does.
+    /// Drops this fraction of all datagrams, from 0 to 0.9, like
+    /// [`Builder::packet_loss`](crate::Builder::packet_loss).
     #[must_use]
-    pub fn loss(self, share: f64) -> Self {
-        Self { loss: share, ..self }
+    pub fn loss(self, loss_rate: f64) -> Self {
+        Self { loss: loss_rate, ..self }
     }
 
-    /// Has each datagram arrive later by this time. Streams are as fast as before.
+    /// Delays every datagram by `delay`, which can be at most ten seconds. Streams are not delayed.
     #[must_use]
     pub fn delay(self, delay: Duration) -> Self {
         Self { delay, ..self }
     }
 
-    /// Has nothing arrive at these addresses. For a partition, the nodes on both sides need the addresses of the other
-    /// side. Streams that are open go on to their end.
+    /// Blocks all traffic to these addresses. Streams that are already open are not interrupted.
+    ///
+    /// This blocks one direction only. For a partition, give the nodes on each side the addresses of the
+    /// other side.
     #[must_use]
     pub fn cut(self, addresses: impl Into<Arc<BTreeSet<SocketAddr>>>) -> Self {
         Self { blocked_addresses: addresses.into(), ..self }
     }
 
-    /// The same as [`cut`](Self::cut), for any list of addresses. In a [`Network`](crate::Network), its own
-    /// [`cut`](crate::Network::cut) takes names, and cuts both ways.
+    /// Blocks traffic like [`cut`](Self::cut), but takes any iterator of addresses. On an in-memory network,
+    /// [`Network::cut`](crate::Network::cut) is simpler: it takes node names, and blocks both directions.
     #[must_use]
     pub fn cut_off(self, addresses: impl IntoIterator<Item = SocketAddr>) -> Self {
         self.cut(addresses.into_iter().collect::<BTreeSet<_>>())
     }
 }
 
-/// The trouble of a node, and the datagrams that are late because of it.
+/// Applies [`NetworkFaults`] to a node's outgoing datagrams, and holds those that are delayed.
 #[derive(Debug)]
 pub(crate) struct FaultInjector {
     loss: PacketLoss,
     delay: Duration,
     blocked_addresses: Arc<BTreeSet<SocketAddr>>,
+    /// The due time, destination and bytes of each delayed datagram, earliest first.
     delayed_datagrams: VecDeque<(Instant, SocketAddr, Vec<u8>)>,
 }
 
-/// What becomes of a datagram.
+/// What the fault injector decided to do with an outgoing datagram.
 pub(crate) enum FaultAction {
     Deliver(Vec<u8>),
     Discard,
     Delay,
 }
 
-/// The longest delay. Nodes would hold too many datagrams.
+/// The maximum delay. It bounds how many datagrams a node has to hold.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
 impl FaultInjector {
-    /// The `trouble` for a node. The seed decides which datagrams are lost.
+    /// Creates an injector for `faults`. `rng_seed` determines which datagrams are dropped.
     ///
     /// # Errors
-    /// The share to lose, or the delay, is out of its range.
-    pub(crate) fn new(trouble: &NetworkFaults, rng_seed: u64) -> Result<Self, ConfigError> {
-        let &NetworkFaults { loss, delay, blocked_addresses: ref cut } = trouble;
+    /// The loss rate or the delay is out of range.
+    pub(crate) fn new(faults: &NetworkFaults, rng_seed: u64) -> Result<Self, ConfigError> {
+        let &NetworkFaults { loss, delay, ref blocked_addresses } = faults;
         if delay > MAX_DELAY {
             return Err(ConfigError::Range {
                 what: "the delay of datagrams",
@@ -84,21 +91,22 @@ impl FaultInjector {
         Ok(Self {
             loss: PacketLoss::new(loss, rng_seed)?,
             delay,
-            blocked_addresses: Arc::clone(cut),
+            blocked_addresses: Arc::clone(blocked_addresses),
             delayed_datagrams: VecDeque::new(),
         })
     }
 
-    /// The trouble of a node that loses `share` of all datagrams. `None` if it loses none.
+    /// Creates an injector that only drops datagrams, or returns `None` if `loss_rate` is zero.
     ///
     /// # Errors
-    /// The share is out of its range.
-    pub(crate) fn from_loss_rate(share: f64, rng_seed: u64) -> Result<Option<Self>, ConfigError> {
-        let trouble = Self::new(&NetworkFaults::default().loss(share), rng_seed)?;
-        Ok((share > 0.0).then_some(trouble))
+    /// The loss rate is out of range.
+    pub(crate) fn from_loss_rate(loss_rate: f64, rng_seed: u64) -> Result<Option<Self>, ConfigError> {
+        let injector = Self::new(&NetworkFaults::default().loss(loss_rate), rng_seed)?;
+        Ok((loss_rate > 0.0).then_some(injector))
     }
 
-    /// What becomes of a datagram to `to`. Those that are late are kept.
+    /// Decides whether to deliver, discard or delay a datagram to `to`. A delayed one is queued for
+    /// [`poll_delayed`](Self::poll_delayed).
     pub(crate) fn apply(&mut self, to: SocketAddr, bytes: Vec<u8>) -> FaultAction {
         if self.is_blocked(to) || self.loss.should_drop() {
             return FaultAction::Discard;
@@ -110,20 +118,23 @@ impl FaultInjector {
         FaultAction::Delay
     }
 
-    /// Whether nothing arrives at `to`.
+    /// Returns whether all traffic to `to` is blocked.
     pub(crate) fn is_blocked(&self, to: SocketAddr) -> bool {
         self.blocked_addresses.contains(&to)
     }
 
-    /// The next late datagram that is due.
+    /// Removes and returns the next delayed datagram with its destination, if it is due.
     pub(crate) fn poll_delayed(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
-        let is_due = self.delayed_datagrams.front().is_some_and(|(at, ..)| *at <= Instant::now());
-        let (_, to, bytes) = if is_due { self.delayed_datagrams.pop_front()? } else { return None };
+        let is_due = self.delayed_datagrams.front().is_some_and(|(due_at, ..)| *due_at <= Instant::now());
+        if !is_due {
+            return None;
+        }
+        let (_, to, bytes) = self.delayed_datagrams.pop_front()?;
         Some((to, bytes))
     }
 
-    /// When the next late datagram is due, if that is before `other`.
-    pub(crate) fn next_wakeup(&self, other: Instant) -> Instant {
-        self.delayed_datagrams.front().map_or(other, |(at, ..)| other.min(*at))
+    /// Returns the earlier of `deadline` and the time at which the next delayed datagram is due.
+    pub(crate) fn next_wakeup(&self, deadline: Instant) -> Instant {
+        self.delayed_datagrams.front().map_or(deadline, |(due_at, ..)| deadline.min(*due_at))
     }
 }

@@ -1,7 +1,9 @@
-//! What a node knows, at hand for any thread: the live nodes with their keys, and all values.
+//! A snapshot of all nodes and their keys that any thread can read without calling the driver.
 //!
-//! The driver keeps it current from the events that it tells. It is made of trees that share what did not change, so a
-//! change costs the same at any number of nodes and keys, and readers never wait for the node.
+//! The driver applies each event to a [`LiveSnapshot`], and publishes it on a tokio watch channel. The
+//! snapshot consists of persistent trees, which share their unchanged parts, so an update copies only a path
+//! of each tree and a reader's copy is a pointer. [`LiveNodesWatcher`] exposes the live nodes, and
+//! `Node::get` reads the keys of all nodes.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -18,43 +20,67 @@ use tokio::time::Instant;
 use crate::error::Error;
 use crate::node::KeyRecord;
 
-/// The live nodes, always current. [`Node::live_nodes`](crate::Node::live_nodes) returns it.
+/// An always up-to-date view of the live nodes and their keys. Created by
+/// [`Node::live_nodes`](crate::Node::live_nodes).
 ///
-/// Reading it costs a fraction of a microsecond, on any thread, and asks nobody. The first [`changed`](Self::changed)
-/// returns at once. Its clones are independent readers.
+/// Any thread can read it in a fraction of a microsecond, without `await`. Clones track changes
+/// independently. The watcher does not keep the node running, so keep a [`Node`](crate::Node) as well.
 ///
-/// It does not keep the node running: keep a [`Node`](crate::Node). Once the node has ended, no node is live here.
+/// # Examples
+/// ```
+/// use tidings::{Network, Node};
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// let network = Network::new();
+/// let ann = Node::builder("ann").network(&network).start().await?;
+/// let mut watcher = ann.live_nodes().await?;
+/// assert_eq!(watcher.nodes().len(), 1);
+///
+/// let bob = Node::builder("bob").network(&network).seeds(["ann"]).start().await?;
+/// let nodes = watcher.wait_for(|nodes| nodes.len() == 2).await?;
+/// assert_eq!(nodes.get("bob").map(|node| node.address), Some(bob.address()));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// Once the node has stopped, [`nodes`](Self::nodes) is empty, and waiting for a change returns
+/// [`Error::Stopped`].
+///
+/// # Cancel safety
+/// [`changed`](Self::changed) and [`wait_for`](Self::wait_for) are cancel safe.
 #[derive(Debug, Clone)]
 pub struct LiveNodesWatcher(watch::Receiver<LiveSnapshot>);
 
-/// The live nodes at one moment, by name. The node that returned them is among them.
+/// A snapshot of the live nodes, indexed by name. It includes the local node.
 #[derive(Clone, Default)]
 pub struct LiveNodes(Map<NodeName, Arc<LiveNode>>);
 
-/// A live node and its keys.
+/// A live node with its keys, as part of a [`LiveNodes`] snapshot.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct LiveNode {
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// The address at which it gossips.
+    /// The node's gossip address.
     pub address: SocketAddr,
-    /// Its present generation.
+    /// The node's current generation, which increases with every restart.
     pub generation: Generation,
     keys: Map<Key, CachedValue>,
 }
 
-/// What a key shows.
+/// A key's value in the snapshot, with its version and expiry.
 #[derive(Debug, Clone)]
 struct CachedValue {
     value: Value,
     version: Version,
-    /// When it expires.
+    /// When the value expires, or `None` if it has no time to live.
     expires_at: Option<Instant>,
     is_ephemeral: bool,
 }
 
-/// All that is at hand.
+/// The state that the driver publishes to readers: all known nodes with their keys, and the live subset.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LiveSnapshot {
     all_nodes: Map<NodeName, Arc<LiveNode>>,
@@ -62,63 +88,78 @@ pub(crate) struct LiveSnapshot {
 }
 
 impl LiveNodesWatcher {
-    pub(crate) fn new(mut picture: watch::Receiver<LiveSnapshot>) -> Self {
-        // What there is now is news to a new reader.
-        picture.mark_changed();
-        Self(picture)
+    pub(crate) fn new(mut receiver: watch::Receiver<LiveSnapshot>) -> Self {
+        // The first call of `changed` must return the current nodes at once.
+        receiver.mark_changed();
+        Self(receiver)
     }
 
-    /// The live nodes now. This copies nothing.
+    /// Returns a snapshot of the current live nodes. No keys or values are copied.
     #[must_use]
     pub fn nodes(&self) -> LiveNodes {
-        // Whoever only reads would use the last picture of a node that has ended for ever.
+        // Without this check, a caller that never waits would keep using a stopped node's last snapshot.
         if self.0.has_changed().is_err() {
             return LiveNodes::default();
         }
         self.0.borrow().live_nodes.clone()
     }
 
-    /// Returns the live nodes: at once when it is called first, and then whenever a node comes or goes, or a key of a live
-    /// node is written. A change since the last call counts, so none is missed. Several changes at once are one.
+    /// Returns the live nodes: at once on the first call, and afterwards when a node becomes or ceases to be
+    /// live, or a live node's keys change.
+    ///
+    /// A change between two calls is not missed, but several changes may be reported as one.
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped, the next call returns the change.
     pub async fn changed(&mut self) -> Result<LiveNodes, Error> {
         self.0.changed().await.map_err(|_| Error::Stopped)?;
         Ok(self.0.borrow_and_update().live_nodes.clone())
     }
 
-    /// Waits until `holds` is true of the live nodes, and returns them. If it is true now, this returns at once.
+    /// Waits until `predicate` is true for the live nodes, and returns them. It tests the current nodes
+    /// first.
+    ///
+    /// Keep the predicate short, because the node cannot publish updates while it runs.
     ///
     /// # Errors
-    /// The node has stopped.
-    pub async fn wait_for(&mut self, mut holds: impl FnMut(&LiveNodes) -> bool) -> Result<LiveNodes, Error> {
-        let found =
-            self.0.wait_for(|picture| holds(&picture.live_nodes)).await.map_err(|_| Error::Stopped)?;
-        Ok(found.live_nodes.clone())
+    /// Returns [`Error::Stopped`] if the node stops before the predicate is true.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. Snapshots that the predicate has rejected count as seen for
+    /// [`changed`](Self::changed).
+    pub async fn wait_for(
+        &mut self,
+        mut predicate: impl FnMut(&LiveNodes) -> bool,
+    ) -> Result<LiveNodes, Error> {
+        let snapshot =
+            self.0.wait_for(|snapshot| predicate(&snapshot.live_nodes)).await.map_err(|_| Error::Stopped)?;
+        Ok(snapshot.live_nodes.clone())
     }
 }
 
 impl LiveNodes {
-    /// How many there are.
+    /// Returns the number of live nodes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.size()
     }
 
-    /// Whether there is none. That is so after the node has left.
+    /// Returns whether there are no live nodes, which is the case after the local node has left or stopped.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The node with this name, if it is live.
+    /// Returns the node called `name`, if it is live.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&LiveNode> {
         self.0.get(name).map(AsRef::as_ref)
     }
 
-    /// All of them, sorted by name.
+    /// Iterates over the live nodes, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = &LiveNode> {
         self.0.values().map(AsRef::as_ref)
     }
@@ -134,24 +175,24 @@ impl<'a> IntoIterator for &'a LiveNodes {
 }
 
 impl LiveNode {
-    /// The value of a key.
+    /// Returns the value of `key`, or `None` if the key does not exist or has expired.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&Value> {
-        self.keys.get(key).filter(|kept| kept.is_unexpired()).map(|kept| &kept.value)
+        self.keys.get(key).filter(|cached| cached.is_unexpired()).map(|cached| &cached.value)
     }
 
-    /// The keys that begin with `prefix`, and their values, sorted by key.
+    /// Iterates over the keys that start with `prefix` and their values, sorted by key.
     pub fn keys_with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&Key, &Value)> {
         self.keys().filter(move |(key, _)| key.as_str().starts_with(prefix))
     }
 
-    /// All keys and their values, sorted by key.
+    /// Iterates over all keys and their values, sorted by key.
     pub fn keys(&self) -> impl Iterator<Item = (&Key, &Value)> {
-        self.keys.iter().filter(|(_, kept)| kept.is_unexpired()).map(|(key, kept)| (key, &kept.value))
+        self.keys.iter().filter(|(_, cached)| cached.is_unexpired()).map(|(key, cached)| (key, &cached.value))
     }
 }
 
-/// Two readings are the same if they show the same nodes, in the same generations, with the same values.
+/// Two snapshots are equal if they have the same nodes, with the same addresses, generations and values.
 impl PartialEq for LiveNodes {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len()
@@ -159,7 +200,7 @@ impl PartialEq for LiveNodes {
                 .0
                 .values()
                 .zip(other.0.values())
-                .all(|(one, other)| Arc::ptr_eq(one, other) || one == other)
+                .all(|(left, right)| Arc::ptr_eq(left, right) || left == right)
     }
 }
 
@@ -172,22 +213,22 @@ impl PartialEq for LiveNode {
 
 #[cfg(feature = "serde")]
 impl serde::Serialize for LiveNodes {
-    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(self.iter())
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter())
     }
 }
 
 #[cfg(feature = "serde")]
 impl serde::Serialize for LiveNode {
-    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeStruct as _;
 
-        let mut all = to.serialize_struct("LiveNode", 4)?;
-        all.serialize_field("name", &self.name)?;
-        all.serialize_field("address", &self.address)?;
-        all.serialize_field("generation", &self.generation)?;
-        all.serialize_field("keys", &self.keys().collect::<std::collections::BTreeMap<_, _>>())?;
-        all.end()
+        let mut fields = serializer.serialize_struct("LiveNode", 4)?;
+        fields.serialize_field("name", &self.name)?;
+        fields.serialize_field("address", &self.address)?;
+        fields.serialize_field("generation", &self.generation)?;
+        fields.serialize_field("keys", &self.keys().collect::<std::collections::BTreeMap<_, _>>())?;
+        fields.end()
     }
 }
 
@@ -200,44 +241,44 @@ impl fmt::Debug for LiveNodes {
 impl fmt::Debug for LiveNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, address, generation, .. } = self;
-        let mut all = f.debug_struct("LiveNode");
-        all.field("name", name).field("address", address).field("generation", generation);
-        all.field("keys", &self.keys().collect::<std::collections::BTreeMap<_, _>>()).finish()
+        let mut debug = f.debug_struct("LiveNode");
+        debug.field("name", name).field("address", address).field("generation", generation);
+        debug.field("keys", &self.keys().collect::<std::collections::BTreeMap<_, _>>()).finish()
     }
 }
 
 impl CachedValue {
-    fn new(shown: VersionedValue) -> Self {
-        let VersionedValue { value, version, lifetime: Lifetime { ttl, is_ephemeral } } = shown;
-        // What expires after more than a lifetime of this process does not expire for it.
-        let until = ttl.and_then(|ttl| Instant::now().checked_add(ttl));
-        Self { value, version, expires_at: until, is_ephemeral }
+    fn new(current: VersionedValue) -> Self {
+        let VersionedValue { value, version, lifetime: Lifetime { ttl, is_ephemeral } } = current;
+        // A time to live that overflows `Instant` outlasts this process, so it counts as no expiry.
+        let expires_at = ttl.and_then(|ttl| Instant::now().checked_add(ttl));
+        Self { value, version, expires_at, is_ephemeral }
     }
 
     fn is_unexpired(&self) -> bool {
-        self.expires_at.is_none_or(|until| until > Instant::now())
+        self.expires_at.is_none_or(|expires_at| expires_at > Instant::now())
     }
 }
 
 impl LiveSnapshot {
-    /// What `core` knows.
+    /// Builds a snapshot of all nodes that `core` knows.
     pub(crate) fn from_core(core: &Gossiper, now: Time) -> Self {
-        let mut picture = Self::default();
+        let mut snapshot = Self::default();
         for NodeState { member, entries, .. } in core.snapshot(now.moment).nodes {
-            let keys = entries.into_iter().map(|(key, shown)| (key, CachedValue::new(shown))).collect();
+            let keys = entries.into_iter().map(|(key, current)| (key, CachedValue::new(current))).collect();
             let name = member.name;
             let address = member.address;
             let generation = member.generation;
             let node = Arc::new(LiveNode { name: name.clone(), address, generation, keys });
             if member.standing == MemberState::Live {
-                picture.live_nodes.0.insert_mut(name.clone(), Arc::clone(&node));
+                snapshot.live_nodes.0.insert_mut(name.clone(), Arc::clone(&node));
             }
-            picture.all_nodes.insert_mut(name, node);
+            snapshot.all_nodes.insert_mut(name, node);
         }
-        picture
+        snapshot
     }
 
-    /// Takes what `event` tells. Returns whether that changes the live nodes.
+    /// Updates the snapshot with `event`, and returns whether the live nodes changed.
     pub(crate) fn apply_event(&mut self, core: &Gossiper, event: &Event) -> bool {
         let was_live = self.live_nodes.0.contains_key(&event.node);
         match &event.kind {
@@ -246,11 +287,13 @@ impl LiveSnapshot {
                 return self.live_nodes.0.remove_mut(&event.node);
             }
             EventKind::Set { key, version, .. } => {
-                let shown = core.value(&event.node, key.as_str()).map(|(_, shown)| shown);
-                // If it shows something else by now, another event tells that.
-                let shown = shown.filter(|shown| shown.version == *version);
+                let current = core.value(&event.node, key.as_str()).map(|(_, current)| current);
+                // If the key has been overwritten since, a later event delivers the new value.
+                let current = current.filter(|current| current.version == *version);
                 self.update_node(core, &event.node, |keys| {
-                    shown.into_iter().for_each(|shown| keys.insert_mut(key.clone(), CachedValue::new(shown)));
+                    if let Some(current) = current {
+                        keys.insert_mut(key.clone(), CachedValue::new(current));
+                    }
                 });
             }
             EventKind::Deleted { key, .. } => {
@@ -262,8 +305,9 @@ impl LiveSnapshot {
             EventKind::Live | EventKind::Unreachable { .. } | EventKind::Departed => {
                 self.update_node(core, &event.node, |_| {});
                 if event.kind == EventKind::Live {
-                    let node = self.all_nodes.get(&event.node).cloned();
-                    node.into_iter().for_each(|node| self.live_nodes.0.insert_mut(event.node.clone(), node));
+                    if let Some(node) = self.all_nodes.get(&event.node) {
+                        self.live_nodes.0.insert_mut(event.node.clone(), Arc::clone(node));
+                    }
                     return true;
                 }
                 return self.live_nodes.0.remove_mut(&event.node);
@@ -273,13 +317,13 @@ impl LiveSnapshot {
         was_live
     }
 
-    /// Another address of a node is known. Returns whether it is live.
+    /// Refreshes the address of the node `name` from `core`, and returns whether that node is live.
     pub(crate) fn update_address(&mut self, core: &Gossiper, name: &NodeName) -> bool {
         self.update_node(core, name, |_| {});
         self.live_nodes.0.contains_key(name)
     }
 
-    /// Changes the keys of a node, and takes its present address and life.
+    /// Applies `change` to the keys of the node `name`, and refreshes its address and generation from `core`.
     fn update_node(
         &mut self,
         core: &Gossiper,
@@ -296,13 +340,15 @@ impl LiveSnapshot {
         self.all_nodes.insert_mut(name.clone(), node);
     }
 
-    /// What a key of any known node shows.
+    /// Returns the unexpired value of `key` at the node `owner`, whether or not that node is live.
     pub(crate) fn get(&self, owner: &str, key: &str) -> Option<KeyRecord> {
         let node = self.all_nodes.get(owner)?;
-        let CachedValue { value, version, expires_at: until, is_ephemeral } = node.keys.get(key)?.clone();
+        let CachedValue { value, version, expires_at, is_ephemeral } = node.keys.get(key)?.clone();
         let now = Instant::now();
-        let ttl = match until {
-            Some(until) => Some(until.checked_duration_since(now).filter(|left| !left.is_zero())?),
+        let ttl = match expires_at {
+            Some(expires_at) => {
+                Some(expires_at.checked_duration_since(now).filter(|remaining| !remaining.is_zero())?)
+            }
             None => None,
         };
         let lifetime = Lifetime { ttl, is_ephemeral };

@@ -1,4 +1,7 @@
-//! The live instances of one service, at hand for any thread.
+//! [`LiveService`], the live instances of one service, readable from any thread.
+//!
+//! A background task follows a [`Services`] reader, and publishes the lookup result on a tokio watch channel
+//! whenever it changes. Reading therefore needs no call to the driver.
 
 use std::sync::Arc;
 
@@ -9,120 +12,134 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::services::Services;
 
-/// The live instances of one service, always current. [`Node::live_service`](crate::Node::live_service) returns it.
+/// An always up-to-date list of the live instances of one service. Created by [`Node::live_service`].
 ///
-/// Any thread can read it without asking the node. The first [`changed`](Self::changed) returns at once. Its clones are
-/// independent readers.
+/// Any thread can read the list without `await`. Clones track changes independently. If no instance is live,
+/// the list falls back to the [doubtful](Instance::is_doubtful) ones, whose nodes are unreachable or
+/// unresponsive but may still be running.
 ///
-/// If no instance is live, it has those whose nodes are unreachable or do not answer: they may run, and they are
-/// [doubtful](Instance::is_doubtful).
+/// A `LiveService` does not keep the node running, so keep a [`Node`] as well.
 ///
-/// It does not keep the node running: keep a [`Node`]. Once the node has ended, no instance is live here.
+/// # Examples
+/// ```
+/// use tidings::Registration;
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// let mut web = node.live_service("web").await?;
+/// assert!(web.instances().is_empty());
+///
+/// node.register("web", "1", &Registration::new(8080)).await?;
+/// let instances = web.wait_for(|instances| !instances.is_empty()).await?;
+/// assert_eq!(instances[0].address.port(), 8080);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// Once the node has stopped, [`instances`](Self::instances) is empty, and waiting for a change returns
+/// [`Error::Stopped`].
+///
+/// # Cancel safety
+/// [`changed`](Self::changed) and [`wait_for`](Self::wait_for) are cancel safe.
 #[derive(Debug, Clone)]
 pub struct LiveService(watch::Receiver<LookupResult>);
 
-/// The instances to ask, or why there are none.
+/// The instances that a lookup returns, or the reason why there are none.
 type LookupResult = Result<Arc<[Instance]>, LookupError>;
 
-impl Node {
-    /// The live instances of `service`, always current. Make one for each service, and keep it.
-    ///
-    /// ```
-    /// use tidings::{Node, Registration};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), tidings::Error> {
-    /// let node = Node::builder("api-1").listen(([127, 0, 0, 1], 0)).start().await?;
-    /// node.register("web", "1", &Registration::new(8080)).await?;
-    /// let web = node.live_service("web").await?;
-    /// for instance in &*web.instances() {
-    ///     println!("ask {}", instance.address);
-    /// }
-    /// # assert_eq!(web.instances().len(), 1);
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// The name of the service is not valid ([`Error::Service`]), or the node has stopped.
-    pub async fn live_service(&self, service: &str) -> Result<LiveService, Error> {
-        let service = Label::new(service)?;
-        let mut services = self.services().await?.detached();
-        let now = lookup_without_loads(&*services.directory().await?, &service);
-        let (live, mut reader) = watch::channel(now);
-        tokio::spawn(forward_changes(services, service, live));
-        // What there is now is news to a new reader.
-        reader.mark_changed();
-        Ok(LiveService(reader))
-    }
-}
-
 impl LiveService {
-    /// The live instances now, sorted by ID and node. They have no loads: a [`Balancer`](crate::Balancer) knows these. If
-    /// there are none, [`try_instances`](Self::try_instances) says why.
+    /// Looks up `service`, and spawns the task that keeps the result up to date.
+    pub(crate) async fn new(node: &Node, service: Label) -> Result<Self, Error> {
+        let mut services = node.services().await?.detached();
+        let initial = lookup_without_loads(&*services.directory().await?, &service);
+        let (sender, mut receiver) = watch::channel(initial);
+        tokio::spawn(forward_changes(services, service, sender));
+        // The first call of `changed` must return the current instances at once.
+        receiver.mark_changed();
+        Ok(Self(receiver))
+    }
+
+    /// Returns the current live instances, sorted by ID and node. If the list is empty,
+    /// [`try_instances`](Self::try_instances) gives the reason.
+    ///
+    /// The instances carry no loads. Use a [`Balancer`](crate::Balancer) to choose by load.
     #[must_use]
     pub fn instances(&self) -> Arc<[Instance]> {
         self.try_instances().unwrap_or_default()
     }
 
-    /// The same instances, of which there is at least one.
+    /// Returns the current live instances like [`instances`](Self::instances), but never an empty list.
     ///
     /// # Errors
-    /// There is none: [`LookupError`] says why.
+    /// Returns a [`LookupError`] with the reason if there is no instance. After the node has stopped, that is
+    /// [`LookupError::Unknown`].
     pub fn try_instances(&self) -> Result<Arc<[Instance]>, LookupError> {
-        // Whoever only reads would use the last list of a node that has ended for ever.
+        // Without this check, a caller that never waits would keep using a stopped node's last list.
         if self.0.has_changed().is_err() {
             return Err(LookupError::Unknown);
         }
         self.0.borrow().clone()
     }
 
-    /// Returns the live instances: at once when it is called first, and then whenever one comes, goes or is registered
-    /// anew. A change since the last call counts, so none is missed.
+    /// Returns the live instances: at once on the first call, and afterwards when an instance is added,
+    /// removed or updated. A change between two calls is not missed.
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped, the next call returns the change.
     pub async fn changed(&mut self) -> Result<Arc<[Instance]>, Error> {
         self.0.changed().await.map_err(|_| Error::Stopped)?;
         Ok(self.0.borrow_and_update().clone().unwrap_or_default())
     }
 
-    /// Waits until `holds` is true of the live instances, and returns them. If it is true now, this returns at once.
+    /// Waits until `predicate` is true for the live instances, and returns them. It tests the current
+    /// instances first.
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Returns [`Error::Stopped`] if the node stops before the predicate is true.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. Lists that the predicate has rejected count as seen for
+    /// [`changed`](Self::changed).
     pub async fn wait_for(
         &mut self,
-        mut holds: impl FnMut(&[Instance]) -> bool,
+        mut predicate: impl FnMut(&[Instance]) -> bool,
     ) -> Result<Arc<[Instance]>, Error> {
-        let is_it = |named: &LookupResult| holds(named.as_deref().unwrap_or_default());
-        let found = self.0.wait_for(is_it).await.map_err(|_| Error::Stopped)?;
-        Ok(found.clone().unwrap_or_default())
+        let is_satisfied = |result: &LookupResult| predicate(result.as_deref().unwrap_or_default());
+        let result = self.0.wait_for(is_satisfied).await.map_err(|_| Error::Stopped)?;
+        Ok(result.clone().unwrap_or_default())
     }
 }
 
-/// The instances of `service` to ask.
-fn lookup_without_loads(known: &Directory, service: &Label) -> LookupResult {
-    let named = known.lookup(ClientKind::Caller, Some(service), |_| true)?;
-    let without_load = |one: &Instance| {
-        let mut one = one.clone();
-        one.load = None;
-        one
+/// Looks up the instances of `service`, and clears their loads so that a load report does not count as a
+/// change.
+fn lookup_without_loads(directory: &Directory, service: &Label) -> LookupResult {
+    let instances = directory.lookup(ClientKind::Caller, Some(service), |_| true)?;
+    let without_load = |instance: &Instance| {
+        let mut instance = instance.clone();
+        instance.load = None;
+        instance
     };
-    Ok(named.into_iter().map(without_load).collect())
+    Ok(instances.into_iter().map(without_load).collect())
 }
 
-/// Keeps `told` current as long as it has readers and the node runs.
-async fn forward_changes(mut services: Services, service: Label, told: watch::Sender<LookupResult>) {
+/// Publishes each new lookup result for `service` on `sender`, until all receivers are dropped or the node
+/// stops.
+async fn forward_changes(mut services: Services, service: Label, sender: watch::Sender<LookupResult>) {
     loop {
-        let is_news = |known: &Directory| {
-            Some(lookup_without_loads(known, &service)).filter(|now| *now != *told.borrow())
+        let changed_result = |directory: &Directory| {
+            let result = lookup_without_loads(directory, &service);
+            if result == *sender.borrow() { None } else { Some(result) }
         };
-        let now = tokio::select! {
-            now = services.wait_for(is_news) => now,
-            () = told.closed() => return,
+        let change = tokio::select! {
+        change = services.wait_for(changed_result) => change,
+        () = sender.closed() => return,
         };
-        let Ok(now) = now else { return };
-        let _ = told.send_replace(now);
+        let Ok(result) = change else { return };
+        let _ = sender.send_replace(result);
     }
 }

@@ -1,4 +1,7 @@
-//! A network in memory, for the tests of programs that embed nodes.
+//! [`Network`], an in-memory network for testing programs that embed nodes.
+//!
+//! Each node gets a [`MemoryTransport`], which delivers datagrams and streams over tokio channels. Nothing
+//! touches a socket or waits in real time, so tests can run with tokio's clock paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,47 +17,62 @@ use crate::clock;
 use crate::seeds::{DEFAULT_PORT, parse_address};
 use crate::transport::{ByteStream, Transport};
 
-/// A network in memory, for tests. Nodes in it need no ports, find each other by their names, and use tokio's clock.
-/// With a paused clock, a test that waits for minutes takes milliseconds.
+/// An in-memory network for tests. Clones refer to the same network.
 ///
+/// Nodes on it need no ports, use each other's names as seeds, and follow tokio's clock. With the clock
+/// paused, a test that waits for minutes takes milliseconds. `#[tokio::test(start_paused = true)]` pauses it,
+/// and needs tokio's `test-util` feature.
+///
+/// To simulate failures, [`cut`](Self::cut) partitions the network,
+/// [`Node::inject_faults`](crate::Node::inject_faults) drops or delays a node's datagrams, and
+/// [`Node::stop`](crate::Node::stop) acts as a crash.
+///
+/// # Examples
 /// ```
 /// use tidings::{Network, Node};
 ///
-/// # #[tokio::main(flavor = "current_thread")]
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
 /// let network = Network::new();
 /// let ann = Node::builder("ann").network(&network).start().await?;
 /// let bob = Node::builder("bob").network(&network).seeds(["ann"]).start().await?;
 /// bob.set("color", "green").await?;
-/// let mut live = ann.live().await?;
-/// live.wait_for(|nodes| nodes.get("bob").is_some_and(|bob| bob.get("color").is_some())).await?;
+/// let mut watcher = ann.live_nodes().await?;
+/// watcher.wait_for(|nodes| nodes.get("bob").is_some_and(|bob| bob.get("color").is_some())).await?;
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// In a test, `#[tokio::test(start_paused = true)]` pauses the clock. It needs tokio's feature `test-util`.
-/// [`cut`](Self::cut) splits the network. [`Node::inject_faults`](crate::Node::inject_faults) loses and delays what a node sends, and
-/// [`Node::stop`](crate::Node::stop) lets it crash.
+/// # Errors
+/// The network's own methods cannot fail. Starting a node on it returns
+/// [`Error::NameTaken`](crate::Error::NameTaken) if a node of that name is running at the same address, and
+/// [`Error::Bind`](crate::Error::Bind) if a different node is. As on a real network, datagrams are dropped
+/// when the receiver's queue is full.
+///
+/// # Cancel safety
+/// All methods are synchronous, so there is nothing to cancel.
 #[derive(Debug, Clone, Default)]
 pub struct Network(Arc<SharedNetwork>);
 
 #[derive(Debug, Default)]
 struct SharedNetwork {
     topology: Mutex<Topology>,
-    /// When the first node started, on tokio's clock and on the wall clock. All nodes go by these.
+    /// When the first node started, as a tokio instant and as Unix time. All nodes derive their clocks from
+    /// this.
     epoch: OnceLock<(Instant, Duration)>,
 }
 
+/// The nodes on a network, and the partitions between them.
 #[derive(Debug, Default)]
 struct Topology {
-    /// The addresses of names.
+    /// The address of each node name, including names that so far only appeared as seeds.
     addresses_by_name: BTreeMap<String, SocketAddr>,
     endpoints: BTreeMap<SocketAddr, Endpoint>,
-    /// The nodes on both sides of each cut.
+    /// The node names on the two sides of each partition.
     partitions: Vec<[BTreeSet<String>; 2]>,
 }
 
-/// An address at which a node runs.
+/// The name and the receive queues of a running node.
 #[derive(Debug)]
 struct Endpoint {
     name: String,
@@ -62,32 +80,38 @@ struct Endpoint {
     streams: mpsc::Sender<(ByteStream, SocketAddr)>,
 }
 
-/// How many datagrams and streams wait for a node at most. What comes then is lost or refused, as on a real network.
+/// The number of datagrams that can be queued for a node. Further ones are dropped, as on a real network.
 const DATAGRAM_QUEUE_CAPACITY: usize = 4_096;
+/// The number of streams that can wait for a node to accept them. Further ones are refused.
 const STREAM_BACKLOG: usize = 64;
-/// How many bytes are on their way on a stream.
+/// The number of bytes that can be in flight in each direction of a stream.
 const STREAM_BUFFER_BYTES: usize = 64 << 10;
 
 impl Network {
-    /// An empty network.
+    /// Creates an empty network.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The address of the node `name` in this network: the one that its builder has for `listen`, or else a free one.
+    /// Returns the address of the node `name` on this network. This is its [listen
+    /// address](crate::Builder::listen) if it was started with one, and otherwise an address that is assigned
+    /// on first use.
     #[must_use]
     pub fn address(&self, name: &str) -> SocketAddr {
-        let mut places = self.lock_topology();
+        let mut topology = self.lock_topology();
         let [.., b, c, d] =
-            u32::try_from(places.addresses_by_name.len() + 1).unwrap_or(u32::MAX).to_be_bytes();
-        *places.addresses_by_name.entry(name.to_owned()).or_insert(([10, b, c, d], DEFAULT_PORT).into())
+            u32::try_from(topology.addresses_by_name.len() + 1).unwrap_or(u32::MAX).to_be_bytes();
+        *topology.addresses_by_name.entry(name.to_owned()).or_insert(([10, b, c, d], DEFAULT_PORT).into())
     }
 
-    /// Cuts the network between the nodes with these names: nothing from one side arrives at the other one, until
-    /// [`heal`](Self::heal). Nodes that start later count, too. Earlier cuts stay. Streams that are open go on to their
-    /// end.
+    /// Partitions the network: no traffic passes between the nodes named in `one_side` and those in
+    /// `other_side`, until [`heal`](Self::heal) is called.
     ///
+    /// The partition also applies to nodes that start later, and earlier partitions remain. Streams that are
+    /// already open are not interrupted.
+    ///
+    /// # Examples
     /// ```
     /// use tidings::{Error, Network, Node};
     ///
@@ -96,12 +120,12 @@ impl Network {
     ///     let network = Network::new();
     ///     let ann = Node::builder("ann").network(&network).start().await?;
     ///     let bob = Node::builder("bob").network(&network).seeds(["ann"]).start().await?;
-    ///     let mut live = ann.live().await?;
-    ///     live.wait_for(|nodes| nodes.len() == 2).await?;
+    ///     let mut watcher = ann.live_nodes().await?;
+    ///     watcher.wait_for(|nodes| nodes.len() == 2).await?;
     ///     network.cut(["ann"], ["bob"]);
-    ///     live.wait_for(|nodes| nodes.len() == 1).await?;
+    ///     watcher.wait_for(|nodes| nodes.len() == 1).await?;
     ///     network.heal();
-    ///     live.wait_for(|nodes| nodes.len() == 2).await?;
+    ///     watcher.wait_for(|nodes| nodes.len() == 2).await?;
     ///     Ok(())
     /// }
     /// ```
@@ -115,42 +139,42 @@ impl Network {
         self.lock_topology().partitions.push([one_side, other_side]);
     }
 
-    /// Ends all cuts.
+    /// Removes all partitions.
     pub fn heal(&self) {
         self.lock_topology().partitions.clear();
     }
 
-    /// The address of a seed: an address, or the name of a node, with or without a port.
+    /// Resolves a seed, which is an IP address or a node name, with or without a port.
     pub(crate) fn resolve_seed(&self, seed: &str) -> SocketAddr {
         let name = seed.rsplit_once(':').map_or(seed, |(name, _)| name);
         parse_address(seed, DEFAULT_PORT).unwrap_or_else(|| self.address(name))
     }
 
-    /// Whether a node of this name runs at `address`.
+    /// Returns whether `address` is assigned to the node `name`, and a node is running there.
     pub(crate) fn has_node_at(&self, name: &str, address: SocketAddr) -> bool {
-        let places = self.lock_topology();
-        places.addresses_by_name.get(name) == Some(&address) && places.endpoints.contains_key(&address)
+        let topology = self.lock_topology();
+        topology.addresses_by_name.get(name) == Some(&address) && topology.endpoints.contains_key(&address)
     }
 
-    /// Gives the node `name` the place at `address`.
+    /// Attaches the node `name` to the network at `address`, and returns its transport.
     pub(crate) fn bind(&self, name: &str, address: SocketAddr) -> io::Result<MemoryTransport> {
-        let mut places = self.lock_topology();
-        places.addresses_by_name.insert(name.to_owned(), address);
-        if places.endpoints.contains_key(&address) {
+        let mut topology = self.lock_topology();
+        topology.addresses_by_name.insert(name.to_owned(), address);
+        if topology.endpoints.contains_key(&address) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let (datagrams, inbox) = mpsc::channel(DATAGRAM_QUEUE_CAPACITY);
-        let (streams, opened) = mpsc::channel(STREAM_BACKLOG);
-        places.endpoints.insert(address, Endpoint { name: name.to_owned(), datagrams, streams });
+        let (datagrams, datagram_receiver) = mpsc::channel(DATAGRAM_QUEUE_CAPACITY);
+        let (streams, stream_receiver) = mpsc::channel(STREAM_BACKLOG);
+        topology.endpoints.insert(address, Endpoint { name: name.to_owned(), datagrams, streams });
         Ok(MemoryTransport {
             network: self.clone(),
             address,
-            incoming_datagrams: inbox.into(),
-            incoming_streams: opened.into(),
+            incoming_datagrams: datagram_receiver.into(),
+            incoming_streams: stream_receiver.into(),
         })
     }
 
-    /// When the clocks of all nodes began: tokio's, and the wall clock since 1970.
+    /// Returns the origin of all nodes' clocks, as a tokio instant and as Unix time.
     pub(crate) fn epoch(&self) -> (Instant, Duration) {
         *self.0.epoch.get_or_init(|| (Instant::now(), clock::unix_time()))
     }
@@ -161,20 +185,19 @@ impl Network {
 }
 
 impl Topology {
-    /// What is open at `to`, if nothing is cut on the way from `from`.
+    /// Returns the endpoint at `to`, unless no node runs there or a partition separates it from `from`.
     fn reachable_endpoint(&self, from: SocketAddr, to: SocketAddr) -> Option<&Endpoint> {
-        let there = self.endpoints.get(&to)?;
-        let here = self.endpoints.get(&from).map(|open| &open.name);
-        let is_between = |[one, other]: &[BTreeSet<String>; 2]| {
-            let has =
-                |side: &BTreeSet<String>, name: Option<&String>| name.is_some_and(|name| side.contains(name));
-            has(one, here) && other.contains(&there.name) || has(other, here) && one.contains(&there.name)
+        let receiver = self.endpoints.get(&to)?;
+        let Some(sender) = self.endpoints.get(&from) else { return Some(receiver) };
+        let separates = |[one_side, other_side]: &[BTreeSet<String>; 2]| {
+            (one_side.contains(&sender.name) && other_side.contains(&receiver.name))
+                || (other_side.contains(&sender.name) && one_side.contains(&receiver.name))
         };
-        Some(there).filter(|_| !self.partitions.iter().any(is_between))
+        if self.partitions.iter().any(separates) { None } else { Some(receiver) }
     }
 }
 
-/// Where a node is in a network. Its address is free again once this is dropped.
+/// A node's connection to a [`Network`]. Dropping it frees the node's address.
 #[derive(Debug)]
 pub(crate) struct MemoryTransport {
     network: Network,
@@ -183,7 +206,7 @@ pub(crate) struct MemoryTransport {
     incoming_streams: Inbox<ByteStream>,
 }
 
-/// What came in, and from where.
+/// A queue of received datagrams or streams, each with its sender's address.
 type Inbox<T> = tokio::sync::Mutex<mpsc::Receiver<(T, SocketAddr)>>;
 
 impl Transport for MemoryTransport {
@@ -192,9 +215,9 @@ impl Transport for MemoryTransport {
     }
 
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        if let Some(there) = self.network.lock_topology().reachable_endpoint(self.address, to) {
-            // If there is no room, the datagram is lost.
-            let _ = there.datagrams.try_send((datagram.to_vec(), self.address));
+        if let Some(endpoint) = self.network.lock_topology().reachable_endpoint(self.address, to) {
+            // A full queue drops the datagram, as a real network would.
+            let _ = endpoint.datagrams.try_send((datagram.to_vec(), self.address));
         }
         Ok(())
     }
@@ -204,12 +227,15 @@ impl Transport for MemoryTransport {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<ByteStream> {
-        let (here, there) = duplex(STREAM_BUFFER_BYTES);
-        let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        let places = self.network.lock_topology();
-        let open = places.reachable_endpoint(self.address, to).ok_or_else(refused)?;
-        open.streams.try_send((ByteStream::new(there), self.address)).map_err(|_| refused())?;
-        Ok(ByteStream::new(here))
+        let (local_end, remote_end) = duplex(STREAM_BUFFER_BYTES);
+        let connection_refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+        let topology = self.network.lock_topology();
+        let endpoint = topology.reachable_endpoint(self.address, to).ok_or_else(connection_refused)?;
+        endpoint
+            .streams
+            .try_send((ByteStream::new(remote_end), self.address))
+            .map_err(|_| connection_refused())?;
+        Ok(ByteStream::new(local_end))
     }
 
     async fn accept(&self) -> io::Result<(ByteStream, SocketAddr)> {
@@ -224,6 +250,6 @@ impl Drop for MemoryTransport {
 }
 
 async fn receive_from_inbox<T>(inbox: &Inbox<T>) -> io::Result<(T, SocketAddr)> {
-    // The network has the other end as long as the place is there.
+    // The channel stays open while the transport exists, because the network holds the sender.
     inbox.lock().await.recv().await.ok_or(io::ErrorKind::BrokenPipe.into())
 }

@@ -1,42 +1,47 @@
-//! Loss of datagrams on purpose, for tests and demonstrations.
+//! Simulated packet loss, for tests and demonstrations.
+//!
+//! The fault injector asks [`PacketLoss`] about each outgoing datagram. The choices are random, but
+//! reproducible from a seed.
 
 use tidings_core::{ConfigError, Rng};
 
-/// Chooses the datagrams that are lost.
+/// Decides at random which outgoing datagrams to drop.
 #[derive(Debug)]
 pub(crate) struct PacketLoss {
-    /// How many out of [`MILLION`] datagrams are lost.
+    /// The average number of datagrams dropped per million.
     loss_per_million: usize,
     rng: Rng,
 }
 
-/// The largest share. With more loss, it takes too long until the nodes of a cluster know each other.
+/// The maximum loss rate. With more loss, nodes would take too long to discover each other.
 const MAX_LOSS_RATE: f64 = 0.9;
 
-/// The number of parts in which a share is counted.
+/// The denominator of `loss_per_million`.
 const MILLION: usize = 1_000_000;
 
 impl PacketLoss {
-    /// Loses `share` of all datagrams. The seed decides which ones.
+    /// Creates a source of loss that drops the fraction `loss_rate` of all datagrams. `rng_seed` determines
+    /// which ones.
     ///
     /// # Errors
-    /// The share is not from 0 to 0.9.
-    pub(crate) fn new(share: f64, rng_seed: u64) -> Result<Self, ConfigError> {
-        if !(0.0..=MAX_LOSS_RATE).contains(&share) {
+    /// The loss rate is not between 0 and 0.9.
+    pub(crate) fn new(loss_rate: f64, rng_seed: u64) -> Result<Self, ConfigError> {
+        if !(0.0..=MAX_LOSS_RATE).contains(&loss_rate) {
             return Err(ConfigError::Range {
                 what: "the share of datagrams to lose",
-                given: share.to_string(),
+                given: loss_rate.to_string(),
                 least: "0".to_owned(),
                 most: MAX_LOSS_RATE.to_string(),
             });
         }
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // It is between 0 and WHOLE.
-        let part = (share * 1e6) as usize;
-        // This is not the seed itself, since the node's own choices follow from that.
-        Ok(Self { loss_per_million: part, rng: Rng::new(!rng_seed) })
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+        // The product is between 0 and a million.
+        let loss_per_million = (loss_rate * 1e6) as usize;
+        // Invert the seed, because the node's own random choices use the original.
+        Ok(Self { loss_per_million, rng: Rng::new(!rng_seed) })
     }
 
-    /// Whether the next datagram is lost.
+    /// Returns whether to drop the next datagram.
     pub(crate) fn should_drop(&mut self) -> bool {
         self.loss_per_million > 0 && self.rng.random_ratio(self.loss_per_million, MILLION)
     }
@@ -47,22 +52,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_share_is_lost_and_a_seed_repeats_which() {
-        let lost = |share| {
-            let mut loss = PacketLoss::new(share, 7).expect("a share");
+    fn drops_the_configured_fraction_reproducibly() {
+        let drop_pattern = |loss_rate| {
+            let mut loss = PacketLoss::new(loss_rate, 7).expect("a share");
             (0..10_000).map(|_| loss.should_drop()).collect::<Vec<_>>()
         };
-        let count = |share| lost(share).into_iter().filter(|lost| *lost).count();
-        assert_eq!(count(0.0), 0);
-        assert!((2_300..2_700).contains(&count(0.25)), "{}", count(0.25));
-        assert!((8_800..9_200).contains(&count(0.9)), "{}", count(0.9));
-        assert_eq!(lost(0.25), lost(0.25));
+        let drop_count =
+            |loss_rate| drop_pattern(loss_rate).into_iter().filter(|is_dropped| *is_dropped).count();
+        assert_eq!(drop_count(0.0), 0);
+        assert!((2_300..2_700).contains(&drop_count(0.25)), "{}", drop_count(0.25));
+        assert!((8_800..9_200).contains(&drop_count(0.9)), "{}", drop_count(0.9));
+        assert_eq!(drop_pattern(0.25), drop_pattern(0.25));
     }
 
     #[test]
-    fn a_share_out_of_range_is_refused_with_the_range() {
-        for share in [-0.1, 0.91, 2.0, f64::NAN, f64::INFINITY] {
-            assert!(PacketLoss::new(share, 7).is_err(), "{share}");
+    fn rejects_an_out_of_range_loss_rate_and_states_the_range() {
+        for loss_rate in [-0.1, 0.91, 2.0, f64::NAN, f64::INFINITY] {
+            assert!(PacketLoss::new(loss_rate, 7).is_err(), "{loss_rate}");
         }
         assert_eq!(
             PacketLoss::new(2.0, 7).unwrap_err().to_string(),

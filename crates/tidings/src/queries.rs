@@ -1,4 +1,9 @@
-//! Asks the subscribers of a topic, and answers such queries.
+//! Queries: a node asks all subscribers of a topic, or all nodes, and collects their answers, as with Serf's
+//! queries.
+//!
+//! The core sends the questions and receives the replies. This module has the public result types, and routes
+//! each reply from the driver task to the caller that waits for it. Cluster views and write traces use the
+//! same mechanism.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,122 +18,166 @@ use tokio::sync::{mpsc, oneshot};
 use crate::driver::Command;
 use crate::error::Error;
 
-/// How each node sees the others.
+/// Every node's view of the cluster. Returned by [`Node::query_views`](crate::Node::query_views).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ClusterViews {
-    /// The views, sorted by the names of their nodes.
+    /// The view of each node that answered, sorted by node name.
     pub views: Vec<NodeView>,
-    /// The live nodes that did not answer.
+    /// The live nodes that did not answer in time.
     pub silent: Vec<NodeName>,
-    /// The live nodes whose release can't be asked.
+    /// The live nodes whose release does not support this query.
     pub older: Vec<NodeName>,
 }
 
-/// How one write came to all nodes.
+/// How one write spread through the cluster. Returned by [`Node::trace`](crate::Node::trace).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Trace {
-    /// The write.
+    /// The revision of the traced write.
     pub revision: Revision,
-    /// How it came to each node that answered, in the order of time. The first one is this node.
+    /// When and how the write reached each node that answered, earliest first. The first entry is the writer
+    /// itself.
     pub arrivals: Vec<TraceArrival>,
-    /// The live nodes that did not answer.
+    /// The live nodes that did not answer in time.
     pub silent: Vec<NodeName>,
-    /// The live nodes whose release can't be asked.
+    /// The live nodes whose release does not support traces.
     pub older: Vec<NodeName>,
 }
 
-/// A question that another node asks the subscribers of a topic. [`answer`](Self::answer) answers it.
+/// A question from [`Node::query`](crate::Node::query), as delivered to one subscriber. Reply with
+/// [`answer`](Self::answer).
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Query {
-    /// The node that asks.
+    /// The node that sent the query.
     pub node: NodeName,
-    /// Names this query and this subscriber, for [`Node::answer_query`](crate::Node::answer_query).
+    /// An identifier of this query and this subscriber, for
+    /// [`Node::answer_query`](crate::Node::answer_query).
     pub id: String,
-    /// The topic.
+    /// The topic that the query was sent on.
     pub topic: Topic,
-    /// The question.
+    /// The content of the question.
     pub value: Value,
-    /// Until when the node that asks waits.
+    /// The deadline after which the querying node no longer waits for answers.
     pub until: Instant,
     commands: mpsc::WeakSender<Command>,
 }
 
-/// What the subscribers of a topic answered.
+/// The answers to a [`Node::query`](crate::Node::query), and who did not answer.
+///
+/// # Examples
+/// ```
+/// use std::time::Duration;
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// let result = node.query("version", "which one do you run?", Duration::from_secs(3)).await?;
+/// for answer in &result.answers {
+///     println!("{} runs {}", answer.node, answer.value);
+/// }
+/// let is_complete = result.missing.is_empty() && result.silent.is_empty() && result.older.is_empty();
+/// assert!(is_complete);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// A query that times out still succeeds, with the answers that have arrived. Check
+/// [`missing`](Self::missing), [`silent`](Self::silent) and [`older`](Self::older) to see whether any are
+/// absent.
+///
+/// # Cancel safety
+/// This type is plain data. Cancelling [`Node::query`](crate::Node::query) discards the answers that were
+/// collected so far.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Answers {
-    /// The answers, in the order in which they came.
+    /// The answers, in order of arrival.
     pub answers: Vec<Answer>,
-    /// How many subscribers did not answer, at each node where there are some.
+    /// The number of subscribers that did not answer, for each node that has such subscribers.
     pub missing: BTreeMap<NodeName, u32>,
-    /// The live nodes that did not say whether they have subscribers.
+    /// The live nodes that did not respond at all, so that their number of subscribers is unknown.
     pub silent: Vec<NodeName>,
-    /// The live nodes whose release knows no queries.
+    /// The live nodes whose release does not support queries.
     pub older: Vec<NodeName>,
 }
 
-/// What a subscriber answered.
+/// One subscriber's answer to a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Answer {
-    /// The node at which it subscribes.
+    /// The node on which the subscriber runs.
     pub node: NodeName,
-    /// The answer.
+    /// The content of the answer.
     pub value: Value,
 }
 
-/// The release of the questions that nodes answer: see [`NodeDescription::level`].
+/// The [`NodeDescription::level`] from which nodes support queries. This release advertises it.
 pub(crate) const QUERY_FEATURE_LEVEL: u16 = 1;
 
 impl Query {
-    pub(crate) fn new(asked: &tidings_core::Query, nth: u32, commands: mpsc::WeakSender<Command>) -> Self {
+    /// Creates the copy of `query` for one subscriber. `subscriber_index` counts the answering subscribers on
+    /// this node.
+    pub(crate) fn new(
+        query: &tidings_core::Query,
+        subscriber_index: u32,
+        commands: mpsc::WeakSender<Command>,
+    ) -> Self {
         Self {
-            node: asked.node.clone(),
-            id: format!("{}-{nth}", asked.id),
-            topic: asked.topic.clone(),
-            value: asked.value.clone(),
-            until: Instant::now() + asked.left,
+            node: query.node.clone(),
+            id: format!("{}-{subscriber_index}", query.id),
+            topic: query.topic.clone(),
+            value: query.value.clone(),
+            until: Instant::now() + query.left,
             commands,
         }
     }
 
-    /// Answers. Each subscriber can do so once. Returns whether the node that asks still waits, as far as is known here.
+    /// Sends this subscriber's answer, which it can do only once. Returns whether the querying node is still
+    /// waiting, as far as this node knows.
     ///
     /// # Errors
-    /// The answer is too long ([`Error::Publish`]), or the node has stopped.
+    /// Returns [`Error::Publish`] if the answer is too long, and [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// The answer may still be sent if the future is dropped.
     pub async fn answer(&self, value: impl Into<Value>) -> Result<bool, Error> {
         let commands = self.commands.upgrade().ok_or(Error::Stopped)?;
         send_answer(&commands, &self.id, value.into()).await
     }
 }
 
-/// Answers the query that `id` names. Returns whether its node still waits.
+/// Sends an answer to the query with the [`Query::id`] `id`. Returns whether the querying node is still
+/// waiting, and `false` if `id` is malformed.
 pub(crate) async fn send_answer(
     commands: &mpsc::Sender<Command>,
     id: &str,
     value: Value,
 ) -> Result<bool, Error> {
-    let Some((query, nth)) = parse_query_id(id) else { return Ok(false) };
-    let (reply, answer) = oneshot::channel();
-    commands.send(Command::AnswerQuery(query, nth, value, reply)).await.map_err(|_| Error::Stopped)?;
-    answer.await.map_err(|_| Error::Stopped)?
+    let Some((query_id, subscriber_index)) = parse_query_id(id) else { return Ok(false) };
+    let (reply, response) = oneshot::channel();
+    commands
+        .send(Command::AnswerQuery(query_id, subscriber_index, value, reply))
+        .await
+        .map_err(|_| Error::Stopped)?;
+    response.await.map_err(|_| Error::Stopped)?
 }
 
+/// Splits a [`Query::id`] into the core's query ID and the subscriber's index.
 fn parse_query_id(id: &str) -> Option<(QueryId, u32)> {
-    let (query, nth) = id.split_once('-')?;
-    Some((QueryId(u64::from_str_radix(query, 16).ok()?), nth.parse().ok()?))
+    let (query_id, subscriber_index) = id.split_once('-')?;
+    Some((QueryId(u64::from_str_radix(query_id, 16).ok()?), subscriber_index.parse().ok()?))
 }
 
-/// The queries of this node that are under way, and where their answers go.
+/// This node's unfinished queries, each with the channel that carries its replies to the caller.
 #[derive(Debug, Default)]
 pub(crate) struct PendingQueries(BTreeMap<QueryId, mpsc::UnboundedSender<QueryReply>>);
 
-/// A query under way.
+/// The caller's end of the channel of replies to one query.
 #[derive(Debug)]
 pub(crate) struct QueryReplies(mpsc::UnboundedReceiver<QueryReply>);
 
@@ -139,46 +188,48 @@ impl PendingQueries {
         now: Time,
         topic: &Topic,
         value: Value,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<QueryReplies, Error> {
-        Ok(self.register(core.query(now, topic, value, wait)?))
+        Ok(self.register(core.query(now, topic, value, timeout)?))
     }
 
     pub(crate) fn start_views_query(
         &mut self,
         core: &mut Gossiper,
         now: Time,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<QueryReplies, Error> {
-        Ok(self.register(core.query_views(now, wait)?))
+        Ok(self.register(core.query_views(now, timeout)?))
     }
 
-    /// Writes, and asks all nodes how the write came to them. Returns its version, too.
+    /// Applies `request`, and asks all nodes how the write reached them. Returns the reply channel and the
+    /// version of the write.
     pub(crate) fn start_trace(
         &mut self,
         core: &mut Gossiper,
         now: Time,
         request: Request,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<(QueryReplies, Version), Error> {
-        let (id, version) = core.trace_write(now, request, wait)?;
+        let (id, version) = core.trace_write(now, request, timeout)?;
         Ok((self.register(id), version))
     }
 
     fn register(&mut self, id: QueryId) -> QueryReplies {
-        // The core bounds what can come in.
-        let (told, replies) = mpsc::unbounded_channel();
-        self.0.insert(id, told);
+        // The channel can be unbounded because the core limits the replies to a query.
+        let (sender, replies) = mpsc::unbounded_channel();
+        self.0.insert(id, sender);
         QueryReplies(replies)
     }
 
-    /// Hands on what came in.
+    /// Forwards the replies that the core has received to their callers, and cancels a query whose caller
+    /// turns out to be gone.
     pub(crate) fn dispatch_replies(&mut self, core: &mut Gossiper, now: Time) {
         while let Some((id, reply)) = core.poll_reply() {
-            let Some(told) = self.0.get(&id) else { continue };
+            let Some(sender) = self.0.get(&id) else { continue };
             let is_over = reply == QueryReply::Over;
-            if told.send(reply).is_err() && !is_over {
-                // The caller has gone.
+            if sender.send(reply).is_err() && !is_over {
+                // The caller was cancelled.
                 core.cancel_query(now, id);
             }
             if is_over {
@@ -189,26 +240,27 @@ impl PendingQueries {
 }
 
 impl QueryReplies {
-    /// Waits until the query is over.
+    /// Collects replies until the query ends. Returns the answers, and the nodes that reported their number
+    /// of subscribers.
     pub(crate) async fn collect_answers(mut self) -> (Answers, BTreeSet<NodeName>) {
-        let mut all = Answers::default();
-        let mut heard = BTreeSet::new();
+        let mut answers = Answers::default();
+        let mut responders = BTreeSet::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
                 QueryReply::Subscribers { node, count } => {
                     if count > 0 {
-                        all.missing.insert(node.clone(), count);
+                        answers.missing.insert(node.clone(), count);
                     }
-                    heard.insert(node);
+                    responders.insert(node);
                 }
                 QueryReply::Answer { node, value, .. } => {
-                    if let Some(missing) = all.missing.get_mut(&node) {
+                    if let Some(missing) = answers.missing.get_mut(&node) {
                         *missing -= 1;
                     }
-                    all.answers.push(Answer { node, value });
+                    answers.answers.push(Answer { node, value });
                 }
                 QueryReply::Over => break,
-                // What such a node lacks is missing, or the node counts as silent.
+                // These show up in the result as missing answers or as a silent node.
                 QueryReply::NotUnderstood { .. }
                 | QueryReply::Dropped { .. }
                 | QueryReply::View(_)
@@ -216,18 +268,18 @@ impl QueryReplies {
                 | _ => {}
             }
         }
-        all.missing.retain(|_, missing| *missing > 0);
-        (all, heard)
+        answers.missing.retain(|_, missing| *missing > 0);
+        (answers, responders)
     }
 
-    /// Waits until a question about views is over.
+    /// Collects replies until a query for cluster views ends, and returns the views sorted by node name.
     pub(crate) async fn collect_views(mut self) -> Vec<NodeView> {
         let mut views = Vec::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
                 QueryReply::View(view) => views.push(view),
                 QueryReply::Over => break,
-                // Such a node counts as silent.
+                // A node that sends no view counts as silent.
                 QueryReply::Subscribers { .. }
                 | QueryReply::Answer { .. }
                 | QueryReply::NotUnderstood { .. }
@@ -236,22 +288,21 @@ impl QueryReplies {
                 | _ => {}
             }
         }
-        views.sort_by(|a, b| a.node.cmp(&b.node));
+        views.sort_by(|left, right| left.node.cmp(&right.node));
         views
     }
-}
 
-impl QueryReplies {
-    /// Waits until a trace is over. Returns how the write came to the nodes, and which ones don't know traces.
+    /// Collects replies until a trace ends. Returns the arrivals in order of time, and the nodes that do not
+    /// support traces.
     pub(crate) async fn collect_arrivals(mut self) -> (Vec<TraceArrival>, BTreeSet<NodeName>) {
         let mut arrivals = Vec::new();
-        let mut older = BTreeSet::new();
+        let mut unsupported = BTreeSet::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
                 QueryReply::Arrival(arrival) => arrivals.push(arrival),
-                QueryReply::NotUnderstood { node } => drop(older.insert(node)),
+                QueryReply::NotUnderstood { node } => drop(unsupported.insert(node)),
                 QueryReply::Over => break,
-                // Such a node counts as silent.
+                // A node that reports no arrival counts as silent.
                 QueryReply::Subscribers { .. }
                 | QueryReply::Answer { .. }
                 | QueryReply::Dropped { .. }
@@ -259,23 +310,34 @@ impl QueryReplies {
                 | _ => {}
             }
         }
-        arrivals.sort_by(|a, b| {
-            (a.way != ArrivalPath::Own, a.after, &a.node).cmp(&(b.way != ArrivalPath::Own, b.after, &b.node))
+        arrivals.sort_by(|left, right| {
+            (left.way != ArrivalPath::Own, left.after, &left.node).cmp(&(
+                right.way != ArrivalPath::Own,
+                right.after,
+                &right.node,
+            ))
         });
-        (arrivals, older)
+        (arrivals, unsupported)
     }
 }
 
-/// The live nodes that are not among `heard`: those that know queries, and those whose release does not.
+/// Returns the live nodes that are not in `responders`, in two lists: first those that support queries, then
+/// those whose release does not.
 pub(crate) fn classify_non_responders(
     core: &Gossiper,
     now: Time,
-    heard: &BTreeSet<NodeName>,
+    responders: &BTreeSet<NodeName>,
 ) -> (Vec<NodeName>, Vec<NodeName>) {
-    let said = core.descriptions();
-    let knows_queries = |name: &NodeName| {
-        said.get(name).is_some_and(|about| NodeDescription::from_value(about).level >= QUERY_FEATURE_LEVEL)
+    let descriptions = core.descriptions();
+    let supports_queries = |name: &NodeName| {
+        descriptions
+            .get(name)
+            .is_some_and(|description| NodeDescription::from_value(description).level >= QUERY_FEATURE_LEVEL)
     };
-    let live = core.members(now.moment).into_iter().filter(|member| member.standing == MemberState::Live);
-    live.map(|member| member.name).filter(|name| !heard.contains(name)).partition(knows_queries)
+    let live_members =
+        core.members(now.moment).into_iter().filter(|member| member.standing == MemberState::Live);
+    live_members
+        .map(|member| member.name)
+        .filter(|name| !responders.contains(name))
+        .partition(supports_queries)
 }

@@ -1,4 +1,8 @@
-//! Limits that all nodes of a cluster keep together.
+//! [`RateLimit`], a rate limit that the nodes of a cluster enforce together.
+//!
+//! Each node admits requests against its own share of the limit, without any network round trip. The
+//! arithmetic is `Quota` in `tidings-services`. One background task per node (`sync_task`) gossips the node's
+//! demand and adjusts the shares of all its limits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,167 +20,181 @@ use crate::node::Node;
 mod confirmation;
 mod sync_task;
 
-/// A limit that all nodes of the cluster keep together, such as 500 requests a second. [`Node::rate_limit`] returns it.
+/// A cluster-wide rate limit, such as 500 requests per second. Created by [`Node::rate_limit`].
 ///
-/// Each node has a share, which follows its part of the requests within half a second. Any thread can ask for room without
-/// waiting. Clones are handles to the same limit.
+/// Each node holds a share of the limit, which adapts to the node's part of the demand within half a second.
+/// Any thread can acquire permits without waiting. Clones refer to the same limit.
 ///
-/// It does not keep the node running: keep a [`Node`]. Once the node has ended, nothing is admitted here.
+/// A `RateLimit` does not keep the node running, so keep a [`Node`] as well.
+///
+/// # Examples
+/// ```
+/// use std::time::Duration;
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// let limit = node.rate_limit("api", 500.0).await?;
+/// match limit.try_acquire(1) {
+///     Ok(()) => println!("admitted"),
+///     Err(delay) => println!("rejected: retry after {delay:?}"),
+/// }
+/// // Or wait for a permit.
+/// assert!(limit.acquire_timeout(1, Duration::from_secs(9)).await.is_ok());
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// A rejected request gets the delay after which a retry may succeed. Once the node has stopped, every
+/// request is rejected.
+///
+/// # Cancel safety
+/// [`acquire_timeout`](Self::acquire_timeout) is cancel safe: a dropped future consumes no permits.
 #[derive(Clone)]
 pub struct RateLimit(Arc<SharedLimit>);
 
+/// The data that all clones of a [`RateLimit`] and the sync task share.
 struct SharedLimit {
     name: String,
     state: Mutex<LimitState>,
     task_signal: Arc<SyncTaskSignal>,
 }
 
-/// This node's part in a limit.
+/// This node's state for one rate limit.
 struct LimitState {
-    /// `None` once the node has ended.
+    /// This node's share of the limit and its available permits. `None` once the node has stopped.
     quota: Option<Quota>,
-    /// For how long an unreachable node keeps its share. `None` stands for ever.
+    /// How long an unreachable node keeps its share. `None` means until it returns or is removed.
     unreachable_share_ttl: Option<Duration>,
-    /// Whether no requests come, so that nobody looks at it.
+    /// Whether this limit has had no requests lately, so that the sync task may update it less often. The
+    /// next request wakes the task.
     is_idle: bool,
-    /// Whether the follower has yet to update the quota for the first time.
+    /// Whether the sync task has yet to update the quota for the first time.
     is_new: bool,
 }
 
-/// The limits that a node uses, and the task that follows them.
+/// The rate limits that a node uses, and the signal for the task that synchronises them with other nodes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LimitRegistry(Arc<Mutex<LimitRegistryState>>);
 
 #[derive(Default)]
 struct LimitRegistryState {
     by_name: BTreeMap<String, Weak<SharedLimit>>,
+    /// `None` until the first limit spawns the sync task.
     task_signal: Option<Arc<SyncTaskSignal>>,
 }
 
-/// What wakes the task, and when its clock began.
+/// The means to wake the sync task, and the origin of the clock that the task shares with its limits.
 struct SyncTaskSignal {
     wake: Notify,
     started_at: Instant,
 }
 
-/// For how long an unreachable node keeps its share by default.
+/// How long an unreachable node keeps its share by default.
 const DEFAULT_UNREACHABLE_SHARE_TTL: Duration = Duration::from_secs(60);
-/// After how long to ask again once the node has ended.
+/// The retry delay that rejected requests get once the node has stopped.
 const RETRY_DELAY_AFTER_STOP: Duration = Duration::from_secs(1);
-/// How long the name of a limit may be, in bytes.
+/// The maximum length of a limit's name, in bytes.
 const MAX_NAME_BYTES: usize = 128;
 
-impl Node {
-    /// Shares a limit of so many requests a second with all nodes that use the same `name`. All together admit that many:
-    /// in any second at most a twentieth more, and one request for each node.
-    ///
-    /// A limit that no node has used yet works at once: each node starts with the limit divided by the number of nodes in
-    /// the cluster, and gets the shares of nodes that don't use it about a third of a second later.
-    ///
-    /// ```
-    /// use tidings::Node;
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), tidings::Error> {
-    /// let node = Node::builder("gateway-1").listen(([127, 0, 0, 1], 0)).start().await?;
-    /// let limit = node.limit("api", 500.0).await?;
-    /// match limit.take(1) {
-    ///     Ok(()) => println!("admitted"),
-    ///     Err(wait) => println!("there may be room in {wait:?}"),
-    /// }
-    /// # assert!(limit.take_within(1, std::time::Duration::from_secs(9)).await.is_ok());
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// Another call returns a handle to the same limit, and changes that if the number is another one. If nodes have different
-    /// numbers, the lowest holds for all, and their [status](Self::status) has a warning.
-    ///
-    /// # Errors
-    /// The name or the number can't be used ([`Error::Limit`]), or the node has stopped.
-    pub async fn rate_limit(&self, name: &str, per_second: f64) -> Result<RateLimit, Error> {
+impl RateLimit {
+    /// Returns the limit called `name` on `node` with its rate set to `per_second`, creating it if necessary.
+    pub(crate) async fn get_or_create(node: &Node, name: &str, per_second: f64) -> Result<Self, Error> {
         validate_rate(per_second)?;
         if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
             return Err(InvalidLimit::Name(name.to_owned()).into());
         }
-        if let Some(known) = self.rate_limits().find_and_set_rate(name, per_second) {
-            return Ok(known);
+        if let Some(existing) = node.rate_limits().find_and_set_rate(name, per_second) {
+            return Ok(existing);
         }
-        // A node that has joined and knows no other one is alone.
-        let status = self.status().await?;
+        // Before it has joined, a node cannot tell whether it is the only one.
+        let status = node.status().await?;
         let is_alone = status.joined && status.live + status.unreachable == 1;
-        let seed = getrandom::u64().unwrap_or_else(|_| self.name().id().0);
-        let follower = self.rate_limits().ensure_sync_task(self);
-        let quota = Quota::new(per_second, seed, is_alone, follower.now());
-        let part = Mutex::new(LimitState {
+        let rng_seed = getrandom::u64().unwrap_or_else(|_| node.name().id().0);
+        let task_signal = node.rate_limits().ensure_sync_task(node);
+        let quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
+        let state = Mutex::new(LimitState {
             quota: Some(quota),
             unreachable_share_ttl: Some(DEFAULT_UNREACHABLE_SHARE_TTL),
             is_idle: false,
             is_new: true,
         });
-        let limit =
-            RateLimit(Arc::new(SharedLimit { name: name.to_owned(), state: part, task_signal: follower }));
-        Ok(self.rate_limits().insert_or_get(limit, per_second))
+        let limit = Self(Arc::new(SharedLimit { name: name.to_owned(), state, task_signal }));
+        Ok(node.rate_limits().insert_or_get(limit, per_second))
     }
-}
 
-impl RateLimit {
-    /// Admits a request that counts as `n`, or says after which time there may be room for it.
+    /// Tries to admit a request that costs `permits`, without waiting.
     ///
-    /// A request may count as more than the node's share: later ones then wait until it is paid. If it counts as more than
-    /// the whole limit admits in a minute, it never has room, and gets [`Duration::MAX`].
+    /// A request may cost more than this node's share. Later requests are then rejected until that debt is
+    /// paid off.
     ///
     /// # Errors
-    /// There is no room now.
-    pub fn try_acquire(&self, n: u32) -> Result<(), Duration> {
+    /// If the request cannot be admitted now, returns the delay after which a retry may succeed. That is
+    /// [`Duration::MAX`] if the request costs more than the whole limit admits in a minute, because it can
+    /// never be admitted.
+    pub fn try_acquire(&self, permits: u32) -> Result<(), Duration> {
         let now = self.0.task_signal.now();
-        let mut part = self.0.lock_state();
-        if std::mem::take(&mut part.is_idle) {
+        let mut state = self.0.lock_state();
+        if std::mem::take(&mut state.is_idle) {
             self.0.task_signal.wake.notify_one();
         }
-        part.quota.as_mut().map_or(Err(RETRY_DELAY_AFTER_STOP), |quota| quota.try_acquire(n, now))
+        state.quota.as_mut().map_or(Err(RETRY_DELAY_AFTER_STOP), |quota| quota.try_acquire(permits, now))
     }
 
-    /// Admits a request that counts as `n`, now or within `time`. That evens out what comes at the same time. A program that
-    /// calls [`try_acquire`](Self::try_acquire) again instead asks for more of the limit than it needs.
+    /// Admits a request that costs `permits`, waiting up to `timeout` if necessary. Waiting smooths out
+    /// bursts.
+    ///
+    /// Prefer this to calling [`try_acquire`](Self::try_acquire) in a loop, where every retry counts as new
+    /// demand and inflates this node's share.
     ///
     /// # Errors
-    /// There is no room within that time. There may be some after the time that this returns.
-    pub async fn acquire_timeout(&self, n: u32, time: Duration) -> Result<(), Duration> {
-        let began = Instant::now();
-        let mut taken = self.try_acquire(n);
-        while let Err(wait) = taken {
-            if began.elapsed().saturating_add(wait) > time || self.0.lock_state().quota.is_none() {
+    /// If the request cannot be admitted within `timeout`, returns the delay after which a retry may succeed.
+    /// It does so as soon as that is clear, without waiting for the timeout.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. A dropped future consumes no permits, although the request still counts as
+    /// demand.
+    pub async fn acquire_timeout(&self, permits: u32, timeout: Duration) -> Result<(), Duration> {
+        let started_at = Instant::now();
+        let mut result = self.try_acquire(permits);
+        while let Err(retry_delay) = result {
+            if started_at.elapsed().saturating_add(retry_delay) > timeout
+                || self.0.lock_state().quota.is_none()
+            {
                 break;
             }
-            sleep(wait).await;
+            sleep(retry_delay).await;
             let now = self.0.task_signal.now();
-            taken = self
-                .0
-                .lock_state()
-                .quota
-                .as_mut()
-                .map_or(Err(RETRY_DELAY_AFTER_STOP), |quota| quota.retry_acquire(n, now));
+            result = match &mut self.0.lock_state().quota {
+                Some(quota) => quota.retry_acquire(permits, now),
+                None => Err(RETRY_DELAY_AFTER_STOP),
+            };
         }
-        taken
+        result
     }
 
-    /// How many requests a second this node may admit now.
+    /// Returns this node's current share of the limit, in requests per second. It is zero once the node has
+    /// stopped.
     #[must_use]
     pub fn share(&self) -> f64 {
         self.0.lock_state().quota.as_ref().map_or(0.0, Quota::share)
     }
 
-    /// For how long an unreachable node keeps its share, as this node sees it: a minute by default. So in a network split,
-    /// both sides together keep the limit for that time. After that, each side has all of it.
+    /// Sets how long this node reserves the share of an unreachable node. The default is one minute.
+    ///
+    /// During a network partition, the two sides together stay within the limit for this long. After that,
+    /// each side uses the whole limit.
     #[must_use]
-    pub fn with_unreachable_share_ttl(self, time: Duration) -> Self {
-        self.0.lock_state().unreachable_share_ttl = Some(time);
+    pub fn with_unreachable_share_ttl(self, ttl: Duration) -> Self {
+        self.0.lock_state().unreachable_share_ttl = Some(ttl);
         self
     }
 
-    /// Leaves its share to an unreachable node until that returns or is [removed](Node::remove). So a network split never
-    /// lets more through than the limit. The share of a crashed node is not used until then.
+    /// Reserves the share of an unreachable node until that node returns or is [removed](Node::remove).
+    ///
+    /// A network partition then never admits more than the limit, but the share of a crashed node stays
+    /// unused.
     #[must_use]
     pub fn strict(self) -> Self {
         self.0.lock_state().unreachable_share_ttl = None;
@@ -206,7 +224,7 @@ impl SharedLimit {
 }
 
 impl Drop for SharedLimit {
-    /// The others get its share.
+    /// Wakes the sync task, which releases this node's share to the other nodes.
     fn drop(&mut self) {
         self.task_signal.wake.notify_one();
     }
@@ -223,12 +241,12 @@ impl LimitRegistry {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The limits that somebody uses.
+    /// Returns the limits for which a handle still exists.
     fn active_limits(&self) -> Vec<Arc<SharedLimit>> {
         self.lock().by_name.values().filter_map(Weak::upgrade).collect()
     }
 
-    /// The limit of this name, with this number from now on.
+    /// Returns the limit called `name`, if it is in use, after setting its rate to `per_second`.
     fn find_and_set_rate(&self, name: &str, per_second: f64) -> Option<RateLimit> {
         let limit = self.lock().by_name.get(name).and_then(Weak::upgrade)?;
         if let Some(quota) = &mut limit.lock_state().quota {
@@ -238,32 +256,33 @@ impl LimitRegistry {
         Some(RateLimit(limit))
     }
 
-    /// Adds a limit, unless another caller has just done so.
+    /// Registers `limit` and returns it. If a concurrent caller has registered the same name, returns that
+    /// limit instead.
     fn insert_or_get(&self, limit: RateLimit, per_second: f64) -> RateLimit {
-        if let Some(known) = self.find_and_set_rate(&limit.0.name, per_second) {
-            return known;
+        if let Some(existing) = self.find_and_set_rate(&limit.0.name, per_second) {
+            return existing;
         }
         self.lock().by_name.insert(limit.0.name.clone(), Arc::downgrade(&limit.0));
         limit.0.task_signal.wake.notify_one();
         limit
     }
 
-    /// Forgets a limit that nobody uses.
+    /// Removes the limit called `name` if no handle to it remains.
     fn remove_if_unused(&self, name: &str) {
-        let mut in_use = self.lock();
-        if in_use.by_name.get(name).is_some_and(|limit| limit.strong_count() == 0) {
-            in_use.by_name.remove(name);
+        let mut registry = self.lock();
+        if registry.by_name.get(name).is_some_and(|limit| limit.strong_count() == 0) {
+            registry.by_name.remove(name);
         }
     }
 
-    /// The task that follows the limits of `node`.
+    /// Spawns the sync task for `node` unless it is already running, and returns the signal that wakes it.
     fn ensure_sync_task(&self, node: &Node) -> Arc<SyncTaskSignal> {
-        let mut in_use = self.lock();
-        let begin = || {
-            let follower = Arc::new(SyncTaskSignal { wake: Notify::new(), started_at: Instant::now() });
-            tokio::spawn(sync_task::run(node.downgrade(), self.clone(), Arc::clone(&follower)));
-            follower
+        let mut registry = self.lock();
+        let spawn_task = || {
+            let task_signal = Arc::new(SyncTaskSignal { wake: Notify::new(), started_at: Instant::now() });
+            tokio::spawn(sync_task::run(node.downgrade(), self.clone(), Arc::clone(&task_signal)));
+            task_signal
         };
-        Arc::clone(in_use.task_signal.get_or_insert_with(begin))
+        Arc::clone(registry.task_signal.get_or_insert_with(spawn_task))
     }
 }

@@ -1,4 +1,6 @@
-//! Asks the user's function which requests of other nodes to grant.
+//! Runs the user's callback that decides on requests from other nodes: see `Builder::decide_requests`.
+//!
+//! The callback runs outside the driver task, so that it cannot stall or crash the node.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,11 +9,11 @@ use std::sync::Arc;
 use tidings_core::IncomingRequest;
 use tokio::task::JoinHandle;
 
-/// The user's function.
+/// The user's callback that grants or refuses requests from other nodes.
 #[derive(Clone)]
 pub(crate) struct RequestHandler(Arc<DecideFn>);
 
-/// A request of another node, and the answer of the user's function.
+/// A request from another node with the callback's decision: `Ok` to grant it, or the reason for refusing it.
 pub(crate) type RequestDecision = (IncomingRequest, Result<(), String>);
 
 type DecideFn = dyn Fn(&IncomingRequest) -> Result<(), String> + Send + Sync;
@@ -23,16 +25,17 @@ impl RequestHandler {
         Self(Arc::new(decide))
     }
 
-    /// Calls the function on a thread for blocking work. There it may ask the node, take its time, or panic.
-    pub(crate) fn spawn_decision(&self, question: IncomingRequest) -> JoinHandle<RequestDecision> {
+    /// Runs the callback on tokio's blocking thread pool, where it may safely call the node, block or panic.
+    /// A panic refuses the request.
+    pub(crate) fn spawn_decision(&self, request: IncomingRequest) -> JoinHandle<RequestDecision> {
         let Self(decide) = self.clone();
         tokio::task::spawn_blocking(move || {
-            let decision = catch_unwind(AssertUnwindSafe(|| decide(&question)));
+            let decision = catch_unwind(AssertUnwindSafe(|| decide(&request)));
             let decision = decision.unwrap_or_else(|_| {
-                tracing::error!(requester = %question.requester, "the policy for requests panicked: the request is refused");
+                tracing::error!(requester = %request.requester, "the policy for requests panicked: the request is refused");
                 Err("its policy for requests failed".to_owned())
             });
-            (question, decision)
+            (request, decision)
         })
     }
 }

@@ -1,4 +1,6 @@
-//! What a program shows, for serde, under the names that it has over HTTP.
+//! Hand-written `Serialize` implementations for public types, behind the `serde` feature.
+//!
+//! They produce the same JSON as the agent's HTTP API, where that differs from the shape of the Rust type.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
@@ -11,14 +13,16 @@ use crate::queries::{ClusterViews, Query, Trace};
 use crate::status::{DiskHealth, Encryption};
 use crate::topics::Delivery;
 
-/// A node that was asked about something.
+/// One node's entry in the result of a cluster-wide query.
 #[derive(Serialize)]
 struct NodeResponse<'a, T> {
+    /// `answered`, `silent` (no answer in time) or `older` (the node's release does not support the query).
     state: &'static str,
     #[serde(flatten)]
-    told: ResponseContent<'a, T>,
+    content: ResponseContent<'a, T>,
 }
 
+/// A node's answer, or only its name if it gave none.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum ResponseContent<'a, T> {
@@ -26,32 +30,33 @@ enum ResponseContent<'a, T> {
     Nothing { name: &'a NodeName },
 }
 
-/// The nodes that answered, and then the others.
+/// Lists the nodes that answered, then the silent ones, then those with an older release.
 fn node_responses<'a, T>(
     answers: &'a [T],
     silent: &'a [NodeName],
     older: &'a [NodeName],
 ) -> Vec<NodeResponse<'a, T>> {
-    let answers =
-        answers.iter().map(|told| NodeResponse { state: "answered", told: ResponseContent::Answer(told) });
-    let others = |state, names: &'a [NodeName]| {
-        names.iter().map(move |name| NodeResponse { state, told: ResponseContent::Nothing { name } })
+    let answers = answers
+        .iter()
+        .map(|answer| NodeResponse { state: "answered", content: ResponseContent::Answer(answer) });
+    let without_answer = |state, names: &'a [NodeName]| {
+        names.iter().map(move |name| NodeResponse { state, content: ResponseContent::Nothing { name } })
     };
-    answers.chain(others("silent", silent)).chain(others("older", older)).collect()
+    answers.chain(without_answer("silent", silent)).chain(without_answer("older", older)).collect()
 }
 
 impl Serialize for ClusterViews {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
         struct ViewsBody<T> {
             nodes: T,
         }
-        ViewsBody { nodes: node_responses(&self.views, &self.silent, &self.older) }.serialize(to)
+        ViewsBody { nodes: node_responses(&self.views, &self.silent, &self.older) }.serialize(serializer)
     }
 }
 
 impl Serialize for Trace {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
         struct TraceBody<T> {
             generation: u64,
@@ -61,12 +66,12 @@ impl Serialize for Trace {
         let generation = self.revision.0.0;
         let version = self.revision.1.0;
         TraceBody { generation, version, nodes: node_responses(&self.arrivals, &self.silent, &self.older) }
-            .serialize(to)
+            .serialize(serializer)
     }
 }
 
 impl Serialize for KeyRecord {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
         struct ValueBody<'a> {
             value: &'a Value,
@@ -80,12 +85,13 @@ impl Serialize for KeyRecord {
         let Self { generation, version, value, lifetime } = self;
         let ttl_ms = lifetime.ttl.as_ref().map(saturating_millis);
         let ephemeral = lifetime.is_ephemeral;
-        ValueBody { value, version: version.0, generation: generation.0, ttl_ms, ephemeral }.serialize(to)
+        ValueBody { value, version: version.0, generation: generation.0, ttl_ms, ephemeral }
+            .serialize(serializer)
     }
 }
 
 impl Serialize for Delivery {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
         struct QueryBody<'a> {
             topic: &'a Topic,
@@ -95,36 +101,38 @@ impl Serialize for Delivery {
             value: &'a Value,
         }
         match self {
-            Self::Message(message) => message.serialize(to),
-            Self::Gap(gap) => gap.serialize(to),
+            Self::Message(message) => message.serialize(serializer),
+            Self::Gap(gap) => gap.serialize(serializer),
             Self::Query(Query { node, id, topic, value, until, .. }) => {
                 let wait_ms = saturating_millis(&until.saturating_duration_since(Instant::now()));
-                QueryBody { topic, node, query: id, wait_ms, value }.serialize(to)
+                QueryBody { topic, node, query: id, wait_ms, value }.serialize(serializer)
             }
         }
     }
 }
 
 impl Serialize for DiskHealth {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        text(self, to)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        text(self, serializer)
     }
 }
 
 impl Serialize for Encryption {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        text(self, to)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        text(self, serializer)
     }
 }
 
-pub(crate) fn text<S: Serializer>(shown: &impl Display, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(shown)
+/// Serialises a value as its `Display` string.
+pub(crate) fn text<S: Serializer>(value: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(value)
 }
 
-pub(crate) fn millis<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_u64(saturating_millis(time))
+/// Serialises a duration as whole milliseconds.
+pub(crate) fn millis<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u64(saturating_millis(duration))
 }
 
-fn saturating_millis(time: &Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+fn saturating_millis(duration: &Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

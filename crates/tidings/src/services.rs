@@ -1,220 +1,147 @@
-//! Registers instances of services, and lists those of all nodes.
+//! [`Services`], a cached view of the service instances of all nodes.
+//!
+//! Every instance is a key under `service/` in its node's state, so a lookup needs no network traffic. This
+//! module combines those keys with the failure detector's verdicts into a [`Directory`], and rebuilds it only
+//! when it may be stale. `LiveService` and `Balancer` are built on it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::{EventKind, Key, NodeName, UnresponsiveNodes, Value, WriteError};
-use tidings_services::{
-    Directory, Instance, Label, NodeDescription, Registration, Ring, collect_instances, load_key,
-};
+use tidings_core::EventKind;
+use tidings_services::{Directory, Instance, NodeDescription, Registration};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::driver::Command;
 use crate::error::Error;
-use crate::node::{KeepAlive, Node, WRITE_RETRY_TIMEOUT, WeakNode};
+use crate::node::{KeepAlive, Node, WeakNode};
 
-/// The instances of all services, as a node knows them. [`Node::services`] makes one.
+/// A reader of the instances of all services in the cluster. Created by [`Node::services`].
 ///
-/// Reading it is cheap, since it keeps the last answer of the node and asks again only if that may have changed. The first
-/// [`next`](Self::next) returns at once, and the first [`changed`](Self::changed) waits for a change.
-/// [`LiveService`](crate::LiveService) has the live instances of one service for any thread.
+/// Reading is cheap, because the reader caches the instances and asks the node again only if they may have
+/// changed. To follow a single service from any thread, use [`LiveService`](crate::LiveService) instead.
 ///
-/// It contains a handle to the node, and so keeps the node running, unless it is [detached](Self::detached).
+/// The reader keeps the node running, unless it is [detached](Self::detached).
+///
+/// # Examples
+/// ```
+/// use tidings::Registration;
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// let mut services = node.services().await?;
+/// assert!(services.current().await?.is_empty());
+///
+/// node.register("web", "1", &Registration::new(8080)).await?;
+/// let instances = services.changed().await?;
+/// assert_eq!(instances[0].address.port(), 8080);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// The async methods return [`Error::Stopped`] once the node has stopped.
+///
+/// # Cancel safety
+/// All async methods are cancel safe: no change is lost if a future is dropped. After a cancelled call, the
+/// reader may return the previous instances for up to half a second.
 #[derive(Debug)]
 pub struct Services {
     node: WeakNode,
     _keep_alive: Option<KeepAlive>,
-    /// Signals events that may concern services. A receiver of the events themselves would keep their values alive for
-    /// as long as nobody reads this.
+    /// Signals that an event may have affected services. A receiver of the events themselves would keep their
+    /// values in memory for as long as this reader is idle.
     changes: watch::Receiver<()>,
     cached_directory: Arc<Directory>,
-    /// When the node was last asked.
+    /// When `cached_directory` was last fetched from the node.
     refreshed_at: Instant,
-    /// The instances that were returned last as a change, and whether there were any.
+    /// The instances that `next` or `changed` last returned, or the initial ones. `changed` compares against
+    /// them.
     last_returned: Arc<[Instance]>,
+    /// Whether `next` or `changed` has returned yet.
     has_returned: bool,
 }
 
-/// How long an answer of the node is used at most. Events mostly show earlier that it is old, but no event tells that a
-/// live node no longer answers.
+/// The maximum age of the cached directory. Events usually invalidate it sooner, but no event reports that a
+/// live node has stopped responding.
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Registers an instance of a service at this node, or changes its registration. All nodes then see it. The `id`
-    /// distinguishes the instances of one service at one node. With a data directory, the registration survives a
-    /// restart. A registration that is the same as before writes nothing.
+    /// Builds a directory of all service instances from the node's current state.
     ///
-    /// ```
-    /// use tidings::{Node, Registration};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), tidings::Error> {
-    /// let node = Node::builder("api-1").listen(([127, 0, 0, 1], 0)).start().await?;
-    /// node.register("web", "1", &Registration::new(8080)).await?;
-    /// let mut services = node.services().await?;
-    /// for instance in services.current().await?.iter().filter(|one| "web" == one.service && one.is_live) {
-    ///     println!("{} at {}", instance.service, instance.address);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// The name or the ID is not valid ([`Error::Service`]), or no client could use the instance
-    /// ([`Error::Registration`]). Otherwise as for [`set`](Self::set).
-    pub async fn register(&self, service: &str, id: &str, registration: &Registration) -> Result<(), Error> {
-        let service = Label::new(service)?;
-        let id = Label::new(id)?;
-        registration.check()?;
-        let key = Registration::key(&service, &id);
-        let value = registration.to_value();
-        let found = self.get(self.name().as_str(), key.as_str()).await?;
-        if found
-            .is_some_and(|found| found.value == value && found.lifetime == tidings_core::Lifetime::default())
-        {
-            return Ok(());
-        }
-        self.announce(vec![(key, Some(value))]).await
-    }
-
-    /// Says something of this node's present, which all nodes learn whatever the disk does. Returns once that is saved, or
-    /// the disk is in trouble.
-    async fn announce(&self, pairs: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
-        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply)).await?;
-        self.call_driver(Command::WaitUntilSaved).await
-    }
-
-    /// Removes an instance of a service from this node. All nodes then see that. Returns whether there was such an
-    /// instance.
-    ///
-    /// # Errors
-    /// The name or the ID is not valid ([`Error::Service`]). Otherwise as for [`set`](Self::set).
-    pub async fn deregister(&self, service: &str, id: &str) -> Result<bool, Error> {
-        let service = Label::new(service)?;
-        let id = Label::new(id)?;
-        let load = load_key(&service, &id);
-        let key = Registration::key(&service, &id);
-        self.load_reports().remove(&load);
-        let was_there = self.get(self.name().as_str(), key.as_str()).await?.is_some();
-        match self.announce(vec![(load, None), (key, None)]).await {
-            Ok(()) => Ok(was_there),
-            Err(Error::Write(WriteError::Absent { .. })) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// An instance of this node, as all nodes know it. `None` if there is none. This takes as long however many instances
-    /// there are.
-    ///
-    /// # Errors
-    /// The name or the ID is not valid ([`Error::Service`]), or the node has stopped.
-    pub async fn own_instance(&self, service: &str, id: &str) -> Result<Option<Instance>, Error> {
-        let service = Label::new(service)?;
-        let id = Label::new(id)?;
-        // Its load stands below it.
-        let name = self.name().clone();
-        let key = Registration::key(&service, &id);
-        let state = self
-            .inspect(move |view| view.core.state_with_prefix(&name, key.as_str(), view.now.moment))
-            .await?;
-        let own = collect_instances(state.as_slice(), &UnresponsiveNodes::default());
-        Ok(own.into_iter().find(|one| (&one.service, &one.id) == (&service, &id)))
-    }
-
-    /// A reader of the instances of all services. Keep it, since reading it again is cheap.
-    ///
-    /// # Errors
-    /// The node has stopped.
-    pub async fn services(&self) -> Result<Services, Error> {
-        // This comes first, so that no event is missed between the two.
-        let changes = self.inspect(|view| view.stats.service_changes.subscribe()).await?;
-        let known = self.build_directory(false).await?;
-        let told = Arc::clone(known.instances());
-        let node = self.downgrade();
-        let hold = Some(self.keep_alive());
-        let looked = Instant::now();
-        Ok(Services {
-            node,
-            _keep_alive: hold,
-            changes,
-            cached_directory: known,
-            refreshed_at: looked,
-            last_returned: told,
-            has_returned: false,
-        })
-    }
-
-    /// What each node publishes about itself: its release, its zone, its weight, and where it serves HTTP. Nodes of
-    /// earlier releases publish nothing, and are left out.
-    ///
-    /// # Errors
-    /// The node has stopped.
-    pub async fn descriptions(&self) -> Result<BTreeMap<NodeName, NodeDescription>, Error> {
-        let all = self.inspect(|view| view.core.descriptions()).await?;
-        Ok(all.into_iter().map(|(name, about)| (name, NodeDescription::from_value(&about))).collect())
-    }
-
-    /// A ring of the nodes that are live now, which says which of them own a key. Each node has the weight and the zone
-    /// that it was started with: see [`Builder::weight`](crate::Builder::weight) and
-    /// [`Builder::zone`](crate::Builder::zone).
-    ///
-    /// # Errors
-    /// The node has stopped.
-    pub async fn ring(&self) -> Result<Ring<NodeName>, Error> {
-        let about = self.descriptions().await?;
-        let (members, silence) = self
-            .inspect(|view| {
-                (view.core.members(view.now.moment), view.core.unresponsive_nodes(view.now.moment))
-            })
-            .await?;
-        Ok(Ring::from_nodes(&members, &about, &silence))
-    }
-
-    /// What this node knows of services. Once it has joined, it knows its cluster, whatever becomes of its seeds.
+    /// `had_joined` says that an earlier directory found the node joined. The node then still counts as
+    /// joined, even if its seeds have changed since.
     async fn build_directory(&self, had_joined: bool) -> Result<Arc<Directory>, Error> {
-        let (snapshot, silence, about, has_joined) = self
+        let (snapshot, unresponsive, descriptions, has_joined) = self
             .inspect(|view| {
                 let now = view.now.moment;
                 let nodes = view.core.snapshot_with_prefix(Registration::PREFIX, now);
                 (nodes, view.core.unresponsive_nodes(now), view.core.descriptions(), view.has_joined())
             })
             .await?;
-        let about =
-            about.into_iter().map(|(name, about)| (name, NodeDescription::from_value(&about))).collect();
-        Ok(Directory::new(&snapshot.nodes, &silence, &about, had_joined || has_joined).into())
+        let descriptions = descriptions
+            .into_iter()
+            .map(|(name, value)| (name, NodeDescription::from_value(&value)))
+            .collect();
+        Ok(Directory::new(&snapshot.nodes, &unresponsive, &descriptions, had_joined || has_joined).into())
     }
 }
 
 impl Services {
-    /// The instances as the node knows them now, live or not, sorted by service, ID and node.
+    pub(crate) async fn new(node: &Node) -> Result<Self, Error> {
+        // Subscribe before reading the state, so that no change is missed in between.
+        let changes = node.inspect(|view| view.stats.service_changes.subscribe()).await?;
+        let directory = node.build_directory(false).await?;
+        let instances = Arc::clone(directory.instances());
+        Ok(Self {
+            node: node.downgrade(),
+            _keep_alive: Some(node.keep_alive()),
+            changes,
+            cached_directory: directory,
+            refreshed_at: Instant::now(),
+            last_returned: instances,
+            has_returned: false,
+        })
+    }
+
+    /// Returns all current instances, live or not, sorted by service, ID and node.
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is [cancel safe](Self#cancel-safety).
     pub async fn current(&mut self) -> Result<Arc<[Instance]>, Error> {
         Ok(Arc::clone(self.directory().await?.instances()))
     }
 
-    /// What the node knows now of all services: which instances may be named to whom, and to which of them requests go.
-    /// Loads are in it. As long as nothing has changed, this returns the same one.
+    /// Returns the current [`Directory`], which applies the lookup rules to the instances and knows their
+    /// loads and traffic shares. While nothing changes, every call returns the same `Arc`.
     ///
+    /// # Examples
     /// ```
-    /// # use tidings::{Asker, Error, Label, Node};
-    /// # async fn example(node: Node) -> Result<(), Error> {
-    /// let (mut services, web) = (node.services().await?, Label::new("web")?);
-    /// match services.directory().await?.named(Asker::Caller, Some(&web), |_| true) {
-    ///     Ok(instances) => println!("ask one of {}", instances.len()),
-    ///     Err(why) => println!("{why}"),
+    /// use tidings::{ClientKind, Label};
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// let mut services = node.services().await?;
+    /// let web = Label::new("web")?;
+    /// match services.directory().await?.lookup(ClientKind::Caller, Some(&web), |_| true) {
+    ///     Ok(instances) => println!("{} instances can take requests", instances.len()),
+    ///     Err(error) => println!("{error}"),
     /// }
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is [cancel safe](Self#cancel-safety).
     pub async fn directory(&mut self) -> Result<Arc<Directory>, Error> {
-        // No event says that the node has joined.
+        // No event reports that the node has joined, so the cache is bypassed until then.
         if self.take_change_flag()
             || self.refreshed_at.elapsed() > CACHE_TTL
             || !self.cached_directory.has_joined()
@@ -224,61 +151,75 @@ impl Services {
         Ok(Arc::clone(&self.cached_directory))
     }
 
-    /// The same reader, which no longer keeps the node running.
+    /// Converts this reader into one that does not keep the node running.
     #[must_use]
     pub fn detached(self) -> Self {
         Self { _keep_alive: None, ..self }
     }
 
-    /// Returns all instances: at once when it is called first, and then whenever they differ from those that this or
-    /// [`changed`](Self::changed) returned last. Changes of their loads alone do not count. No change is lost if this
-    /// future is dropped.
+    /// Returns all instances: at once on the first call, and afterwards when they differ from those that this
+    /// method or [`changed`](Self::changed) last returned. A change of load alone does not count.
     ///
+    /// # Examples
     /// ```
     /// # use tidings::{Error, Node};
     /// # async fn example(node: Node) -> Result<(), Error> {
     /// let mut services = node.services().await?;
     /// loop {
-    ///     let all = services.next().await?;
-    ///     println!("{} instances are live", all.iter().filter(|one| one.is_live).count());
+    ///     let instances = services.next().await?;
+    ///     println!("{} instances are live", instances.iter().filter(|instance| instance.is_live).count());
     /// }
     /// # }
     /// ```
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is [cancel safe](Self#cancel-safety).
     pub async fn next(&mut self) -> Result<Arc<[Instance]>, Error> {
         if self.has_returned {
             return self.changed().await;
         }
-        let now = self.current().await?;
-        self.last_returned = Arc::clone(&now);
+        let instances = self.current().await?;
+        self.last_returned = Arc::clone(&instances);
         self.has_returned = true;
-        Ok(now)
+        Ok(instances)
     }
 
-    /// Waits until the instances differ from those that the last call returned. The first call compares them with those
-    /// at the time when this reader was made, and so waits for a change. [`next`](Self::next) first returns what there
-    /// is, as [`Live::changed`](crate::Live::changed) does. Returns all instances. Changes of their loads alone do not
-    /// count. No change is lost if this future is dropped.
+    /// Waits until the instances differ from those last returned, and returns all of them. A change of load
+    /// alone does not count.
+    ///
+    /// The first call compares against the instances at the time when this reader was created, so it waits
+    /// for a change. In contrast, [`next`](Self::next) and
+    /// [`LiveNodesWatcher::changed`](crate::LiveNodesWatcher::changed) return at once on their first call.
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is [cancel safe](Self#cancel-safety).
     pub async fn changed(&mut self) -> Result<Arc<[Instance]>, Error> {
-        let told = Arc::clone(&self.last_returned);
-        let now = self
-            .wait_for(|known| Some(known.instances()).filter(|now| !eq_ignoring_loads(now, &told)).cloned())
+        let previous = Arc::clone(&self.last_returned);
+        let instances = self
+            .wait_for(|directory| {
+                let instances = directory.instances();
+                if eq_ignoring_loads(instances, &previous) { None } else { Some(Arc::clone(instances)) }
+            })
             .await?;
-        self.last_returned = Arc::clone(&now);
+        self.last_returned = Arc::clone(&instances);
         self.has_returned = true;
-        Ok(now)
+        Ok(instances)
     }
 
-    /// Waits until `look` finds something in what the node knows.
-    pub(crate) async fn wait_for<T>(&mut self, look: impl Fn(&Directory) -> Option<T>) -> Result<T, Error> {
+    /// Calls `extract` on the directory now and after every refresh, until it returns a value.
+    pub(crate) async fn wait_for<T>(
+        &mut self,
+        extract: impl Fn(&Directory) -> Option<T>,
+    ) -> Result<T, Error> {
         loop {
-            if let Some(found) = look(&*self.directory().await?) {
-                return Ok(found);
+            if let Some(extracted) = extract(&*self.directory().await?) {
+                return Ok(extracted);
             }
             if let Ok(Err(_)) = timeout(CACHE_TTL, self.changes.changed()).await {
                 return Err(Error::Stopped);
@@ -287,27 +228,28 @@ impl Services {
         }
     }
 
+    /// Fetches a new directory from the node. The caller stores it in the cache.
     async fn refresh_directory(&mut self) -> Result<Arc<Directory>, Error> {
         let node = self.node.upgrade().ok_or(Error::Stopped)?;
-        let known = node.build_directory(self.cached_directory.has_joined()).await?;
+        let directory = node.build_directory(self.cached_directory.has_joined()).await?;
         self.refreshed_at = Instant::now();
-        // The same one keeps its pointer, by which readers see that nothing has changed.
-        Ok(if known == self.cached_directory { Arc::clone(&self.cached_directory) } else { known })
+        // Keep the old `Arc` if nothing changed, because readers detect changes by comparing pointers.
+        Ok(if directory == self.cached_directory { Arc::clone(&self.cached_directory) } else { directory })
     }
 
-    /// Whether an event since the last call may have changed the instances.
+    /// Returns whether an event since the last call may have changed the instances, and clears that flag.
     fn take_change_flag(&mut self) -> bool {
-        // If the node has ended, no list of it holds any more.
+        // If the node has stopped, the cache is invalid, and the refresh reports the error.
         self.changes.has_changed().is_err() || self.changes.borrow_and_update().has_changed()
     }
 }
 
-/// Whether these differ in nothing but their loads.
-pub(crate) fn eq_ignoring_loads(some: &[Instance], others: &[Instance]) -> bool {
-    some.len() == others.len() && some.iter().zip(others).all(|(one, other)| one.eq_ignoring_load(other))
+/// Returns whether two lists of instances are equal apart from their loads.
+pub(crate) fn eq_ignoring_loads(left: &[Instance], right: &[Instance]) -> bool {
+    left.len() == right.len() && left.iter().zip(right).all(|(left, right)| left.eq_ignoring_load(right))
 }
 
-/// Whether an event may change the instances of services.
+/// Returns whether an event of this kind may change the service instances.
 pub(crate) fn affects_services(kind: &EventKind) -> bool {
     match kind {
         EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => {

@@ -1,4 +1,7 @@
-//! The status of a node.
+//! The types in which a node reports on itself: [`Status`] and its parts.
+//!
+//! They are plain data, which `status_report` fills in. With the `serde` feature, they serialise as in the
+//! agent's HTTP API. The [`Encryption`] setting is defined here too.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,120 +11,154 @@ use std::time::Duration;
 
 use tidings_core::{Generation, Mode, NodeName, StreamEnd};
 
-/// The status of a node at one moment. [`Node::status`](crate::Node::status) returns it.
+/// A report on a node's health, membership and traffic at one moment. Returned by
+/// [`Node::status`](crate::Node::status).
+///
+/// # Examples
+/// ```
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// let status = node.status().await?;
+/// println!("{} live and {} unreachable nodes", status.live, status.unreachable);
+/// for warning in &status.warnings {
+///     eprintln!("warning: {warning}");
+/// }
+/// // A node without seeds forms a cluster of its own.
+/// assert!(status.joined);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// Problems such as a failing disk or unreachable seeds do not make [`Node::status`](crate::Node::status)
+/// fail. They appear in [`warnings`](Self::warnings).
+///
+/// # Cancel safety
+/// This type is plain data, and [`Node::status`](crate::Node::status) is cancel safe.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Status {
     /// The node's name.
     pub name: NodeName,
-    /// The name of its cluster.
+    /// The name of the node's cluster.
     pub cluster: String,
-    /// The address at which other nodes reach it.
+    /// The gossip address at which other nodes reach this node.
     pub gossip: SocketAddr,
-    /// Its generation: the number of its incarnation, which grows with each start.
+    /// The node's generation: the number of its current incarnation, which increases with every start.
     pub generation: Generation,
-    /// How many nodes are live, this one included.
+    /// The number of live nodes, including this one.
     pub live: usize,
-    /// How many of the live nodes do not answer: see [`Node::unresponsive_nodes`](crate::Node::unresponsive_nodes).
+    /// The number of live nodes that have stopped responding: see
+    /// [`Node::unresponsive_nodes`](crate::Node::unresponsive_nodes).
     pub silent: usize,
-    /// How many nodes are unreachable: they crashed, or are cut off.
+    /// The number of unreachable nodes, which have crashed or are cut off.
     pub unreachable: usize,
-    /// How many nodes have departed.
+    /// The number of nodes that have left the cluster and are not yet forgotten.
     pub departed: usize,
-    /// A hash of all that the node holds of live nodes, without heartbeats. If two nodes have the same digest, they
-    /// hold the same.
+    /// A hash of this node's state of all live nodes, excluding heartbeats. Two nodes with the same digest
+    /// hold the same state.
     pub digest: String,
-    /// Whether this node and others hold the same. That is so if the node has [joined](Self::joined), the last
-    /// exchanges with min(live peers, 8) different nodes found nothing to send either way, and nothing changed here
-    /// since.
+    /// Whether this node appears to hold the same state as its peers.
+    ///
+    /// This is true if the node has [joined](Self::joined), its latest exchanges with eight different peers
+    /// (or all live peers, if there are fewer) found no difference, and its state has not changed since.
     pub converged: bool,
-    /// The time since this node last had everything that another node had, after an exchange with it. Some intervals
-    /// are normal. It is zero if there is no other node to ask.
+    /// The time since an exchange last left this node with everything that its peer had. A few gossip
+    /// intervals are normal. It is zero if there are no peers.
     #[cfg_attr(feature = "serde", serde(rename = "lag_ms", serialize_with = "crate::serialized::millis"))]
     pub lag: Duration,
-    /// Whether the node has joined its cluster: it has fetched the state of a node that had joined, or has founded the
-    /// cluster together with other newcomers. A node without seeds has no other node to join, and counts as joined.
-    /// So does one with no seed but itself, unless it
-    /// [expects others](crate::Builder::expect_others), or its data directory names some.
+    /// Whether the node has joined its cluster: it has fetched the state of a node that had joined, or has
+    /// founded the cluster together with other new nodes.
+    ///
+    /// A node without seeds counts as joined. So does a node whose only seed is itself, unless it [expects
+    /// others](crate::Builder::expect_others) or its data directory lists other nodes.
     pub joined: bool,
-    /// Whether the node has found its cluster, and has not [joined](Self::joined) only because it is still fetching the
-    /// cluster's state.
+    /// Whether the node has found its cluster, and has not [joined](Self::joined) only because it is still
+    /// fetching the cluster's state.
     pub joining: bool,
-    /// Whether it takes only what is encrypted with a key of its own, and encrypts all that it sends.
+    /// Whether the node encrypts everything that it sends, and accepts only traffic that is encrypted with
+    /// one of its keys.
     pub encrypted: bool,
-    /// The live nodes with which it communicates without encryption, although it has keys: see [`Encryption::Accept`].
+    /// The live nodes with which this node communicates in plaintext although it has keys: see
+    /// [`Encryption::Accept`].
     pub unencrypted: Vec<NodeName>,
-    /// How many rounds it has had since it started.
+    /// The number of gossip rounds since the node started.
     pub rounds: u64,
-    /// In which direction updates are exchanged in its rounds.
+    /// Whether the node's gossip rounds push updates, pull them, or do both.
     #[cfg_attr(feature = "serde", serde(serialize_with = "crate::serialized::text"))]
     pub mode: Mode,
-    /// How often the node pulled state beside its rounds, because a message showed that the state was missing.
+    /// The number of times that the node pulled state outside its gossip rounds, because a message showed
+    /// that state was missing.
     pub repairs: u64,
-    /// How many bytes of keys and values the node may write in an interval. There is a limit while the cluster gets
-    /// more updates than it can spread, and `None` otherwise.
+    /// The number of bytes of keys and values that flow control lets the node write per gossip interval.
+    /// `None` unless the cluster produces more updates than it can spread.
     pub write_limit: Option<u64>,
-    /// The state of its data directory.
+    /// The health of the node's data directory.
     pub disk: DiskHealth,
-    /// Addresses to which no stream worked lately. State that is too large for a datagram comes from there in pieces.
+    /// The addresses to which streams have failed recently. State that is too large for one datagram is
+    /// fetched from them in pieces instead.
     pub blocked_streams: Vec<BlockedStream>,
-    /// How many datagrams, messages or parts of messages were dropped, by the reason.
+    /// The number of dropped datagrams, messages or parts of messages, by reason.
     pub dropped: BTreeMap<&'static str, u64>,
-    /// What it sent.
+    /// The traffic that the node has sent since it started.
     pub sent: Traffic,
-    /// What it received, refused datagrams included.
+    /// The traffic that the node has received since it started, including rejected datagrams.
     pub received: Traffic,
-    /// What is wrong, and what to do about it, in a sentence each. Empty if all is well.
+    /// One message for each current problem, with advice on how to fix it. Empty if the node is healthy.
     pub warnings: Vec<String>,
 }
 
-/// What a node sent and dropped. [`Node::counters`](crate::Node::counters) returns it.
+/// A node's counters of sent traffic and dropped messages. Returned by
+/// [`Node::counters`](crate::Node::counters).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Counters {
-    /// What it sent.
+    /// The traffic that the node has sent since it started.
     pub sent: Traffic,
-    /// How many datagrams, messages or parts of messages were dropped, by the reason.
+    /// The number of dropped datagrams, messages or parts of messages, by reason.
     pub dropped: BTreeMap<&'static str, u64>,
 }
 
-/// A node's contact with another one. [`Node::contacts`](crate::Node::contacts) returns it.
+/// What the failure detector knows about contact with one other node. Returned by
+/// [`Node::contacts`](crate::Node::contacts).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Contact {
-    /// How long ago the other node last showed that it runs, to this node or to one that this node had contact with.
+    /// The time since the other node last showed that it is running, either directly or through another node.
     pub quiet: Duration,
-    /// For how long the other node has been suspected. `None` if it is not: see [`Node::unresponsive_nodes`](crate::Node::unresponsive_nodes).
+    /// How long the other node has been suspected, or `None` if it is not suspected: see
+    /// [`Node::unresponsive_nodes`](crate::Node::unresponsive_nodes).
     pub suspected_for: Option<Duration>,
 }
 
-/// A seed or a neighbour of a node. [`Node::seeds`](crate::Node::seeds) returns it.
+/// A seed or neighbour, and whether it responds. Returned by [`Node::seeds`](crate::Node::seeds).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SeedContact {
-    /// The seed as it was given, with its port.
+    /// The seed as it was configured, including its port.
     pub seed: String,
-    /// Its addresses. There are none while its name is not found.
+    /// The addresses that the seed resolves to. Empty while its name cannot be resolved.
     pub addresses: Vec<SocketAddr>,
-    /// How many exchanges this node began there since the last answer.
+    /// The number of exchanges that this node has initiated with the seed since the last response.
     pub attempts: u64,
-    /// How long ago a node last answered there. `None` if none ever did.
+    /// The time since the seed last responded, or `None` if it never has.
     pub answered: Option<Duration>,
 }
 
-/// Whether a node with keys encrypts what goes between nodes. Its [text](fmt::Display) is `off`, `accept` or `on`, and
-/// is read back from that.
+/// Whether a node that has encryption keys encrypts its traffic. It is displayed as, and parsed from, `off`,
+/// `accept` or `on`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Encryption {
-    /// It does not use its keys.
+    /// The node ignores its keys, and sends plaintext.
     Off,
-    /// It encrypts for all nodes that can decrypt, and sends plain text to the others. This is for the time in which a
-    /// running cluster begins to encrypt, or ends it.
+    /// The node encrypts for nodes that can decrypt, and exchanges plaintext with the others. Use this while
+    /// a running cluster turns encryption on or off.
     Accept,
-    /// It takes nothing else, and sends nothing else.
+    /// The node sends and accepts only encrypted traffic.
     #[default]
     On,
 }
@@ -140,29 +177,30 @@ impl FromStr for Encryption {
     type Err = UnknownEncryption;
 
     fn from_str(text: &str) -> Result<Self, UnknownEncryption> {
-        let named = |mode: &Self| mode.to_string().eq_ignore_ascii_case(text);
-        [Self::Off, Self::Accept, Self::On].into_iter().find(named).ok_or(UnknownEncryption)
+        let matches_text = |mode: &Self| mode.to_string().eq_ignore_ascii_case(text);
+        [Self::Off, Self::Accept, Self::On].into_iter().find(matches_text).ok_or(UnknownEncryption)
     }
 }
 
-/// A text that names no [`Encryption`].
+/// The error for a string that is not a valid [`Encryption`] setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("give off, accept or on")]
 pub struct UnknownEncryption;
 
-/// The state of a data directory. Its [text](fmt::Display) is one word.
+/// The health of a node's data directory. It is displayed as one lowercase word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskHealth {
-    /// There is no data directory. Nothing survives a restart.
+    /// The node has no data directory, so nothing survives a restart.
     None,
     /// All acknowledged writes are saved.
     Well,
-    /// Writes are saved. But at the start, a file was damaged or unreadable, and the node recovered its state from the
-    /// others. If acknowledged writes were lost, [`Status::warnings`] says so. The log has the details.
+    /// Writes are being saved, but at startup a file was damaged or unreadable, and the node recovered its
+    /// state from the remaining files. If acknowledged writes were lost, [`Status::warnings`] says so. The
+    /// log has the details.
     Recovered,
-    /// At the start, a damaged file was set aside. What it held is lost.
+    /// A damaged file was quarantined at startup, and its content is lost.
     Damaged,
-    /// The state cannot be saved, and writes are refused. Or the disk does not answer, and they wait.
+    /// Saving fails, so writes are rejected, or the disk does not respond, so writes wait.
     Failing,
 }
 
@@ -178,32 +216,32 @@ impl fmt::Display for DiskHealth {
     }
 }
 
-/// An address to which no stream works.
+/// A peer address to which streams (normally TCP connections) fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct BlockedStream {
-    /// The address.
+    /// The address of the peer.
     pub address: SocketAddr,
-    /// How the last stream ended.
+    /// How the most recent stream to the peer ended.
     pub end: StreamEnd,
 }
 
-/// How much was sent or received, without the headers of UDP, TCP and IP.
+/// The amount of traffic in one direction, excluding UDP, TCP and IP headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Traffic {
     /// The number of datagrams.
     pub datagrams: u64,
-    /// The bytes in datagrams.
+    /// The total size of the datagrams, in bytes.
     pub datagram_bytes: u64,
     /// The number of streams.
     pub streams: u64,
-    /// The bytes in streams.
+    /// The number of bytes transferred on streams.
     pub stream_bytes: u64,
 }
 
 impl Traffic {
-    /// Counts a datagram of this many bytes.
+    /// Counts one datagram of `bytes` bytes.
     pub(crate) fn record_datagram(&mut self, bytes: usize) {
         self.datagrams += 1;
         self.datagram_bytes += bytes as u64;

@@ -1,10 +1,14 @@
-//! Publishes messages, and reads them.
+//! [`Subscription`], which delivers the messages and queries on one topic.
+//!
+//! Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
+//! only tells each subscription which publishers have new messages, and the subscription fetches them in
+//! batches when its caller is ready. A slow subscriber therefore never blocks the node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidings_core::{Delivery as Found, Gap, Gossiper, NodeId, Publication, Time, Topic, TopicReader};
+use tidings_core::{Delivery as CoreDelivery, Gap, Gossiper, NodeId, Publication, Time, Topic, TopicReader};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock;
@@ -12,96 +16,134 @@ use crate::driver::Command;
 use crate::error::Error;
 use crate::queries::Query;
 
-/// What a [`Subscription`] gets.
+/// An item that a [`Subscription`] delivers.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Delivery {
-    /// A message.
+    /// A message that a node published on the topic.
     Message(Publication),
-    /// Messages that this reader does not get.
+    /// A report that some of a publisher's messages were lost to this subscription.
     Gap(Gap),
-    /// A question to this reader. Only those that [answer queries](Subscription::answer_queries) get some.
+    /// A query to answer. It is delivered only after [`Subscription::answer_queries`] was called.
     Query(Query),
 }
 
-/// A reader of the messages on a topic. [`Node::subscribe`](crate::Node::subscribe) makes one.
+/// A reader of the messages on one topic. Created by [`Node::subscribe`](crate::Node::subscribe).
 ///
-/// It does not keep the node running: keep a [`Node`](crate::Node).
+/// Each publisher's messages arrive once and in order. A subscription does not keep the node running, so keep
+/// a [`Node`](crate::Node) as well.
+///
+/// # Examples
+/// ```
+/// use tidings::Delivery;
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// let mut releases = node.subscribe("releases").await?;
+/// node.publish("releases", "api 7").await?;
+/// while let Some(delivery) = releases.next().await {
+///     match delivery {
+///         Delivery::Message(message) => {
+///             assert_eq!(message.value.as_str(), Some("api 7"));
+///             break;
+///         }
+///         Delivery::Gap(gap) => println!("lost {:?} messages from {}", gap.missed, gap.node),
+///         _ => {}
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// Reading never returns an error. If messages expire before they are read, the subscription delivers a
+/// [`Delivery::Gap`] in their place. It ends when the node stops.
+///
+/// # Cancel safety
+/// [`next`](Self::next) is cancel safe.
 #[derive(Debug)]
 pub struct Subscription {
     inbox: Arc<Mutex<SubscriptionInbox>>,
-    /// How far the caller got.
+    /// The position after the last item that `next` returned.
     delivered_cursor: TopicReader,
     wakeup: mpsc::Receiver<()>,
     commands: mpsc::WeakSender<Command>,
 }
 
-/// What a subscription and the node's task share.
+/// The state that a subscription shares with the driver task.
 #[derive(Debug)]
 pub(crate) struct SubscriptionInbox {
+    /// The position after the last item that was fetched into `buffered`.
     reader: TopicReader,
-    /// What was read and not given yet.
-    buffered: VecDeque<Found>,
-    /// Nodes that published something since they were last read.
+    /// The items that were fetched from the core but not yet returned to the caller.
+    buffered: VecDeque<CoreDelivery>,
+    /// The nodes that may have published messages which are not yet fetched.
     unread_publishers: BTreeSet<NodeId>,
-    /// Whether the subscription answers queries, and those that it was not given yet.
+    /// Whether the subscription answers queries.
     answers_queries: bool,
+    /// The queries that were not yet returned to the caller.
     queries: VecDeque<Query>,
 }
 
-/// Where a subscription begins.
+/// The point in a topic's history at which a new subscription starts.
 #[derive(Debug)]
 pub(crate) enum StartPosition {
-    /// At what was published so long ago.
+    /// Start with the retained messages that are at most this old.
     Since(Duration),
-    /// Where another one ended.
+    /// Start at the encoded position of an earlier subscription.
     Position(Vec<u8>),
 }
 
-/// Once so many messages are ready, the rest stays unread until they were given.
+/// The number of buffered messages at which a subscription stops fetching from further publishers.
 const MAX_BUFFERED_MESSAGES: usize = 256;
-/// The same limit in bytes. Each subscription has its own copy of the messages that are ready.
+/// The number of buffered bytes at which a subscription stops fetching. Each subscription has its own copy of
+/// the buffered messages.
 const MAX_BUFFERED_BYTES: usize = 128 << 10;
-/// A batch has at least this fraction of a publisher's backlog, because each batch decodes the whole backlog again.
+/// A batch may hold a publisher's backlog divided by this number, even beyond the byte limit, because each
+/// batch decodes the whole backlog again.
 const MIN_BATCH_DIVISOR: usize = 16;
-/// How many queries wait for a subscription at most. It does not answer the others.
+/// The maximum number of queries that wait for a subscription. Further ones are dropped, and go unanswered.
 const MAX_QUEUED_QUERIES: usize = 64;
 
 impl Subscription {
     pub(crate) async fn new(
-        node: mpsc::WeakSender<Command>,
+        weak_commands: mpsc::WeakSender<Command>,
         topic: Topic,
         start: StartPosition,
     ) -> Result<Self, Error> {
-        let (reply, answer) = oneshot::channel();
-        let commands = node.upgrade().ok_or(Error::Stopped)?;
+        let (reply, response) = oneshot::channel();
+        let commands = weak_commands.upgrade().ok_or(Error::Stopped)?;
         commands.send(Command::Subscribe(topic, start, reply)).await.map_err(|_| Error::Stopped)?;
         drop(commands);
-        let (reading, news) = answer.await.map_err(|_| Error::Stopped)??;
-        let given = lock_inbox(&reading).reader.clone();
-        Ok(Self { inbox: reading, delivered_cursor: given, wakeup: news, commands: node })
+        let (inbox, wakeup) = response.await.map_err(|_| Error::Stopped)??;
+        let delivered_cursor = lock_inbox(&inbox).reader.clone();
+        Ok(Self { inbox, delivered_cursor, wakeup, commands: weak_commands })
     }
 
-    /// Waits for the next message, or for the notice that some are missing. `None` once the node has stopped and all
-    /// was read.
+    /// Waits for the next message, gap or query. Returns `None` once the node has stopped and the messages
+    /// already fetched from it have been read.
     ///
-    /// Nothing is lost if this future is dropped. A caller that is slow loses nothing either, until it is later than
-    /// messages are kept. Then it gets a [`Delivery::Gap`].
+    /// A slow caller loses nothing until it falls behind by more than the
+    /// [retention](crate::Builder::retention) time. It then gets a [`Delivery::Gap`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. Nothing is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Delivery> {
         loop {
-            let (found, has_more) = {
-                let mut reading = lock_inbox(&self.inbox);
-                if let Some(query) = reading.queries.pop_front() {
+            let (delivery, has_more) = {
+                let mut inbox = lock_inbox(&self.inbox);
+                if let Some(query) = inbox.queries.pop_front() {
                     return Some(Delivery::Query(query));
                 }
-                (reading.buffered.pop_front(), !reading.unread_publishers.is_empty())
+                (inbox.buffered.pop_front(), !inbox.unread_publishers.is_empty())
             };
-            if let Some(found) = found {
-                self.delivered_cursor.advance_past(&found);
-                return Some(match found {
-                    Found::Message(message) => Delivery::Message(message),
-                    Found::Gap(gap) => Delivery::Gap(gap),
-                    // The core has no others today.
+            if let Some(delivery) = delivery {
+                self.delivered_cursor.advance_past(&delivery);
+                return Some(match delivery {
+                    CoreDelivery::Message(message) => Delivery::Message(message),
+                    CoreDelivery::Gap(gap) => Delivery::Gap(gap),
+                    // The core's enum is non-exhaustive, but has no other variants.
                     _ => continue,
                 });
             }
@@ -113,33 +155,35 @@ impl Subscription {
         }
     }
 
-    /// Lets this reader answer the queries on its topic from now on. It gets them as [`Delivery::Query`]. The nodes that ask
-    /// wait for it.
+    /// Makes this subscription receive the queries on its topic from now on, as [`Delivery::Query`]. Querying
+    /// nodes then wait for its answer.
     pub fn answer_queries(&self) {
         lock_inbox(&self.inbox).answers_queries = true;
     }
 
-    /// Lets the node's task read on. `None` if the node has stopped.
+    /// Asks the driver to fetch more messages into the inbox. Returns `None` if the node has stopped.
     async fn request_refill(&self) -> Option<()> {
-        let (reply, answer) = oneshot::channel();
-        let reading = Arc::clone(&self.inbox);
-        let question = Command::Inspect(Box::new(move |view| {
-            lock_inbox(&reading).refill(view.core, view.now);
-            // The caller may have gone.
+        let (reply, response) = oneshot::channel();
+        let inbox = Arc::clone(&self.inbox);
+        let command = Command::Inspect(Box::new(move |view| {
+            lock_inbox(&inbox).refill(view.core, view.now);
+            // The caller may have been cancelled.
             let _ = reply.send(());
         }));
-        self.commands.upgrade()?.send(question).await.ok()?;
-        answer.await.ok()
+        self.commands.upgrade()?.send(command).await.ok()?;
+        response.await.ok()
     }
 
-    /// How far the caller got, as bytes with which [`Node::resume_subscription`](crate::Node::resume_subscription) goes on, at this node or at another
-    /// one. They take some 16 bytes for each node that published.
+    /// Returns the position after the last delivered item, from which
+    /// [`Node::resume_subscription`](crate::Node::resume_subscription) can continue on any node.
+    ///
+    /// The position is opaque, and takes about 16 bytes per publisher.
     #[must_use]
     pub fn position(&self) -> Vec<u8> {
         self.delivered_cursor.position(clock::wall_clock_now())
     }
 
-    /// The topic that is read.
+    /// Returns the topic of this subscription.
     #[must_use]
     pub fn topic(&self) -> &Topic {
         self.delivered_cursor.topic()
@@ -147,65 +191,68 @@ impl Subscription {
 }
 
 impl SubscriptionInbox {
-    fn new(reader: TopicReader, unread: BTreeSet<NodeId>) -> Self {
+    fn new(reader: TopicReader, unread_publishers: BTreeSet<NodeId>) -> Self {
         Self {
             reader,
             buffered: VecDeque::new(),
-            unread_publishers: unread,
+            unread_publishers,
             answers_queries: false,
             queries: VecDeque::new(),
         }
     }
 
+    /// Fetches messages from the unread publishers until the buffer is full.
     fn refill(&mut self, core: &Gossiper, now: Time) {
-        let mut ready_bytes: usize = self.buffered.iter().map(buffered_size).sum();
+        let mut buffered_bytes: usize = self.buffered.iter().map(buffered_size).sum();
         while self.buffered.len() < MAX_BUFFERED_MESSAGES
-            && ready_bytes < MAX_BUFFERED_BYTES
+            && buffered_bytes < MAX_BUFFERED_BYTES
             && let Some(publisher) = self.unread_publishers.pop_first()
         {
             let backlog = core.read_topic(now, &mut self.reader, publisher);
             let max_bytes =
                 MAX_BUFFERED_BYTES.max(backlog.iter().map(buffered_size).sum::<usize>() / MIN_BATCH_DIVISOR);
             let mut backlog = backlog.into_iter().peekable();
-            while let Some(found) = backlog.next() {
-                ready_bytes += buffered_size(&found);
-                let is_cut = ready_bytes >= max_bytes
-                    && matches!(found, Found::Message(_))
+            while let Some(delivery) = backlog.next() {
+                buffered_bytes += buffered_size(&delivery);
+                let is_batch_full = buffered_bytes >= max_bytes
+                    && matches!(delivery, CoreDelivery::Message(_))
                     && backlog.peek().is_some();
-                if is_cut {
-                    // Rewind the reader to this message. The rest stays in the node's state until it is needed.
-                    self.reader.advance_past(&found);
+                if is_batch_full {
+                    // Rewind the reader to this message. The rest stays in the core until it is needed.
+                    self.reader.advance_past(&delivery);
                     self.unread_publishers.insert(publisher);
-                    self.buffered.push_back(found);
+                    self.buffered.push_back(delivery);
                     return;
                 }
-                self.buffered.push_back(found);
+                self.buffered.push_back(delivery);
             }
         }
     }
 }
 
-/// The memory that a delivery takes while it is ready.
-fn buffered_size(found: &Found) -> usize {
-    let content = if let Found::Message(message) = found { message.value.as_bytes().len() } else { 0 };
-    size_of::<Found>() + content
+/// Returns the approximate number of bytes that a buffered delivery occupies.
+fn buffered_size(delivery: &CoreDelivery) -> usize {
+    let value_bytes =
+        if let CoreDelivery::Message(message) = delivery { message.value.as_bytes().len() } else { 0 };
+    size_of::<CoreDelivery>() + value_bytes
 }
 
-/// The subscriptions at a node.
+/// The driver's registry of this node's subscriptions, by topic.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions(BTreeMap<Topic, Vec<Subscriber>>);
 
+/// The driver's end of one subscription.
 #[derive(Debug)]
 struct Subscriber {
     inbox: Arc<Mutex<SubscriptionInbox>>,
     wakeup: mpsc::Sender<()>,
 }
 
-/// The node's half of a new subscription.
+/// What the driver returns for a new subscription: the shared inbox, and the receiver of wakeups.
 pub(crate) type SubscriptionParts = (Arc<Mutex<SubscriptionInbox>>, mpsc::Receiver<()>);
 
 impl Subscriptions {
-    /// Begins a subscription.
+    /// Registers a subscription to `topic` that starts at `start`.
     pub(crate) fn add(
         &mut self,
         core: &Gossiper,
@@ -214,39 +261,41 @@ impl Subscriptions {
         start: StartPosition,
     ) -> Result<SubscriptionParts, Error> {
         let reader = match start {
-            StartPosition::Since(since) => core.topic_reader(now, topic.clone(), since),
+            StartPosition::Since(max_age) => core.topic_reader(now, topic.clone(), max_age),
             StartPosition::Position(position) => {
                 core.resume_topic_reader(now, topic.clone(), &position).map_err(|_| Error::Position)?
             }
         };
-        let unread = core.node_ids().iter().copied().collect();
-        let reading = Arc::new(Mutex::new(SubscriptionInbox::new(reader, unread)));
-        let (news, read) = mpsc::channel(1);
-        let all = self.0.entry(topic).or_default();
-        all.retain(|subscriber| !subscriber.wakeup.is_closed());
-        all.push(Subscriber { inbox: Arc::clone(&reading), wakeup: news });
-        Ok((reading, read))
+        let unread_publishers = core.node_ids().iter().copied().collect();
+        let inbox = Arc::new(Mutex::new(SubscriptionInbox::new(reader, unread_publishers)));
+        let (wakeup, wakeup_receiver) = mpsc::channel(1);
+        let subscribers = self.0.entry(topic).or_default();
+        subscribers.retain(|subscriber| !subscriber.wakeup.is_closed());
+        subscribers.push(Subscriber { inbox: Arc::clone(&inbox), wakeup });
+        Ok((inbox, wakeup_receiver))
     }
 
-    /// Tells the subscriptions what the core has to read.
+    /// Wakes the subscriptions for which the core has new messages, and forgets those that were dropped.
     pub(crate) fn notify_subscribers(&mut self, core: &mut Gossiper) {
         while let Some((publisher, topic)) = core.poll_topic_update() {
-            let is_of = |of: &Topic| topic.as_ref().is_none_or(|topic| topic == of);
-            for (_, all) in self.0.iter_mut().filter(|(of, _)| is_of(of)) {
-                all.retain(|subscriber| !subscriber.wakeup.is_closed());
-                for Subscriber { inbox: reading, wakeup: news } in all.iter() {
-                    lock_inbox(reading).unread_publishers.insert(publisher);
-                    // If there is no room, the subscription has not seen the last news yet.
-                    let _ = news.try_send(());
+            let is_affected =
+                |subscribed_topic: &Topic| topic.as_ref().is_none_or(|topic| topic == subscribed_topic);
+            for (_, subscribers) in
+                self.0.iter_mut().filter(|(subscribed_topic, _)| is_affected(subscribed_topic))
+            {
+                subscribers.retain(|subscriber| !subscriber.wakeup.is_closed());
+                for Subscriber { inbox, wakeup } in subscribers.iter() {
+                    lock_inbox(inbox).unread_publishers.insert(publisher);
+                    // A full channel means that a wakeup is already pending.
+                    let _ = wakeup.try_send(());
                 }
             }
-            self.0.retain(|_, all| !all.is_empty());
+            self.0.retain(|_, subscribers| !subscribers.is_empty());
         }
     }
-}
 
-impl Subscriptions {
-    /// Hands the questions of nodes to the subscriptions that answer some, and says how many these are.
+    /// Delivers incoming queries to the subscriptions that answer queries, and reports their number to the
+    /// core.
     pub(crate) fn dispatch_queries(
         &mut self,
         core: &mut Gossiper,
@@ -254,24 +303,25 @@ impl Subscriptions {
         commands: &mpsc::WeakSender<Command>,
     ) {
         while let Some(query) = core.poll_query() {
-            let all = self.0.get(&query.topic).into_iter().flatten();
-            let answering =
-                all.filter(|one| !one.wakeup.is_closed() && lock_inbox(&one.inbox).answers_queries);
+            let subscribers = self.0.get(&query.topic).into_iter().flatten();
+            let answering = subscribers.filter(|subscriber| {
+                !subscriber.wakeup.is_closed() && lock_inbox(&subscriber.inbox).answers_queries
+            });
             let answering: Vec<_> = answering.collect();
             core.handle_subscriber_count(now, query.id, u32::try_from(answering.len()).unwrap_or(u32::MAX));
-            for (nth, Subscriber { inbox: reading, wakeup: news }) in (0..).zip(answering) {
-                let mut reading = lock_inbox(reading);
-                if reading.queries.len() < MAX_QUEUED_QUERIES {
-                    reading.queries.push_back(Query::new(&query, nth, commands.clone()));
+            for (subscriber_index, Subscriber { inbox, wakeup }) in (0..).zip(answering) {
+                let mut inbox = lock_inbox(inbox);
+                if inbox.queries.len() < MAX_QUEUED_QUERIES {
+                    inbox.queries.push_back(Query::new(&query, subscriber_index, commands.clone()));
                 }
-                // If there is no room, the subscription has not seen the last news yet.
-                let _ = news.try_send(());
+                // A full channel means that a wakeup is already pending.
+                let _ = wakeup.try_send(());
             }
         }
     }
 }
 
-fn lock_inbox(reading: &Mutex<SubscriptionInbox>) -> MutexGuard<'_, SubscriptionInbox> {
-    // A panic while it was locked leaves nothing half done.
-    reading.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_inbox(inbox: &Mutex<SubscriptionInbox>) -> MutexGuard<'_, SubscriptionInbox> {
+    // Poisoning is harmless, because a panic cannot leave the inbox half updated.
+    inbox.lock().unwrap_or_else(PoisonError::into_inner)
 }

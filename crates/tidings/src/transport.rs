@@ -1,4 +1,8 @@
-//! Transports of users, in the place of UDP and TCP.
+//! [`Transport`], the trait with which users replace UDP and TCP, and the adapters that the driver needs for
+//! it.
+//!
+//! [`DynTransport`] erases the transport's type. [`Incoming`] keeps a receive or accept call alive across the
+//! driver's `select!`, so that implementations do not have to be cancel safe.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -15,30 +19,52 @@ use tokio::time::sleep;
 
 use crate::reader_stream::ReaderStream;
 
-/// Carries what a node sends, in the place of UDP and TCP: over a relay, over Unix sockets, through a simulated network.
-/// [`Builder::transport`](crate::Builder::transport) takes one. The example `relay` shows a whole one.
+/// A custom way to carry a node's traffic instead of UDP and TCP, such as a relay, Unix sockets or a
+/// simulated network.
 ///
-/// ```
+/// Pass it to [`Builder::transport`](crate::Builder::transport). The crate's `relay` example has a complete
+/// implementation.
+///
+/// An implementation must guarantee the following:
+///
+/// - A datagram arrives whole or not at all. It may be lost, delayed, duplicated or reordered.
+/// - Datagrams can have up to 1,200 bytes, or the size set with
+///   [`Builder::datagram`](crate::Builder::datagram).
+/// - Each node has a unique address that does not change while the node runs. It need not be a real network
+///   address, but its IP address must not be `0.0.0.0` and its port must not be 0. All nodes of a cluster use
+///   the same IP version.
+///
+/// Streams are optional. Without them, state that is too large for one datagram is transferred in pieces,
+/// which takes longer.
+///
+/// The transport is dropped before [`Node::leave`](crate::Node::leave) or [`Node::stop`](crate::Node::stop)
+/// returns.
+///
+/// # Examples
+/// ```no_run
 /// use std::io;
 /// use std::net::SocketAddr;
 ///
 /// use tidings::{Node, Transport};
 /// use tokio::net::UdpSocket;
 ///
-/// struct Plain(UdpSocket, SocketAddr);
+/// struct UdpOnly {
+///     socket: UdpSocket,
+///     address: SocketAddr,
+/// }
 ///
-/// impl Transport for Plain {
+/// impl Transport for UdpOnly {
 ///     fn address(&self) -> SocketAddr {
-///         self.1
+///         self.address
 ///     }
 ///
 ///     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-///         self.0.send_to(datagram, to).await.map(drop)
+///         self.socket.send_to(datagram, to).await.map(drop)
 ///     }
 ///
 ///     async fn receive(&self) -> io::Result<(Vec<u8>, SocketAddr)> {
 ///         let mut buffer = vec![0; 1_200];
-///         let (len, from) = self.0.recv_from(&mut buffer).await?;
+///         let (len, from) = self.socket.recv_from(&mut buffer).await?;
 ///         buffer.truncate(len);
 ///         Ok((buffer, from))
 ///     }
@@ -48,62 +74,80 @@ use crate::reader_stream::ReaderStream;
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let socket = UdpSocket::bind("127.0.0.1:0").await?;
 /// let address = socket.local_addr()?;
-/// let node = Node::builder("ann").transport(Plain(socket, address)).start().await?;
-/// # assert_eq!(node.address(), address);
+/// let node = Node::builder("ann").transport(UdpOnly { socket, address }).start().await?;
+/// assert_eq!(node.address(), address);
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// What a transport has to promise:
+/// # Errors
+/// An error from the transport never stops the node. A failed send counts as a lost datagram, and a failed
+/// `receive` or `accept` is retried after a pause.
 ///
-/// - A datagram arrives whole, or not at all. It may be lost, late or repeated, and overtake others.
-/// - It carries datagrams of up to 1,200 bytes, or of as many as [`Builder::datagram`](crate::Builder::datagram) says.
-/// - Each node has an address of its own, which stays the same while the node runs. It need not be one of an IP network, but
-///   its IP address must not be `0.0.0.0`, and its port not 0. All nodes of a cluster have IPv4 addresses, or all have IPv6
-///   addresses.
-///
-/// Streams are optional. Without them, state that is too large for a datagram arrives in pieces, which takes longer.
-///
-/// The transport is dropped before [`Node::leave`](crate::Node::leave) and [`Node::stop`](crate::Node::stop) return.
+/// # Cancel safety
+/// [`receive`](Self::receive) and [`accept`](Self::accept) need not be cancel safe, because the node drops
+/// their futures only when it stops. The futures of [`send`](Self::send) and [`connect`](Self::connect) can
+/// be dropped at any `await`, and the transport must remain usable after that.
 pub trait Transport: Send + Sync + 'static {
-    /// The address at which other nodes reach this one.
+    /// Returns the address at which other nodes reach this node.
     fn address(&self) -> SocketAddr;
 
-    /// Sends a datagram to the node at the address `to`. If no node is there, the datagram is lost, which is no error.
+    /// Sends a datagram to the node at `to`.
     ///
-    /// The node does nothing else meanwhile, so lose a datagram rather than wait. After a tenth of a second, the node drops
-    /// this future, and counts the datagram as lost.
+    /// The node does nothing else during this call, so drop the datagram rather than wait.
+    ///
+    /// # Errors
+    /// Return an error for a local failure. If no node is at `to`, the datagram is simply lost, which is not
+    /// an error.
+    ///
+    /// # Cancel safety
+    /// After 100 ms, the node drops the future and counts the datagram as lost.
     fn send(&self, datagram: &[u8], to: SocketAddr) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Waits for the next datagram. Returns it with the [address](Self::address) of the node that sent it.
+    /// Waits for the next datagram, and returns it with the [address](Self::address) of its sender.
     ///
-    /// The node drops this future only when it ends. After an error, it waits for a moment, and calls this again.
+    /// # Errors
+    /// After an error, the node pauses for about a second, and calls this method again.
+    ///
+    /// # Cancel safety
+    /// The node drops the future only when it stops.
     fn receive(&self) -> impl Future<Output = io::Result<(Vec<u8>, SocketAddr)>> + Send;
 
-    /// Opens a stream to the node at the address `to`, which gets it from [`accept`](Self::accept). By default, there are no
-    /// streams.
+    /// Opens a stream to the node at `to`, which receives it from [`accept`](Self::accept).
+    ///
+    /// # Errors
+    /// Return an error if the stream cannot be opened. The default implementation returns
+    /// [`io::ErrorKind::Unsupported`], which tells the node that this transport has no streams.
+    ///
+    /// # Cancel safety
+    /// The node drops the future when it gives up on the stream, or stops.
     fn connect(&self, to: SocketAddr) -> impl Future<Output = io::Result<ByteStream>> + Send {
         let _ = to;
         std::future::ready(Err(io::ErrorKind::Unsupported.into()))
     }
 
-    /// Waits for the next stream that another node opens. Returns it with the address of that node.
+    /// Waits for the next stream that another node opens, and returns it with that node's address. The
+    /// default implementation never completes.
     ///
-    /// The node drops this future only when it ends. After an error, it waits for a moment, and calls this again.
+    /// # Errors
+    /// After an error, the node pauses for a second or two, and calls this method again.
+    ///
+    /// # Cancel safety
+    /// The node drops the future only when it stops.
     fn accept(&self) -> impl Future<Output = io::Result<(ByteStream, SocketAddr)>> + Send {
         std::future::pending()
     }
 }
 
-/// A stream of a [`Transport`]: all bytes arrive, and in order.
+/// A reliable, ordered, bidirectional byte stream between two nodes, as provided by a [`Transport`].
 pub struct ByteStream(pub(crate) Box<dyn Duplex>);
 
-/// Reads and writes bytes.
+/// `AsyncRead` and `AsyncWrite` as one trait, so that a trait object can have both.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 impl ByteStream {
-    /// A stream over `stream`, such as tokio's `TcpStream`.
+    /// Wraps any async stream, such as tokio's `TcpStream`.
     #[must_use]
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Self {
         Self(Box::new(stream))
@@ -116,10 +160,10 @@ impl fmt::Debug for ByteStream {
     }
 }
 
-/// What a call of a transport will return.
+/// The boxed future that the async methods of [`DynTransport`] return.
 type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
-/// A [`Transport`] of any type.
+/// A dyn-compatible version of [`Transport`], with boxed futures.
 pub(crate) trait DynTransport: Send + Sync {
     fn address(&self) -> SocketAddr;
     fn send<'a>(&'a self, datagram: &'a [u8], to: SocketAddr) -> IoFuture<'a, ()>;
@@ -156,7 +200,7 @@ impl fmt::Debug for dyn DynTransport {
     }
 }
 
-/// A transport for one node. Clones of a builder share it, and the first one that starts takes it.
+/// A transport that only one node can use. Clones of a builder share it, and the first to start takes it.
 #[derive(Debug, Clone)]
 pub(crate) struct SingleUseTransport {
     address: SocketAddr,
@@ -173,53 +217,57 @@ impl SingleUseTransport {
         self.address
     }
 
+    /// Takes the transport, or fails if another node has already taken it.
     pub(crate) fn take(&self) -> io::Result<Arc<dyn DynTransport>> {
-        let taken = self.transport.lock().unwrap_or_else(PoisonError::into_inner).take();
-        taken.ok_or_else(|| {
+        let transport = self.transport.lock().unwrap_or_else(PoisonError::into_inner).take();
+        transport.ok_or_else(|| {
             io::Error::new(io::ErrorKind::ResourceBusy, "this transport was given to another node")
         })
     }
 }
 
-/// A call of a transport that waits for something.
+/// A transport method that waits for input: `receive` or `accept`.
 type ReceiveFn<T> = for<'a> fn(&'a (dyn DynTransport + 'static)) -> IoFuture<'a, T>;
 
-/// What comes in by a transport. A call goes on while nobody waits for it here, so that nothing is lost.
+/// The datagrams or streams that arrive on a transport, behind a cancel-safe interface.
+///
+/// The pending call of the transport is stored here, so it survives when a waiter is cancelled.
 #[derive(Debug)]
 pub(crate) struct Incoming<T>(Mutex<IncomingState<T>>);
 
+/// A transport together with the method to call on it repeatedly.
 type BoundReceiveFn<T> = (Arc<dyn DynTransport>, ReceiveFn<T>);
 
 #[derive(Debug)]
 struct IncomingState<T> {
     results: ReaderStream<BoundReceiveFn<T>, io::Result<T>>,
-    /// The next result, once it is there.
+    /// A result that has arrived but has not been taken yet.
     ready_result: Option<io::Result<T>>,
 }
 
-/// How long to wait after an error before the transport is called again.
+/// How long to wait after an error before calling the transport again.
 const ERROR_BACKOFF: Duration = Duration::from_secs(1);
 
 impl<T: Send + 'static> Incoming<T> {
-    pub(crate) fn new(transport: &Arc<dyn DynTransport>, call: ReceiveFn<T>) -> Self {
-        let results = ReaderStream::new((Arc::clone(transport), call), |(transport, call)| {
+    pub(crate) fn new(transport: &Arc<dyn DynTransport>, receive: ReceiveFn<T>) -> Self {
+        let results = ReaderStream::new((Arc::clone(transport), receive), |(transport, receive)| {
             Box::pin(async move {
-                let result = call(&*transport).await;
+                let result = receive(&*transport).await;
                 if result.is_err() {
                     sleep(ERROR_BACKOFF).await;
                 }
-                Some((result, (transport, call)))
+                Some((result, (transport, receive)))
             })
         });
         Self(Mutex::new(IncomingState { results, ready_result: None }))
     }
 
-    /// Waits until there is a result to take.
+    /// Waits until [`try_next`](Self::try_next) has a result to return.
     pub(crate) async fn ready(&self) {
         poll_fn(|context| self.poll_ready(context)).await;
     }
 
-    /// The next result. None is lost if this future is dropped.
+    /// Waits for the next result and returns it. This method is cancel safe.
     pub(crate) async fn next(&self) -> io::Result<T> {
         loop {
             self.ready().await;
@@ -229,17 +277,17 @@ impl<T: Send + 'static> Incoming<T> {
         }
     }
 
-    /// Takes a result, if there is one.
+    /// Returns the next result if one is available, without waiting.
     pub(crate) fn try_next(&self) -> Option<io::Result<T>> {
-        // Whoever waits for the next one asks again, and is woken.
+        // A no-op waker is enough, because a caller that wants to wait polls again with its own waker.
         let _ = self.poll_ready(&mut Context::from_waker(Waker::noop()));
         self.lock_state().ready_result.take()
     }
 
     fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
-        let IncomingState { results, ready_result: next } = &mut *self.lock_state();
-        if next.is_none() {
-            *next = ready!(Pin::new(results).poll_next(context));
+        let IncomingState { results, ready_result } = &mut *self.lock_state();
+        if ready_result.is_none() {
+            *ready_result = ready!(Pin::new(results).poll_next(context));
         }
         Poll::Ready(())
     }

@@ -1,4 +1,8 @@
-//! Readers of a node's state, and then of each change.
+//! [`Watch`], a reader that yields a node's current state and then every change.
+//!
+//! The driver takes the snapshot and subscribes to the event channel in one step, so the two fit together
+//! exactly. The snapshot is converted into synthetic events, which lets a caller handle state and changes
+//! with the same code.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,22 +15,54 @@ use crate::error::Error;
 use crate::events::Notice;
 use crate::status_report::DriverView;
 
-/// A reader of the state that a node has, and then of each change. [`Node::watch`](crate::Node::watch) makes one.
+/// A reader that yields the current state of the cluster as events, and then every change. Created by
+/// [`Node::watch`](crate::Node::watch).
 ///
-/// It does not keep the node running: keep a [`Node`](crate::Node).
+/// It covers the membership of all nodes, and the keys with one prefix. It does not keep the node running, so
+/// keep a [`Node`](crate::Node) as well.
+///
+/// # Examples
+/// ```
+/// use tidings::{EventKind, Notice};
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// node.set("config/color", "green").await?;
+/// let mut watch = node.watch("config/").await?;
+///
+/// // The current state comes first.
+/// let state = watch.take_state();
+/// assert!(state.iter().any(|event| matches!(event.kind, EventKind::Set { .. })));
+///
+/// // Changes follow.
+/// node.delete("config/color").await?;
+/// let Some(Notice::Event(event)) = watch.next().await else { panic!("expected an event") };
+/// assert!(matches!(event.kind, EventKind::Deleted { .. }));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// Reading never returns an error. A watch that falls more than 4,096 events behind gets a [`Notice::Gap`],
+/// followed by the whole state again, so discard what you derived from earlier events. The watch ends when
+/// the node stops.
+///
+/// # Cancel safety
+/// [`next`](Self::next) is cancel safe.
 #[derive(Debug)]
 pub struct Watch {
     prefix: String,
-    /// The events of the state that were not read yet.
+    /// The unread events that describe the state at the time of the last snapshot.
     initial_events: VecDeque<Event>,
     changes: broadcast::Receiver<Arc<Event>>,
     position: u64,
-    /// Whether the reader was told that it missed changes. Then the whole state comes next.
+    /// Whether the last item was a gap, so that a new snapshot must be fetched next.
     needs_resync: bool,
     commands: mpsc::WeakSender<Command>,
 }
 
-/// The state at one moment, and a receiver of the changes after it.
+/// The state at one moment as events, and a receiver of all later changes.
 pub(crate) struct WatchSnapshot {
     initial_events: VecDeque<Event>,
     changes: broadcast::Receiver<Arc<Event>>,
@@ -34,24 +70,27 @@ pub(crate) struct WatchSnapshot {
 }
 
 impl Watch {
-    /// A reader of the node that takes its commands from `node`.
-    pub(crate) async fn new(node: mpsc::WeakSender<Command>, prefix: String) -> Result<Self, Error> {
-        let WatchSnapshot { initial_events: state, changes, position } =
-            fetch_snapshot(&node, prefix.clone()).await?;
-        Ok(Self { prefix, initial_events: state, changes, position, needs_resync: false, commands: node })
+    /// Creates a watch of the keys with `prefix`, on the node whose driver receives `commands`.
+    pub(crate) async fn new(commands: mpsc::WeakSender<Command>, prefix: String) -> Result<Self, Error> {
+        let WatchSnapshot { initial_events, changes, position } =
+            fetch_snapshot(&commands, prefix.clone()).await?;
+        Ok(Self { prefix, initial_events, changes, position, needs_resync: false, commands })
     }
 
-    /// Waits for the next event. `None` once the node has stopped and all events were read.
+    /// Waits for the next event. Returns `None` once the node has stopped and all events have been read.
     ///
-    /// A reader that falls more than 4,096 events behind gets a [`Notice::Gap`], and then the whole state again. No
-    /// event is lost if this future is dropped.
+    /// A watch that falls more than 4,096 events behind gets a [`Notice::Gap`], followed by the whole state
+    /// again.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. No event is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Notice> {
         loop {
             if self.needs_resync {
-                let scene = fetch_snapshot(&self.commands, self.prefix.clone()).await.ok()?;
-                self.initial_events = scene.initial_events;
-                self.changes = scene.changes;
-                self.position = scene.position;
+                let snapshot = fetch_snapshot(&self.commands, self.prefix.clone()).await.ok()?;
+                self.initial_events = snapshot.initial_events;
+                self.changes = snapshot.changes;
+                self.position = snapshot.position;
                 self.needs_resync = false;
             }
             if let Some(event) = self.initial_events.pop_front() {
@@ -73,68 +112,77 @@ impl Watch {
         }
     }
 
-    /// Takes the events of the state that were not read yet, without waiting. After that, [`next`](Self::next) returns
-    /// changes.
+    /// Returns all unread events that describe the initial state, without waiting. After that,
+    /// [`next`](Self::next) returns only changes, unless there is a gap.
     pub fn take_state(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.initial_events).into()
     }
 
-    /// How many events the node has had since it started, of all nodes and keys, up to what this reader got last. All
-    /// readers of a node count alike. Events of the state count as the last change that is in the state.
+    /// Returns how many of the node's events this watch has passed, including those that its prefix filtered
+    /// out.
+    ///
+    /// Positions are comparable between all watches of a node, and with
+    /// [`Node::event_position`](crate::Node::event_position). The events of the initial state all have the
+    /// position of the last change that the state includes.
     #[must_use]
     pub fn position(&self) -> u64 {
         self.position
     }
 }
 
-/// Reads the state. The driver answers between two events. So no event is missing between the state and the receiver,
-/// and none is in both.
-async fn fetch_snapshot(node: &mpsc::WeakSender<Command>, prefix: String) -> Result<WatchSnapshot, Error> {
-    let (reply, answer) = oneshot::channel();
-    let question = Command::Inspect(Box::new(move |view| {
-        // The caller may have gone.
+/// Fetches the current state and a receiver of later changes. The driver does both between two events, so no
+/// change is missed or repeated.
+async fn fetch_snapshot(
+    weak_commands: &mpsc::WeakSender<Command>,
+    prefix: String,
+) -> Result<WatchSnapshot, Error> {
+    let (reply, response) = oneshot::channel();
+    let command = Command::Inspect(Box::new(move |view| {
+        // The caller may have been cancelled.
         let _ = reply.send(view.watch_snapshot(&prefix));
     }));
-    let commands = node.upgrade().ok_or(Error::Stopped)?;
-    commands.send(question).await.map_err(|_| Error::Stopped)?;
+    let commands = weak_commands.upgrade().ok_or(Error::Stopped)?;
+    commands.send(command).await.map_err(|_| Error::Stopped)?;
     drop(commands);
-    answer.await.map_err(|_| Error::Stopped)
+    response.await.map_err(|_| Error::Stopped)
 }
 
 impl DriverView<'_> {
     fn watch_snapshot(&self, prefix: &str) -> WatchSnapshot {
         let nodes = self.core.snapshot(self.now.moment).nodes;
-        let state = nodes.into_iter().flat_map(|node| self.initial_events_for(node, prefix)).collect();
+        let initial_events =
+            nodes.into_iter().flat_map(|node| self.initial_events_for(node, prefix)).collect();
         WatchSnapshot {
-            initial_events: state,
+            initial_events,
             changes: self.events.subscribe(),
             position: self.stats.emitted_event_count,
         }
     }
 
-    /// The events that tell a new reader the state of `node`.
+    /// Returns the synthetic events that describe `node` and its keys with `prefix` to a new watch.
     fn initial_events_for(&self, node: NodeState, prefix: &str) -> Vec<Event> {
         let NodeState { member, entries, .. } = node;
         let mut kinds = vec![EventKind::Joined, member_state_event(&member)];
-        let wanted = entries.into_iter().filter(|(key, _)| key.as_str().starts_with(prefix));
-        kinds.extend(wanted.map(|(key, VersionedValue { value, version, .. })| EventKind::Set {
+        let matching_entries = entries.into_iter().filter(|(key, _)| key.as_str().starts_with(prefix));
+        kinds.extend(matching_entries.map(|(key, VersionedValue { value, version, .. })| EventKind::Set {
             key,
             value,
             version,
         }));
-        let event = |kind| {
+        let to_event = |kind| {
             let node = member.name.clone();
             let generation = member.generation;
             Event { at: self.now.wall, node, generation, kind }
         };
-        kinds.into_iter().map(event).collect()
+        kinds.into_iter().map(to_event).collect()
     }
 }
 
+/// Returns the event that reports `member`'s current membership state.
 fn member_state_event(member: &Member) -> EventKind {
     match member.standing {
         MemberState::Live => EventKind::Live,
-        // The cause is not kept. By now the node is silent in any case.
+        // The original cause is not stored, and by now the node is silent in any case.
         MemberState::Unreachable => {
             EventKind::Unreachable { phi: member.phi, cause: UnreachableCause::Silence }
         }
@@ -142,6 +190,7 @@ fn member_state_event(member: &Member) -> EventKind {
     }
 }
 
+/// Returns whether a watch of `prefix` delivers `event`. Events that are not about a key always match.
 fn matches_prefix(event: &Event, prefix: &str) -> bool {
     match &event.kind {
         EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => key.as_str().starts_with(prefix),

@@ -1,6 +1,13 @@
-//! What a node begins with: keys, and instances of services.
+//! The builder's methods for the state that a node starts with: its data directory, keys, service instances
+//! and metadata.
+//!
+//! This state is written before the node first gossips, so other nodes never see the node without it.
+//! Instances that were restored from the data directory are also corrected here, because their saved health
+//! may be stale.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use tidings_core::{Gossiper, Key, KeyError, Lifetime, Time, Value};
 use tidings_services::{
@@ -10,7 +17,7 @@ use tidings_services::{
 use super::Builder;
 use crate::error::Error;
 
-/// Something that a node can't begin with.
+/// An invalid initial key or service instance. Unlike [`Error`], it can be cloned along with the builder.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum InitialStateError {
     #[error(transparent)]
@@ -22,8 +29,8 @@ pub(super) enum InitialStateError {
 }
 
 impl From<InitialStateError> for Error {
-    fn from(refused: InitialStateError) -> Self {
-        match refused {
+    fn from(error: InitialStateError) -> Self {
+        match error {
             InitialStateError::Key(error) => error.into(),
             InitialStateError::Name(error) => error.into(),
             InitialStateError::Registration(error) => error.into(),
@@ -31,49 +38,44 @@ impl From<InitialStateError> for Error {
     }
 }
 
+/// # Storage and initial state
+///
+/// Choose what survives a restart, and which keys, instances and metadata the node starts with.
 impl Builder {
-    /// Lets the node begin with an instance of a service, as [`Node::register`](crate::Node::register) registers it. It
-    /// replaces what was registered before the restart for the same service and ID. If it is not valid,
-    /// [`start`](Self::start) says so.
+    /// Sets the directory in which the node saves its generation, its keys, and the names and addresses of
+    /// other nodes. Each node needs its own directory. Without one, nothing survives a restart.
     ///
-    /// A saved instance that claims to be [`checked`](Registration::checked) and is not given here fails until it is
-    /// registered again, because its saved health may be arbitrarily old.
-    ///
-    /// ```
-    /// use tidings::{Node, Registration};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), tidings::Error> {
-    /// let node = Node::builder("api-1")
-    ///     .listen(([127, 0, 0, 1], 0))
-    ///     .register("web", "1", Registration::new(8080).tagged("version", "2"))
-    ///     .set("color", "green")
-    ///     .start()
-    ///     .await?;
-    /// # assert_eq!(node.live_service("web").await?.instances()[0].tags["version"], "2");
-    /// # assert_eq!(node.get("api-1", "color").await?.unwrap().value, "green");
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// The node writes to the directory until [`Node::leave`](crate::Node::leave) or
+    /// [`Node::stop`](crate::Node::stop) returns. If its last handle is dropped instead, a write in progress
+    /// still completes, so wait for [`Node::ended`](crate::Node::ended) before you remove the directory.
     #[must_use]
-    pub fn register(mut self, service: &str, id: &str, registration: Registration) -> Self {
-        match validate_instance(service, id, &registration) {
-            Ok((service, id)) => self.services.push((service, id, registration)),
-            Err(refused) => self.record_error(refused),
-        }
+    pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.data_dir = Some(dir.into());
         self
     }
 
-    /// Lets the node begin with this key, as [`Node::set`](crate::Node::set) writes it. Otherwise it does the same as
-    /// [`set_with_lifetime`](Self::set_with_lifetime).
+    /// Sets this node's previous name, so that it takes over a data directory that was written under that
+    /// name.
+    ///
+    /// No node may still be running under the old name. Other nodes keep the old name as a member until they
+    /// [remove](crate::Node::remove) or forget it.
+    #[must_use]
+    pub fn renamed_from(mut self, name: impl Into<String>) -> Self {
+        self.renamed_from = Some(name.into());
+        self
+    }
+
+    /// Sets a key at startup. This is [`set_with_lifetime`](Self::set_with_lifetime) for one key that never
+    /// expires.
     #[must_use]
     pub fn set(self, key: impl AsRef<str>, value: impl Into<Value>) -> Self {
         self.set_with_lifetime([(key, value)], Lifetime::default())
     }
 
-    /// Lets the node begin with these keys, as [`Node::set_with_lifetime`](crate::Node::set_with_lifetime) writes them. Other nodes see them
-    /// from the moment that they see the node. They replace the values from before the restart. If a key is not valid,
-    /// [`start`](Self::start) says so.
+    /// Sets keys at startup, like [`Node::set_with_lifetime`](crate::Node::set_with_lifetime).
+    ///
+    /// Other nodes see these keys as soon as they see the node. The values replace any that were saved before
+    /// a restart. If a key is invalid, [`start`](Self::start) fails.
     #[must_use]
     pub fn set_with_lifetime<K: AsRef<str>, V: Into<Value>>(
         mut self,
@@ -87,18 +89,69 @@ impl Builder {
         self
     }
 
-    /// The first thing that is wrong is told.
-    fn record_error(&mut self, refused: InitialStateError) {
-        self.first_error.get_or_insert(refused);
-    }
-
-    /// Adds an instance of a service that this node has from the start. It replaces what was registered before the
-    /// restart for the same service and ID. [`Node::register`](crate::Node::register) does the same while the node runs.
-    /// [`register`](Self::register) leaves errors to [`start`](Self::start).
+    /// Sets keys at startup, like [`set_with_lifetime`](Self::set_with_lifetime), but reports an invalid key
+    /// at once instead of from [`start`](Self::start).
+    ///
+    /// # Examples
+    /// ```
+    /// # fn example(builder: tidings::Builder) -> Result<tidings::Builder, tidings::Error> {
+    /// use tidings::Lifetime;
+    ///
+    /// let keys = [("service/api", "10.0.0.7:8080"), ("zone", "a")];
+    /// builder.try_set_with_lifetime(keys, Lifetime::ephemeral())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// The name or the ID is not valid ([`Error::Service`]), or no client could use the instance
-    /// ([`Error::Registration`]).
+    /// Returns [`Error::Write`] if a key is invalid.
+    pub fn try_set_with_lifetime<K: AsRef<str>, V: Into<Value>>(
+        mut self,
+        keys: impl IntoIterator<Item = (K, V)>,
+        lifetime: Lifetime,
+    ) -> Result<Self, Error> {
+        self.initial_keys.push((parse_pairs(keys)?, lifetime));
+        Ok(self)
+    }
+
+    /// Registers a service instance at startup, like [`Node::register`](crate::Node::register). It replaces a
+    /// saved registration with the same service and ID. If the instance is invalid, [`start`](Self::start)
+    /// fails.
+    ///
+    /// A saved instance that is marked as [`checked`](Registration::checked) and is not registered here
+    /// counts as failing until it is registered again, because its saved health may be arbitrarily old.
+    ///
+    /// # Examples
+    /// ```
+    /// use tidings::{Network, Node, Registration};
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// let node = Node::builder("api-1")
+    ///     .network(&Network::new())
+    ///     .register("web", "1", Registration::new(8080).with_tag("version", "2"))
+    ///     .set("color", "green")
+    ///     .start()
+    ///     .await?;
+    /// # assert_eq!(node.live_service("web").await?.instances()[0].tags["version"], "2");
+    /// # assert_eq!(node.get("api-1", "color").await?.unwrap().value, "green");
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn register(mut self, service: &str, id: &str, registration: Registration) -> Self {
+        match validate_instance(service, id, &registration) {
+            Ok((service, id)) => self.services.push((service, id, registration)),
+            Err(error) => self.record_error(error),
+        }
+        self
+    }
+
+    /// Registers a service instance at startup, like [`register`](Self::register), but reports an invalid
+    /// instance at once instead of from [`start`](Self::start).
+    ///
+    /// # Errors
+    /// Returns [`Error::Service`] if the service name or the ID is invalid, and [`Error::Registration`] if no
+    /// client could use the instance.
     pub fn try_register(
         mut self,
         service: &str,
@@ -110,30 +163,42 @@ impl Builder {
         Ok(self)
     }
 
-    /// Lets the node begin with these keys. It does the same as [`set_with_lifetime`](Self::set_with_lifetime), which leaves errors to
-    /// [`start`](Self::start).
+    /// Sets this node's failure domain, such as a rack, a site or a cloud availability zone.
     ///
-    /// ```
-    /// # fn example(builder: tidings::Builder) -> Result<tidings::Builder, tidings::Error> {
-    /// use tidings::Lifetime;
+    /// [`Node::ring`](crate::Node::ring) assigns a key to nodes in different zones if there are enough zones,
+    /// and [`Node::balancer`](crate::Node::balancer) keeps requests within the zone while the zone has
+    /// capacity.
+    #[must_use]
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.description.zone = Some(zone.into());
+        self
+    }
+
+    /// Sets this node's weight in the [ring](crate::Node::ring), which assigns keys to nodes in proportion to
+    /// their weights. The default is 1. A node with weight 0 is assigned no keys.
+    #[must_use]
+    pub fn weight(mut self, weight: u16) -> Self {
+        self.description.weight = Some(weight);
+        self
+    }
+
+    /// Publishes the address at which this process serves HTTP, including metrics. Other nodes find it with
+    /// [`Node::descriptions`](crate::Node::descriptions).
     ///
-    /// builder.with([("service/api", "10.0.0.7:8080"), ("zone", "a")], Lifetime::ephemeral())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// A key is not valid ([`Error::Write`]).
-    pub fn try_set_with_lifetime<K: AsRef<str>, V: Into<Value>>(
-        mut self,
-        keys: impl IntoIterator<Item = (K, V)>,
-        lifetime: Lifetime,
-    ) -> Result<Self, Error> {
-        self.initial_keys.push((parse_pairs(keys)?, lifetime));
-        Ok(self)
+    /// An unspecified IP address, such as `0.0.0.0`, is replaced by the node's advertised IP address.
+    #[must_use]
+    pub fn api_address(mut self, address: impl Into<SocketAddr>) -> Self {
+        self.description.api = Some(address.into());
+        self
+    }
+
+    /// Stores `error` for `start` to return, unless an earlier error is already stored.
+    fn record_error(&mut self, error: InitialStateError) {
+        self.first_error.get_or_insert(error);
     }
 }
 
-/// The names of an instance, if clients can use it.
+/// Validates a service instance, and returns its service name and ID as labels.
 fn validate_instance(
     service: &str,
     id: &str,
@@ -149,58 +214,64 @@ fn parse_pairs<K: AsRef<str>, V: Into<Value>>(
     keys.into_iter().map(|(key, value)| Ok((Key::new(key.as_ref())?, value.into()))).collect()
 }
 
-/// Writes what this node says of itself, and its instances, before other nodes hear of it. Returns the former.
+/// Writes the node's description and service instances, before the node first gossips. Returns the
+/// description as published, with an unspecified API address filled in.
 pub(super) fn write_initial_state(
     core: &mut Gossiper,
     now: Time,
-    about: &NodeDescription,
+    description: &NodeDescription,
     services: &[(Label, Label, Registration)],
 ) -> Result<NodeDescription, Error> {
-    let mut about = about.clone();
+    let mut description = description.clone();
     let ip = core.address().ip();
-    about.api.iter_mut().filter(|api| api.ip().is_unspecified()).for_each(|api| api.set_ip(ip));
-    core.describe(now, about.to_value())?;
+    if let Some(api) = &mut description.api
+        && api.ip().is_unspecified()
+    {
+        api.set_ip(ip);
+    }
+    core.describe(now, description.to_value())?;
     let name = core.name().clone();
-    let given: Vec<(Key, Value)> = services
+    let configured_instances: Vec<(Key, Value)> = services
         .iter()
         .map(|(service, id, registration)| (Registration::key(service, id), registration.to_value()))
         .collect();
-    let keys: BTreeSet<&Key> = given.iter().map(|(key, _)| key).collect();
-    // The instances in `services` are as their registrations say. Of the others, those that were drained are back with their
-    // node, and those that depend on a check fail.
-    for (key, shown) in core.state(&name, now.moment).into_iter().flat_map(|own| own.entries) {
-        if Registration::parse_key(key.as_str()).is_none() || keys.contains(&key) {
+    let configured_keys: BTreeSet<&Key> = configured_instances.iter().map(|(key, _)| key).collect();
+    // Correct the saved instances that `services` does not replace. Drained ones return to service with their
+    // node, and those that depend on a health check fail until they are registered again.
+    for (key, saved) in core.state(&name, now.moment).into_iter().flat_map(|own_state| own_state.entries) {
+        if Registration::parse_key(key.as_str()).is_none() || configured_keys.contains(&key) {
             continue;
         }
-        let back = clear_drained(&shown.value);
-        let failed = mark_check_lost(back.as_ref().unwrap_or(&shown.value));
-        if let Some(failed) = failed.filter(|_| shown.lifetime == Lifetime::default()) {
-            if failed != shown.value {
+        let undrained = clear_drained(&saved.value);
+        let failed = mark_check_lost(undrained.as_ref().unwrap_or(&saved.value));
+        if let Some(failed) = failed.filter(|_| saved.lifetime == Lifetime::default()) {
+            if failed != saved.value {
                 announce_failure(core, now, key, failed)?;
             }
-        } else if let Some(back) = back {
-            // The last millisecond may have begun.
-            let ttl = shown.lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL));
-            core.set_with_lifetime(now, [(key, back)], Lifetime { ttl, ..shown.lifetime })?;
+        } else if let Some(undrained) = undrained {
+            // The remaining time to live may have dropped below the minimum that a write accepts.
+            let ttl = saved.lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL));
+            core.set_with_lifetime(now, [(key, undrained)], Lifetime { ttl, ..saved.lifetime })?;
         }
     }
-    for (key, value) in given {
-        let is_said = core.value(&name, key.as_str()).is_some_and(|(_, shown)| shown.value == value);
-        if !is_said {
+    for (key, value) in configured_instances {
+        let is_unchanged = core.value(&name, key.as_str()).is_some_and(|(_, saved)| saved.value == value);
+        if !is_unchanged {
             core.announce(now, [(key, Some(value))])?;
         }
     }
-    Ok(about)
+    Ok(description)
 }
 
-/// Publishes the registration of a failing instance. If the node has no room for the explanation, that is left out.
+/// Publishes the registration of a failing instance. If the failure reason would exceed the node's state
+/// limits, it is left out.
 fn announce_failure(core: &mut Gossiper, now: Time, key: Key, value: Value) -> Result<(), Error> {
-    let brief = Registration::from_value(&value).map(|mut brief| {
-        brief.reason = None;
-        brief.to_value()
+    let without_reason = Registration::from_value(&value).map(|mut without_reason| {
+        without_reason.reason = None;
+        without_reason.to_value()
     });
     if core.announce(now, [(key.clone(), Some(value))]).is_err() {
-        core.announce(now, [(key, brief)])?;
+        core.announce(now, [(key, without_reason)])?;
     }
     Ok(())
 }

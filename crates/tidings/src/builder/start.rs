@@ -1,0 +1,255 @@
+//! Turns a [`Builder`] into a running node, or into a diagnosis.
+//!
+//! `start` opens the sockets and the data directory, creates the state machine, writes the initial state and
+//! spawns the driver task. It returns when the driver reports that the node has started.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+
+use super::initial_state::write_initial_state;
+use super::{Builder, advertised_address, bind_sockets};
+use crate::clock::Clock;
+use crate::disk::{Disk, RecoveredState};
+use crate::doctor::{self, Diagnosis};
+use crate::driver::local_address::LocalAddress;
+use crate::driver::{Driver, DriverSetup};
+use crate::encryption;
+use crate::error::Error;
+use crate::events;
+use crate::fault_injection::FaultInjector;
+use crate::node::Node;
+use crate::reservations::{self, Resource};
+use crate::seeds::{self, ContactPoints, IsolationFlag, Seed};
+use crate::socket::{self, Sockets};
+use crate::status::Encryption;
+use crate::transport::SingleUseTransport;
+
+/// The number of commands that can be queued for the driver. Further callers wait for space.
+const COMMAND_QUEUE_CAPACITY: usize = 256;
+
+/// # Starting
+///
+/// Start the node, or find out why it cannot join its cluster.
+impl Builder {
+    /// Starts the node on the current tokio runtime, and returns a handle to it.
+    ///
+    /// The node first resolves its seeds' names, for up to about two seconds. It then asks the seeds whether
+    /// another process uses its name, because names must be unique in a cluster. If no seed responds, it
+    /// waits for one gossip interval, clamped to between one and two seconds. A node without seeds starts at
+    /// once.
+    ///
+    /// When this method returns, the node accepts writes, whether or not it has reached another node. It
+    /// keeps trying its seeds for as long as it runs.
+    ///
+    /// # Errors
+    /// - [`Error::Name`], [`Error::Config`], [`Error::Seed`], [`Error::SeedsAndNeighbours`],
+    ///   [`Error::Write`], [`Error::Service`] or [`Error::Registration`] if a setting is invalid.
+    /// - [`Error::Advertise`], [`Error::LinkLocal`] or [`Error::OtherFamily`] if other nodes could not reach
+    ///   the advertised address.
+    /// - [`Error::Bind`] if the listen address cannot be bound.
+    /// - [`Error::DataDir`], [`Error::DataDirInUse`] or [`Error::DataDirOfAnother`] if the data directory
+    ///   cannot be used.
+    /// - [`Error::Keys`] if the key file cannot be used.
+    /// - [`Error::NameTaken`] if another process uses the node's name.
+    ///
+    /// # Panics
+    /// Panics outside a tokio runtime, or if the runtime's I/O or time driver is disabled. `#[tokio::main]`
+    /// enables both, and so does [`tokio::runtime::Builder::enable_all`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, a node that had already been spawned stops in the background, as when its
+    /// last handle is dropped. It may have written to its data directory and contacted its seeds by then.
+    pub async fn start(self) -> Result<Node, Error> {
+        let name = NodeName::new(&self.name)?;
+        if let Some(error) = self.first_error.clone() {
+            return Err(error.into());
+        }
+        let are_neighbours = !self.neighbours.is_empty();
+        let seeds = self.parse_contact_points()?;
+        let has_seeds = !seeds.is_empty();
+        let isolation = IsolationFlag::default();
+        let mut resolved_seeds = seeds::spawn_resolver(seeds, &isolation);
+        let (listen, sockets) = self.open_sockets(&mut resolved_seeds).await?;
+        let bind_error = |source| Error::Bind { address: listen, source };
+        let bound_address = sockets.0.local_addr().map_err(bind_error)?;
+        let address = advertised_address(&self.advertise, bound_address)?;
+        let local_address = self.local_address_state(address);
+        let shared_address = local_address.address.clone();
+        let (disk, recovered) = self.open_disk(&name).await?;
+        let reach = seeds::socket_address_family(listen);
+        let mut config = Config { durable: self.data_dir.is_some(), reach, ..self.config };
+        let key_file = self.key_file.as_deref().filter(|_| self.encryption != Encryption::Off);
+        let encryption = encryption::load_encryptor(key_file, &mut config).await?;
+        let RecoveredState { saved, peers, members, damage } = recovered;
+        let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
+        let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
+        let seed_addresses =
+            if has_seeds { seeds::initial_addresses(&mut resolved_seeds).await } else { Vec::new() };
+        let mut clock = Clock::for_network(self.network.as_ref());
+        let codec = MessageCodec::new(&config.cluster);
+        let cluster = config.cluster.clone();
+        let identity = Identity { name: name.clone(), address, saved };
+        let mut core = Gossiper::new(config, identity, rng_seed, clock.now())?;
+        if !are_neighbours {
+            core.handle_remembered_peers(peers);
+        }
+        let contact_points =
+            ContactPoints { are_neighbours, resolved: has_seeds.then_some(resolved_seeds), isolation };
+        contact_points.apply_to_core(&mut core, clock.now(), seed_addresses);
+        let description = write_initial_state(&mut core, clock.now(), &self.description, &self.services)?;
+        for (keys, lifetime) in self.initial_keys {
+            core.set_with_lifetime(clock.now(), keys, lifetime)?;
+        }
+        let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
+        let (event_sender, _) = broadcast::channel(events::EVENT_BUFFER_CAPACITY);
+        let weak_event_sender = event_sender.downgrade();
+        let (startup_reply, startup_result) = oneshot::channel();
+        let name_conflict = Arc::new(OnceLock::new());
+        let driver = Driver::new(DriverSetup {
+            core,
+            codec,
+            sockets,
+            clock,
+            commands: command_receiver,
+            command_sender: commands.downgrade(),
+            events: event_sender,
+            disk,
+            contact_points,
+            startup_reply,
+            name_conflict: Arc::clone(&name_conflict),
+        });
+        let driver = driver.with_damage_report(damage).with_previous_members(members, self.expects_others);
+        let driver = driver.with_fault_injector(fault_injector).with_local_address(local_address);
+        let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
+        driver.with_request_handler(self.request_handler).spawn();
+        let node = Node::new(
+            name,
+            cluster,
+            shared_address,
+            commands,
+            weak_event_sender,
+            name_conflict,
+            self.network,
+        );
+        match startup_result.await {
+            Ok(Ok(())) => Ok(node),
+            Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),
+            Err(_) => Err(node.name_conflict_error().unwrap_or(Error::Stopped)),
+        }
+    }
+
+    /// Diagnoses why a node with these settings cannot join its cluster, by checking this machine and probing
+    /// the seeds.
+    ///
+    /// This starts no node and changes nothing. It finishes within five seconds even if no seed responds, and
+    /// also works while the node is running.
+    ///
+    /// # Errors
+    /// - [`Error::Name`], [`Error::Config`], [`Error::Seed`] or [`Error::SeedsAndNeighbours`] if a setting is
+    ///   invalid.
+    /// - [`Error::Bind`] if no socket can be opened to probe from, or if the builder has a
+    ///   [`Transport`](crate::Transport) or a [`Network`](crate::Network), which cannot be diagnosed.
+    ///
+    /// All other problems are reported in the [`Diagnosis`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn diagnose(self) -> Result<Diagnosis, Error> {
+        let custom_address = self.transport.as_ref().map(SingleUseTransport::address);
+        let custom_address =
+            custom_address.or_else(|| self.network.as_ref().map(|network| network.address(&self.name)));
+        if let Some(address) = custom_address {
+            let source = io::Error::new(io::ErrorKind::Unsupported, "only UDP and TCP can be diagnosed");
+            return Err(Error::Bind { address, source });
+        }
+        let seeds = self.parse_contact_points()?;
+        doctor::diagnose(doctor::NodeSettings {
+            name: NodeName::new(&self.name)?,
+            former_name: self.renamed_from.as_deref().map(NodeName::new).transpose()?,
+            config: self.config,
+            listen: self.listen,
+            advertise: self.advertise,
+            seeds,
+            data_dir: self.data_dir,
+            key_file: self.key_file.filter(|_| self.encryption != Encryption::Off),
+            accepts_plaintext: self.encryption == Encryption::Accept,
+        })
+        .await
+    }
+
+    /// Parses the configured seeds or neighbours. It is an error to have both.
+    fn parse_contact_points(&self) -> Result<Vec<Seed>, Error> {
+        if !self.neighbours.is_empty() && !self.seeds.is_empty() {
+            return Err(Error::SeedsAndNeighbours);
+        }
+        let contact_points = if self.neighbours.is_empty() { &self.seeds } else { &self.neighbours };
+        seeds::parse_seeds(contact_points, self.network.as_ref())
+    }
+
+    /// Opens the node's sockets or its custom transport, and returns them together with the listen address.
+    async fn open_sockets(
+        &self,
+        seeds: &mut watch::Receiver<seeds::ResolvedSeeds>,
+    ) -> Result<(SocketAddr, Sockets), Error> {
+        if let Some(transport) = &self.transport {
+            let address = transport.address();
+            let transport = transport.take().map_err(|source| Error::Bind { address, source })?;
+            return Ok((address, socket::from_transport(transport)));
+        }
+        let listen = match (self.listen, &self.network) {
+            (Some(listen), None) => listen,
+            (Some(listen), Some(_)) if listen.port() > 0 => listen,
+            (_, Some(network)) => network.address(&self.name),
+            (None, None) => seeds::default_listen_address(seeds, true).await,
+        };
+        let bind_error = move |source| Error::Bind { address: listen, source };
+        if let Some(network) = &self.network {
+            let is_name_taken = network.has_node_at(&self.name, listen);
+            return match network.bind(&self.name, listen) {
+                Err(_) if is_name_taken => {
+                    Err(Error::NameTaken { name: NodeName::new(&self.name)?, here: listen, there: listen })
+                }
+                bind_result => {
+                    Ok((listen, socket::from_transport(Arc::new(bind_result.map_err(bind_error)?))))
+                }
+            };
+        }
+        let try_bind = || async move { bind_sockets(listen).await.map_err(bind_error) };
+        let sockets = reservations::retry_while_in_use(Resource::Port(listen.port()), try_bind).await?;
+        Ok((listen, sockets))
+    }
+
+    /// Returns the state with which the driver tracks changes to the advertised `address`.
+    fn local_address_state(&self, address: SocketAddr) -> LocalAddress {
+        LocalAddress {
+            is_auto_selected: self.listen.is_none(),
+            advertise_candidates: self.advertise.clone(),
+            api_follows_address: self.description.api.is_some_and(|api| api.ip().is_unspecified()),
+            ..LocalAddress::new(address)
+        }
+    }
+
+    /// Opens the data directory, if one is configured, and recovers the state that is saved in it.
+    async fn open_disk(&self, name: &NodeName) -> Result<(Option<Disk>, RecoveredState), Error> {
+        let former_name = self.renamed_from.as_deref().map(NodeName::new).transpose()?;
+        let Some(dir) = self.data_dir.as_deref() else { return Ok(Default::default()) };
+        let try_open = || std::future::ready(Disk::open(dir, name, former_name.as_ref()));
+        let (disk, recovered) = reservations::retry_while_in_use(Resource::directory(dir), try_open).await?;
+        recovered.damage.log();
+        Ok((Some(disk), recovered))
+    }
+}
+
+/// Returns the `configured` seed for the node's random number generator, or else chooses one.
+fn choose_rng_seed(configured: Option<u64>, is_in_memory: bool, name: &NodeName) -> io::Result<u64> {
+    match configured {
+        Some(rng_seed) => Ok(rng_seed),
+        // A seed derived from the name makes tests on an in-memory network reproducible.
+        None if is_in_memory => Ok(name.id().0),
+        None => Ok(getrandom::u64()?),
+    }
+}

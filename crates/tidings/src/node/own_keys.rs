@@ -1,0 +1,119 @@
+//! The methods of [`Node`] that write the node's own keys.
+//!
+//! Each write is one command to the driver, which replies once the write is visible. A write that flow
+//! control rejects is retried here, in the caller's task.
+
+use tidings_core::{Key, Lifetime, Request, Revision, Value, Version, WriteError};
+
+use super::{Node, WRITE_RETRY_TIMEOUT};
+use crate::driver::Command;
+use crate::error::Error;
+
+/// # Writing own keys
+///
+/// Change the keys that this node owns. Gossip carries each write to all other nodes.
+impl Node {
+    /// Sets one of this node's keys, and returns the version of the write.
+    ///
+    /// The method returns once the write is visible on this node. With a data directory, the write is durable
+    /// by then. Other nodes receive it later, by gossip.
+    ///
+    /// While the cluster produces more updates than it can spread, the write waits for up to three seconds:
+    /// see [`Builder::flow_control`](crate::Builder::flow_control).
+    ///
+    /// # Errors
+    /// - [`Error::Write`] if the key is invalid, the write exceeds a limit, or flow control would delay it
+    ///   for longer ([`WriteError::Busy`]). Nothing was written.
+    /// - [`Error::Disk`] if the write could not be saved. It is not visible.
+    /// - [`Error::Stopped`] if the node has stopped. The write may have been made just before.
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn set(&self, key: impl AsRef<str>, value: impl Into<Value>) -> Result<Version, Error> {
+        self.set_many([(key, value)]).await
+    }
+
+    /// Sets several of this node's keys atomically, under one version: a reader on any node sees all of these
+    /// writes or none. Otherwise this behaves like [`set`](Self::set).
+    ///
+    /// # Errors
+    /// Fails like [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn set_many<K: AsRef<str>, V: Into<Value>>(
+        &self,
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Version, Error> {
+        self.set_with_lifetime(pairs, Lifetime::default()).await
+    }
+
+    /// Sets several of this node's keys atomically, like [`set_many`](Self::set_many), with a limited
+    /// [`Lifetime`].
+    ///
+    /// The values expire after their time to live. Ephemeral values also expire when the node restarts or
+    /// leaves.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use tidings::Lifetime;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// node.set_with_lifetime([("lease", "7")], Lifetime::ttl(Duration::from_secs(30))).await?;
+    /// node.set_with_lifetime([("session", "a"), ("role", "b")], Lifetime::ephemeral()).await?;
+    /// let lease = node.get("api-1", "lease").await?.expect("the key was just set");
+    /// assert!(lease.lifetime.ttl <= Some(Duration::from_secs(30)));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails like [`set`](Self::set), and also if the time to live is shorter than a millisecond or longer
+    /// than ten years.
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn set_with_lifetime<K: AsRef<str>, V: Into<Value>>(
+        &self,
+        pairs: impl IntoIterator<Item = (K, V)>,
+        lifetime: Lifetime,
+    ) -> Result<Version, Error> {
+        let parse_pair = |(key, value): (K, V)| Ok((Key::new(key.as_ref())?, value.into()));
+        let pairs = pairs.into_iter().map(parse_pair).collect::<Result<Vec<_>, WriteError>>()?;
+        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::Set(pairs.clone(), lifetime, reply))
+            .await
+            .map(|(_, version)| version)
+    }
+
+    /// Deletes one of this node's keys, and returns the version of the deletion. It waits for the disk and
+    /// for flow control like [`set`](Self::set).
+    ///
+    /// # Errors
+    /// Returns [`WriteError::Absent`] if the key does not exist. Otherwise fails like [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn delete(&self, key: impl AsRef<str>) -> Result<Version, Error> {
+        let key = Key::new(key.as_ref()).map_err(WriteError::Key)?;
+        self.change(Request::new(key, None)).await.map(|(_, version)| version)
+    }
+
+    /// Sets or deletes one of this node's keys, as a compare-and-swap if `request`
+    /// [expects](Request::expecting) a revision.
+    ///
+    /// Returns the revision of the change, which the next change can expect. It waits for the disk and for
+    /// flow control like [`set`](Self::set).
+    ///
+    /// # Errors
+    /// Returns [`WriteError::Conflict`] if the key has a different revision, and [`WriteError::Absent`] if
+    /// there is no key to delete. Otherwise fails like [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn change(&self, request: Request) -> Result<Revision, Error> {
+        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::ChangeKey(request.clone(), reply)).await
+    }
+}

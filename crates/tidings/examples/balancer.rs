@@ -1,5 +1,5 @@
-//! A client that spreads its requests over the live instances of a service, and goes on when one of them dies. All of it
-//! runs in this process, on loopback.
+//! A client that balances its requests over the live instances of a service, and carries on when one of them
+//! crashes. All nodes run in this process, on loopback.
 //!
 //!     cargo run --example balancer
 
@@ -9,46 +9,47 @@ use std::time::Duration;
 
 use tidings::{BalancingStrategy, Builder, Error, Node, Registration};
 
-fn node(name: &str, seeds: &[String]) -> Builder {
+fn node_builder(name: &str, seeds: &[String]) -> Builder {
     let interval = Duration::from_millis(100);
     Node::builder(name).listen(([127, 0, 0, 1], 0)).seeds(seeds).interval(interval)
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    // The client knows the service by name alone.
-    let client = node("client", &[]).start().await?;
+    // The client knows only the service's name.
+    let client = node_builder("client", &[]).start().await?;
     let balancer = client.balancer("web", BalancingStrategy::RoundRobin).await?;
 
-    // Three servers. The port is that of a real server beside each node.
+    // Each node registers the port on which a real server would listen.
     let seeds = [client.address().to_string()];
     let mut servers = Vec::new();
     for port in [8081, 8082, 8083] {
         let server =
-            node(&format!("web-{port}"), &seeds).try_register("web", "1", Registration::new(port))?;
+            node_builder(&format!("web-{port}"), &seeds).try_register("web", "1", Registration::new(port))?;
         servers.push(server.start().await?);
     }
-    let mut live = client.live_nodes().await?;
-    live.wait_for(|nodes| nodes.len() == 4).await?;
+    let mut watcher = client.live_nodes().await?;
+    watcher.wait_for(|nodes| nodes.len() == 4).await?;
 
-    let mut asked = BTreeMap::<SocketAddr, u32>::new();
-    while asked.len() < 3 || asked.values().sum::<u32>() < 9 {
+    let mut request_counts = BTreeMap::<SocketAddr, u32>::new();
+    while request_counts.len() < 3 || request_counts.values().sum::<u32>() < 9 {
         if let Some(instance) = balancer.pick().await? {
-            *asked.entry(instance.address).or_default() += 1;
-            // Here the request would be sent. It is over when `instance` is dropped.
+            *request_counts.entry(instance.address).or_default() += 1;
+            // A real client would send its request here. The request counts as finished when `instance` is
+            // dropped.
         }
     }
-    println!("asked: {asked:?}");
+    println!("asked: {request_counts:?}");
 
-    let dead = servers.remove(0);
-    println!("{} crashes", dead.name());
-    dead.stop().await;
-    live.wait_for(|nodes| nodes.len() == 3).await?;
-    let mut asked = BTreeMap::<SocketAddr, u32>::new();
+    let crashed = servers.remove(0);
+    println!("{} crashes", crashed.name());
+    crashed.stop().await;
+    watcher.wait_for(|nodes| nodes.len() == 3).await?;
+    let mut request_counts = BTreeMap::<SocketAddr, u32>::new();
     for _ in 0..8 {
         let instance = balancer.pick().await?.expect("two instances are live");
-        *asked.entry(instance.address).or_default() += 1;
+        *request_counts.entry(instance.address).or_default() += 1;
     }
-    println!("asked: {asked:?}");
+    println!("asked: {request_counts:?}");
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Workers of which one leads at a time: the one that has the lease. If it crashes, another one leads once the lease has
-//! run out. All of it runs in this process, in a network in memory, where a minute takes no time.
+//! Leader election with a lease: the worker that holds the lease leads, and if it crashes, another takes over
+//! when the lease expires. All nodes run in this process, on an in-memory network with a paused clock.
 //!
 //!     cargo run --example leader
 
@@ -8,36 +8,39 @@ use std::time::Duration;
 use tidings::{ABSENT_REVISION, Error, Lifetime, Network, Node, Request, RequestOutcome};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The node that has the lease among its keys. Give it a `data_dir`, so that leases outlive its restarts.
-const KEEPER: &str = "keeper";
-/// How long a lease holds. A leader that crashed is replaced after this time.
-const LEASE: Duration = Duration::from_secs(15);
+/// The node that stores the lease as one of its keys. In production, give it a `data_dir` so that the lease
+/// survives its restarts.
+const LEASE_OWNER: &str = "keeper";
+/// How long a lease lasts. A crashed leader is replaced after this time.
+const LEASE_TTL: Duration = Duration::from_secs(15);
 
-/// Leads whenever no other worker does, until the node stops.
-async fn work(node: Node) -> Result<(), Error> {
-    let mut lease = ABSENT_REVISION;
+/// Competes for the lease, and leads while holding it, until the node stops.
+async fn run_worker(node: Node) -> Result<(), Error> {
+    let mut lease_revision = ABSENT_REVISION;
     loop {
-        let asked = Instant::now();
-        // It is granted if the key still shows this worker's lease, or nothing.
+        let requested_at = Instant::now();
+        // The compare-and-swap succeeds only if the key holds this worker's last lease, or does not exist.
         let request = Request::set("lease/leader", node.name().as_str())?;
-        let request = request.with_lifetime(Lifetime::ttl(LEASE)).expecting(lease);
-        match node.request_change(KEEPER, request, LEASE / 3).await {
-            Ok(RequestOutcome::Applied(write)) => {
-                lease = write;
-                // The lease holds for longer than this. So no two workers lead at a time, whatever becomes of messages.
-                let _ = timeout_at(asked + LEASE / 3, lead(&node)).await;
+        let request = request.with_lifetime(Lifetime::ttl(LEASE_TTL)).expecting(lease_revision);
+        match node.request_change(LEASE_OWNER, request, LEASE_TTL / 3).await {
+            Ok(RequestOutcome::Applied(revision)) => {
+                lease_revision = revision;
+                // Stop well before the lease expires, so that two workers never lead at once, even if
+                // messages are lost or delayed.
+                let _ = timeout_at(requested_at + LEASE_TTL / 3, lead(&node)).await;
             }
             Err(Error::Stopped) => return Err(Error::Stopped),
-            // Another worker leads, or the keeper does not answer.
+            // Another worker holds the lease, or its owner did not respond.
             Ok(_) | Err(_) => {
-                lease = ABSENT_REVISION;
-                sleep(LEASE / 3).await;
+                lease_revision = ABSENT_REVISION;
+                sleep(LEASE_TTL / 3).await;
             }
         }
     }
 }
 
-/// What only one worker may do at a time. It ends or goes on where it was, since it is interrupted.
+/// Does the work that only one worker may do at a time. It must be cancel safe, because it is interrupted at
+/// every lease renewal.
 async fn lead(node: &Node) {
     println!("{} leads", node.name());
     std::future::pending::<()>().await;
@@ -46,13 +49,14 @@ async fn lead(node: &Node) {
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn main() -> Result<(), Error> {
     let network = Network::new();
-    let keeper = Node::builder(KEEPER).network(&network).allow_requests(["lease/*"]).start().await?;
-    let mut live = keeper.live_nodes().await?;
+    let lease_owner =
+        Node::builder(LEASE_OWNER).network(&network).allow_requests(["lease/*"]).start().await?;
+    let mut watcher = lease_owner.live_nodes().await?;
     let mut workers = Vec::new();
-    for (number, name) in ["ann", "bob"].into_iter().enumerate() {
-        let worker = Node::builder(name).network(&network).seeds([KEEPER]).start().await?;
-        live.wait_for(|nodes| nodes.len() == number + 2).await?;
-        tokio::spawn(work(worker.clone()));
+    for (index, name) in ["ann", "bob"].into_iter().enumerate() {
+        let worker = Node::builder(name).network(&network).seeds([LEASE_OWNER]).start().await?;
+        watcher.wait_for(|nodes| nodes.len() == index + 2).await?;
+        tokio::spawn(run_worker(worker.clone()));
         workers.push(worker);
         sleep(Duration::from_secs(6)).await;
     }

@@ -1,5 +1,5 @@
-//! Nodes that reach only a relay, and each other through it: a transport of one's own, in the place of UDP and TCP. All of it
-//! runs in this process, on loopback.
+//! A custom transport instead of UDP and TCP, for nodes that can reach each other only through a relay. All
+//! nodes run in this process, on loopback.
 //!
 //!     cargo run --example relay
 
@@ -11,17 +11,18 @@ use std::time::Duration;
 use tidings::{Node, Transport};
 use tokio::net::UdpSocket;
 
-const LONGEST: usize = 65_535;
+const MAX_DATAGRAM_BYTES: usize = 65_535;
 
-/// Passes datagrams on. Each has an address in front: of the node that gets it, and then of the one that sent it.
-async fn relay(socket: UdpSocket) -> io::Result<()> {
-    let mut nodes = BTreeSet::new();
-    let mut buffer = vec![0; LONGEST];
+/// Forwards datagrams between nodes. Each is prefixed with an address: the recipient's on the way in, and the
+/// sender's on the way out.
+async fn run_relay(socket: UdpSocket) -> io::Result<()> {
+    let mut known_nodes = BTreeSet::new();
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         let (len, from) = socket.recv_from(&mut buffer).await?;
-        nodes.insert(from);
-        // It sends to nobody who has not come by himself.
-        if let Some((to, datagram)) = unpack(&buffer[..len]).filter(|(to, _)| nodes.contains(to)) {
+        known_nodes.insert(from);
+        // Forward only to nodes that have contacted the relay themselves.
+        if let Some((to, datagram)) = unpack(&buffer[..len]).filter(|(to, _)| known_nodes.contains(to)) {
             socket.send_to(&pack(from, datagram), to).await?;
         }
     }
@@ -32,28 +33,28 @@ fn pack(address: SocketAddr, datagram: &[u8]) -> Vec<u8> {
 }
 
 fn unpack(bytes: &[u8]) -> Option<(SocketAddr, &[u8])> {
-    let end = bytes.iter().position(|byte| *byte == b'\n')?;
-    Some((str::from_utf8(&bytes[..end]).ok()?.parse().ok()?, &bytes[end + 1..]))
+    let newline = bytes.iter().position(|byte| *byte == b'\n')?;
+    Some((str::from_utf8(&bytes[..newline]).ok()?.parse().ok()?, &bytes[newline + 1..]))
 }
 
-/// The way to the others.
-struct Relayed {
+/// A transport that sends every datagram through the relay.
+struct RelayTransport {
     socket: UdpSocket,
     address: SocketAddr,
 }
 
-impl Relayed {
-    async fn through(relay: SocketAddr) -> io::Result<Self> {
+impl RelayTransport {
+    async fn connect_to(relay: SocketAddr) -> io::Result<Self> {
         let socket = UdpSocket::bind("127.0.0.1:0").await?;
         socket.connect(relay).await?;
         socket.send(b"hello").await?;
-        // Behind a NAT, the relay would have to say which address it sees.
+        // Behind a NAT, the relay would have to report the address that it sees.
         let address = socket.local_addr()?;
         Ok(Self { socket, address })
     }
 }
 
-impl Transport for Relayed {
+impl Transport for RelayTransport {
     fn address(&self) -> SocketAddr {
         self.address
     }
@@ -63,7 +64,7 @@ impl Transport for Relayed {
     }
 
     async fn receive(&self) -> io::Result<(Vec<u8>, SocketAddr)> {
-        let mut buffer = vec![0; LONGEST];
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
             let len = self.socket.recv(&mut buffer).await?;
             if let Some((from, datagram)) = unpack(&buffer[..len]) {
@@ -73,8 +74,12 @@ impl Transport for Relayed {
     }
 }
 
-async fn node(name: &str, relay: SocketAddr, seeds: &[String]) -> Result<Node, Box<dyn std::error::Error>> {
-    let transport = Relayed::through(relay).await?;
+async fn start_node(
+    name: &str,
+    relay: SocketAddr,
+    seeds: &[String],
+) -> Result<Node, Box<dyn std::error::Error>> {
+    let transport = RelayTransport::connect_to(relay).await?;
     let interval = Duration::from_millis(100);
     Ok(Node::builder(name).transport(transport).seeds(seeds).interval(interval).start().await?)
 }
@@ -83,17 +88,17 @@ async fn node(name: &str, relay: SocketAddr, seeds: &[String]) -> Result<Node, B
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let socket = UdpSocket::bind("127.0.0.1:0").await?;
     let address = socket.local_addr()?;
-    let relay = tokio::spawn(relay(socket));
+    let relay_task = tokio::spawn(run_relay(socket));
 
-    let ann = node("ann", address, &[]).await?;
-    let bob = node("bob", address, &[ann.address().to_string()]).await?;
+    let ann = start_node("ann", address, &[]).await?;
+    let bob = start_node("bob", address, &[ann.address().to_string()]).await?;
     bob.set("color", "green").await?;
-    let mut live = ann.live_nodes().await?;
-    let has_color = live.wait_for(|live| live.get("bob").is_some_and(|bob| bob.get("color").is_some()));
+    let mut watcher = ann.live_nodes().await?;
+    let has_color = watcher.wait_for(|nodes| nodes.get("bob").is_some_and(|bob| bob.get("color").is_some()));
     println!("bob has {}", has_color.await?.get("bob").and_then(|bob| bob.get("color")).expect("a color"));
 
-    relay.abort();
-    live.wait_for(|live| live.len() == 1).await?;
+    relay_task.abort();
+    watcher.wait_for(|nodes| nodes.len() == 1).await?;
     println!("without the relay, ann is alone");
     Ok(())
 }

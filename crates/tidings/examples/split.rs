@@ -1,8 +1,9 @@
-//! A test of a program under a network split. The program chooses a primary among five nodes. No split may give it two.
+//! How to test a program under a network partition. The program elects a primary among five nodes, and no
+//! partition may produce two.
 //!
 //!     cargo run --example split
 //!
-//! In your tests, replace the line above `main` by `#[tokio::test(start_paused = true)]`.
+//! In your own tests, replace the attribute on `main` with `#[tokio::test(start_paused = true)]`.
 
 use std::time::Duration;
 
@@ -11,18 +12,23 @@ use tokio::time::timeout;
 
 const NAMES: [&str; 5] = ["ann", "bob", "cyd", "dan", "eve"];
 
-/// The program: the first live node is the primary, if this node is on the side with most nodes.
-fn primary(live: &LiveNodes) -> Option<&str> {
-    let is_majority = live.len() > NAMES.len() / 2;
-    live.iter().next().filter(|_| is_majority).map(|node| node.name.as_str())
+/// Returns the primary: the first live node by name, provided that a majority is live. This is the logic
+/// under test.
+fn primary(live_nodes: &LiveNodes) -> Option<&str> {
+    let is_majority = live_nodes.len() > NAMES.len() / 2;
+    if !is_majority {
+        return None;
+    }
+    live_nodes.iter().next().map(|node| node.name.as_str())
 }
 
-/// Waits until each of `nodes` has this primary. Minutes take no time here, so be generous.
-async fn agree(nodes: &[Node], expected: Option<&str>) -> Result<(), Error> {
+/// Waits until each of `nodes` sees `expected` as the primary. The timeout can be generous, because the clock
+/// is paused.
+async fn wait_for_primary(nodes: &[Node], expected: Option<&str>) -> Result<(), Error> {
     for node in nodes {
-        let mut live = node.live_nodes().await?;
-        let agrees = live.wait_for(|live| primary(live) == expected);
-        timeout(Duration::from_secs(300), agrees).await.expect("it agrees within five minutes")?;
+        let mut watcher = node.live_nodes().await?;
+        let agreement = watcher.wait_for(|live_nodes| primary(live_nodes) == expected);
+        timeout(Duration::from_secs(300), agreement).await.expect("it agrees within five minutes")?;
         println!("{}: {expected:?}", node.name());
     }
     Ok(())
@@ -35,12 +41,12 @@ async fn main() -> Result<(), Error> {
     for name in NAMES {
         nodes.push(Node::builder(name).network(&network).seeds(["ann"]).start().await?);
     }
-    agree(&nodes, Some("ann")).await?;
+    wait_for_primary(&nodes, Some("ann")).await?;
 
     network.cut(["ann", "bob"], ["cyd", "dan", "eve"]);
-    agree(&nodes[..2], None).await?;
-    agree(&nodes[2..], Some("cyd")).await?;
+    wait_for_primary(&nodes[..2], None).await?;
+    wait_for_primary(&nodes[2..], Some("cyd")).await?;
 
     network.heal();
-    agree(&nodes, Some("ann")).await
+    wait_for_primary(&nodes, Some("ann")).await
 }

@@ -1,5 +1,5 @@
-//! The state of a cluster over HTTP, as the example of chitchat serves it: all of it, and routes to set and to delete a
-//! key of this node.
+//! A port of chitchat's example server. It serves the whole cluster state over HTTP, and has routes to set
+//! and delete a key of this node.
 //!
 //!     cargo run --example state_server --features serde -- ann 127.0.0.1:7001 127.0.0.1:8001
 //!     cargo run --example state_server --features serde -- bob 127.0.0.1:7002 127.0.0.1:8002 127.0.0.1:7001
@@ -15,43 +15,50 @@ use serde::Deserialize;
 use tidings::{Error, Node, Snapshot};
 
 #[derive(Deserialize)]
-struct Pair {
+struct KeyParams {
     key: String,
     #[serde(default)]
     value: String,
 }
 
-/// Why a route did not do what it should.
-fn refuse(error: Error) -> (StatusCode, String) {
+/// Converts an error of the node into an HTTP response.
+fn error_response(error: Error) -> (StatusCode, String) {
     (StatusCode::CONFLICT, error.to_string())
 }
 
-async fn state(State(node): State<Node>) -> Result<Json<Snapshot>, (StatusCode, String)> {
-    node.snapshot().await.map(Json).map_err(refuse)
+async fn get_state(State(node): State<Node>) -> Result<Json<Snapshot>, (StatusCode, String)> {
+    node.snapshot().await.map(Json).map_err(error_response)
 }
 
-async fn set(State(node): State<Node>, Query(pair): Query<Pair>) -> Result<(), (StatusCode, String)> {
-    node.set(&pair.key, &pair.value).await.map(drop).map_err(refuse)
+async fn set_key(
+    State(node): State<Node>,
+    Query(params): Query<KeyParams>,
+) -> Result<(), (StatusCode, String)> {
+    node.set(&params.key, &params.value).await.map(drop).map_err(error_response)
 }
 
-async fn delete(State(node): State<Node>, Query(pair): Query<Pair>) -> Result<(), (StatusCode, String)> {
-    node.delete(&pair.key).await.map(drop).map_err(refuse)
+async fn delete_key(
+    State(node): State<Node>,
+    Query(params): Query<KeyParams>,
+) -> Result<(), (StatusCode, String)> {
+    node.delete(&params.key).await.map(drop).map_err(error_response)
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let mut next = || args.next().ok_or("give a name, the address to gossip on, the one for HTTP, and seeds");
-    let name = next()?;
-    let gossip = next()?.parse::<SocketAddr>()?;
-    let http = next()?;
-    let node = Node::builder(name).listen(gossip).seeds(args).start().await?;
+    let mut next_arg =
+        || args.next().ok_or("give a name, the address to gossip on, the one for HTTP, and seeds");
+    let name = next_arg()?;
+    let gossip_address = next_arg()?.parse::<SocketAddr>()?;
+    let http_address = next_arg()?;
+    let node = Node::builder(name).listen(gossip_address).seeds(args).start().await?;
     let routes = Router::new()
-        .route("/", get(state))
-        .route("/set_kv", get(set))
-        .route("/delete_kv", get(delete))
+        .route("/", get(get_state))
+        .route("/set_kv", get(set_key))
+        .route("/delete_kv", get(delete_key))
         .with_state(node.clone());
-    let listener = tokio::net::TcpListener::bind(http).await?;
+    let listener = tokio::net::TcpListener::bind(http_address).await?;
     println!("{} gossips at {}, and serves at {}", node.name(), node.address(), listener.local_addr()?);
     axum::serve(listener, routes).await?;
     Ok(())

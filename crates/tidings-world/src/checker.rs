@@ -1,44 +1,48 @@
-//! Compares every step of a simulation with the promises of PROTOCOL.md.
+//! Checks every step of a simulation against the promises (safety and liveness properties) in PROTOCOL.md.
 //!
-//! The checker knows more than any node. For each owner it keeps a ghost: all that this owner wrote in each of its
-//! incarnations, and when it ran. After each step of a node, the checker compares what the node holds, sends and
-//! believes with the ghosts.
+//! The checker is an oracle that knows more than any node. For each owner it keeps a history of every write
+//! in each incarnation, and of when the owner was running. After each step of a node, it compares the node's
+//! replicas, messages and member states with those histories.
 //!
-//! | | promise | what the checker looks for |
+//! A scenario has a fault phase (`chaos` in scenario files), followed by a convergence phase (`calm`) without
+//! faults or writes. In the table, "max" is the highest version that a replica holds.
+//!
+//! | | promise | what the checker verifies |
 //! |---|---|---|
 //! | S1 | no invention | each entry of a replica was written by its owner, in that incarnation and under that version |
-//! | S2 | growth (P2) | (generation, max) of a replica never falls, nor does the version of a key within an incarnation |
-//! | S3 | one meaning | a version of an incarnation stands for one write |
-//! | S4 | no deleted key returns (P1) | if the newest write of a key is a delete at or below max, the replica does not show the key; at the end of the calm, no node shows a value that has ended by itself |
-//! | S5 | no node returns from the dead (D4, X1) | a departed node is live again only in a later incarnation; a forgotten node is known again by a greater head, if it ran since, or in a later incarnation |
-//! | S6 | self-authority (P4) | what a node holds of itself is what it wrote: for itself, or because other nodes asked for it; it makes such a change no more often than they asked, and not before it publishes the outcome; its heartbeat rises once in a round and never falls; it begins a new generation only for a claim or a refusal that it received |
-//! | S7 | the replica's promise (P1, P3) | if the newest write of a key is at or below max, the replica shows exactly that write, until the value ends by itself; a key that was shown goes only by a delete, or when its value ends |
+//! | S2 | growth (P2) | (generation, max) of a replica never decreases, nor does the version of a key within an incarnation |
+//! | S3 | one meaning | a version of an incarnation identifies exactly one write |
+//! | S4 | no deleted key returns (P1) | if the newest write of a key is a delete at or below max, the replica does not show the key; at the end of the convergence phase, no node shows an expired value |
+//! | S5 | no node returns from the dead (D4, X1) | a departed node is live again only in a later incarnation; a forgotten node reappears only with a higher heartbeat, provided that it has run since, or in a later incarnation |
+//! | S6 | self-authority (P4) | a node's own state contains only its own writes and the changes that other nodes requested; it applies such a change no more often than requested, and not before it publishes the outcome; its heartbeat rises once per round and never falls; it starts a new generation only in response to a claim or a refusal |
+//! | S7 | the replica's promise (P1, P3) | if the newest write of a key is at or below max, the replica shows exactly that write until the value expires; a visible key disappears only through a delete or expiry |
 //! | S8 | isolation (P5) | no node knows a node of another cluster |
-//! | S9 | a durable generation (G1) | where there is a disk: a generation is saved before it is sent, each start begins above all generations that were sent, and no acknowledged write is lost |
-//! | S10 | totality | nothing panics, and no step goes on without end |
-//! | S11 | true events | a state and the events since then give what another look shows; no event comes twice; versions rise; incarnations and their ends alternate; a request has one answer, which is true; a node that says it has joined holds what an informed node held when that one answered it, unless it founded the cluster |
-//! | S12 | whole topics (C1, C2) | a reader gets each message of a publisher once at most, and in order; a gap says how many are missing, and these were older than the retention; a gap of unknown size comes only if the publisher crashed, was forgotten, or had no room for the topic; at the end of the calm, nothing is missing without a gap |
-//! | S13 | the present shows (G5) | what a node announces shows within 300 ms, whatever its disk does |
-//! | S14 | replacements stay (G4) | a process that was told, before it began, that its name's last one is gone does not give way to one in an earlier incarnation |
-//! | L1 | convergence | in the calm, all running nodes are equal within R = 3 (log2 N + ln N) intervals; while only slow links, narrow paths or unequal limits hinder them, all nodes still join, and hold each owner's state or report that they reject it |
+//! | S9 | a durable generation (G1) | with a disk, a generation is saved before it is sent, each start uses a generation above all that were sent, and no acknowledged write is lost |
+//! | S10 | totality | nothing panics, and every step terminates |
+//! | S11 | true events | applying later events to a snapshot gives the same result as a new snapshot; no event is emitted twice; versions rise; starts and ends of incarnations alternate; a request gets one outcome, which is correct; a node that reports having joined holds what a joined node held when it replied, unless it bootstrapped the cluster |
+//! | S12 | whole topics (C1, C2) | a subscriber receives each message of a publisher at most once, and in order; a gap says how many messages are missing, and those were older than the retention; a gap of unknown size occurs only if the publisher crashed, was forgotten, or had no capacity for the topic; at the end of the convergence phase, no message is missing without a gap |
+//! | S13 | the present shows (G5) | an announcement becomes visible within 300 ms, even if the node's disk fails or hangs |
+//! | S14 | replacements stay (G4) | a process that learned during startup that the previous holder of its name is gone never yields the name to an earlier incarnation |
+//! | L1 | convergence | in the convergence phase, all running nodes hold the same state within R = 3 (log2 N + ln N) intervals; while the only faults are slow links, small path MTUs or unequal limits, all nodes still join, and hold each owner's state or report that they reject it |
 //! | L2 | islands merge | within the same time, all running nodes know each other |
-//! | L3 | refutation | within the same time, all running nodes are live for each other |
-//! | L4 | no starvation | while one owner writes much, the writes of an owner that writes little are everywhere within R; by push or pull alone, within 2 R |
-//! | L5 | no garbage | evidence, the list of recent changes, requests and streams are gone at the end of the calm |
-//! | L6 | overload ends | ten intervals after all that overloaded the nodes of a host is gone, they need at most twice what they need at rest, and see each other as live |
-//! | F1 | completeness (D1) | in the calm, all nodes mark a node that is down as unreachable: at the latest when its silence alone is enough, and three spacings of heads after that; where all nodes probe each other over working links, that takes thirty intervals at most, and fifteen if no more than two nodes are down |
-//! | F2 | accuracy | no node that has run for twelve intervals is marked as unreachable, if the network only loses, doubles or delays a few messages; nor by one that has run as long, if the links of both have no faults; no node is forgotten where it is live |
-//! | F3 | a local pause (D3) | a node that slept for two intervals or more marks no node as unreachable for two |
-//! | F4 | no flapping (D7) | no node marks the same incarnation of another one as unreachable twice in forty-five intervals |
-//! | F5 | evidence (D1, D7) | an unreachable node is live again only after a newer head, a message of its own, or its answer to some node, and only if it has run since the probes that it did not answer; no head is ahead of its owner; a newcomer never takes a node for live that all others have marked as unreachable |
-//! | F6 | departures (D4) | when the departure of a node is confirmed, a running node sees it as departed, and also all nodes whose departures it knew; at the end of the calm, all nodes do; if a node stays that can be reached, it has confirmed the departure |
-//! | B1 | memory | a node knows no more nodes than configured, and keeps no more death certificates than that; it holds no more bytes of each owner than P8 allows; its list of recent changes has no more owners than it knows nodes and keeps death certificates |
-//! | B2 | size | no datagram is larger than configured, and no message on a stream is larger than its bound |
-//! | B3 | rate | a node begins no more exchanges in an interval than two rounds give; in the calm, it begins those of its rounds; rumors keep to their budgets, and those of publications alone take that of topics (C4) |
-//! | B5 | queues | each queue is within its bound, exchanges end within ten intervals, and nothing waits to be polled once all was polled |
+//! | L3 | refutation | within the same time, all running nodes consider each other live |
+//! | L4 | no starvation | while one owner writes heavily, the writes of a light writer reach all nodes within R, or within 2 R in push-only or pull-only mode |
+//! | L5 | no garbage | evidence, the list of recent changes, requests and streams are gone at the end of the convergence phase |
+//! | L6 | overload ends | ten intervals after the cause of a host's overload is gone, its nodes use at most twice their idle CPU time, and consider each other live |
+//! | F1 | completeness (D1) | in the convergence phase, all nodes mark a node that is down as unreachable, at the latest three heartbeat spacings after its silence alone suffices; if all nodes probe each other over working links, that takes at most thirty intervals, or fifteen if no more than two nodes are down |
+//! | F2 | accuracy | a node that has run for twelve intervals is not marked as unreachable if the network only loses, duplicates or delays a few messages, nor by a node that has run as long if the links of both have no faults; no node forgets a node that it considers live |
+//! | F3 | a local pause (D3) | a node that was paused for two intervals or more marks no node as unreachable during the next two |
+//! | F4 | no flapping (D7) | no node marks the same incarnation of another node as unreachable twice within forty-five intervals |
+//! | F5 | evidence (D1, D7) | an unreachable node is live again only after a newer heartbeat, a direct message, or its reply to some node, and only if it has run since the failed probes; no relayed heartbeat is ahead of its owner's; a new node never considers a node live that all others have marked as unreachable |
+//! | F6 | departures (D4) | when a node's departure is confirmed, some running node knows of that departure and of all departures that the leaving node knew of; at the end of the convergence phase, all nodes do; if a reachable node remains, it has confirmed the departure |
+//! | B1 | memory | a node knows no more nodes than configured, and keeps no more death certificates than that; it holds no more bytes per owner than P8 allows; its list of recent changes is no longer than its known nodes and death certificates together |
+//! | B2 | size | no datagram is larger than configured, and no message on a stream exceeds its limit |
+//! | B3 | rate | a node starts no more exchanges per interval than two rounds allow; after convergence, it starts only those of its rounds; rumors stay within their budgets, and rumors that carry only publications use the budget for topics (C4) |
+//! | B5 | queues | each queue is within its limit, exchanges end within ten intervals, and no output remains after the driver has polled everything |
 //!
-//! For F1, the checker takes the mean, the lag and the threshold as the node itself has them. PROTOCOL.md says when L1
-//! to L3 may take longer. With neighbours, for example, R grows with the diameter of the cluster.
+//! For F1, the checker uses the node's own mean heartbeat spacing, lag and phi threshold. PROTOCOL.md says
+//! when L1 to L3 may take longer. For example, when nodes gossip only with their neighbours, R grows with the
+//! diameter of the cluster.
 
 mod announcements;
 mod bounds;
@@ -68,9 +72,10 @@ pub(crate) use convergence::{HeavyWriteLoad, max_convergence_rounds};
 use oracle::OwnerHistory;
 use replicas::ObservedMember;
 
-/// A promise. The table in the module's documentation says what each one is.
+/// A safety or liveness property of the protocol. The table in the [module documentation](self) describes
+/// each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(missing_docs)] // The table above says what each is.
+#[allow(missing_docs)] // The table in the module documentation describes each variant.
 #[rustfmt::skip]
 pub enum Promise { S1, S2, S3, S4, S5, S6, S7, S8, S9, S10, S11, S12, S13, S14, L1, L2, L3, L4, L5, L6, F1, F2, F3, F4, F5, F6, B1, B2, B3, B5 }
 
@@ -80,183 +85,189 @@ impl fmt::Display for Promise {
     }
 }
 
-/// A promise that was broken.
+/// A violation of a [`Promise`] that the checker detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which promise.
+    /// The promise that was violated.
     pub promise: Promise,
-    /// When it was found broken, since the start of the simulation.
+    /// The simulated time at which the violation was detected, measured from the start of the simulation.
     pub at: Duration,
-    /// The node at which that was found, if it is about one node.
+    /// The node at which the violation was detected, or `None` if it does not concern a single node.
     pub place: Option<NodeIndex>,
-    /// What was found.
+    /// A human-readable description of the violation.
     pub what: String,
 }
 
-/// What the checker may expect of a cluster, given the faults of the scenario.
+/// The assumptions that hold despite a scenario's faults. The checker skips any check whose assumption is
+/// false.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FaultAssumptions {
-    /// Nothing happens that could get a running node marked as unreachable.
+    /// Whether the faults are too mild to get a running node marked as unreachable.
     pub no_false_conviction: bool,
-    /// All clocks are believable, and each name has one process.
+    /// Whether all wall clocks are plausible and each node name is used by only one process.
     pub is_believed: bool,
-    /// Nothing happens that could keep a departure from the nodes that stay.
+    /// Whether no fault can prevent a departure from reaching the remaining nodes.
     pub is_heard: bool,
-    /// Nothing delays messages or nodes, so the ages in messages are right.
+    /// Whether no fault delays messages or nodes, so that the ages carried in messages are accurate.
     pub is_prompt: bool,
-    /// All nodes gossip with all others, and ask for answers. Where no link is in trouble, a message takes a fifth of
-    /// an interval at most.
+    /// Whether every node gossips with every other node and expects replies, and a message takes at most a
+    /// fifth of an interval on links without faults.
     pub is_close: bool,
 }
 
-/// The changes of one write, and the lifetime of its values. `None` deletes a key.
+/// The key changes of one atomic write, and the lifetime of the written values. A value of `None` deletes the
+/// key.
 pub(crate) type WriteBatch = (Vec<(Key, Option<Value>)>, Lifetime);
 
-/// Compares every step of a simulation with the promises.
+/// The oracle that checks every simulation step against the protocol's promises, and records the first
+/// violation.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
     owner_histories: BTreeMap<NodeId, OwnerHistory>,
-    /// The id of each name. It is kept since it takes a hash to compute.
+    /// The id of each node name, cached because computing an id requires hashing the name.
     ids_by_name: BTreeMap<NodeName, NodeId>,
     node_records: Vec<NodeRecord>,
     assumptions: FaultAssumptions,
-    /// What L4 demands, while one node writes much.
+    /// The parameters for checking L4 (no starvation), or `None` while no node writes heavily.
     heavy_write_load: Option<HeavyWriteLoad>,
     propagation_deadlines: BTreeMap<(NodeId, Version), convergence::PropagationDeadline>,
-    /// The longest time for which a node slept. Messages that came for it meanwhile may be as late.
+    /// The longest pause of any node so far. A message for a paused node may be delayed by this much.
     longest_pause: Duration,
-    /// The longest time for which a death certificate was kept.
+    /// The longest time to live that any node has reported for a death certificate.
     longest_certificate_ttl: Duration,
-    /// When a node last changed its belief of another one.
+    /// When any node last emitted a membership event, or `None` if no node has done so yet.
     last_membership_change_at: Option<Moment>,
-    /// When the scenario's faults ended.
+    /// When the scenario's fault phase ended, or `None` if it has not ended yet.
     faults_ended_at: Option<Moment>,
     topics: topics::TopicOracle,
-    /// The SYNs of nodes that have not joined, by the number of the exchange.
+    /// The sender of each SYN that was sent by a node that had not joined yet, keyed by exchange number.
     join_requests: BTreeMap<u32, NodeIndex>,
-    /// The faults of links.
+    /// All link faults injected so far, including those that have ended.
     link_faults: Vec<link_faults::LinkFaultRecord>,
     first_violation: Option<Violation>,
     coverage: BTreeMap<&'static str, u64>,
 }
 
-/// What the checker has seen of a node.
+/// The checker's observations of one simulated node since that node last booted.
 #[derive(Debug, Default)]
 struct NodeRecord {
     node_id: Option<NodeId>,
-    /// The node's own head and version when they were last looked at.
+    /// The node's own generation and heartbeat at the last check, or `None` before the first check.
     own_heartbeat: Option<HeartbeatState>,
     own_max_version: Version,
-    /// Whether the node's own state has to be looked at.
+    /// Whether the node's own state must be checked again, even if its heartbeat and version are unchanged.
     own_state_dirty: bool,
     interval: Duration,
     observed_members: BTreeMap<NodeId, ObservedMember>,
-    /// The forgotten nodes whose death certificates it keeps.
+    /// The forgotten nodes for which this node holds a death certificate.
     forgotten_nodes: Vec<NodeId>,
-    /// The nodes of which it heard something since the last look.
+    /// The owners whose replicas at this node may have changed since the last check.
     dirty_replicas: Vec<NodeId>,
-    /// Until when it convicts no node, because it slept.
+    /// The time before which the node must not convict any peer, because it has just resumed from a pause
+    /// (F3).
     no_convictions_until: Option<Moment>,
     paused_at: Option<Moment>,
-    /// When it was last paused or slow.
+    /// When the node was last paused or slowed down, or `None` if it never was.
     last_stalled_at: Option<Moment>,
     send_rates: bounds::SendRates,
     claims: generation_claims::GenerationClaims,
     name_takeover: name_conflicts::NameTakeover,
     requests: requests::IssuedRequests,
     join_attempt: joining::JoinAttempt,
-    /// The highest generation that it told, if it has a disk.
+    /// The highest generation that the node has sent in a message. Tracked only for nodes with a disk.
     highest_sent_generation: tidings_core::Generation,
-    /// Whether its disk has lost something since it last ran.
+    /// Whether the node's disk has lost data since the node last booted.
     has_lost_disk: bool,
     is_leaving: bool,
     has_left: bool,
 }
 
 impl Checker {
-    pub(crate) fn new(expectation: FaultAssumptions) -> Self {
-        Self { assumptions: expectation, ..Self::default() }
+    pub(crate) fn new(assumptions: FaultAssumptions) -> Self {
+        Self { assumptions, ..Self::default() }
     }
 
-    /// The first broken promise.
+    /// Returns the first violation that was detected, if any.
     pub(crate) fn first_violation(&self) -> Option<&Violation> {
         self.first_violation.as_ref()
     }
 
-    /// How often things happened that are not counted elsewhere.
+    /// Returns the coverage counters, which show how often notable situations occurred during the run.
     pub(crate) fn coverage(&self) -> &BTreeMap<&'static str, u64> {
         &self.coverage
     }
 
-    fn count_coverage(&mut self, what: &'static str) {
-        *self.coverage.entry(what).or_default() += 1;
+    fn count_coverage(&mut self, counter: &'static str) {
+        *self.coverage.entry(counter).or_default() += 1;
     }
 
-    /// Notes that `promise` was broken. Only the first broken promise is kept.
+    /// Records a violation of `promise`, unless an earlier violation is already recorded.
     pub(crate) fn record_violation(
         &mut self,
         promise: Promise,
         now: Moment,
-        place: impl Into<Option<NodeIndex>>,
-        what: fmt::Arguments<'_>,
+        node_index: impl Into<Option<NodeIndex>>,
+        description: fmt::Arguments<'_>,
     ) {
         if self.first_violation.is_none() {
-            let at = now.since(Moment::default());
-            let place = place.into();
-            let what = what.to_string();
-            self.first_violation = Some(Violation { promise, at, place, what });
+            let elapsed = now.since(Moment::default());
+            let node_index = node_index.into();
+            let description = description.to_string();
+            self.first_violation =
+                Some(Violation { promise, at: elapsed, place: node_index, what: description });
         }
     }
 
-    fn node_record_mut(&mut self, place: NodeIndex) -> &mut NodeRecord {
-        if self.node_records.len() <= place.0 {
-            self.node_records.resize_with(place.0 + 1, NodeRecord::default);
+    fn node_record_mut(&mut self, node_index: NodeIndex) -> &mut NodeRecord {
+        if self.node_records.len() <= node_index.0 {
+            self.node_records.resize_with(node_index.0 + 1, NodeRecord::default);
         }
-        &mut self.node_records[place.0]
+        &mut self.node_records[node_index.0]
     }
 
-    /// Checks a node after a step: it was told something, and all that it had to say was polled.
-    pub(crate) fn check_after_step(&mut self, now: Moment, place: NodeIndex, node: &SimNode) {
+    /// Checks a node after one step, that is, after the node has handled an input and all its output was
+    /// polled.
+    pub(crate) fn check_after_step(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let Some(core) = &node.core else { return };
-        let before = (
-            self.node_record_mut(place).own_heartbeat.map(|own| own.generation),
-            self.node_record_mut(place).own_max_version,
+        let previous_revision = (
+            self.node_record_mut(node_index).own_heartbeat.map(|heartbeat| heartbeat.generation),
+            self.node_record_mut(node_index).own_max_version,
         );
-        self.check_own_state(now, node.local_moment(now), place, core);
-        self.record_own_update(now, place, before);
-        self.check_announcement_delay(now, place);
-        self.check_replacement_keeps_name(now, place, core);
-        self.refresh_certificate_expiries(now, place, node, core);
-        let touched = std::mem::take(&mut self.node_record_mut(place).dirty_replicas);
-        for &id in &touched {
-            self.check_replica(now, place, core, id);
+        self.check_own_state(now, node.local_moment(now), node_index, core);
+        self.record_own_update(now, node_index, previous_revision);
+        self.check_announcement_delay(now, node_index);
+        self.check_replacement_keeps_name(now, node_index, core);
+        self.refresh_certificate_expiries(now, node_index, node, core);
+        let dirty_replicas = std::mem::take(&mut self.node_record_mut(node_index).dirty_replicas);
+        for &id in &dirty_replicas {
+            self.check_replica(now, node_index, core, id);
         }
-        let view = self.node_record_mut(place);
-        view.dirty_replicas = touched;
-        view.dirty_replicas.clear();
-        self.check_memory_bounds(now, place, node, core);
-        self.check_departure(now, place, core);
-        self.check_join(now, place, node, core);
+        let record = self.node_record_mut(node_index);
+        record.dirty_replicas = dirty_replicas;
+        record.dirty_replicas.clear();
+        self.check_memory_bounds(now, node_index, node, core);
+        self.check_departure(now, node_index, core);
+        self.check_join(now, node_index, node, core);
     }
 
-    /// What a node is called in reports.
+    /// Returns the name of node `id` for violation reports, or the id itself if the node is unknown.
     fn display_name(&self, id: NodeId) -> String {
-        self.owner_histories.get(&id).map_or_else(|| format!("{id:?}"), |ghost| ghost.name.to_string())
+        self.owner_histories.get(&id).map_or_else(|| format!("{id:?}"), |history| history.name.to_string())
     }
 
-    /// Checks all that a node holds, whether it may have changed or not.
-    pub(crate) fn check_full_state(&mut self, now: Moment, place: NodeIndex, node: &SimNode) {
+    /// Checks a node's entire state, including the replicas that have not changed since the last check.
+    pub(crate) fn check_full_state(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let Some(core) = &node.core else { return };
-        self.node_record_mut(place).own_state_dirty = true;
-        self.check_own_state(now, node.local_moment(now), place, core);
-        self.check_events_match_snapshot(now, place, node, core);
+        self.node_record_mut(node_index).own_state_dirty = true;
+        self.check_own_state(now, node.local_moment(now), node_index, core);
+        self.check_events_match_snapshot(now, node_index, node, core);
         for &id in core.node_ids() {
-            self.check_replica(now, place, core, id);
-            self.check_expired_values_hidden(now, place, core, id);
+            self.check_replica(now, node_index, core, id);
+            self.check_expired_values_hidden(now, node_index, core, id);
         }
     }
 }
 
-// Earlier names, which programs may still use.
+// Aliases that keep code written against the earlier names compiling.
 #[doc(hidden)]
 pub use {FaultAssumptions as Expectation, Violation as Broken};

@@ -1,79 +1,82 @@
-//! How much went over the simulated network.
+//! Counters of the traffic on the simulated network, by message type and by the faults that affected it.
+//!
+//! Experiments and tests subtract two readings to measure the cost of an operation.
 
 use tidings_core::{Body, Delta, Entry, Key, Message};
 
 use crate::network::LinkEffects;
 
-/// How much went over the simulated network.
+/// Cumulative counters of the traffic on the simulated network. Subtract two values to get the traffic
+/// between them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TrafficCounts {
-    /// SYNs and PULLs: messages that begin an exchange.
+    /// The number of SYNs and PULLs, which start a gossip exchange.
     pub syns: u64,
-    /// ACKs: messages that answer these.
+    /// The number of ACKs, which reply to a SYN or PULL.
     pub acks: u64,
-    /// ACK2s: messages that bring what the other node lacks.
+    /// The number of ACK2s, which end an exchange with the updates that the peer lacks.
     pub ack2s: u64,
-    /// Refusals: messages that say that a generation is beyond belief.
+    /// The number of refusals, which reject a sender's generation as implausibly high.
     pub refusals: u64,
-    /// Messages that ask for help with a suspected node, and reports on it.
+    /// The number of requests to probe a suspected node indirectly, plus the reports of the results.
     pub help: u64,
-    /// PUSHes: messages that bring updates and want no answer.
+    /// The number of PUSHes, which carry updates and expect no reply.
     pub pushes: u64,
-    /// RUMORs: messages that offer or bring updates, or bring evidence.
+    /// The number of RUMORs, which offer or carry updates, or carry evidence against a suspected node.
     pub rumors: u64,
-    /// ASKs: messages that request offered updates.
+    /// The number of ASKs, which request the updates that a RUMOR offered.
     pub asks: u64,
-    /// Messages that ask for pieces of a delta, and the pieces.
+    /// The number of datagrams that request or carry pieces of a large delta.
     pub pieces: u64,
-    /// Messages that ask who uses a name, and the answers.
+    /// The number of name checks, which ask whether a node name is in use, plus their replies.
     pub whos: u64,
-    /// Messages that answer queries, and receipts for them.
+    /// The number of replies to queries, plus their receipts.
     pub replies: u64,
-    /// Streams that were opened.
+    /// The number of attempts to open a stream.
     pub streams: u64,
-    /// Messages on streams.
+    /// The number of messages sent on streams.
     pub frames: u64,
-    /// The bytes of the messages on streams.
+    /// The total size of the messages sent on streams, in bytes.
     pub stream_bytes: u64,
-    /// The bytes of all datagrams.
+    /// The total size of all datagrams, in bytes.
     pub bytes: u64,
-    /// The entries in the deltas of all messages: the copies of values.
+    /// The number of key entries carried in the deltas of all messages, counting each copy.
     pub entries: u64,
-    /// The copies of what nodes published among these.
+    /// The number of those `entries` that are messages published to a topic.
     pub published: u64,
     /// The length of the largest datagram, in bytes.
     pub largest: usize,
-    /// Messages that a decoder or a core refused.
+    /// The number of messages that a decoder or a core rejected.
     pub refused: u64,
-    /// Datagrams that were lost, by chance or on a cut link.
+    /// The number of datagrams lost in the network, for example at random or on a cut link.
     pub lost: u64,
-    /// Datagrams that found the socket of their node full.
+    /// The number of datagrams dropped because the receiver's socket buffer was full.
     pub overflowed: u64,
-    /// Datagrams that arrived twice.
+    /// The number of datagrams that were delivered twice.
     pub twice: u64,
-    /// Datagrams that were held back.
+    /// The number of datagrams that a link fault or the bandwidth limit delayed.
     pub late: u64,
-    /// Datagrams that were damaged.
+    /// The number of datagrams that were corrupted in transit.
     pub damaged: u64,
 }
 
 impl TrafficCounts {
-    /// How many datagrams were sent.
+    /// Returns the total number of datagrams sent.
     #[must_use]
     pub fn messages(&self) -> u64 {
         let exchanges = self.syns + self.acks + self.ack2s + self.refusals;
         exchanges + self.pushes + self.rumors + self.asks + self.help + self.pieces + self.whos + self.replies
     }
 
-    /// Counts what happened to a datagram.
-    pub(crate) fn record_link_effects(&mut self, verdict: LinkEffects) {
-        self.lost += u64::from(verdict.is_lost);
-        self.twice += u64::from(verdict.is_duplicated && !verdict.is_lost);
-        self.late += u64::from(!verdict.extra_delay.is_zero() && !verdict.is_lost);
-        self.damaged += u64::from(verdict.is_corrupted && !verdict.is_lost);
+    /// Counts the loss, duplication, delay or corruption of one datagram.
+    pub(crate) fn record_link_effects(&mut self, effects: LinkEffects) {
+        self.lost += u64::from(effects.is_lost);
+        self.twice += u64::from(effects.is_duplicated && !effects.is_lost);
+        self.late += u64::from(!effects.extra_delay.is_zero() && !effects.is_lost);
+        self.damaged += u64::from(effects.is_corrupted && !effects.is_lost);
     }
 
-    pub(crate) fn record_datagram(&mut self, message: &Message, bytes: usize) {
+    pub(crate) fn record_datagram(&mut self, message: &Message, len: usize) {
         let deltas = match &message.body {
             Body::Syn(_) => {
                 self.syns += 1;
@@ -83,9 +86,9 @@ impl TrafficCounts {
                 self.acks += 1;
                 &ack.deltas
             }
-            Body::Ack2(news) => {
+            Body::Ack2(ack2) => {
                 self.ack2s += 1;
-                &news.deltas
+                &ack2.deltas
             }
             Body::Push(push) => {
                 self.pushes += 1;
@@ -123,52 +126,52 @@ impl TrafficCounts {
         };
         self.entries += count_entries(deltas);
         self.published += count_publications(deltas);
-        self.bytes += bytes as u64;
-        self.largest = self.largest.max(bytes);
+        self.bytes += len as u64;
+        self.largest = self.largest.max(len);
     }
 }
 
 impl std::ops::Sub for TrafficCounts {
     type Output = Self;
 
-    /// What was counted after `before`. Only `largest` is that of the whole time.
-    fn sub(self, before: Self) -> Self {
+    /// Returns the traffic counted since `earlier`. Only `largest` still covers the whole run.
+    fn sub(self, earlier: Self) -> Self {
         Self {
-            syns: self.syns - before.syns,
-            acks: self.acks - before.acks,
-            ack2s: self.ack2s - before.ack2s,
-            refusals: self.refusals - before.refusals,
-            help: self.help - before.help,
-            pushes: self.pushes - before.pushes,
-            rumors: self.rumors - before.rumors,
-            asks: self.asks - before.asks,
-            pieces: self.pieces - before.pieces,
-            whos: self.whos - before.whos,
-            replies: self.replies - before.replies,
-            streams: self.streams - before.streams,
-            frames: self.frames - before.frames,
-            stream_bytes: self.stream_bytes - before.stream_bytes,
-            bytes: self.bytes - before.bytes,
-            entries: self.entries - before.entries,
-            published: self.published - before.published,
+            syns: self.syns - earlier.syns,
+            acks: self.acks - earlier.acks,
+            ack2s: self.ack2s - earlier.ack2s,
+            refusals: self.refusals - earlier.refusals,
+            help: self.help - earlier.help,
+            pushes: self.pushes - earlier.pushes,
+            rumors: self.rumors - earlier.rumors,
+            asks: self.asks - earlier.asks,
+            pieces: self.pieces - earlier.pieces,
+            whos: self.whos - earlier.whos,
+            replies: self.replies - earlier.replies,
+            streams: self.streams - earlier.streams,
+            frames: self.frames - earlier.frames,
+            stream_bytes: self.stream_bytes - earlier.stream_bytes,
+            bytes: self.bytes - earlier.bytes,
+            entries: self.entries - earlier.entries,
+            published: self.published - earlier.published,
             largest: self.largest,
-            refused: self.refused - before.refused,
-            lost: self.lost - before.lost,
-            overflowed: self.overflowed - before.overflowed,
-            twice: self.twice - before.twice,
-            late: self.late - before.late,
-            damaged: self.damaged - before.damaged,
+            refused: self.refused - earlier.refused,
+            lost: self.lost - earlier.lost,
+            overflowed: self.overflowed - earlier.overflowed,
+            twice: self.twice - earlier.twice,
+            late: self.late - earlier.late,
+            damaged: self.damaged - earlier.damaged,
         }
     }
 }
 
 impl TrafficCounts {
-    pub(crate) fn record_frame(&mut self, message: &Message, bytes: usize) {
+    pub(crate) fn record_frame(&mut self, message: &Message, len: usize) {
         self.frames += 1;
-        self.stream_bytes += bytes as u64;
-        if let Body::Ack2(news) = &message.body {
-            self.entries += count_entries(&news.deltas);
-            self.published += count_publications(&news.deltas);
+        self.stream_bytes += len as u64;
+        if let Body::Ack2(ack2) = &message.body {
+            self.entries += count_entries(&ack2.deltas);
+            self.published += count_publications(&ack2.deltas);
         }
     }
 }
@@ -179,12 +182,12 @@ fn count_entries(deltas: &[Delta]) -> u64 {
 
 fn count_publications(deltas: &[Delta]) -> u64 {
     let entries = deltas.iter().flat_map(|delta| &delta.entries);
-    let is_message =
+    let is_publication =
         |(key, entry): &&(Key, Entry)| key.as_str().starts_with("tidings/msg/") && entry.value.is_some();
-    entries.filter(is_message).count() as u64
+    entries.filter(is_publication).count() as u64
 }
 
-/// The name of a message in a trace.
+/// Returns the name of the message's type as it appears in the trace.
 pub(crate) fn trace_label(message: &Message) -> &'static str {
     match &message.body {
         Body::Syn(syn) if syn.is_pull => "PULL",

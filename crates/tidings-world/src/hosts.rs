@@ -1,8 +1,8 @@
-//! Hosts: machines with a few processors, which all nodes on them share.
+//! Simulated hosts, whose nodes compete for a few shared processors. Hosts are used to simulate CPU overload.
 //!
-//! Without a host, a node has a processor of its own that takes no time. On a host, a node waits in line until a
-//! processor is free. In its turn it does what is due and takes the datagrams that came in, up to a limit. Datagrams
-//! that find a full socket are lost, as they are in a kernel.
+//! A node without a host does all its work in zero time. A node on a host waits in a run queue until a
+//! processor is free, and then uses one time slice to handle its timer and a limited number of datagrams.
+//! Datagrams that arrive at a full socket buffer are dropped, as in a kernel.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,21 +13,22 @@ use crate::node::{NodeIndex, SimNode};
 use crate::queue::SimEvent;
 use crate::simulation::Simulation;
 
-/// What a host can do, and what its nodes need of it.
+/// The capacity of a simulated host, and the CPU cost of its nodes' work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Host {
-    /// How many nodes run at a time.
+    /// The number of processors, and thus of nodes that can run at the same time.
     pub processors: usize,
-    /// The processor time of a turn: the process wakes, and finds its memory cold.
+    /// The fixed CPU time of each time slice, which covers waking the process and its cold caches.
     pub turn: Duration,
-    /// The processor time for each datagram that a node takes, and for each that it sends.
+    /// The CPU time that a node needs for each datagram that it receives or sends.
     pub datagram: Duration,
-    /// Most datagrams that wait at the socket of a node.
+    /// The maximum number of datagrams that can wait in a node's socket buffer.
     pub socket: usize,
 }
 
 impl Default for Host {
-    /// Two processors, and about what agents were measured to need of them: a thousand at rest take half of one.
+    /// Returns a host with two processors and roughly the costs measured for real agents, where a thousand
+    /// idle agents use half of one processor.
     fn default() -> Self {
         Self {
             processors: 2,
@@ -39,43 +40,44 @@ impl Default for Host {
 }
 
 impl Host {
-    /// What a node needs in an interval in which nothing happens: a round of its own, and its part in one of another node.
+    /// The CPU time that an idle node needs per gossip interval, for its own round and for replying to one
+    /// peer's round.
     pub const IDLE_CPU_PER_INTERVAL: Duration = Duration::from_micros(450);
 }
 
-/// The number of a host in a simulation.
+/// The identifier of a host within a simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostId(usize);
 
-/// A host that runs.
+/// The run queue and processor usage of one simulated host.
 #[derive(Debug)]
 pub(crate) struct HostScheduler {
     spec: Host,
-    /// The share of each processor that is left to the nodes.
+    /// The fraction of each processor that is available to the nodes, above 0 and at most 1.
     available_cpu_share: f64,
-    /// How many processors are busy.
+    /// The number of processors that are currently running a node.
     busy_processors: usize,
-    /// The nodes that have something to do, in the order in which that came.
+    /// The nodes that are waiting for a processor, in the order in which they became runnable.
     run_queue: VecDeque<NodeIndex>,
     cpu_time_used: Duration,
 }
 
-/// What a node on a host has to do.
+/// A node's host, and the work that the node has pending while it waits for one of the host's processors.
 #[derive(Debug, Default)]
 pub(crate) struct SchedulingState {
     host: Option<HostId>,
     inbox: VecDeque<SimEvent>,
     is_timer_due: bool,
     is_queued: bool,
-    /// Since when it waits for a processor.
+    /// When the node last entered the run queue.
     queued_at: Moment,
 }
 
-/// How many datagrams a node takes in a turn.
+/// The maximum number of datagrams and stream events that a node handles in one time slice.
 const MAX_DATAGRAMS_PER_TURN: usize = 64;
 
 impl Simulation {
-    /// Adds a host without nodes.
+    /// Adds a host that has no nodes yet, and returns its id.
     pub fn add_host(&mut self, host: Host) -> HostId {
         self.hosts.push(HostScheduler {
             spec: host,
@@ -87,41 +89,43 @@ impl Simulation {
         HostId(self.hosts.len() - 1)
     }
 
-    /// Lets nodes run on a host from now on.
-    pub fn assign_to_host(&mut self, host: HostId, places: &[NodeIndex]) {
-        for place in places {
-            self.nodes[place.0].scheduling.host = Some(host);
+    /// Moves the given nodes to `host`, so that they share its processors from now on.
+    pub fn assign_to_host(&mut self, host: HostId, node_indices: &[NodeIndex]) {
+        for node_index in node_indices {
+            self.nodes[node_index.0].scheduling.host = Some(host);
         }
     }
 
-    /// Leaves only a `share` of its processors to the nodes of a host: something else takes the rest.
+    /// Limits the nodes on `host` to the fraction `share` of each processor, as if other processes used the
+    /// rest.
     pub fn set_cpu_share(&mut self, host: HostId, share: f64) {
         self.hosts[host.0].available_cpu_share = share.clamp(0.000_1, 1.0);
     }
 
-    /// How much processor time the nodes of a host took so far.
+    /// Returns the total CPU time that the nodes on `host` have used so far.
     #[must_use]
     pub fn cpu_time_used(&self, host: HostId) -> Duration {
         self.hosts[host.0].cpu_time_used
     }
 
-    /// Lets `what` wait until its node gets a processor. Gives it back if the node has no host, or needs no processor
-    /// for it.
-    pub(crate) fn queue_for_processor(&mut self, place: NodeIndex, what: SimEvent) -> Option<SimEvent> {
+    /// Queues `event` until its node gets a processor. Returns the event for immediate handling if the node
+    /// has no host, is down or paused, or needs no processor for it.
+    pub(crate) fn queue_for_processor(&mut self, node_index: NodeIndex, event: SimEvent) -> Option<SimEvent> {
         let now = self.now;
-        let node = &mut self.nodes[place.0];
+        let node = &mut self.nodes[node_index.0];
         let Some(host) = node.scheduling.host.filter(|_| node.core.is_some() && node.pause.is_none()) else {
-            return Some(what);
+            return Some(event);
         };
-        match what {
-            SimEvent::SaveCompleted { .. } | SimEvent::ProcessorFreed { .. } => return Some(what),
-            SimEvent::TimerFired { boot_count: life }
-                if life != node.boot_count || node.next_timer_at != now =>
+        match event {
+            SimEvent::SaveCompleted { .. } | SimEvent::ProcessorFreed { .. } => return Some(event),
+            SimEvent::TimerFired { boot_count }
+                if boot_count != node.boot_count || node.next_timer_at != now =>
             {
                 return None;
             }
             SimEvent::TimerFired { .. } => {
-                (node.next_timer_at, node.scheduling.is_timer_due) = (Moment::NEVER, true);
+                node.next_timer_at = Moment::NEVER;
+                node.scheduling.is_timer_due = true;
             }
             SimEvent::DatagramArrived { .. }
                 if node.scheduling.inbox.len() >= self.hosts[host.0].spec.socket =>
@@ -130,18 +134,19 @@ impl Simulation {
                 return None;
             }
             SimEvent::DatagramArrived { .. } | SimEvent::StreamEvent { .. } => {
-                node.scheduling.inbox.push_back(what);
+                node.scheduling.inbox.push_back(event);
             }
         }
-        if !std::mem::replace(&mut node.scheduling.is_queued, true) {
+        if !node.scheduling.is_queued {
+            node.scheduling.is_queued = true;
             node.scheduling.queued_at = now;
-            self.hosts[host.0].run_queue.push_back(place);
+            self.hosts[host.0].run_queue.push_back(node_index);
             self.dispatch_run_queue(host);
         }
         None
     }
 
-    /// A processor of a host has nothing more to do.
+    /// Releases one processor of `host` at the end of a time slice, and runs the next waiting node.
     pub(crate) fn free_processor(&mut self, host: HostId) {
         self.hosts[host.0].busy_processors -= 1;
         self.dispatch_run_queue(host);
@@ -149,49 +154,53 @@ impl Simulation {
 
     fn dispatch_run_queue(&mut self, host: HostId) {
         while self.hosts[host.0].busy_processors < self.hosts[host.0].spec.processors {
-            let Some(place) = self.hosts[host.0].run_queue.pop_front() else { return };
-            let datagrams = self.run_time_slice(place);
-            let running = &mut self.hosts[host.0];
-            let work = running.spec.turn + running.spec.datagram * datagrams;
-            running.cpu_time_used += work;
-            running.busy_processors += 1;
-            let until = self.now + work.div_f64(running.available_cpu_share);
-            self.schedule_event(until, place, SimEvent::ProcessorFreed { host });
+            let Some(node_index) = self.hosts[host.0].run_queue.pop_front() else { return };
+            let datagram_count = self.run_time_slice(node_index);
+            let scheduler = &mut self.hosts[host.0];
+            let cpu_time = scheduler.spec.turn + scheduler.spec.datagram * datagram_count;
+            scheduler.cpu_time_used += cpu_time;
+            scheduler.busy_processors += 1;
+            let busy_until = self.now + cpu_time.div_f64(scheduler.available_cpu_share);
+            self.schedule_event(busy_until, node_index, SimEvent::ProcessorFreed { host });
         }
     }
 
-    /// Lets a node do what it can in a turn. Returns how many datagrams it took and sent.
-    fn run_time_slice(&mut self, place: NodeIndex) -> u32 {
-        let sent = self.counts.messages();
-        let mut taken = 0;
-        self.mark_changed(place);
-        let waited = self.now.since(self.nodes[place.0].scheduling.queued_at);
-        if let Some(checker) = self.checker.as_mut().filter(|_| waited > Duration::from_millis(10)) {
-            checker.on_stall(self.now, place);
-        }
-        if std::mem::take(&mut self.nodes[place.0].scheduling.is_timer_due) {
-            self.on_timer(place);
-        }
-        while taken < MAX_DATAGRAMS_PER_TURN
-            && let Some(what) = self.nodes[place.0].scheduling.inbox.pop_front()
+    /// Runs a node for one time slice. Returns the number of datagrams that it received and sent.
+    fn run_time_slice(&mut self, node_index: NodeIndex) -> u32 {
+        let sent_before = self.counts.messages();
+        let mut received_count = 0;
+        self.mark_changed(node_index);
+        let wait_time = self.now.since(self.nodes[node_index.0].scheduling.queued_at);
+        if wait_time > Duration::from_millis(10)
+            && let Some(checker) = &mut self.checker
         {
-            match what {
-                SimEvent::DatagramArrived { from, bytes } => self.receive_datagram(place, from, bytes),
-                SimEvent::StreamEvent { endpoint: end, event: what } => {
-                    self.on_stream_event(place, end, what);
+            checker.on_stall(self.now, node_index);
+        }
+        if std::mem::take(&mut self.nodes[node_index.0].scheduling.is_timer_due) {
+            self.on_timer(node_index);
+        }
+        while received_count < MAX_DATAGRAMS_PER_TURN
+            && let Some(event) = self.nodes[node_index.0].scheduling.inbox.pop_front()
+        {
+            match event {
+                SimEvent::DatagramArrived { from, bytes } => self.receive_datagram(node_index, from, bytes),
+                SimEvent::StreamEvent { endpoint, event } => {
+                    self.on_stream_event(node_index, endpoint, event);
                 }
                 SimEvent::SaveCompleted { .. }
                 | SimEvent::TimerFired { .. }
                 | SimEvent::ProcessorFreed { .. } => {}
             }
-            taken += 1;
+            received_count += 1;
         }
-        let SimNode { scheduling: desk, .. } = &mut self.nodes[place.0];
-        desk.is_queued = !desk.inbox.is_empty();
-        desk.queued_at = self.now;
-        if let Some(host) = desk.host.filter(|_| desk.is_queued) {
-            self.hosts[host.0].run_queue.push_back(place);
+        let SimNode { scheduling, .. } = &mut self.nodes[node_index.0];
+        scheduling.is_queued = !scheduling.inbox.is_empty();
+        scheduling.queued_at = self.now;
+        if scheduling.is_queued
+            && let Some(host) = scheduling.host
+        {
+            self.hosts[host.0].run_queue.push_back(node_index);
         }
-        u32::try_from(taken as u64 + self.counts.messages() - sent).unwrap_or(u32::MAX)
+        u32::try_from(received_count as u64 + self.counts.messages() - sent_before).unwrap_or(u32::MAX)
     }
 }

@@ -1,10 +1,10 @@
-//! The world in which simulated nodes live: one clock, one queue of what will happen, the machines, the network between
-//! them, and the checker that holds the protocol's promises against each step.
+//! A deterministic simulator for the Tidings protocol: a virtual clock, an event queue, simulated hosts, the
+//! network between them, and a checker that verifies the protocol's promises after every step.
 //!
-//! A [`Simulation`] runs many cores. They are the real ones, and each message passes through their encoder and decoder.
-//! Everything that happens next comes from one queue. The queue is ordered by time, and things of the same time come in
-//! the order in which they were put in. The same seed gives the same [trace](Simulation::trace), byte for byte, on
-//! every machine.
+//! A [`Simulation`] runs many instances of the real protocol core, and every message passes through the real
+//! encoder and decoder. All events come from one queue that is ordered by time, and events with equal times
+//! run in insertion order. The same random seed therefore produces the same [trace](Simulation::trace), byte
+//! for byte, on every machine.
 
 pub mod checker;
 pub mod model;
@@ -32,7 +32,7 @@ pub use node::{DiskAfterCrash, NodeIndex, PausedDelivery, RequestAnswer};
 pub use simulation::{CapturedDatagram, Simulation};
 pub use topics::SubscriberId;
 
-// Earlier names, which programs may still use.
+// Aliases that keep code written against the earlier names compiling.
 #[doc(hidden)]
 pub use {
     CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,

@@ -1,4 +1,8 @@
-//! What happens to datagrams and streams on their way.
+//! The model of the simulated network: latency, loss, duplication, reordering, bandwidth and stream faults.
+//!
+//! [`Network`] holds the conditions that apply to all links, and [`Rule`]s add faults to particular links.
+//! All randomness comes from the simulation's seeded generator and uses integer arithmetic, so results are
+//! the same on every machine.
 
 mod rule;
 
@@ -12,55 +16,56 @@ use crate::node::NodeIndex;
 use rule::ActiveRule;
 pub use rule::{LinkFault, Links, Rule, RuleId};
 
-/// A share, in thousandths.
+/// A probability or fraction in thousandths. For example, `PerMille(100)` is 10%.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PerMille(pub u16);
 
-/// The network between all nodes. Its fields may be changed at any time. Faults of some links only, or for some time
-/// only, are [`Rule`]s.
+/// The conditions of the network between all simulated nodes. The fields may be changed at any time. Use a
+/// [`Rule`] for a fault that is temporary or affects only some links.
 #[derive(Debug, Clone)]
 pub struct Network {
-    /// The shortest and the longest time that a datagram travels. All times between them are equally likely, so
-    /// datagrams overtake each other.
+    /// The minimum and maximum one-way latency. Each datagram's latency is drawn uniformly from this range,
+    /// so datagrams can be reordered.
     pub latency: (Duration, Duration),
-    /// The mean of a further delay, which is exponentially distributed: a few datagrams are very late.
+    /// The mean of an additional, exponentially distributed delay, which makes a few datagrams very late.
     pub tail: Duration,
-    /// The share of datagrams that are lost.
+    /// The fraction of datagrams that are lost.
     pub loss: PerMille,
-    /// The share of datagrams that arrive twice.
+    /// The fraction of datagrams that are delivered twice.
     pub duplicates: PerMille,
-    /// The share of datagrams that are held back, so that many others overtake them.
+    /// The fraction of datagrams that are delayed by up to `hold`, so that many later ones overtake them.
     pub held: PerMille,
-    /// The longest time for which such a datagram is held back.
+    /// The maximum extra delay of the datagrams selected by `held`.
     pub hold: Duration,
-    /// What goes wrong with streams.
+    /// The fault that applies to all streams, unless a rule overrides it.
     pub streams: StreamFault,
-    /// How many bytes per second each link carries in each direction, if that is limited. Each stream gets this rate,
-    /// and so do all datagrams on a link together.
+    /// The bandwidth of each link in each direction, in bytes per second, or `None` for no limit. Each stream
+    /// gets the full rate, and all datagrams on a link share that rate.
     pub bandwidth: Option<NonZeroU32>,
-    /// When each link will have sent the datagrams in its queue, since the start of the simulation.
+    /// The time at which each link will have sent its queued datagrams, measured from the start of the
+    /// simulation.
     link_busy_until: BTreeMap<(NodeIndex, NodeIndex), Duration>,
     rules: BTreeMap<RuleId, ActiveRule>,
     next_rule_id: u64,
 }
 
-/// What goes wrong with streams.
+/// A fault that affects streams, the simulator's equivalent of TCP connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamFault {
-    /// No fault.
+    /// Streams work normally.
     None,
-    /// No stream can be opened.
+    /// Every attempt to open a stream is refused.
     Refused,
-    /// Streams are opened, and nothing ever comes through.
+    /// Streams open, but never deliver any data.
     Stalled,
-    /// Each message takes longer by this time.
+    /// Each message on a stream is delayed by this additional time.
     Slow(Duration),
-    /// Streams break after this number of messages.
+    /// A stream breaks after one side has sent this number of messages.
     Broken(u32),
 }
 
 impl Default for Network {
-    /// Datagrams take one millisecond one way, and nothing goes wrong.
+    /// Returns a fault-free network with a one-way latency of one millisecond.
     fn default() -> Self {
         let millisecond = Duration::from_millis(1);
         Self {
@@ -79,7 +84,7 @@ impl Default for Network {
     }
 }
 
-/// What happens to one datagram, by all rules together.
+/// The combined effect of all network faults on one datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct LinkEffects {
     pub is_lost: bool,
@@ -88,19 +93,19 @@ pub(crate) struct LinkEffects {
     pub is_corrupted: bool,
 }
 
-/// A datagram that was just sent.
+/// The metadata of a datagram that is entering the network.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SentDatagram {
-    /// When it was sent, since the start of the simulation.
+    /// When the datagram was sent, measured from the start of the simulation.
     pub sent_at: Duration,
     pub from: NodeIndex,
     pub to: NodeIndex,
-    /// How many bytes it has.
+    /// The size of the datagram, in bytes.
     pub len: usize,
 }
 
 impl Network {
-    /// Lets `rule` hold until it is [lifted](Self::remove_rule).
+    /// Activates `rule`, and returns the id with which it can be [removed](Self::remove_rule).
     pub fn add_rule(&mut self, rule: Rule) -> RuleId {
         let id = RuleId(self.next_rule_id);
         self.next_rule_id += 1;
@@ -108,125 +113,129 @@ impl Network {
         id
     }
 
-    /// Ends a rule.
+    /// Removes a rule, which ends its fault.
     pub fn remove_rule(&mut self, rule: RuleId) {
         self.rules.remove(&rule);
     }
 
-    /// Cuts the link from `from` to `to`. The way back stays open.
+    /// Cuts the link from `from` to `to`. The reverse direction keeps working.
     pub fn cut(&mut self, from: NodeIndex, to: NodeIndex) {
         self.add_rule(Rule { links: Links::from_to([from], [to]), trouble: LinkFault::Cut });
     }
 
-    /// Cuts all links between the nodes in `one` and those in `other`, both ways.
-    pub fn partition(&mut self, one: &[NodeIndex], other: &[NodeIndex]) {
-        let links = Links::between(one.iter().copied(), other.iter().copied());
+    /// Cuts all links between the nodes in `side_a` and the nodes in `side_b`, in both directions.
+    pub fn partition(&mut self, side_a: &[NodeIndex], side_b: &[NodeIndex]) {
+        let links = Links::between(side_a.iter().copied(), side_b.iter().copied());
         self.add_rule(Rule { links, trouble: LinkFault::Cut });
     }
 
-    /// Ends all rules.
+    /// Removes all rules, including cuts and partitions.
     pub fn heal(&mut self) {
         self.rules.clear();
     }
 
-    /// Decides what happens to a datagram.
-    pub(crate) fn sample_link_effects(&mut self, rng: &mut Rng, sent: SentDatagram) -> LinkEffects {
-        let mut verdict = LinkEffects::default();
-        for rule in self.rules.values_mut().filter(|rule| rule.affects_link(sent.from, sent.to)) {
-            rule.apply_to_datagram(rng, sent, &mut verdict);
+    /// Randomly decides whether a datagram is lost, duplicated, delayed or corrupted.
+    pub(crate) fn sample_link_effects(&mut self, rng: &mut Rng, datagram: SentDatagram) -> LinkEffects {
+        let mut effects = LinkEffects::default();
+        for rule in self.rules.values_mut().filter(|rule| rule.affects_link(datagram.from, datagram.to)) {
+            rule.apply_to_datagram(rng, datagram, &mut effects);
         }
-        verdict.is_lost = verdict.is_lost || sample_bernoulli(rng, self.loss);
-        if !verdict.is_lost {
-            self.apply_bandwidth_limit(sent, &mut verdict);
+        effects.is_lost = effects.is_lost || sample_bernoulli(rng, self.loss);
+        if !effects.is_lost {
+            self.apply_bandwidth_limit(datagram, &mut effects);
         }
-        verdict.is_duplicated =
-            !verdict.is_lost && sample_bernoulli(rng, self.duplicates) || verdict.is_duplicated;
-        verdict
+        if !effects.is_lost {
+            effects.is_duplicated |= sample_bernoulli(rng, self.duplicates);
+        }
+        effects
     }
 
     /// Delays a datagram behind the earlier ones on a link with limited bandwidth, or drops it if the queue is full.
-    fn apply_bandwidth_limit(&mut self, sent: SentDatagram, verdict: &mut LinkEffects) {
+    fn apply_bandwidth_limit(&mut self, datagram: SentDatagram, effects: &mut LinkEffects) {
         const MAX_QUEUE_DELAY: Duration = Duration::from_secs(1);
         let Some(bandwidth) = self.bandwidth else { return };
-        let busy_until = self.link_busy_until.entry((sent.from, sent.to)).or_default();
-        let queued = busy_until.saturating_sub(sent.sent_at);
-        if queued > MAX_QUEUE_DELAY {
-            verdict.is_lost = true;
+        let busy_until = self.link_busy_until.entry((datagram.from, datagram.to)).or_default();
+        let queue_delay = busy_until.saturating_sub(datagram.sent_at);
+        if queue_delay > MAX_QUEUE_DELAY {
+            effects.is_lost = true;
             return;
         }
-        let delay = queued + Duration::from_micros(sent.len as u64 * 1_000_000 / u64::from(bandwidth.get()));
-        *busy_until = sent.sent_at + delay;
-        verdict.extra_delay += delay;
+        let delay =
+            queue_delay + Duration::from_micros(datagram.len as u64 * 1_000_000 / u64::from(bandwidth.get()));
+        *busy_until = datagram.sent_at + delay;
+        effects.extra_delay += delay;
     }
 
     pub(crate) fn is_cut(&self, from: NodeIndex, to: NodeIndex) -> bool {
         self.rules.values().any(|rule| rule.is_cut() && rule.affects_link(from, to))
     }
 
-    /// What goes wrong with streams from `from` to `to`. Of several rules, the latest one counts.
+    /// Returns the fault of streams from `from` to `to`. If several rules apply, the most recently added one
+    /// wins.
     pub(crate) fn stream_fault(&self, from: NodeIndex, to: NodeIndex) -> StreamFault {
-        let of_rule = self.rules.values().filter(|rule| rule.affects_link(from, to));
-        of_rule.filter_map(ActiveRule::stream_fault).next_back().unwrap_or(self.streams)
+        let matching_rules = self.rules.values().filter(|rule| rule.affects_link(from, to));
+        matching_rules.filter_map(ActiveRule::stream_fault).next_back().unwrap_or(self.streams)
     }
 
-    /// How long a datagram, or a message on a stream, is on its way.
+    /// Draws a random one-way latency for a datagram or a stream message.
     pub(crate) fn sample_latency(&self, rng: &mut Rng) -> Duration {
-        let (least, most) = self.latency;
-        let travel = least
-            + sample_uniform_duration(rng, most.saturating_sub(least))
+        let (min_latency, max_latency) = self.latency;
+        let latency = min_latency
+            + sample_uniform_duration(rng, max_latency.saturating_sub(min_latency))
             + sample_exponential_duration(rng, self.tail);
         if sample_bernoulli(rng, self.held) {
-            travel + sample_uniform_duration(rng, self.hold)
+            latency + sample_uniform_duration(rng, self.hold)
         } else {
-            travel
+            latency
         }
     }
 }
 
-pub(crate) fn sample_bernoulli(rng: &mut Rng, share: PerMille) -> bool {
-    share.0 > 0 && rng.random_ratio(share.0.into(), 1_000)
+pub(crate) fn sample_bernoulli(rng: &mut Rng, probability: PerMille) -> bool {
+    probability.0 > 0 && rng.random_ratio(probability.0.into(), 1_000)
 }
 
-/// A random time up to `span`. Each microsecond is equally likely.
-pub(crate) fn sample_uniform_duration(rng: &mut Rng, span: Duration) -> Duration {
-    let micros = usize::try_from(span.as_micros()).expect("a span of virtual time fits");
-    if micros == 0 { span } else { Duration::from_micros(rng.random_below(micros + 1) as u64) }
+/// Draws a duration uniformly from zero to `max_duration` inclusive, in whole microseconds.
+pub(crate) fn sample_uniform_duration(rng: &mut Rng, max_duration: Duration) -> Duration {
+    let micros = usize::try_from(max_duration.as_micros()).expect("a simulated duration fits into usize");
+    if micros == 0 { max_duration } else { Duration::from_micros(rng.random_below(micros + 1) as u64) }
 }
 
-/// A random time, exponentially distributed around `mean`, with an error of a few hundredths. The number of coins that
-/// come up heads in a row is a logarithm to base two. Between two whole numbers, the logarithm is taken for a straight
-/// line. So all machines get the same time, without a mathematics library.
+/// Draws a duration from an approximately exponential distribution with the given `mean`. The error is a few
+/// percent.
+///
+/// The number of leading one bits in a random word gives the whole part of a base-2 logarithm, and the
+/// fraction is interpolated linearly. This avoids floating-point functions, whose results may differ between
+/// platforms.
 pub(crate) fn sample_exponential_duration(rng: &mut Rng, mean: Duration) -> Duration {
     if mean.is_zero() {
         return mean;
     }
-    let word = rng.next_u64();
-    let heads = u64::from(word.leading_ones().min(32));
-    let part = u64::from(u32::MAX) & word;
-    // ln 2, in 1/65,536. The part between two whole numbers is multiplied by it, too.
+    let random_bits = rng.next_u64();
+    let whole_part = u64::from(random_bits.leading_ones().min(32));
+    let fraction = u64::from(u32::MAX) & random_bits;
+    // ln 2 in units of 1/65,536, which converts the base-2 logarithm to a natural one.
     const LN_2: u64 = 45_426;
-    let logarithm = heads * LN_2 + ((part * LN_2) >> 32);
+    let logarithm = whole_part * LN_2 + ((fraction * LN_2) >> 32);
     Duration::from_micros((u64::try_from(mean.as_micros()).unwrap_or(u64::MAX) / 16 * logarithm) >> 12)
 }
-
-// Earlier names, which programs may still use.
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn an_exponential_has_its_mean_and_its_tail() {
+    fn exponential_samples_have_the_expected_mean_median_and_tail() {
         let mut rng = Rng::new(1);
         let mean = Duration::from_millis(100);
-        let mut drawn: Vec<_> =
+        let mut samples: Vec<_> =
             (0..100_000).map(|_| sample_exponential_duration(&mut rng, mean).as_secs_f64()).collect();
-        drawn.sort_by(f64::total_cmp);
-        let average = drawn.iter().sum::<f64>() / 1e5;
+        samples.sort_by(f64::total_cmp);
+        let average = samples.iter().sum::<f64>() / 1e5;
         assert!((average - 0.1).abs() < 0.006, "{average}");
-        // The median of an exponential distribution is 0.69 of its mean. One value in a thousand is above 6.9 times the
-        // mean.
-        assert!((drawn[50_000] - 0.0693).abs() < 0.003, "{}", drawn[50_000]);
-        assert!((drawn[99_900] - 0.69).abs() < 0.06, "{}", drawn[99_900]);
+        // The median of an exponential distribution is 0.69 times its mean, and one sample in a thousand
+        // exceeds 6.9 times the mean.
+        assert!((samples[50_000] - 0.0693).abs() < 0.003, "{}", samples[50_000]);
+        assert!((samples[99_900] - 0.69).abs() < 0.06, "{}", samples[99_900]);
     }
 }

@@ -1,4 +1,6 @@
-//! One simulated machine: a core, a disk, clocks, and what the node told its user.
+//! The state of one simulated node: its core, disk, clocks and address, and the events that it has emitted.
+//!
+//! Everything except the core and its pending work survives a crash, so that the node can be restarted.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,183 +16,191 @@ use tidings_encryption::DatagramCipher;
 
 use crate::hosts::SchedulingState;
 
-/// The number of a node in a simulation, from 0 on.
+/// The zero-based index of a node within a simulation. It stays the same across restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeIndex(pub usize);
 
-/// What is left on the disk of a node that crashed.
+/// The condition of a crashed node's disk when the node restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskAfterCrash {
-    /// All that was saved.
+    /// The disk holds everything that was saved.
     Kept,
-    /// Nothing.
+    /// The disk is empty.
     Lost,
-    /// The state before the last save, because the last one was torn.
+    /// The disk holds the state before the last save, as if that save was torn.
     Torn,
-    /// An old copy, up to eight saves back, as if a backup was restored.
+    /// The disk holds a state up to eight saves old, as if a backup was restored.
     Stale,
-    /// All that was saved, without the tombstones. They were collected, which takes a version.
+    /// The disk holds everything that was saved except the tombstones, as if they were garbage-collected. The
+    /// collection consumes one version.
     Collected,
 }
 
-/// What happens to datagrams that come in while a node is paused.
+/// The treatment of datagrams that arrive while a node is paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PausedDelivery {
-    /// They wait, as for a process that is stopped.
+    /// The datagrams are queued until the node resumes, as for a stopped process.
     Wait,
-    /// They are lost, as for a machine that is suspended.
+    /// The datagrams are dropped, as for a suspended machine.
     AreLost,
 }
 
-/// A request, with its outcome or the reason why there is none.
+/// The id of a change request, with its outcome or the reason why it was not answered.
 pub type RequestAnswer = (RequestId, Result<RequestOutcome, UnansweredReason>);
 
-/// A pause of a node.
+/// The state of a node while it is paused.
 #[derive(Debug)]
 pub(crate) struct PauseState {
     pub(crate) delivery: PausedDelivery,
-    /// The datagrams that wait, each with the address that it came from.
+    /// The datagrams that arrived during the pause, each with its source address.
     pub(crate) queued_datagrams: Vec<(SocketAddr, Vec<u8>)>,
 }
 
-/// One machine.
+/// One simulated machine that runs a node, including the state that outlives the node's process.
 #[derive(Debug)]
 pub(crate) struct SimNode {
     pub(crate) name: NodeName,
     pub(crate) id: NodeId,
     pub(crate) config: Config,
     pub(crate) seal: MessageCodec,
-    /// What encrypts its datagrams, if the cluster has keys.
+    /// The cipher for the node's datagrams, or `None` if the node runs without encryption keys.
     pub(crate) encryption: Option<DatagramCipher>,
-    /// The address of the node, and the address that it tells others, if that differs.
+    /// The address at which the node sends and receives.
     pub(crate) address: SocketAddr,
+    /// The address that the node advertises to its peers, or `None` if it advertises `address`.
     pub(crate) advertised_address: Option<SocketAddr>,
-    /// How many bytes of datagrams came in.
+    /// The total size of the datagrams that have arrived at the node's address, in bytes.
     pub(crate) received_bytes: u64,
     pub(crate) seeds: Vec<NodeIndex>,
-    /// The only nodes that it gossips with, if it has neighbours.
+    /// The only peers that the node gossips with, or `None` if it gossips with all nodes.
     pub(crate) neighbours: Option<Vec<NodeIndex>>,
-    /// The running core. `None` while the node is down.
+    /// The running core, or `None` while the node is down.
     pub(crate) core: Option<Gossiper>,
-    /// The digest of the core, if it was asked for since the core last ran.
+    /// The core's state hash, cached until the core is next borrowed mutably.
     pub(crate) cached_digest: OnceLock<u64>,
-    /// What the disk holds, and what it held before. The latest of these is last.
+    /// The state on the node's disk, or `None` if the disk is empty.
     pub(crate) disk: Option<SavedState>,
+    /// The previous states of the disk, oldest first, for simulating torn writes and restored backups.
     pub(crate) earlier_disk_states: VecDeque<SavedState>,
-    /// What is being saved.
+    /// The save that the core has requested and the disk has not completed yet.
     pub(crate) pending_save: Option<SaveRequest>,
-    /// Whether all saves fail, and whether they take no end.
+    /// Whether every save fails.
     pub(crate) disk_is_broken: bool,
+    /// Whether saves hang instead of completing.
     pub(crate) disk_hangs: bool,
-    /// How far its wall clock is ahead, in milliseconds.
+    /// How far the node's wall clock is ahead of the simulation's, in milliseconds. Negative if it is behind.
     pub(crate) clock_skew_ms: i64,
-    /// How much too fast all its clocks run, in millionths.
+    /// How much too fast the node's clocks run, in parts per million. Negative if they run slow.
     pub(crate) clock_drift_ppm: i32,
-    /// How long it takes for each message, and until when it is busy.
+    /// The time that the node needs to handle each message.
     pub(crate) processing_delay: Duration,
+    /// When the node finishes handling its current message.
     pub(crate) busy_until: Moment,
-    /// What it has to do, if it shares a host with others.
+    /// The node's pending work, if it shares a host's processors with other nodes.
     pub(crate) scheduling: SchedulingState,
-    /// Whether it ended because another process has its name.
+    /// Whether the node exited because another process has its name.
     pub(crate) has_yielded_name: bool,
-    /// The number of its present start. What belongs to an earlier start comes too late.
+    /// The number of times that the node has booted. Queued events from an earlier boot are ignored.
     pub(crate) boot_count: u32,
-    /// When it wakes next. A wake-up at any other time is stale.
+    /// When the node's timer fires next. A timer event for any other time is stale and is ignored.
     pub(crate) next_timer_at: Moment,
-    /// Its pause, if it is paused.
+    /// The state of the current pause, or `None` if the node is not paused.
     pub(crate) pause: Option<PauseState>,
-    /// The events that it told, each with its time.
+    /// All events that the node has emitted, each with its time.
     pub(crate) events: Vec<(Moment, Event)>,
-    /// The answers to its requests.
+    /// The outcomes of the change requests that the node has issued.
     pub(crate) request_answers: Vec<RequestAnswer>,
 }
 
 impl NodeIndex {
-    /// The address at which the node of this place starts.
+    /// Returns the default IPv4 address of the node with this index.
     #[must_use]
     pub fn address(self) -> SocketAddr {
-        let place = u32::try_from(self.0).expect("a simulation has fewer nodes than that");
-        (Ipv4Addr::from(0x0a00_0001 + place), 8434).into()
+        let offset = u32::try_from(self.0).expect("a node index fits into an IPv4 address");
+        (Ipv4Addr::from(0x0a00_0001 + offset), 8434).into()
     }
 
-    /// Its IPv6 address, if the node has one.
+    /// Returns the default IPv6 address of the node with this index.
     #[must_use]
     pub fn address_v6(self) -> SocketAddr {
         (Ipv6Addr::from(FIRST_IPV6_ADDRESS + self.0 as u128), 8434).into()
     }
 
-    /// Its address of the same family as `other`.
-    pub(crate) fn address_in_family_of(self, other: SocketAddr) -> SocketAddr {
-        if other.is_ipv4() { self.address() } else { self.address_v6() }
+    /// Returns the node's default address in the same address family as `other_address`.
+    pub(crate) fn address_in_family_of(self, other_address: SocketAddr) -> SocketAddr {
+        if other_address.is_ipv4() { self.address() } else { self.address_v6() }
     }
 
-    /// The place whose node starts at `address`.
+    /// Returns the index of the node whose default address is `address`. That node does not have to exist.
     pub(crate) fn from_default_address(address: SocketAddr) -> Option<Self> {
-        let place = match address {
+        let offset = match address {
             SocketAddr::V4(v4) => u128::from(u32::from(*v4.ip()).checked_sub(0x0a00_0001)?),
             SocketAddr::V6(v6) => u128::from(*v6.ip()).checked_sub(FIRST_IPV6_ADDRESS)?,
         };
-        Some(Self(usize::try_from(place).ok()?))
+        Some(Self(usize::try_from(offset).ok()?))
     }
 }
 
-/// The first IPv6 address: fd00::1.
+/// The IPv6 address of the node with index 0, which is fd00::1.
 const FIRST_IPV6_ADDRESS: u128 = (0xfd << 120) + 1;
 
-/// How many earlier states of a disk are kept.
+/// The number of previous disk states that each node keeps.
 const MAX_EARLIER_DISK_STATES: usize = 8;
 
 const MILLION: i128 = 1_000_000;
 
-/// What the wall clock shows when a simulation starts, in milliseconds since 1970: 2027-01-15.
+/// The wall-clock time at which every simulation starts (2027-01-15), in milliseconds since the Unix epoch.
 const START_WALL_CLOCK_MS: u64 = 1_800_000_000_000;
 
 impl SimNode {
-    /// The running core, to be changed.
+    /// Returns the core for modification and invalidates its cached state hash. Returns `None` while the node
+    /// is down.
     pub(crate) fn core_mut(&mut self) -> Option<&mut Gossiper> {
         self.cached_digest.take();
         self.core.as_mut()
     }
 
-    /// The digest of the running core. Tests ask after each step, and in their builds a core hashes all state each time.
+    /// Returns the core's state hash, or `None` while the node is down. The hash is cached because tests
+    /// request it after every step, and in test builds the core hashes its entire state on each call.
     pub(crate) fn digest(&self) -> Option<u64> {
         self.core.as_ref().map(|core| *self.cached_digest.get_or_init(|| core.state_hash()))
     }
 
-    /// The time on this machine when it is `now` in the world.
+    /// Converts the simulation time `now` to this node's monotonic and wall-clock time, applying drift and
+    /// skew.
     pub(crate) fn local_time(&self, now: Moment) -> Time {
         let moment = self.local_moment(now);
-        let passed = moment.since(Moment::default());
-        let wall = (WallClock(START_WALL_CLOCK_MS) + passed).0.saturating_add_signed(self.clock_skew_ms);
-        Time { moment, wall: WallClock(wall) }
+        let elapsed = moment.since(Moment::default());
+        let wall_ms = (WallClock(START_WALL_CLOCK_MS) + elapsed).0.saturating_add_signed(self.clock_skew_ms);
+        Time { moment, wall: WallClock(wall_ms) }
     }
 
-    /// What the monotonic clock of this machine shows when it is `now` in the world.
+    /// Converts the simulation time `now` to this node's monotonic clock, applying drift.
     pub(crate) fn local_moment(&self, now: Moment) -> Moment {
         Moment::from_micros(
             now.as_micros() + now.as_micros() / 1_000 * i64::from(self.clock_drift_ppm) / 1_000,
         )
     }
 
-    /// The time in the world when the monotonic clock of this machine shows `moment`, and no earlier.
+    /// Returns the simulation time at which this node's monotonic clock reaches `moment`, rounded up.
     pub(crate) fn to_global_moment(&self, moment: Moment) -> Moment {
         if self.clock_drift_ppm == 0 || moment == Moment::NEVER {
             return moment;
         }
-        let shown = i128::from(moment.as_micros());
-        let drift = i128::from(self.clock_drift_ppm);
-        let micros = i64::try_from(shown * MILLION / (MILLION + drift)).unwrap_or(i64::MAX);
-        let mut world = Moment::from_micros(micros);
-        while self.local_moment(world) < moment {
-            world = world + Duration::from_micros(1);
+        let local_micros = i128::from(moment.as_micros());
+        let drift_ppm = i128::from(self.clock_drift_ppm);
+        let micros = i64::try_from(local_micros * MILLION / (MILLION + drift_ppm)).unwrap_or(i64::MAX);
+        let mut global_moment = Moment::from_micros(micros);
+        while self.local_moment(global_moment) < moment {
+            global_moment = global_moment + Duration::from_micros(1);
         }
-        world
+        global_moment
     }
 
-    /// Changes the disk as `disk` says. Returns whether something is lost.
-    pub(crate) fn apply_disk_outcome(&mut self, disk: DiskAfterCrash) -> bool {
-        match disk {
+    /// Changes the disk's contents according to `outcome`. Returns whether that outcome loses saved data.
+    pub(crate) fn apply_disk_outcome(&mut self, outcome: DiskAfterCrash) -> bool {
+        match outcome {
             DiskAfterCrash::Kept => {}
             DiskAfterCrash::Lost => self.disk = None,
             DiskAfterCrash::Torn => self.disk = self.earlier_disk_states.pop_back(),
@@ -203,25 +213,25 @@ impl SimNode {
                 }
             }
         }
-        !matches!(disk, DiskAfterCrash::Kept | DiskAfterCrash::Collected)
+        !matches!(outcome, DiskAfterCrash::Kept | DiskAfterCrash::Collected)
     }
 
-    /// Puts `saved` on the disk, and keeps what was there.
+    /// Writes `saved` to the disk, and adds the previous contents to `earlier_disk_states`.
     pub(crate) fn write_to_disk(&mut self, saved: SavedState) {
-        if let Some(before) = self.disk.replace(saved) {
-            self.earlier_disk_states.push_back(before);
+        if let Some(previous_state) = self.disk.replace(saved) {
+            self.earlier_disk_states.push_back(previous_state);
             if self.earlier_disk_states.len() > MAX_EARLIER_DISK_STATES {
                 self.earlier_disk_states.pop_front();
             }
         }
     }
 
-    /// How long something on a stream waits for a paused node before it is tried again.
+    /// The delay before a stream event for a paused node is retried.
     pub(crate) const PAUSED_STREAM_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-    /// After how long a driver says that the disk is late, again and again.
+    /// The interval at which the driver notifies the core that a hanging save is still overdue.
     pub(crate) const SAVE_OVERDUE_INTERVAL: Duration = Duration::from_millis(250);
 
-    /// How long a save takes.
+    /// The time that a healthy disk needs for one save.
     pub(crate) const SAVE_DURATION: Duration = Duration::from_millis(2);
 }

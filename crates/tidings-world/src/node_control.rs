@@ -1,4 +1,7 @@
-//! What can be done to the machines of a simulation.
+//! The methods of [`Simulation`] that act on nodes.
+//!
+//! They start, crash, pause and restart nodes, inject disk, clock and address faults, and perform the writes
+//! and requests of an application.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -16,25 +19,30 @@ use crate::node::{DiskAfterCrash, NodeIndex, PauseState, PausedDelivery, SimNode
 use crate::simulation::Simulation;
 
 impl Simulation {
-    /// Starts a new node on an empty disk. Its `seeds` may be places that do not exist yet.
+    /// Starts a new node with an empty disk, and returns its index. `seeds` may include nodes that do not
+    /// exist yet.
     ///
     /// # Panics
-    /// If the name is not valid, or the configuration cannot work.
+    /// If the name or the configuration is invalid.
     pub fn start(&mut self, name: &str, config: Config, seeds: &[NodeIndex]) -> NodeIndex {
-        let place = self.add_node(name, config, seeds);
-        self.boot(place);
-        place
+        let node_index = self.add_node(name, config, seeds);
+        self.boot(node_index);
+        node_index
     }
 
     pub(crate) fn add_node(&mut self, name: &str, config: Config, seeds: &[NodeIndex]) -> NodeIndex {
-        let place = NodeIndex(self.nodes.len());
+        let node_index = NodeIndex(self.nodes.len());
         let name = NodeName::new(name).expect("a simulated node has a proper name");
         self.nodes.push(SimNode {
             id: name.id(),
             name,
             seal: MessageCodec::new(&config.cluster),
             encryption: None,
-            address: if config.reach == AddressFamily::V6 { place.address_v6() } else { place.address() },
+            address: if config.reach == AddressFamily::V6 {
+                node_index.address_v6()
+            } else {
+                node_index.address()
+            },
             config,
             advertised_address: None,
             received_bytes: 0,
@@ -59,364 +67,379 @@ impl Simulation {
             events: Vec::new(),
             request_answers: Vec::new(),
         });
-        place
+        node_index
     }
 
-    /// Lets a node gossip with `neighbours` alone, from now on. They may not exist yet.
-    pub fn set_neighbours(&mut self, place: NodeIndex, neighbours: &[NodeIndex]) {
-        self.nodes[place.0].neighbours = Some(neighbours.to_vec());
-        let addresses = neighbours.iter().map(|&place| self.address(place)).collect();
-        self.drive_core(place, |core, now| core.handle_neighbours(now, addresses));
+    /// Restricts a node to gossiping with `neighbours` only. The neighbours do not have to exist yet.
+    pub fn set_neighbours(&mut self, node_index: NodeIndex, neighbours: &[NodeIndex]) {
+        self.nodes[node_index.0].neighbours = Some(neighbours.to_vec());
+        let addresses = neighbours.iter().map(|&node_index| self.address(node_index)).collect();
+        self.drive_core(node_index, |core, now| core.handle_neighbours(now, addresses));
     }
 
-    /// Kills a node. What it had not saved is lost, and so is what waited for it.
-    pub fn crash(&mut self, place: NodeIndex) {
-        self.trace.record_line(self.now, place, format_args!("crash"));
+    /// Kills a node's process. Its unsaved state and the datagrams queued during a pause are lost, and its
+    /// streams break.
+    pub fn crash(&mut self, node_index: NodeIndex) {
+        self.trace.record_line(self.now, node_index, format_args!("crash"));
         let mut is_crash = false;
-        self.observe(|observer, sim| is_crash = observer.before_stop(sim, place));
-        self.break_streams(place);
-        self.end_subscriptions(place);
-        let node = &mut self.nodes[place.0];
+        self.observe(|observer, sim| is_crash = observer.before_stop(sim, node_index));
+        self.break_streams(node_index);
+        self.end_subscriptions(node_index);
+        let node = &mut self.nodes[node_index.0];
         node.core = None;
         node.pause = None;
         node.pending_save = None;
         if let Some(checker) = &mut self.checker {
-            checker.on_crash(self.now, place);
+            checker.on_crash(self.now, node_index);
         }
         self.observe(|observer, sim| observer.after_stop(sim, is_crash));
     }
 
-    /// Starts a crashed node again. `disk` says what is left on its disk.
+    /// Restarts a crashed node. `disk` selects what is left on its disk.
     ///
     /// # Panics
-    /// If the node runs.
-    pub fn restart(&mut self, place: NodeIndex, disk: DiskAfterCrash) {
-        assert!(!self.is_up(place), "a node that runs is not started again");
-        let is_lost = self.nodes[place.0].apply_disk_outcome(disk);
-        if let Some(checker) = self.checker.as_mut().filter(|_| is_lost) {
-            checker.on_disk_loss(place);
+    /// If the node is running.
+    pub fn restart(&mut self, node_index: NodeIndex, disk: DiskAfterCrash) {
+        assert!(!self.is_up(node_index), "cannot restart a running node");
+        let has_lost_data = self.nodes[node_index.0].apply_disk_outcome(disk);
+        if has_lost_data && let Some(checker) = &mut self.checker {
+            checker.on_disk_loss(node_index);
         }
-        self.boot(place);
+        self.boot(node_index);
     }
 
-    /// Sets the wall clock of a node `milliseconds` ahead of the world's, or behind it if they are negative.
-    pub fn set_clock_skew(&mut self, place: NodeIndex, milliseconds: i64) {
-        self.nodes[place.0].clock_skew_ms = milliseconds;
+    /// Sets a node's wall clock `skew_ms` milliseconds ahead of the simulation's, or behind it if the value
+    /// is negative.
+    pub fn set_clock_skew(&mut self, node_index: NodeIndex, skew_ms: i64) {
+        self.nodes[node_index.0].clock_skew_ms = skew_ms;
         if let Some(checker) = &mut self.checker {
             checker.on_clock_set();
         }
     }
 
-    /// Lets all clocks of a node run too fast by `millionths`. Call this before the node starts: the clocks of a running
-    /// node would jump.
-    pub fn set_clock_drift(&mut self, place: NodeIndex, millionths: i32) {
-        self.nodes[place.0].clock_drift_ppm = millionths;
+    /// Makes all clocks of a node run fast by `drift_ppm` parts per million. Call this before the node
+    /// starts, because the clocks of a running node would jump.
+    pub fn set_clock_drift(&mut self, node_index: NodeIndex, drift_ppm: i32) {
+        self.nodes[node_index.0].clock_drift_ppm = drift_ppm;
     }
 
-    /// Lets a node take `work` for each message, from now on. Whatever comes meanwhile waits.
-    pub fn set_processing_delay(&mut self, place: NodeIndex, work: Duration) {
-        self.trace.record_line(self.now, place, format_args!("slow {work:?}"));
-        self.nodes[place.0].processing_delay = work;
+    /// Makes a node spend `delay` on each incoming message. Messages and timers that come due meanwhile have
+    /// to wait.
+    pub fn set_processing_delay(&mut self, node_index: NodeIndex, delay: Duration) {
+        self.trace.record_line(self.now, node_index, format_args!("slow {delay:?}"));
+        self.nodes[node_index.0].processing_delay = delay;
     }
 
-    /// Lets all saves of a node fail from now on, or succeed again.
-    pub fn break_disk(&mut self, place: NodeIndex, is_broken: bool) {
-        self.nodes[place.0].disk_is_broken = is_broken;
+    /// Makes every save of a node fail if `is_broken` is true, or succeed again if it is false.
+    pub fn break_disk(&mut self, node_index: NodeIndex, is_broken: bool) {
+        self.nodes[node_index.0].disk_is_broken = is_broken;
     }
 
-    /// Lets all saves of a node take no end from now on, or go on.
-    pub fn hang_disk(&mut self, place: NodeIndex, hangs: bool) {
-        self.nodes[place.0].disk_hangs = hangs;
+    /// Makes the saves of a node hang if `hangs` is true, or complete again if it is false.
+    pub fn hang_disk(&mut self, node_index: NodeIndex, hangs: bool) {
+        self.nodes[node_index.0].disk_hangs = hangs;
     }
 
-    /// Stops the processor of a node. `arrivals` says whether datagrams for it wait or are lost.
-    pub fn pause(&mut self, place: NodeIndex, arrivals: PausedDelivery) {
-        self.trace.record_line(self.now, place, format_args!("pause"));
-        self.nodes[place.0]
-            .pause
-            .get_or_insert(PauseState { delivery: arrivals, queued_datagrams: Vec::new() });
+    /// Pauses a node's process until [`resume`](Self::resume) is called. `delivery` selects whether incoming
+    /// datagrams are queued or dropped.
+    pub fn pause(&mut self, node_index: NodeIndex, delivery: PausedDelivery) {
+        self.trace.record_line(self.now, node_index, format_args!("pause"));
+        self.nodes[node_index.0].pause.get_or_insert(PauseState { delivery, queued_datagrams: Vec::new() });
         if let Some(checker) = &mut self.checker {
-            checker.on_pause(self.now, place);
+            checker.on_pause(self.now, node_index);
         }
     }
 
-    /// Lets a paused node run again. All datagrams that waited come in at once.
-    pub fn resume(&mut self, place: NodeIndex) {
-        self.trace.record_line(self.now, place, format_args!("resume"));
-        let Some(PauseState { queued_datagrams: waiting, .. }) = self.nodes[place.0].pause.take() else {
+    /// Resumes a paused node, and immediately delivers all datagrams that were queued during the pause.
+    pub fn resume(&mut self, node_index: NodeIndex) {
+        self.trace.record_line(self.now, node_index, format_args!("resume"));
+        let Some(PauseState { queued_datagrams, .. }) = self.nodes[node_index.0].pause.take() else {
             return;
         };
         if let Some(checker) = &mut self.checker {
-            checker.on_resume(self.now, place);
+            checker.on_resume(self.now, node_index);
         }
-        for (from, bytes) in waiting {
-            self.receive_datagram(place, from, bytes);
+        for (from, bytes) in queued_datagrams {
+            self.receive_datagram(node_index, from, bytes);
         }
-        self.on_timer(place);
+        self.on_timer(node_index);
     }
 
     /// Sets a key of a node.
     ///
     /// # Panics
     /// If the node refuses the write, or is down.
-    pub fn set(&mut self, place: NodeIndex, key: &str, value: &str) {
-        self.set_many(place, &[(key, value)]);
+    pub fn set(&mut self, node_index: NodeIndex, key: &str, value: &str) {
+        self.set_many(node_index, &[(key, value)]);
     }
 
-    /// Sets keys of a node in one version.
+    /// Sets several keys of a node atomically, under one version.
     ///
     /// # Panics
     /// If the node refuses the write, or is down.
-    pub fn set_many(&mut self, place: NodeIndex, pairs: &[(&str, &str)]) {
-        let pair = |(key, value): &(&str, &str)| (Key::new(key).expect("a proper key"), Value::from(value));
-        let pairs: Vec<_> = pairs.iter().map(pair).collect();
-        self.try_set(place, pairs).expect("the write is accepted");
+    pub fn set_many(&mut self, node_index: NodeIndex, pairs: &[(&str, &str)]) {
+        let to_pair =
+            |(key, value): &(&str, &str)| (Key::new(key).expect("a proper key"), Value::from(value));
+        let pairs: Vec<_> = pairs.iter().map(to_pair).collect();
+        self.try_set(node_index, pairs).expect("the write is accepted");
     }
 
-    /// Sets keys of a node in one version.
+    /// Sets several keys of a node atomically, and returns the version of the write.
     ///
     /// # Errors
-    /// The node refuses the write.
+    /// If the node refuses the write.
     ///
     /// # Panics
     /// If the node is down.
-    pub fn try_set(&mut self, place: NodeIndex, pairs: Vec<(Key, Value)>) -> Result<Version, WriteError> {
-        self.try_set_for(place, pairs, Lifetime::default())
+    pub fn try_set(
+        &mut self,
+        node_index: NodeIndex,
+        pairs: Vec<(Key, Value)>,
+    ) -> Result<Version, WriteError> {
+        self.try_set_for(node_index, pairs, Lifetime::default())
     }
 
-    /// Sets keys of a node in one version. `lifetime` says when the values end by themselves.
+    /// Sets several keys of a node atomically, and returns the version of the write. `lifetime` determines
+    /// when the values expire.
     ///
     /// # Errors
-    /// The node refuses the write.
+    /// If the node refuses the write.
     ///
     /// # Panics
     /// If the node is down.
     pub fn try_set_for(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         pairs: Vec<(Key, Value)>,
         lifetime: Lifetime,
     ) -> Result<Version, WriteError> {
-        let write = pairs.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
-        self.apply_write(place, (write, lifetime), false, |core, now| {
+        let changes = pairs.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+        self.apply_write(node_index, (changes, lifetime), false, |core, now| {
             core.set_with_lifetime(now, pairs, lifetime)
         })
     }
 
-    /// Sets a key of a node. `lifetime` says when the value ends by itself.
+    /// Sets a key of a node to a value that expires according to `lifetime`.
     ///
     /// # Panics
     /// If the node refuses the write, or is down.
-    pub fn set_for(&mut self, place: NodeIndex, key: &str, value: &str, lifetime: Lifetime) {
+    pub fn set_for(&mut self, node_index: NodeIndex, key: &str, value: &str, lifetime: Lifetime) {
         let pair = (Key::new(key).expect("a proper key"), Value::from(value));
-        self.try_set_for(place, vec![pair], lifetime).expect("the write is accepted");
+        self.try_set_for(node_index, vec![pair], lifetime).expect("the write is accepted");
     }
 
-    /// Sets a key of a node, and lets it ask all nodes for `wait` how that came to them.
+    /// Sets a key of a node and traces the write: the node queries all nodes on how the write reached them,
+    /// and collects their [replies](Self::replies) for `timeout`.
     ///
     /// # Panics
     /// If the node refuses the write, or is down.
-    pub fn set_traced(&mut self, place: NodeIndex, key: &str, value: &str, wait: Duration) {
+    pub fn set_traced(&mut self, node_index: NodeIndex, key: &str, value: &str, timeout: Duration) {
         let key = Key::new(key).expect("a proper key");
         let value = Value::from(value);
         let request = Request::new(key.clone(), Some(value.clone()));
-        let write = vec![(key, Some(value))];
-        let trace = |core: &mut Gossiper, now| match core.trace_write(now, request, wait) {
+        let changes = vec![(key, Some(value))];
+        let traced_write = |core: &mut Gossiper, now| match core.trace_write(now, request, timeout) {
             Ok((_, version)) => Ok(version),
-            Err(PublishError::Write(refused)) => Err(refused),
-            Err(other) => panic!("{other}"),
+            Err(PublishError::Write(error)) => Err(error),
+            Err(error) => panic!("{error}"),
         };
-        self.apply_write(place, (write, Lifetime::default()), false, trace).expect("the write is accepted");
+        self.apply_write(node_index, (changes, Lifetime::default()), false, traced_write)
+            .expect("the write is accepted");
     }
 
-    /// What came of the queries of a node since the last call.
+    /// Returns the replies to a node's queries that have arrived since the last call.
     ///
     /// # Panics
     /// If the node is down.
-    pub fn replies(&mut self, place: NodeIndex) -> Vec<QueryReply> {
-        let core = self.nodes[place.0].core_mut().expect("the node is up");
+    pub fn replies(&mut self, node_index: NodeIndex) -> Vec<QueryReply> {
+        let core = self.nodes[node_index.0].core_mut().expect("the node is up");
         std::iter::from_fn(|| core.poll_reply()).map(|(_, reply)| reply).collect()
     }
 
     /// Deletes a key of a node.
     ///
     /// # Errors
-    /// The node refuses the write, for example because there is no such key.
+    /// If the node refuses the write, for example because the key does not exist.
     ///
     /// # Panics
     /// If the node is down.
-    pub fn try_delete(&mut self, place: NodeIndex, key: Key) -> Result<Version, WriteError> {
+    pub fn try_delete(&mut self, node_index: NodeIndex, key: Key) -> Result<Version, WriteError> {
         let write = (vec![(key.clone(), None)], Lifetime::default());
-        self.apply_write(place, write, false, |core, now| core.delete(now, key))
+        self.apply_write(node_index, write, false, |core, now| core.delete(now, key))
     }
 
-    /// Lets a node say something of its present: sets a key, or deletes it.
+    /// Sets a key of a node, or deletes it if `value` is `None`, as an announcement: the change becomes
+    /// visible without waiting for the disk.
     ///
     /// # Errors
-    /// The node refuses the write.
+    /// If the node refuses the write.
     ///
     /// # Panics
     /// If the node is down.
     pub fn try_announce(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         key: &str,
         value: Option<&str>,
     ) -> Result<Version, WriteError> {
         let pair = (Key::new(key).expect("a proper key"), value.map(Value::from));
         let write = (vec![pair.clone()], Lifetime::default());
-        self.apply_write(place, write, true, |core, now| core.announce(now, [pair]))
+        self.apply_write(node_index, write, true, |core, now| core.announce(now, [pair]))
     }
 
-    /// Lets a node write, as `command` says. The checker is told of the write before any other node can see it.
+    /// Performs a write by calling `command` on a node's core, and reports `write` to the checker before any
+    /// peer can see it.
     fn apply_write(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         write: WriteBatch,
         is_announced: bool,
         command: impl FnOnce(&mut Gossiper, Time) -> Result<Version, WriteError>,
     ) -> Result<Version, WriteError> {
-        let node = &mut self.nodes[place.0];
+        let node = &mut self.nodes[node_index.0];
         let now = node.local_time(self.now);
-        let written = command(node.core_mut().expect("the node is up"), now);
-        if let (Ok(version), Some(checker)) = (&written, &mut self.checker) {
-            checker.on_write(self.now, place, *version, write, is_announced);
+        let result = command(node.core_mut().expect("the node is up"), now);
+        if let (Ok(version), Some(checker)) = (&result, &mut self.checker) {
+            checker.on_write(self.now, node_index, *version, write, is_announced);
         }
-        self.mark_changed(place);
-        self.drain_core_output(place);
-        written
+        self.mark_changed(node_index);
+        self.drain_core_output(node_index);
+        result
     }
 
-    /// Lets a node ask `owner` for a change, and wait for the answer for `wait`.
+    /// Makes a node send a change request to `owner`, and wait up to `timeout` for the outcome.
     ///
     /// # Errors
-    /// The node refuses to ask.
+    /// If the node refuses to send the request.
     ///
     /// # Panics
     /// If the node is down.
     pub fn request(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         owner: NodeIndex,
         request: Request,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<RequestId, RequestError> {
         let name = self.name(owner).clone();
-        let asked = self.drive_core(place, |core, now| core.request(now, &name, request.clone(), wait));
-        if let (Ok(id), Some(checker)) = (&asked, &mut self.checker) {
-            checker.on_request_issued(place, name.id(), *id, request);
+        let result =
+            self.drive_core(node_index, |core, now| core.request(now, &name, request.clone(), timeout));
+        if let (Ok(id), Some(checker)) = (&result, &mut self.checker) {
+            checker.on_request_issued(node_index, name.id(), *id, request);
         }
-        asked
+        result
     }
 
-    /// Lets a node announce that it leaves.
+    /// Makes a node start to leave the cluster gracefully.
     ///
     /// # Panics
     /// If the node is down.
-    pub fn leave(&mut self, place: NodeIndex) {
+    pub fn leave(&mut self, node_index: NodeIndex) {
         if let Some(checker) = &mut self.checker {
-            checker.on_leave(place);
+            checker.on_leave(node_index);
         }
-        self.drive_core(place, Gossiper::leave);
+        self.drive_core(node_index, Gossiper::leave);
     }
 
-    /// Lets a node remove `subject`.
+    /// Makes a node remove `subject` from the cluster, as an operator would.
     ///
     /// # Errors
-    /// The node refuses.
+    /// If the node refuses, for example because it considers `subject` live.
     ///
     /// # Panics
     /// If the node is down.
-    pub fn remove(&mut self, place: NodeIndex, subject: NodeIndex) -> Result<RemovedNode, RemoveError> {
+    pub fn remove(&mut self, node_index: NodeIndex, subject: NodeIndex) -> Result<RemovedNode, RemoveError> {
         let name = self.name(subject).clone();
-        self.drive_core(place, |core, now| core.remove(now, &name))
+        self.drive_core(node_index, |core, now| core.remove(now, &name))
     }
 
     /// Deletes a key of a node.
     ///
     /// # Panics
     /// If the node refuses, or is down.
-    pub fn delete(&mut self, place: NodeIndex, key: &str) {
-        self.try_delete(place, Key::new(key).expect("a proper key")).expect("the delete is accepted");
+    pub fn delete(&mut self, node_index: NodeIndex, key: &str) {
+        self.try_delete(node_index, Key::new(key).expect("a proper key")).expect("the delete is accepted");
     }
 
-    /// Gives a node a datagram, as if it had just come from `from`.
-    pub fn inject(&mut self, place: NodeIndex, from: SocketAddr, bytes: &[u8]) {
-        self.receive_datagram(place, from, bytes.to_vec());
+    /// Delivers a raw datagram to a node immediately, as if it had arrived from `from`.
+    pub fn inject(&mut self, node_index: NodeIndex, from: SocketAddr, bytes: &[u8]) {
+        self.receive_datagram(node_index, from, bytes.to_vec());
     }
 
-    /// Starts another machine with the name of a node and a copy of its disk.
+    /// Starts a new node with the name, the configuration and a copy of the disk of `original`, as if its
+    /// machine was cloned.
     ///
     /// # Panics
-    /// If the node has no disk.
-    pub fn start_from_disk_copy(&mut self, of: NodeIndex, seeds: &[NodeIndex]) -> NodeIndex {
-        let name = self.nodes[of.0].name.to_string();
-        let config = self.nodes[of.0].config.clone();
-        let disk = self.nodes[of.0].disk.clone();
+    /// If the disk of `original` is empty.
+    pub fn start_from_disk_copy(&mut self, original: NodeIndex, seeds: &[NodeIndex]) -> NodeIndex {
+        let name = self.nodes[original.0].name.to_string();
+        let config = self.nodes[original.0].config.clone();
+        let disk = self.nodes[original.0].disk.clone();
         assert!(disk.is_some(), "there is nothing to copy");
-        let place = self.add_node(&name, config, seeds);
-        self.nodes[place.0].disk = disk;
-        self.boot(place);
-        place
+        let node_index = self.add_node(&name, config, seeds);
+        self.nodes[node_index.0].disk = disk;
+        self.boot(node_index);
+        node_index
     }
 
-    /// Stops two nodes, and starts each of them at the address of the other one.
-    pub fn swap_addresses(&mut self, one: NodeIndex, other: NodeIndex) {
-        self.crash(one);
-        self.crash(other);
-        let addresses = [one, other].map(|place| self.nodes[place.0].address);
-        self.move_to_address(one, addresses[1]);
-        self.move_to_address(other, addresses[0]);
-        self.boot(one);
-        self.boot(other);
+    /// Crashes two nodes, and restarts each at the other's address.
+    pub fn swap_addresses(&mut self, first_node: NodeIndex, second_node: NodeIndex) {
+        self.crash(first_node);
+        self.crash(second_node);
+        let addresses = [first_node, second_node].map(|node_index| self.nodes[node_index.0].address);
+        self.move_to_address(first_node, addresses[1]);
+        self.move_to_address(second_node, addresses[0]);
+        self.boot(first_node);
+        self.boot(second_node);
     }
 
-    /// Starts a machine again, under another name and with an empty disk.
+    /// Restarts a crashed node under a new name and with an empty disk.
     ///
     /// # Panics
-    /// If the machine runs, or the name is not valid.
-    pub fn rename(&mut self, place: NodeIndex, name: &str) {
-        let node = &mut self.nodes[place.0];
+    /// If the node is running, or the name is invalid.
+    pub fn rename(&mut self, node_index: NodeIndex, name: &str) {
+        let node = &mut self.nodes[node_index.0];
         node.name = NodeName::new(name).expect("a simulated node has a proper name");
         node.id = node.name.id();
-        self.restart(place, DiskAfterCrash::Lost);
+        self.restart(node_index, DiskAfterCrash::Lost);
     }
 
-    /// Starts a node again, which then says that it is at `address`, where it is not.
-    pub fn restart_advertising(&mut self, place: NodeIndex, address: SocketAddr) {
-        self.crash(place);
-        self.nodes[place.0].advertised_address = Some(address);
-        self.boot(place);
+    /// Crashes a node, and restarts it so that it advertises `address` instead of its real address.
+    pub fn restart_advertising(&mut self, node_index: NodeIndex, address: SocketAddr) {
+        self.crash(node_index);
+        self.nodes[node_index.0].advertised_address = Some(address);
+        self.boot(node_index);
     }
 
     /// Delivers everything that is sent to `address` to a node, as port forwarding does. The node still sends from
     /// its own address.
-    pub fn forward_address(&mut self, address: SocketAddr, place: NodeIndex) {
-        self.address_overrides.insert(address, place);
+    pub fn forward_address(&mut self, address: SocketAddr, node_index: NodeIndex) {
+        self.address_overrides.insert(address, node_index);
     }
 
-    /// Starts another node at the address of a node that is down. `config` may be of another cluster.
+    /// Starts a new node at the address of the crashed node `node_index`. `config` may name a different
+    /// cluster.
     ///
     /// # Panics
-    /// If the node at that address runs, or the name is not valid.
+    /// If the node at that address is running, or the name is invalid.
     pub fn start_at_address_of(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         name: &str,
         config: Config,
         seeds: &[NodeIndex],
     ) -> NodeIndex {
-        assert!(!self.is_up(place), "an address has one node");
-        let address = self.nodes[place.0].address;
-        let stranger = self.add_node(name, config, seeds);
-        self.move_to_address(stranger, address);
-        self.boot(stranger);
-        stranger
+        assert!(!self.is_up(node_index), "the address is still in use by a running node");
+        let address = self.nodes[node_index.0].address;
+        let new_node = self.add_node(name, config, seeds);
+        self.move_to_address(new_node, address);
+        self.boot(new_node);
+        new_node
     }
 
-    /// Gives a node its address back. Another node had it, which is down now.
-    pub fn reclaim_address(&mut self, place: NodeIndex) {
-        let address = self.nodes[place.0].address;
-        self.address_overrides.insert(address, place);
+    /// Routes a node's address to that node again, after another node that used the address has stopped.
+    pub fn reclaim_address(&mut self, node_index: NodeIndex) {
+        let address = self.nodes[node_index.0].address;
+        self.address_overrides.insert(address, node_index);
     }
 }

@@ -20,11 +20,11 @@ use traffic::TrafficMeter;
 pub(crate) use writes::AcceptedWrite;
 use writes::WriteTracker;
 
-/// Collects the [`Measurements`] of a run.
+/// The collector of a run's [`Measurements`], which the simulation notifies of each step.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     pub(crate) traffic: TrafficMeter,
-    /// Whether the message being handled is a rumor, or delivers what a rumor offered.
+    /// Whether the message being handled is a rumor, or delivers updates that a rumor offered.
     pub(crate) is_handling_rumor: bool,
     convergence: ConvergenceTracker,
     writes: WriteTracker,
@@ -33,7 +33,7 @@ pub(crate) struct Observer {
 }
 
 impl Simulation {
-    /// Calls `record` if the run is observed.
+    /// Calls `record` with the observer and the simulation. Does nothing if the run has no observer.
     pub(crate) fn observe(&mut self, record: impl FnOnce(&mut Observer, &Self)) {
         if let Some(mut observer) = self.observer.take() {
             record(&mut observer, self);
@@ -41,28 +41,28 @@ impl Simulation {
         }
     }
 
-    /// Restarts the measurement of convergence.
+    /// Restarts the measurement of the convergence time, because `disturbance` has just occurred.
     pub(crate) fn record_disturbance(&mut self, disturbance: Disturbance) {
         self.observe(|observer, sim| observer.convergence.on_disturbance(sim, disturbance));
     }
 }
 
 impl Observer {
-    pub(crate) fn on_start(&mut self, sim: &Simulation, place: NodeIndex) {
-        self.traffic.on_start(sim, place);
-        self.crashes.on_start(sim.id(place));
+    pub(crate) fn on_start(&mut self, sim: &Simulation, node_index: NodeIndex) {
+        self.traffic.on_start(sim, node_index);
+        self.crashes.on_start(sim.id(node_index));
         self.convergence.on_disturbance(sim, Disturbance::Start);
     }
 
-    /// Records a node that is about to stop. Returns whether it crashes, rather than exits by itself.
-    pub(crate) fn before_stop(&mut self, sim: &Simulation, place: NodeIndex) -> bool {
-        let Some(core) = &sim.nodes[place.0].core else { return false };
-        self.traffic.on_stop(sim, place);
-        self.writes.on_stop(place);
-        self.crashes.on_stop(place);
+    /// Records that a node is about to stop. Returns whether it crashes, as opposed to exiting by itself.
+    pub(crate) fn before_stop(&mut self, sim: &Simulation, node_index: NodeIndex) -> bool {
+        let Some(core) = &sim.nodes[node_index.0].core else { return false };
+        self.traffic.on_stop(sim, node_index);
+        self.writes.on_stop(node_index);
+        self.crashes.on_stop(node_index);
         let is_crash = !core.has_left() && core.name_conflict().is_none();
         if is_crash {
-            self.crashes.on_crash(sim, place);
+            self.crashes.on_crash(sim, node_index);
         }
         is_crash
     }
@@ -75,27 +75,28 @@ impl Observer {
         }
     }
 
-    /// Inspects a node after a step. Its events from `first_event` on are new.
-    pub(crate) fn on_step(&mut self, sim: &Simulation, place: NodeIndex, first_event: usize) {
-        for (_, event) in &sim.events(place)[first_event..] {
-            self.crashes.on_event(sim, place, event);
+    /// Updates the measurements after a node's step. The node's events from index `first_event` on were
+    /// emitted in this step.
+    pub(crate) fn on_step(&mut self, sim: &Simulation, node_index: NodeIndex, first_event: usize) {
+        for (_, event) in &sim.events(node_index)[first_event..] {
+            self.crashes.on_event(sim, node_index, event);
         }
-        self.writes.on_step(sim, &self.traffic, place, self.is_handling_rumor);
-        self.convergence.on_step(sim, place);
+        self.writes.on_step(sim, &self.traffic, node_index, self.is_handling_rumor);
+        self.convergence.on_step(sim, node_index);
     }
 
-    pub(crate) fn on_write(&mut self, sim: &Simulation, written: AcceptedWrite) {
-        self.writes.on_write(sim, &self.traffic, written);
+    pub(crate) fn on_write(&mut self, sim: &Simulation, write: AcceptedWrite) {
+        self.writes.on_write(sim, &self.traffic, write);
     }
 
     pub(crate) fn on_request(&mut self, id: RequestId, requester: NodeIndex, owner: NodeIndex, key: &str) {
         self.requests.push((id, RequestResult { requester, owner, key: key.to_owned(), answer: None }));
     }
 
-    /// Returns the measurements. `is_complete` is false if a broken promise ended the run.
+    /// Returns the measurements. `is_complete` is false if a violated promise ended the run early.
     pub(crate) fn finish(self, sim: &Simulation, is_complete: bool) -> Measurements {
         let with_answer = |(id, request): (RequestId, RequestResult)| {
-            let answer = sim.answers(request.requester).iter().find(|(answered, _)| *answered == id);
+            let answer = sim.answers(request.requester).iter().find(|(answered_id, _)| *answered_id == id);
             RequestResult { answer: answer.map(|(_, answer)| answer.clone()), ..request }
         };
         let islands = sim.islands();

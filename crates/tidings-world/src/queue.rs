@@ -1,4 +1,7 @@
-//! What will happen, in order of time. Things of the same time come in the order in which they were put in.
+//! The simulator's event queue.
+//!
+//! Events are ordered by time, and events with equal times keep their insertion order, which makes every run
+//! deterministic.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,7 +13,7 @@ use crate::hosts::HostId;
 use crate::node::NodeIndex;
 use crate::streams::{StreamEndpoint, StreamEvent};
 
-/// Something that will happen to a node.
+/// A future event that the simulator delivers to a node.
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     DatagramArrived {
@@ -27,15 +30,16 @@ pub(crate) enum SimEvent {
     TimerFired {
         boot_count: u32,
     },
-    /// A processor of a host is free again.
+    /// A time slice has ended, so one processor of `host` is free again.
     ProcessorFreed {
         host: HostId,
     },
 }
 
-/// The queue. It sorts one number for each thing that will happen. The things themselves stay where they are.
+/// A priority queue of future events. The heap holds only compact keys, while the events stay in `slots`, so
+/// that sorting does not move them.
 ///
-/// Invariant: each entry of `order` names a full slot, and no two entries name the same slot.
+/// Invariant: each key in `heap` refers to an occupied slot, and no two keys refer to the same slot.
 #[derive(Debug, Default)]
 pub(crate) struct EventQueue {
     heap: BinaryHeap<Reverse<HeapKey>>,
@@ -44,8 +48,8 @@ pub(crate) struct EventQueue {
     next_sequence: u64,
 }
 
-/// When something happens, how many things were put in before it, and its slot, from the highest bits to the lowest.
-/// One number is compared faster than three.
+/// An event's due time, sequence number and slot, packed from the highest bits to the lowest, because one
+/// integer compares faster than three.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct HeapKey(u128);
 
@@ -53,46 +57,47 @@ impl HeapKey {
     const SLOT_BITS: u32 = 24;
     const SEQUENCE_BITS: u32 = u64::BITS - Self::SLOT_BITS;
 
-    fn new(at: Moment, sequence: u64, slot: usize) -> Self {
-        let at = u64::try_from(at.as_micros()).expect("virtual time begins at zero");
+    fn new(due_at: Moment, sequence: u64, slot: usize) -> Self {
+        let due_micros = u64::try_from(due_at.as_micros()).expect("virtual time begins at zero");
         assert!(
             sequence >> Self::SEQUENCE_BITS == 0 && slot >> Self::SLOT_BITS == 0,
-            "a queue has room for so much"
+            "the sequence number and the slot must fit into a heap key"
         );
-        Self(u128::from(at) << u64::BITS | u128::from(sequence << Self::SLOT_BITS | slot as u64))
+        Self(u128::from(due_micros) << u64::BITS | u128::from(sequence << Self::SLOT_BITS | slot as u64))
     }
 
     fn due_at(self) -> Moment {
-        let micros = i64::try_from(self.0 >> u64::BITS).expect("it was a moment");
+        let micros = i64::try_from(self.0 >> u64::BITS).expect("the key was built from a valid moment");
         Moment::from_micros(micros)
     }
 
-    #[allow(clippy::cast_possible_truncation)] // Its lowest bits.
+    #[allow(clippy::cast_possible_truncation)] // The slot is in the lowest bits.
     fn slot(self) -> usize {
         self.0 as usize & ((1 << Self::SLOT_BITS) - 1)
     }
 }
 
 impl EventQueue {
-    pub(crate) fn push(&mut self, at: Moment, to: NodeIndex, what: SimEvent) {
+    pub(crate) fn push(&mut self, due_at: Moment, node_index: NodeIndex, event: SimEvent) {
         let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.slots.len() - 1
         });
-        self.slots[slot] = Some((to, what));
-        self.heap.push(Reverse(HeapKey::new(at, self.next_sequence, slot)));
+        self.slots[slot] = Some((node_index, event));
+        self.heap.push(Reverse(HeapKey::new(due_at, self.next_sequence, slot)));
         self.next_sequence += 1;
     }
 
-    /// What happens next, if it is due by `end`.
-    pub(crate) fn pop_due(&mut self, end: Moment) -> Option<(Moment, NodeIndex, SimEvent)> {
-        if self.heap.peek().is_none_or(|Reverse(turn)| turn.due_at() > end) {
+    /// Removes and returns the earliest event with its time and node, or returns `None` if no event is due by
+    /// `deadline`.
+    pub(crate) fn pop_due(&mut self, deadline: Moment) -> Option<(Moment, NodeIndex, SimEvent)> {
+        if self.heap.peek().is_none_or(|Reverse(key)| key.due_at() > deadline) {
             return None;
         }
-        let Reverse(turn) = self.heap.pop()?;
-        let slot = turn.slot();
+        let Reverse(key) = self.heap.pop()?;
+        let slot = key.slot();
         self.free_slots.push(slot);
-        let (place, what) = self.slots[slot].take().expect("what is in order is there");
-        Some((turn.due_at(), place, what))
+        let (node_index, event) = self.slots[slot].take().expect("every heap key refers to an occupied slot");
+        Some((key.due_at(), node_index, event))
     }
 }

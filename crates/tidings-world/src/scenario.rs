@@ -1,10 +1,11 @@
-//! Scenarios: what happens to a cluster, as data. A file describes a scenario, or a seed draws it. The same scenario
-//! always gives the same run.
+//! Scenarios: declarative descriptions of the faults and writes that a simulated cluster goes through. A
+//! scenario is read from a TOML file or generated from a random seed, and the same scenario always produces
+//! the same run.
 //!
-//! A scenario has three parts. In the **chaos**, things go wrong, as its steps say. At its end all faults end, and
-//! crashed nodes start again. In the **load**, nothing goes wrong, and steps write. In the **calm**, nothing is
-//! written, and all that is promised for such a time has to come true. A [checker](crate::checker) looks at every step
-//! of all three.
+//! A run has three phases. In the fault phase (`chaos`), the steps inject faults. At its end, all faults are
+//! lifted and crashed nodes restart. In the load phase (`load`), there are no faults and the steps only
+//! write. In the convergence phase (the "calm" in messages), nothing is written and the liveness promises
+//! must be met. The [checker](crate::checker) verifies every step of all three phases.
 //!
 //! ```toml
 //! name = "a crash between halves"
@@ -43,159 +44,165 @@ pub use file::{ScenarioFile, Setup};
 pub use run::{Outcome, run, run_with_trace};
 pub use step::{Action, LossDirection, Step, StreamFaultKind, WritePrecondition};
 
-/// What happens to a cluster. Times count from the start of the first node.
+/// A simulation scenario: the cluster's settings, and the timed steps that inject faults and writes. Times
+/// are measured from the start of the simulation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Scenario {
-    /// What the scenario shows.
+    /// A short description of what the scenario tests.
     pub name: String,
-    /// The seed of all chance in the run.
-    #[serde(default = "defaults::one")]
+    /// The seed for all random choices in the run.
+    #[serde(default = "defaults::random_seed")]
     pub seed: u64,
-    /// How many nodes start, one soon after the other.
+    /// The number of initial nodes, which start in quick succession.
     pub nodes: usize,
-    /// How many of them are the seeds of all nodes. These are the first ones.
-    #[serde(default = "defaults::few")]
+    /// The number of seed nodes. The nodes with the lowest indices are the seeds of every node.
+    #[serde(default = "defaults::seed_count")]
     pub seeds: usize,
-    /// Which nodes may gossip with which.
+    /// The topology, which determines the peers that each node may gossip with.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shape: Topology,
-    /// How nodes gossip in their rounds: `push-pull`, `push` or `pull`.
-    #[serde(default, with = "mode", skip_serializing_if = "is_default")]
+    /// The kind of exchange that nodes use in gossip rounds: `push-pull`, `push` or `pull`.
+    #[serde(default, with = "serde_mode", skip_serializing_if = "is_default")]
     pub mode: Mode,
-    /// How rumors spread: `ring` by default, or `off`, `blind-counter-3` and so on.
-    #[serde(default, with = "mongering", skip_serializing_if = "is_default")]
+    /// The rumor-mongering strategy: `ring` by default, or for example `off` or `blind-counter-3`.
+    #[serde(default, with = "serde_rumor_spread", skip_serializing_if = "is_default")]
     pub mongering: RumorSpread,
-    /// The gossip interval.
-    #[serde(default = "defaults::second", with = "span")]
+    /// The time between two gossip rounds of a node.
+    #[serde(default = "defaults::interval", with = "serde_duration")]
     pub interval: Duration,
-    /// With how many nodes a node gossips in each interval.
-    #[serde(default = "defaults::few")]
+    /// The number of peers that a node gossips with in each round.
+    #[serde(default = "defaults::fanout")]
     pub fanout: usize,
-    /// How many bytes a datagram has at most.
-    #[serde(default = "defaults::datagram")]
+    /// The maximum size of a datagram, in bytes.
+    #[serde(default = "defaults::max_datagram_bytes")]
     pub datagram: usize,
-    /// How many bytes of keys and values a node may have.
+    /// The maximum total size of one node's keys and values, in bytes.
     #[serde(default = "defaults::max_bytes")]
     pub max_bytes: usize,
-    /// How many nodes a node may know. In a larger cluster, not all nodes can know each other.
+    /// The maximum number of nodes that each node may know. In a larger cluster, not all nodes can know each
+    /// other.
     #[serde(default = "defaults::max_nodes")]
     pub max_nodes: usize,
-    /// How old a tombstone becomes before its owner collects it.
-    #[serde(default = "defaults::grace", with = "span")]
+    /// How long an owner keeps a tombstone before garbage-collecting it.
+    #[serde(default = "defaults::grace", with = "serde_duration")]
     pub grace: Duration,
-    /// After how long a node that is gone is forgotten.
-    #[serde(default = "defaults::forget_after", with = "span")]
+    /// How long a node must be unreachable or departed before it is forgotten.
+    #[serde(default = "defaults::forget_after", with = "serde_duration")]
     pub forget_after: Duration,
-    /// How long nodes keep what they publish at least.
+    /// The minimum time for which nodes keep the messages that they publish to topics.
     #[serde(
         default = "defaults::retention",
-        with = "span",
-        skip_serializing_if = "defaults::is_usual_retention"
+        with = "serde_duration",
+        skip_serializing_if = "defaults::is_default_retention"
     )]
     pub retention: Duration,
-    /// Whether nodes have disks.
+    /// Whether nodes save their state to a simulated disk.
     #[serde(default)]
     pub disk: bool,
-    /// How much too fast the clocks of the first nodes run, in millionths.
+    /// How much too fast each node's clocks run, in parts per million, by node index. Nodes beyond the end of
+    /// the list have no drift.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drift: Vec<i32>,
-    /// The shortest and the longest time that a datagram travels.
-    #[serde(default = "defaults::latency", with = "spans")]
+    /// The minimum and maximum one-way latency of a datagram.
+    #[serde(default = "defaults::latency", with = "serde_duration_range")]
     pub latency: (Duration, Duration),
-    /// The mean of a further delay during the chaos, which is exponentially distributed.
-    #[serde(default, with = "span", skip_serializing_if = "is_default")]
+    /// The mean of an additional, exponentially distributed network delay during the fault phase.
+    #[serde(default, with = "serde_duration", skip_serializing_if = "is_default")]
     pub tail: Duration,
-    /// How long the chaos lasts.
-    #[serde(with = "span")]
+    /// The duration of the fault phase.
+    #[serde(with = "serde_duration")]
     pub chaos: Duration,
-    /// How long the load lasts.
-    #[serde(default, with = "span", skip_serializing_if = "is_default")]
+    /// The duration of the load phase, which follows the fault phase and contains only writes.
+    #[serde(default, with = "serde_duration", skip_serializing_if = "is_default")]
     pub load: Duration,
-    /// What happens, in order of time.
+    /// The faults and writes to execute, in chronological order.
     #[serde(default, rename = "step")]
     pub steps: Vec<Step>,
 }
 
-/// Which nodes may gossip with which.
+/// The gossip topology of a cluster, which determines the peers that each node may gossip with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Topology {
-    /// All nodes gossip with all others.
+    /// Every node gossips with every other node.
     #[default]
     Full,
-    /// Each node gossips with the two beside it.
+    /// The nodes form a ring, and each gossips with its two neighbours.
     Ring,
-    /// Each node gossips with the two beside it. The nodes at the ends have only one.
+    /// The nodes form a line, and each gossips with its two neighbours. The nodes at the ends have only one.
     Line,
-    /// All nodes gossip with the first one alone.
+    /// The first node is the hub, and all other nodes gossip only with the hub.
     Star,
 }
 
-/// Why a scenario cannot be run.
+/// An error that makes a scenario invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScenarioError {
-    /// The text is no scenario in TOML. The message says where.
+    /// The text is not a valid scenario in TOML, or the node configuration is invalid. The message describes
+    /// the problem.
     #[error("{0}")]
     Syntax(String),
-    /// A value is out of its range.
+    /// A setting of the scenario is outside its allowed range.
     #[error("{what} is {given}: {bound}")]
     Range {
-        /// Which value.
+        /// The name of the invalid setting.
         what: &'static str,
-        /// What was given.
+        /// The rejected value, as text.
         given: String,
-        /// What is allowed.
+        /// A description of the allowed values.
         bound: String,
     },
-    /// A step has a value that is not allowed.
+    /// A step has an invalid value.
     #[error("step {number}, {name} at {at}: {what} is {given}: {bound}")]
     Step {
-        /// The number of the step, from one on.
+        /// The position of the step in the scenario, counted from one.
         number: usize,
-        /// The name of its action.
+        /// The name of the step's action, as returned by [`Action::name`].
         name: &'static str,
-        /// When it happens.
+        /// The time at which the step is scheduled, as text.
         at: String,
-        /// Which value.
+        /// The name of the invalid field.
         what: &'static str,
-        /// What was given.
+        /// The rejected value, as text.
         given: String,
-        /// What is allowed.
+        /// A description of the allowed values.
         bound: String,
     },
 }
 
 impl Scenario {
-    /// Reads a scenario from TOML. [`ScenarioFile::parse`] also accepts the keys of [`Setup`].
+    /// Parses and validates a scenario in TOML. [`ScenarioFile::parse`] also accepts the keys of [`Setup`].
     ///
     /// # Errors
-    /// The text is no scenario, or has a value that is not allowed.
-    #[inline] // So callers compile TOML. It would be a third of this crate, which tests optimise.
+    /// If the text is not a scenario, or contains an invalid value.
+    // Inlined so that callers compile the TOML code. It would otherwise be a third of this crate, which test
+    // builds optimise.
+    #[inline]
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
         let scenario: Self = toml::from_str(text)
             .map_err(|error| ScenarioError::Syntax(error.to_string().trim().to_owned()))?;
         scenario.validated()
     }
 
-    /// Checks all values, and sorts the steps by time.
+    /// Validates all values, and returns the scenario with its steps sorted by time.
     fn validated(mut self) -> Result<Self, ScenarioError> {
         self.validate()?;
         self.steps.sort_by_key(|step| step.at);
         Ok(self)
     }
 
-    /// The scenario in TOML.
+    /// Serialises the scenario to TOML.
     ///
     /// # Panics
-    /// Never: every scenario can be written.
+    /// Never, because every scenario can be represented in TOML.
     #[must_use]
-    #[inline] // As `parse`.
+    #[inline] // For the same reason as `parse`.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("a scenario is text, numbers and lists")
     }
 
-    /// The configuration of each node.
+    /// Returns the protocol configuration that every node of the scenario uses.
     pub(crate) fn node_config(&self) -> Config {
         Config {
             mode: self.mode,
@@ -210,7 +217,7 @@ impl Scenario {
             retention: self.retention,
             durable: self.disk,
             requests: RequestPolicy::Keys(vec!["k*".to_owned()]),
-            // So few that nodes use them up.
+            // The budgets are small so that nodes exhaust them.
             rumor_datagrams: 32,
             topic_datagrams: 32,
             ..Config::new("lab")
@@ -222,48 +229,52 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// What a scenario has where its text says nothing.
+/// The default values for the settings that a scenario file omits.
 pub mod defaults {
     use std::time::Duration;
 
-    pub(super) fn one() -> u64 {
+    pub(super) fn random_seed() -> u64 {
         1
     }
-    pub(super) fn few() -> usize {
+    pub(super) fn seed_count() -> usize {
         1
     }
-    pub(super) fn second() -> Duration {
+    pub(super) fn fanout() -> usize {
+        1
+    }
+    pub(super) fn interval() -> Duration {
         Duration::from_secs(1)
     }
-    pub(super) fn datagram() -> usize {
+    pub(super) fn max_datagram_bytes() -> usize {
         1_200
     }
-    /// What the nodes of a scenario write comes near this bound. A bound that no node comes near is never broken.
+    /// Returns the default limit on one node's state, in bytes. It is low enough for scenarios to approach
+    /// it, because a limit that is never reached is never tested.
     #[must_use]
     pub fn max_bytes() -> usize {
         256 << 10
     }
-    /// How many nodes each one may know.
+    /// Returns the default maximum number of nodes that each node may know.
     #[must_use]
     pub fn max_nodes() -> usize {
         20_000
     }
-    /// How long tombstones are kept.
+    /// Returns the default time for which tombstones are kept.
     #[must_use]
     pub fn grace() -> Duration {
         Duration::from_secs(3_600)
     }
-    /// After how long an unreachable node is forgotten.
+    /// Returns the default time after which an unreachable or departed node is forgotten.
     #[must_use]
     pub fn forget_after() -> Duration {
         Duration::from_secs(24 * 3_600)
     }
-    /// How long messages on topics are kept.
+    /// Returns the default time for which messages on topics are kept.
     #[must_use]
     pub fn retention() -> Duration {
         Duration::from_secs(60)
     }
-    pub(super) fn is_usual_retention(retention: &Duration) -> bool {
+    pub(super) fn is_default_retention(retention: &Duration) -> bool {
         *retention == self::retention()
     }
     pub(super) fn latency() -> (Duration, Duration) {
@@ -271,19 +282,19 @@ pub mod defaults {
     }
 }
 
-/// Durations as `500ms`, `1s`, `2m`.
-pub(crate) mod span {
+/// Serde support for durations written as text, such as `500ms`, `1s` or `2m`.
+pub(crate) mod serde_duration {
     use std::time::Duration;
 
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(span: &Duration, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(&humantime::format_duration(*span))
+    pub(crate) fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&humantime::format_duration(*duration))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-        parse(&String::deserialize(input)?).map_err(D::Error::custom)
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 
     pub(super) fn parse(text: &str) -> Result<Duration, String> {
@@ -292,57 +303,65 @@ pub(crate) mod span {
     }
 }
 
-mod spans {
+/// Serde support for a minimum and a maximum duration, written as `["1ms", "10ms"]`.
+mod serde_duration_range {
     use std::time::Duration;
 
     use serde::de::Error as _;
     use serde::ser::SerializeTuple as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(spans: &(Duration, Duration), out: S) -> Result<S::Ok, S::Error> {
-        let mut tuple = out.serialize_tuple(2)?;
-        tuple.serialize_element(&humantime::format_duration(spans.0).to_string())?;
-        tuple.serialize_element(&humantime::format_duration(spans.1).to_string())?;
+    pub(super) fn serialize<S: Serializer>(
+        range: &(Duration, Duration),
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let mut tuple = serializer.serialize_tuple(2)?;
+        tuple.serialize_element(&humantime::format_duration(range.0).to_string())?;
+        tuple.serialize_element(&humantime::format_duration(range.1).to_string())?;
         tuple.end()
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<(Duration, Duration), D::Error> {
-        let (least, most) = <(String, String)>::deserialize(input)?;
-        let parse = |text: &str| super::span::parse(text).map_err(D::Error::custom);
-        Ok((parse(&least)?, parse(&most)?))
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<(Duration, Duration), D::Error> {
+        let (min, max) = <(String, String)>::deserialize(deserializer)?;
+        let parse = |text: &str| super::serde_duration::parse(text).map_err(D::Error::custom);
+        Ok((parse(&min)?, parse(&max)?))
     }
 }
 
-mod mode {
+/// Serde support for a gossip mode written as text, such as `push-pull`.
+mod serde_mode {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
     use tidings_core::Mode;
 
-    pub(super) fn serialize<S: Serializer>(mode: &Mode, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(mode)
+    pub(super) fn serialize<S: Serializer>(mode: &Mode, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(mode)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Mode, D::Error> {
-        let text = String::deserialize(input)?;
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Mode, D::Error> {
+        let text = String::deserialize(deserializer)?;
         text.parse().map_err(|_| D::Error::custom(format!("`{text}` is no mode: push-pull, push or pull")))
     }
 }
 
-mod mongering {
+/// Serde support for a rumor-mongering strategy written as text, such as `blind-counter-3`.
+mod serde_rumor_spread {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
     use tidings_core::RumorSpread;
 
-    pub(super) fn serialize<S: Serializer>(mongering: &RumorSpread, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(mongering)
+    pub(super) fn serialize<S: Serializer>(spread: &RumorSpread, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(spread)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<RumorSpread, D::Error> {
-        String::deserialize(input)?.parse().map_err(D::Error::custom)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<RumorSpread, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }
 
-// Earlier names, which programs may still use.
+// Aliases that keep code written against the earlier names compiling.
 #[doc(hidden)]
 pub use {
     LossDirection as Way, StreamFaultKind as Streams, Topology as Shape, WritePrecondition as Expected,

@@ -1,4 +1,8 @@
-//! The world: one queue, one clock, one seed.
+//! [`Simulation`], the discrete-event loop that owns the virtual clock, the event queue and the random number
+//! generator.
+//!
+//! This module creates a simulation, advances its time and inspects its nodes. Sibling modules add the
+//! methods that control nodes, hosts, streams and topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,51 +22,54 @@ use crate::streams::StreamTable;
 use crate::topics::Subscription;
 use crate::trace::Trace;
 
-/// A datagram on its way.
+/// A copy of a datagram, captured as it entered the simulated network.
 #[derive(Debug, Clone)]
 pub struct CapturedDatagram {
-    /// The address that it comes from.
+    /// The source address.
     pub from: SocketAddr,
-    /// The node that it is for.
+    /// The destination node.
     pub to: NodeIndex,
-    /// What it holds.
+    /// The datagram's bytes as sent, before any corruption.
     pub bytes: Vec<u8>,
 }
 
-/// A cluster in virtual time.
+/// A deterministic simulation of a cluster, which runs real protocol cores on a virtual network in virtual
+/// time.
 #[derive(Debug)]
 pub struct Simulation {
-    /// The network. Its settings may be changed at any time.
+    /// The simulated network, whose settings may be changed at any time.
     pub network: Network,
     pub(crate) rng: Rng,
     pub(crate) now: Moment,
     queue: EventQueue,
     pub(crate) nodes: Vec<SimNode>,
     pub(crate) hosts: Vec<HostScheduler>,
-    /// The nodes at addresses that first belonged to other nodes.
+    /// The addresses that are routed to a node other than by its default address, for example after an
+    /// address swap.
     pub(crate) address_overrides: BTreeMap<SocketAddr, NodeIndex>,
     pub(crate) counts: TrafficCounts,
     pub(crate) streams: StreamTable,
     pub(crate) trace: Trace,
-    /// The readers of topics.
+    /// All topic subscribers, indexed by their id.
     pub(crate) subscriptions: Vec<Subscription>,
-    /// Compares every step with the promises, if that was asked for.
+    /// The checker that verifies every step, or `None` if checking is disabled.
     pub(crate) checker: Option<Box<Checker>>,
-    /// Measures the run, if a report was asked for.
+    /// The observer that measures the run, or `None` if no report was requested.
     pub(crate) observer: Option<Box<Observer>>,
-    /// Lets the cores share equal records of nodes, which saves memory.
+    /// The interner through which all cores share equal node records, to save memory.
     pub(crate) interner: Interner,
-    /// The keys of nodes that start from now on.
+    /// The encryption keys for nodes that boot from now on, or `None` for no encryption.
     pub(crate) keyring: Option<Keyring>,
     pub(crate) accepts_plaintext: bool,
-    /// All datagrams so far, if they are captured.
+    /// All datagrams sent since capturing was enabled, or `None` if it is disabled.
     pub(crate) captured: Option<Vec<CapturedDatagram>>,
-    /// The nodes to which something happened since the last look. `None` if nothing waits for that.
+    /// The nodes that have handled an input since [`Self::run_until_each`] last tested them, or `None`
+    /// outside that method.
     changed_nodes: Option<BTreeSet<NodeIndex>>,
 }
 
 impl Simulation {
-    /// An empty world. All chance comes from `seed`.
+    /// Creates a simulation without nodes. All its randomness is derived from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -87,253 +94,267 @@ impl Simulation {
         }
     }
 
-    /// Checks at every step whether the promises of PROTOCOL.md are kept. Call this before the first node starts.
+    /// Enables the checker, which verifies the promises of PROTOCOL.md after every step. Call this before the
+    /// first node starts.
     pub fn enable_checker(&mut self) {
         self.checker = Some(Box::default());
     }
 
-    /// The first broken promise, if promises are checked. The simulation does nothing more after that.
+    /// Returns the first violated promise, or `None` if there is none or the checker is disabled. The
+    /// simulation processes no more events after a violation.
     #[must_use]
     pub fn first_violation(&self) -> Option<&Violation> {
         self.checker.as_ref()?.first_violation()
     }
 
-    /// Gives `keys` to all nodes that start from now on. They encrypt their datagrams. Their streams are not encrypted
-    /// here. `accepts_plain` says whether they also take datagrams that are not encrypted.
-    pub fn set_encryption(&mut self, keys: Option<Keyring>, accepts_plain: bool) {
-        self.keyring = keys;
-        self.accepts_plaintext = accepts_plain;
+    /// Sets the encryption keys for all nodes that start from now on. Only datagrams are encrypted in the
+    /// simulation, not streams. `accepts_plaintext` selects whether the nodes also accept unencrypted
+    /// datagrams.
+    pub fn set_encryption(&mut self, keyring: Option<Keyring>, accepts_plaintext: bool) {
+        self.keyring = keyring;
+        self.accepts_plaintext = accepts_plaintext;
     }
 
-    /// Captures all datagrams from now on, also those that are lost.
+    /// Starts capturing all datagrams, including those that the network loses.
     pub fn enable_capture(&mut self) {
         self.captured.get_or_insert_default();
     }
 
-    /// All datagrams that were captured.
+    /// Returns the datagrams captured since [`enable_capture`](Self::enable_capture) was called.
     #[must_use]
     pub fn captured(&self) -> &[CapturedDatagram] {
         self.captured.as_deref().unwrap_or_default()
     }
 
-    /// Keeps a trace from now on.
+    /// Starts recording a text [trace](Self::trace) of the run.
     pub fn enable_trace(&mut self) {
         self.trace.text.get_or_insert_default();
     }
 
-    /// The trace, if it is kept: a line for each datagram sent, each event and each crash.
+    /// Returns the text trace, which has a line for each datagram sent, each event and each crash. It is
+    /// empty unless [`enable_trace`](Self::enable_trace) was called.
     #[must_use]
     pub fn trace(&self) -> &str {
         self.trace.text.as_deref().unwrap_or_default()
     }
 
-    /// A hash of all that happened so far: each datagram with its checksum, each event, each crash. Two runs with the
-    /// same hash were the same.
+    /// Returns a hash of the run so far, which covers each datagram's checksum, each event and each crash.
+    /// Equal hashes indicate identical runs.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.trace.hash()
     }
 
-    /// The time since the start of the simulation.
+    /// Returns the simulated time that has passed since the start of the simulation.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.now.since(Moment::default())
     }
 
-    /// The same time, in the type that cores take.
+    /// Returns the current simulated time as a [`Moment`], the time type that the core uses.
     #[must_use]
     pub fn moment(&self) -> Moment {
         self.now
     }
 
-    /// What went over the network so far.
+    /// Returns the counters of all network traffic so far.
     #[must_use]
     pub fn counts(&self) -> TrafficCounts {
         self.counts
     }
 
-    /// All nodes that were ever started.
+    /// Returns the indices of all nodes that were ever started, including those that are down.
     #[must_use]
     pub fn node_indices(&self) -> Vec<NodeIndex> {
         (0..self.nodes.len()).map(NodeIndex).collect()
     }
 
-    // What can be asked of a simulation.
+    // Inspecting nodes.
 
-    /// The address of a node.
+    /// Returns a node's current address, or its default address if the node does not exist yet.
     #[must_use]
-    pub fn address(&self, place: NodeIndex) -> SocketAddr {
-        self.nodes.get(place.0).map_or_else(|| place.address(), |node| node.address)
+    pub fn address(&self, node_index: NodeIndex) -> SocketAddr {
+        self.nodes.get(node_index.0).map_or_else(|| node_index.address(), |node| node.address)
     }
 
-    /// The address from which a node sends to `other`. A node may have an address of each family.
-    pub(crate) fn source_address_for(&self, place: NodeIndex, other: SocketAddr) -> SocketAddr {
-        let address = self.address(place);
-        if address.is_ipv4() == other.is_ipv4() { address } else { place.address_in_family_of(other) }
+    /// Returns the source address that a node uses to send to `destination`. A node may have one address in
+    /// each address family.
+    pub(crate) fn source_address_for(&self, node_index: NodeIndex, destination: SocketAddr) -> SocketAddr {
+        let address = self.address(node_index);
+        if address.is_ipv4() == destination.is_ipv4() {
+            address
+        } else {
+            node_index.address_in_family_of(destination)
+        }
     }
 
-    /// The node at `address`.
+    /// Returns the node that receives traffic for `address`, or `None` if there is none.
     pub(crate) fn node_at_address(&self, address: SocketAddr) -> Option<NodeIndex> {
-        let moved = if self.address_overrides.is_empty() {
+        let overriding_node = if self.address_overrides.is_empty() {
             None
         } else {
             self.address_overrides.get(&address).copied()
         };
-        let place = moved.or_else(|| NodeIndex::from_default_address(address))?;
-        self.nodes.get(place.0).filter(|node| node.config.reach.covers(address)).map(|_| place)
+        let node_index = overriding_node.or_else(|| NodeIndex::from_default_address(address))?;
+        self.nodes.get(node_index.0).filter(|node| node.config.reach.covers(address)).map(|_| node_index)
     }
 
-    /// Moves a node to `address`, in the place of the node that was there.
-    pub(crate) fn move_to_address(&mut self, place: NodeIndex, address: SocketAddr) {
-        self.nodes[place.0].address = address;
-        self.address_overrides.insert(address, place);
+    /// Moves a node to `address`, replacing any node that was there.
+    pub(crate) fn move_to_address(&mut self, node_index: NodeIndex, address: SocketAddr) {
+        self.nodes[node_index.0].address = address;
+        self.address_overrides.insert(address, node_index);
     }
 
-    /// How many bytes of datagrams came in at a node's address, whether or not the node took them.
+    /// Returns the total bytes of the datagrams that have arrived for a node, whether or not the node handled
+    /// them.
     #[must_use]
-    pub fn received_bytes(&self, place: NodeIndex) -> u64 {
-        self.nodes[place.0].received_bytes
+    pub fn received_bytes(&self, node_index: NodeIndex) -> u64 {
+        self.nodes[node_index.0].received_bytes
     }
 
-    /// The core of a node.
+    /// Returns the protocol core of a running node.
     ///
     /// # Panics
     /// If the node is down.
     #[must_use]
-    pub fn core(&self, place: NodeIndex) -> &Gossiper {
-        self.nodes[place.0].core.as_ref().expect("the node is up")
+    pub fn core(&self, node_index: NodeIndex) -> &Gossiper {
+        self.nodes[node_index.0].core.as_ref().expect("the node is up")
     }
 
-    /// Whether a node runs.
+    /// Returns whether a node's process exists. A paused node counts as up.
     #[must_use]
-    pub fn is_up(&self, place: NodeIndex) -> bool {
-        self.nodes[place.0].core.is_some()
+    pub fn is_up(&self, node_index: NodeIndex) -> bool {
+        self.nodes[node_index.0].core.is_some()
     }
 
-    /// By what other nodes know a node.
+    /// Returns the [`NodeId`] by which peers identify a node.
     #[must_use]
-    pub fn id(&self, place: NodeIndex) -> NodeId {
-        self.nodes[place.0].id
+    pub fn id(&self, node_index: NodeIndex) -> NodeId {
+        self.nodes[node_index.0].id
     }
 
-    /// A node's name.
+    /// Returns a node's name.
     #[must_use]
-    pub fn name(&self, place: NodeIndex) -> &NodeName {
-        &self.nodes[place.0].name
+    pub fn name(&self, node_index: NodeIndex) -> &NodeName {
+        &self.nodes[node_index.0].name
     }
 
-    /// What `viewer` shows under `key` of `owner`.
+    /// Returns the value that `viewer` holds for `key` of `owner`, or `None` if it holds none.
     #[must_use]
     pub fn value(&self, viewer: NodeIndex, owner: NodeIndex, key: &str) -> Option<VersionedValue> {
         Some(self.core(viewer).value(self.name(owner), key)?.1)
     }
 
-    /// What `viewer` knows of `subject`. `None` if it does not know it.
+    /// Returns `viewer`'s membership record of `subject`, or `None` if `viewer` does not know `subject`.
     #[must_use]
     pub fn member(&self, viewer: NodeIndex, subject: NodeIndex) -> Option<tidings_core::Member> {
         Some(self.core(viewer).state(self.name(subject), self.now)?.member)
     }
 
-    /// The events of a node so far, each with its time.
+    /// Returns all events that a node has emitted so far, each with its time.
     #[must_use]
-    pub fn events(&self, place: NodeIndex) -> &[(Moment, Event)] {
-        &self.nodes[place.0].events
+    pub fn events(&self, node_index: NodeIndex) -> &[(Moment, Event)] {
+        &self.nodes[node_index.0].events
     }
 
-    /// The answers to a node's requests so far.
-    pub fn answers(&self, place: NodeIndex) -> &[RequestAnswer] {
-        &self.nodes[place.0].request_answers
+    /// Returns the outcomes of a node's change requests so far.
+    pub fn answers(&self, node_index: NodeIndex) -> &[RequestAnswer] {
+        &self.nodes[node_index.0].request_answers
     }
 
-    /// Whether all running nodes hold the same state of the nodes that they take for live.
+    /// Returns whether all running nodes hold the same state of the nodes that they consider live.
     #[must_use]
     pub fn has_converged(&self) -> bool {
         let mut digests = self.nodes.iter().filter_map(SimNode::digest);
-        let first = digests.next();
-        digests.all(|digest| Some(digest) == first)
+        let first_digest = digests.next();
+        digests.all(|digest| Some(digest) == first_digest)
     }
 
-    // How time passes.
+    // Advancing time.
 
-    /// Lets `span` pass.
-    pub fn run(&mut self, span: Duration) {
-        let end = self.now + span;
-        while self.process_next_event(end) {}
-        self.now = end;
+    /// Runs the simulation for `duration` of simulated time.
+    pub fn run(&mut self, duration: Duration) {
+        let deadline = self.now + duration;
+        while self.process_next_event(deadline) {}
+        self.now = deadline;
     }
 
-    /// Lets time pass until `done` is true, for `limit` at most. Returns how long it took. `None` if `done` never was
-    /// true.
-    pub fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
+    /// Runs the simulation until `condition` is true, for at most `timeout`. Returns the time that passed, or
+    /// `None` if the condition did not become true.
+    pub fn run_until(&mut self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> Option<Duration> {
         let start = self.now;
-        let end = self.now + limit;
-        while !done(self) {
-            if !self.process_next_event(end) {
-                self.now = end;
+        let deadline = self.now + timeout;
+        while !condition(self) {
+            if !self.process_next_event(deadline) {
+                self.now = deadline;
                 return None;
             }
         }
         Some(self.now.since(start))
     }
 
-    /// Lets time pass until `holds` is true of each of `places`, for `limit` at most. `holds` is asked of a node only
-    /// after something happened to it. Returns how long it took for each node, in order of time. If time ran out, there
-    /// are fewer times than places.
+    /// Runs the simulation until `condition` has been true for each of the given nodes, for at most
+    /// `timeout`.
+    ///
+    /// Returns the time that each node needed, in ascending order. After a timeout, the result has fewer
+    /// entries than there are nodes. The condition is tested once at the start, and then only after a node
+    /// has handled an input.
     pub fn run_until_each(
         &mut self,
-        places: &[NodeIndex],
-        limit: Duration,
-        holds: impl Fn(&Gossiper) -> bool,
+        node_indices: &[NodeIndex],
+        timeout: Duration,
+        condition: impl Fn(&Gossiper) -> bool,
     ) -> Vec<Duration> {
         let start = self.now;
-        let end = self.now + limit;
-        let mut waiting: BTreeSet<NodeIndex> = places.iter().copied().collect();
-        let mut times = Vec::new();
-        self.changed_nodes = Some(waiting.clone());
+        let deadline = self.now + timeout;
+        let mut pending_nodes: BTreeSet<NodeIndex> = node_indices.iter().copied().collect();
+        let mut elapsed_times = Vec::new();
+        self.changed_nodes = Some(pending_nodes.clone());
         loop {
-            for place in self.changed_nodes.replace(BTreeSet::new()).unwrap_or_default() {
-                let core = self.nodes[place.0].core.as_ref();
-                if waiting.contains(&place) && core.is_some_and(&holds) {
-                    waiting.remove(&place);
-                    times.push(self.now.since(start));
+            for node_index in self.changed_nodes.replace(BTreeSet::new()).unwrap_or_default() {
+                let core = self.nodes[node_index.0].core.as_ref();
+                if pending_nodes.contains(&node_index) && core.is_some_and(&condition) {
+                    pending_nodes.remove(&node_index);
+                    elapsed_times.push(self.now.since(start));
                 }
             }
-            if waiting.is_empty() || !self.process_next_event(end) {
+            if pending_nodes.is_empty() || !self.process_next_event(deadline) {
                 self.changed_nodes = None;
-                return times;
+                return elapsed_times;
             }
         }
     }
 
-    /// Lets the next thing happen, if it is due by `end`. Returns whether anything did. Nothing happens once a promise
-    /// is broken.
-    fn process_next_event(&mut self, end: Moment) -> bool {
+    /// Processes the next event if it is due by `deadline`, and returns whether there was one. No events are
+    /// processed after a violation.
+    fn process_next_event(&mut self, deadline: Moment) -> bool {
         if self.checker.as_ref().is_some_and(|checker| checker.first_violation().is_some()) {
             return false;
         }
-        let Some((at, to, what)) = self.queue.pop_due(end) else { return false };
-        self.now = at;
-        if let SimEvent::ProcessorFreed { host } = what {
+        let Some((due_at, node_index, event)) = self.queue.pop_due(deadline) else { return false };
+        self.now = due_at;
+        if let SimEvent::ProcessorFreed { host } = event {
             self.free_processor(host);
             return true;
         }
-        let Some(what) = self.queue_for_processor(to, what) else { return true };
-        if let Some(later) = self.defer_if_busy(to, &what) {
-            self.schedule_event(later, to, what);
+        let Some(event) = self.queue_for_processor(node_index, event) else { return true };
+        if let Some(retry_at) = self.defer_if_busy(node_index, &event) {
+            self.schedule_event(retry_at, node_index, event);
             return true;
         }
-        self.mark_changed(to);
-        match what {
-            SimEvent::DatagramArrived { from, bytes } => self.receive_datagram(to, from, bytes),
-            SimEvent::StreamEvent { endpoint: end, event: what } => self.on_stream_event(to, end, what),
-            SimEvent::SaveCompleted { boot_count: life } if self.nodes[to.0].boot_count == life => {
-                self.on_save_completed(to);
+        self.mark_changed(node_index);
+        match event {
+            SimEvent::DatagramArrived { from, bytes } => self.receive_datagram(node_index, from, bytes),
+            SimEvent::StreamEvent { endpoint, event } => self.on_stream_event(node_index, endpoint, event),
+            SimEvent::SaveCompleted { boot_count } if self.nodes[node_index.0].boot_count == boot_count => {
+                self.on_save_completed(node_index);
             }
-            SimEvent::TimerFired { boot_count: life }
-                if self.nodes[to.0].boot_count == life && self.nodes[to.0].next_timer_at == at =>
+            SimEvent::TimerFired { boot_count }
+                if self.nodes[node_index.0].boot_count == boot_count
+                    && self.nodes[node_index.0].next_timer_at == due_at =>
             {
-                self.nodes[to.0].next_timer_at = Moment::NEVER;
-                self.on_timer(to);
+                self.nodes[node_index.0].next_timer_at = Moment::NEVER;
+                self.on_timer(node_index);
             }
             SimEvent::SaveCompleted { .. }
             | SimEvent::TimerFired { .. }
@@ -342,42 +363,44 @@ impl Simulation {
         true
     }
 
-    /// Until when `what` has to wait, if the node is busy or paused.
-    fn defer_if_busy(&mut self, place: NodeIndex, what: &SimEvent) -> Option<Moment> {
-        let node = &mut self.nodes[place.0];
-        // Streams wait for a paused node.
-        if node.pause.is_some() && matches!(what, SimEvent::StreamEvent { .. }) {
+    /// Returns the time to which `event` must be deferred because its node is busy or paused, or `None` if it
+    /// can be handled now. Handling a message marks a slow node as busy.
+    fn defer_if_busy(&mut self, node_index: NodeIndex, event: &SimEvent) -> Option<Moment> {
+        let node = &mut self.nodes[node_index.0];
+        // Streams are reliable, so their events are never dropped during a pause.
+        if node.pause.is_some() && matches!(event, SimEvent::StreamEvent { .. }) {
             return Some(self.now + SimNode::PAUSED_STREAM_RETRY_DELAY);
         }
-        if node.processing_delay.is_zero() || matches!(what, SimEvent::SaveCompleted { .. }) {
+        if node.processing_delay.is_zero() || matches!(event, SimEvent::SaveCompleted { .. }) {
             return None;
         }
         if node.busy_until > self.now {
-            if let SimEvent::TimerFired { boot_count: life } = what
-                && *life == node.boot_count
+            if let SimEvent::TimerFired { boot_count } = event
+                && *boot_count == node.boot_count
                 && node.next_timer_at == self.now
             {
                 node.next_timer_at = node.busy_until;
             }
             return Some(node.busy_until);
         }
-        if !matches!(what, SimEvent::TimerFired { .. }) {
+        if !matches!(event, SimEvent::TimerFired { .. }) {
             node.busy_until = self.now + node.processing_delay;
         }
         if let Some(checker) = &mut self.checker {
-            checker.on_stall(self.now, place);
+            checker.on_stall(self.now, node_index);
         }
         None
     }
 
-    pub(crate) fn schedule_event(&mut self, at: Moment, to: NodeIndex, what: SimEvent) {
-        self.queue.push(at, to, what);
+    pub(crate) fn schedule_event(&mut self, due_at: Moment, node_index: NodeIndex, event: SimEvent) {
+        self.queue.push(due_at, node_index, event);
     }
 
-    /// Notes that something happened to a node, if anything waits for that.
-    pub(crate) fn mark_changed(&mut self, place: NodeIndex) {
-        if let Some(touched) = &mut self.changed_nodes {
-            touched.insert(place);
+    /// Records that a node has handled an input, so that a running [`Self::run_until_each`] tests the node
+    /// again.
+    pub(crate) fn mark_changed(&mut self, node_index: NodeIndex) {
+        if let Some(changed_nodes) = &mut self.changed_nodes {
+            changed_nodes.insert(node_index);
         }
     }
 }

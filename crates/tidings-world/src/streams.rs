@@ -1,4 +1,7 @@
-//! Streams between simulated nodes. They are ordered and never lose anything, apart from the faults of the network.
+//! Simulated streams, which stand in for the TCP connections that nodes use to transfer large state.
+//!
+//! A stream is reliable and ordered. Data on a cut link is retransmitted until the link heals, and a
+//! [`StreamFault`] can refuse, stall, slow or break a stream.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +15,7 @@ use crate::node::NodeIndex;
 use crate::queue::SimEvent;
 use crate::simulation::Simulation;
 
-/// One end of a stream.
+/// One end of a stream, identified by the node, that node's boot count and its local stream id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StreamEndpoint {
     node_index: NodeIndex,
@@ -20,10 +23,11 @@ pub(crate) struct StreamEndpoint {
     stream: StreamId,
 }
 
-/// All streams.
+/// The state of all open streams in a simulation.
 #[derive(Debug, Default)]
 pub(crate) struct StreamTable {
-    /// For each end of a stream, the other end, and the messages that wait until the stream is open.
+    /// The state of each open stream endpoint, including its peer and the frames that wait for the stream to
+    /// open.
     by_endpoint: BTreeMap<StreamEndpoint, StreamState>,
 }
 
@@ -31,38 +35,39 @@ pub(crate) struct StreamTable {
 struct StreamState {
     peer: Option<StreamEndpoint>,
     pending_frames: Vec<Vec<u8>>,
-    /// When the last message arrives. No message overtakes another one.
+    /// When the most recently sent frame arrives. Later frames never arrive earlier, which keeps the stream
+    /// ordered.
     last_arrival_at: Moment,
     frames_sent: u32,
 }
 
-/// What was lost on a cut link: a request for a stream to a node, or bytes.
+/// A connection request or frame that was lost on a cut link and must be sent again.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Retransmission {
     Connect(NodeIndex),
     Frame(Vec<u8>),
 }
 
-/// After how long something lost is sent again.
+/// The delay before a connection request or frame that was lost on a cut link is sent again.
 const RETRANSMIT_DELAY: Duration = Duration::from_secs(1);
 
-/// Something that happens to an end of a stream.
+/// A future event at one endpoint of a stream.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StreamEvent {
     ConnectRequested {
         initiator: StreamEndpoint,
     },
-    /// What was lost is sent again.
+    /// The retransmission timer for a lost connection request or frame has expired.
     Retransmit(Retransmission),
     Opened {
         peer: StreamEndpoint,
     },
-    /// A message that takes several seconds on a slow link, and how many of its bytes are still to be sent.
+    /// The next second of sending a frame that takes several seconds on a slow link.
     Sending {
         bytes: Vec<u8>,
         remaining_bytes: usize,
     },
-    /// A part of a message arrives.
+    /// Part of a frame has arrived, but the frame is not complete yet.
     Progress,
     Frame(Vec<u8>),
     Written,
@@ -70,200 +75,218 @@ pub(crate) enum StreamEvent {
 }
 
 impl Simulation {
-    fn stream_endpoint(&self, place: NodeIndex, stream: StreamId) -> StreamEndpoint {
-        StreamEndpoint { node_index: place, boot_count: self.nodes[place.0].boot_count, stream }
+    fn stream_endpoint(&self, node_index: NodeIndex, stream: StreamId) -> StreamEndpoint {
+        StreamEndpoint { node_index, boot_count: self.nodes[node_index.0].boot_count, stream }
     }
 
-    fn schedule_stream_event(&mut self, at: Moment, end: StreamEndpoint, what: StreamEvent) {
-        self.schedule_event(at, end.node_index, SimEvent::StreamEvent { endpoint: end, event: what });
+    fn schedule_stream_event(&mut self, due_at: Moment, endpoint: StreamEndpoint, event: StreamEvent) {
+        self.schedule_event(due_at, endpoint.node_index, SimEvent::StreamEvent { endpoint, event });
     }
 
     fn sample_stream_arrival_time(&mut self) -> Moment {
         self.now + self.network.sample_latency(&mut self.rng)
     }
 
-    /// `place` opens a stream to the node at `to`.
-    pub(crate) fn open_stream(&mut self, place: NodeIndex, stream: StreamId, to: SocketAddr) {
-        let by = self.stream_endpoint(place, stream);
+    /// Starts to open a stream from the node at `node_index` to the address `to`.
+    pub(crate) fn open_stream(&mut self, node_index: NodeIndex, stream: StreamId, to: SocketAddr) {
+        let initiator = self.stream_endpoint(node_index, stream);
         self.counts.streams += 1;
-        self.streams.by_endpoint.insert(by, StreamState::default());
-        let at = self.sample_stream_arrival_time();
-        let known = self.node_at_address(to);
-        let refused = |to: &NodeIndex| self.network.stream_fault(place, *to) == StreamFault::Refused;
-        let Some(to) = known.filter(|to| !refused(to)) else {
-            return self.schedule_stream_event(at, by, StreamEvent::Closed(StreamEnd::Refused));
+        self.streams.by_endpoint.insert(initiator, StreamState::default());
+        let arrival_at = self.sample_stream_arrival_time();
+        let acceptor = self.node_at_address(to);
+        let is_refused = |to: &NodeIndex| self.network.stream_fault(node_index, *to) == StreamFault::Refused;
+        let Some(to) = acceptor.filter(|to| !is_refused(to)) else {
+            self.schedule_stream_event(arrival_at, initiator, StreamEvent::Closed(StreamEnd::Refused));
+            return;
         };
-        self.request_connection(at, by, to);
+        self.request_connection(arrival_at, initiator, to);
     }
 
-    /// Asks `to` for a stream, again and again while the link is cut.
-    fn request_connection(&mut self, at: Moment, by: StreamEndpoint, to: NodeIndex) {
-        if self.network.is_cut(by.node_index, to) {
-            return self.schedule_stream_event(
-                at + RETRANSMIT_DELAY,
-                by,
-                StreamEvent::Retransmit(Retransmission::Connect(to)),
-            );
+    /// Sends a connection request to node `to`, or schedules a retransmission if the link is cut.
+    fn request_connection(&mut self, arrival_at: Moment, initiator: StreamEndpoint, to: NodeIndex) {
+        if self.network.is_cut(initiator.node_index, to) {
+            let retry = StreamEvent::Retransmit(Retransmission::Connect(to));
+            self.schedule_stream_event(arrival_at + RETRANSMIT_DELAY, initiator, retry);
+            return;
         }
         self.schedule_event(
-            at,
+            arrival_at,
             to,
-            SimEvent::StreamEvent { endpoint: by, event: StreamEvent::ConnectRequested { initiator: by } },
+            SimEvent::StreamEvent { endpoint: initiator, event: StreamEvent::ConnectRequested { initiator } },
         );
     }
 
-    pub(crate) fn send_frame(&mut self, place: NodeIndex, stream: StreamId, message: &Message) {
-        let node = &self.nodes[place.0];
+    pub(crate) fn send_frame(&mut self, node_index: NodeIndex, stream: StreamId, message: &Message) {
+        let node = &self.nodes[node_index.0];
         let bytes = node.seal.encode(message);
         self.counts.record_frame(message, bytes.len());
         if let Some(checker) = &mut self.checker {
-            checker.on_frame_sent(self.now, place, node, message, bytes.len());
+            checker.on_frame_sent(self.now, node_index, node, message, bytes.len());
         }
-        let end = self.stream_endpoint(place, stream);
-        let Some(link) = self.streams.by_endpoint.get_mut(&end) else { return };
-        match link.peer {
-            None => link.pending_frames.push(bytes),
-            Some(_) => self.send_frame_throttled(end, bytes.len(), bytes),
+        let endpoint = self.stream_endpoint(node_index, stream);
+        let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
+        match state.peer {
+            None => state.pending_frames.push(bytes),
+            Some(_) => self.send_frame_throttled(endpoint, bytes.len(), bytes),
         }
     }
 
-    /// Sends one second's worth of the last `left` bytes of a message, or delivers the message if less is left.
-    fn send_frame_throttled(&mut self, end: StreamEndpoint, left: usize, bytes: Vec<u8>) {
-        let Some(other) = self.streams.by_endpoint.get(&end).and_then(|link| link.peer) else { return };
-        let per_second = self.network.bandwidth.map_or(usize::MAX, |bandwidth| bandwidth.get() as usize);
-        if left <= per_second {
-            return self.transmit_frame(end, bytes);
+    /// Sends one second's worth of a frame's `remaining_bytes` at the link's bandwidth, or transmits the
+    /// frame if no more than that remains.
+    fn send_frame_throttled(&mut self, endpoint: StreamEndpoint, remaining_bytes: usize, bytes: Vec<u8>) {
+        let Some(peer) = self.streams.by_endpoint.get(&endpoint).and_then(|state| state.peer) else { return };
+        let bytes_per_second =
+            self.network.bandwidth.map_or(usize::MAX, |bandwidth| bandwidth.get() as usize);
+        if remaining_bytes <= bytes_per_second {
+            self.transmit_frame(endpoint, bytes);
+            return;
         }
-        let at = self.now + Duration::from_secs(1);
-        if self.network.stream_fault(end.node_index, other.node_index) != StreamFault::Stalled
-            && !self.network.is_cut(end.node_index, other.node_index)
+        let next_chunk_at = self.now + Duration::from_secs(1);
+        if self.network.stream_fault(endpoint.node_index, peer.node_index) != StreamFault::Stalled
+            && !self.network.is_cut(endpoint.node_index, peer.node_index)
         {
-            self.schedule_stream_event(at, other, StreamEvent::Progress);
+            self.schedule_stream_event(next_chunk_at, peer, StreamEvent::Progress);
         }
         self.schedule_stream_event(
-            at,
-            end,
-            StreamEvent::Sending { bytes, remaining_bytes: left - per_second },
+            next_chunk_at,
+            endpoint,
+            StreamEvent::Sending { bytes, remaining_bytes: remaining_bytes - bytes_per_second },
         );
     }
 
-    fn transmit_frame(&mut self, end: StreamEndpoint, bytes: Vec<u8>) {
-        let arrival = self.sample_stream_arrival_time();
-        let Some(link) = self.streams.by_endpoint.get_mut(&end) else { return };
-        let Some(other) = link.peer else { return };
-        let fault = self.network.stream_fault(end.node_index, other.node_index);
-        link.frames_sent += 1;
-        let slow = if let StreamFault::Slow(span) = fault { span } else { Duration::ZERO };
-        link.last_arrival_at = link.last_arrival_at.max(arrival) + slow;
-        let last = link.last_arrival_at;
-        let frames = link.frames_sent;
+    fn transmit_frame(&mut self, endpoint: StreamEndpoint, bytes: Vec<u8>) {
+        let earliest_arrival_at = self.sample_stream_arrival_time();
+        let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
+        let Some(peer) = state.peer else { return };
+        let fault = self.network.stream_fault(endpoint.node_index, peer.node_index);
+        state.frames_sent += 1;
+        let extra_delay = if let StreamFault::Slow(delay) = fault { delay } else { Duration::ZERO };
+        state.last_arrival_at = state.last_arrival_at.max(earliest_arrival_at) + extra_delay;
+        let arrival_at = state.last_arrival_at;
+        let frames_sent = state.frames_sent;
         if fault == StreamFault::Stalled {
             return;
         }
-        if self.network.is_cut(end.node_index, other.node_index) {
-            return self.schedule_stream_event(
-                last + RETRANSMIT_DELAY,
-                end,
-                StreamEvent::Retransmit(Retransmission::Frame(bytes)),
-            );
+        if self.network.is_cut(endpoint.node_index, peer.node_index) {
+            let retry = StreamEvent::Retransmit(Retransmission::Frame(bytes));
+            self.schedule_stream_event(arrival_at + RETRANSMIT_DELAY, endpoint, retry);
+            return;
         }
-        if matches!(fault, StreamFault::Broken(most) if frames > most) {
-            self.schedule_stream_event(last, other, StreamEvent::Closed(StreamEnd::Broken));
-            return self.schedule_stream_event(last, end, StreamEvent::Closed(StreamEnd::Broken));
+        if matches!(fault, StreamFault::Broken(max_frames) if frames_sent > max_frames) {
+            self.schedule_stream_event(arrival_at, peer, StreamEvent::Closed(StreamEnd::Broken));
+            self.schedule_stream_event(arrival_at, endpoint, StreamEvent::Closed(StreamEnd::Broken));
+            return;
         }
-        self.schedule_stream_event(last, other, StreamEvent::Frame(bytes));
-        self.schedule_stream_event(last, end, StreamEvent::Written);
+        self.schedule_stream_event(arrival_at, peer, StreamEvent::Frame(bytes));
+        self.schedule_stream_event(arrival_at, endpoint, StreamEvent::Written);
     }
 
-    pub(crate) fn close_stream(&mut self, place: NodeIndex, stream: StreamId) {
-        let end = self.stream_endpoint(place, stream);
-        if let Some(link) = self.streams.by_endpoint.remove(&end) {
-            let at = self.sample_stream_arrival_time().max(link.last_arrival_at);
-            if let Some(other) = link.peer {
-                self.schedule_stream_event(at, other, StreamEvent::Closed(StreamEnd::Broken));
+    pub(crate) fn close_stream(&mut self, node_index: NodeIndex, stream: StreamId) {
+        let endpoint = self.stream_endpoint(node_index, stream);
+        if let Some(state) = self.streams.by_endpoint.remove(&endpoint) {
+            let arrival_at = self.sample_stream_arrival_time().max(state.last_arrival_at);
+            if let Some(peer) = state.peer {
+                self.schedule_stream_event(arrival_at, peer, StreamEvent::Closed(StreamEnd::Broken));
             }
         }
     }
 
     /// Breaks all streams of a node that crashes.
-    pub(crate) fn break_streams(&mut self, place: NodeIndex) {
-        let ends: Vec<StreamEndpoint> =
-            self.streams.by_endpoint.keys().filter(|end| end.node_index == place).copied().collect();
-        ends.into_iter().for_each(|end| self.close_stream(place, end.stream));
+    pub(crate) fn break_streams(&mut self, node_index: NodeIndex) {
+        let endpoints: Vec<StreamEndpoint> = self
+            .streams
+            .by_endpoint
+            .keys()
+            .filter(|endpoint| endpoint.node_index == node_index)
+            .copied()
+            .collect();
+        for endpoint in endpoints {
+            self.close_stream(node_index, endpoint.stream);
+        }
     }
 
-    pub(crate) fn on_stream_event(&mut self, place: NodeIndex, end: StreamEndpoint, what: StreamEvent) {
-        if let StreamEvent::ConnectRequested { initiator: by } = what {
-            return self.accept_stream(place, by);
-        }
-        if self.nodes[place.0].boot_count != end.boot_count || !self.is_up(place) {
+    pub(crate) fn on_stream_event(
+        &mut self,
+        node_index: NodeIndex,
+        endpoint: StreamEndpoint,
+        event: StreamEvent,
+    ) {
+        if let StreamEvent::ConnectRequested { initiator } = event {
+            self.accept_stream(node_index, initiator);
             return;
         }
-        let stream = end.stream;
-        match what {
-            StreamEvent::Opened { peer: other } => {
-                let Some(link) = self.streams.by_endpoint.get_mut(&end) else { return };
-                link.peer = Some(other);
-                let waiting = std::mem::take(&mut link.pending_frames);
-                waiting.into_iter().for_each(|bytes| self.transmit_frame(end, bytes));
+        if self.nodes[node_index.0].boot_count != endpoint.boot_count || !self.is_up(node_index) {
+            return;
+        }
+        let stream = endpoint.stream;
+        match event {
+            StreamEvent::Opened { peer } => {
+                let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
+                state.peer = Some(peer);
+                let pending_frames = std::mem::take(&mut state.pending_frames);
+                for bytes in pending_frames {
+                    self.transmit_frame(endpoint, bytes);
+                }
             }
-            StreamEvent::Sending { bytes, remaining_bytes: left } => {
-                self.send_frame_throttled(end, left, bytes);
+            StreamEvent::Sending { bytes, remaining_bytes } => {
+                self.send_frame_throttled(endpoint, remaining_bytes, bytes);
             }
             StreamEvent::Progress => {
-                self.drive_core(place, |core, now| core.handle_stream_progress(now, stream));
+                self.drive_core(node_index, |core, now| core.handle_stream_progress(now, stream));
             }
-            StreamEvent::Frame(bytes) => self.receive_frame(end, &bytes),
-            StreamEvent::Retransmit(Retransmission::Frame(bytes)) => self.transmit_frame(end, bytes),
+            StreamEvent::Frame(bytes) => self.receive_frame(endpoint, &bytes),
+            StreamEvent::Retransmit(Retransmission::Frame(bytes)) => self.transmit_frame(endpoint, bytes),
             StreamEvent::Retransmit(Retransmission::Connect(to))
-                if self.streams.by_endpoint.contains_key(&end) =>
+                if self.streams.by_endpoint.contains_key(&endpoint) =>
             {
-                let at = self.sample_stream_arrival_time();
-                self.request_connection(at, end, to);
+                let arrival_at = self.sample_stream_arrival_time();
+                self.request_connection(arrival_at, endpoint, to);
             }
-            StreamEvent::Written if self.streams.by_endpoint.contains_key(&end) => {
-                self.drive_core(place, |core, now| core.handle_stream_written(now, stream));
+            StreamEvent::Written if self.streams.by_endpoint.contains_key(&endpoint) => {
+                self.drive_core(node_index, |core, now| core.handle_stream_written(now, stream));
             }
-            StreamEvent::Closed(how) if self.streams.by_endpoint.remove(&end).is_some() => {
-                self.drive_core(place, |core, now| core.handle_stream_closed(now, stream, how));
+            StreamEvent::Closed(reason) if self.streams.by_endpoint.remove(&endpoint).is_some() => {
+                self.drive_core(node_index, |core, now| core.handle_stream_closed(now, stream, reason));
             }
             StreamEvent::Written | StreamEvent::Closed(_) => {}
             StreamEvent::ConnectRequested { .. } | StreamEvent::Retransmit(_) => {}
         }
     }
 
-    fn accept_stream(&mut self, place: NodeIndex, by: StreamEndpoint) {
-        let back = self.sample_stream_arrival_time();
-        if !self.is_up(place) {
-            return self.schedule_stream_event(back, by, StreamEvent::Closed(StreamEnd::Refused));
+    fn accept_stream(&mut self, node_index: NodeIndex, initiator: StreamEndpoint) {
+        let reply_at = self.sample_stream_arrival_time();
+        if !self.is_up(node_index) {
+            self.schedule_stream_event(reply_at, initiator, StreamEvent::Closed(StreamEnd::Refused));
+            return;
         }
-        match self.drive_core(place, Gossiper::handle_stream) {
-            None => self.schedule_stream_event(back, by, StreamEvent::Closed(StreamEnd::Broken)),
+        match self.drive_core(node_index, Gossiper::handle_stream) {
+            None => self.schedule_stream_event(reply_at, initiator, StreamEvent::Closed(StreamEnd::Broken)),
             Some(stream) => {
-                let here = self.stream_endpoint(place, stream);
+                let local_endpoint = self.stream_endpoint(node_index, stream);
                 self.streams
                     .by_endpoint
-                    .insert(here, StreamState { peer: Some(by), ..StreamState::default() });
-                self.schedule_stream_event(back, by, StreamEvent::Opened { peer: here });
+                    .insert(local_endpoint, StreamState { peer: Some(initiator), ..StreamState::default() });
+                self.schedule_stream_event(reply_at, initiator, StreamEvent::Opened { peer: local_endpoint });
             }
         }
     }
 
-    fn receive_frame(&mut self, end: StreamEndpoint, bytes: &[u8]) {
-        if !self.streams.by_endpoint.contains_key(&end) {
+    fn receive_frame(&mut self, endpoint: StreamEndpoint, bytes: &[u8]) {
+        if !self.streams.by_endpoint.contains_key(&endpoint) {
             return;
         }
-        let node = &self.nodes[end.node_index.0];
-        let mut frames = FrameDecoder::new(node.config.max_stream_message_len());
-        frames.push(&frame(bytes));
-        let message = frames.next_message().ok().flatten().and_then(|bytes| node.seal.decode(&bytes).ok());
+        let node = &self.nodes[endpoint.node_index.0];
+        let mut decoder = FrameDecoder::new(node.config.max_stream_message_len());
+        decoder.push(&frame(bytes));
+        let message = decoder.next_message().ok().flatten().and_then(|bytes| node.seal.decode(&bytes).ok());
         let Some(message) = message else {
-            self.close_stream(end.node_index, end.stream);
-            return self.drive_core(end.node_index, |core, now| {
-                core.handle_stream_closed(now, end.stream, StreamEnd::Broken);
+            self.close_stream(endpoint.node_index, endpoint.stream);
+            self.drive_core(endpoint.node_index, |core, now| {
+                core.handle_stream_closed(now, endpoint.stream, StreamEnd::Broken);
             });
+            return;
         };
-        let peer = MessageSource::Stream { stream: end.stream, len: bytes.len() };
-        self.deliver_message(end.node_index, peer, message);
+        let source = MessageSource::Stream { stream: endpoint.stream, len: bytes.len() };
+        self.deliver_message(endpoint.node_index, source, message);
     }
 }

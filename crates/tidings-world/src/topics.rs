@@ -1,4 +1,7 @@
-//! Nodes publish, and readers get what was published.
+//! Publishing and subscribing to topics in a simulation.
+//!
+//! Simulated subscribers read from their node's core after each step, and keep all deliveries for tests to
+//! inspect. A subscriber can resume at another node, for example after a crash.
 
 use std::time::Duration;
 
@@ -7,179 +10,197 @@ use tidings_core::{Delivery, Moment, NodeId, PublishError, Topic, TopicReader, V
 use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
-/// The number of a subscriber in a simulation, from 0 on.
+/// The zero-based index of a subscriber within a simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriberId(pub usize);
 
-/// A reader, and what it got.
+/// A simulated subscriber: its topic reader, and everything delivered to it so far.
 #[derive(Debug)]
 pub(crate) struct Subscription {
-    /// The node that it is at, and whether that has not crashed since.
+    /// The node that the subscriber reads from, or last read from.
     node_index: NodeIndex,
+    /// Whether the subscriber is still reading. False from the crash of its node until it resubscribes.
     is_attached: bool,
     reader: TopicReader,
     deliveries: Vec<(Moment, Delivery)>,
 }
 
 impl Subscription {
-    fn is_attached_to(&self, place: NodeIndex) -> bool {
-        self.is_attached && self.node_index == place
+    fn is_attached_to(&self, node_index: NodeIndex) -> bool {
+        self.is_attached && self.node_index == node_index
     }
 }
 
 impl Simulation {
-    /// Lets a node publish `text` on `topic`.
+    /// Publishes `text` to `topic` at a node, and returns the message's sequence number.
     ///
     /// # Panics
-    /// If the node refuses, or is down, or if there can be no such topic.
-    pub fn publish(&mut self, place: NodeIndex, topic: &str, text: &str) -> u64 {
-        self.try_publish(place, topic, text).expect("the node publishes")
+    /// If the node refuses the message or is down, or if the topic name is invalid.
+    pub fn publish(&mut self, node_index: NodeIndex, topic: &str, text: &str) -> u64 {
+        self.try_publish(node_index, topic, text).expect("the node publishes")
     }
 
-    /// Lets a node publish `text` on `topic`. Returns the number of the message.
+    /// Publishes `text` to `topic` at a node, and returns the message's sequence number.
     ///
     /// # Errors
-    /// The node refuses.
+    /// If the node refuses the message.
     ///
     /// # Panics
-    /// If the node is down, or if there can be no such topic.
-    pub fn try_publish(&mut self, place: NodeIndex, topic: &str, text: &str) -> Result<u64, PublishError> {
+    /// If the node is down, or if the topic name is invalid.
+    pub fn try_publish(
+        &mut self,
+        node_index: NodeIndex,
+        topic: &str,
+        text: &str,
+    ) -> Result<u64, PublishError> {
         let topic = Topic::new(topic).expect("a proper topic");
         let value = Value::from(text);
-        let node = &mut self.nodes[place.0];
+        let node = &mut self.nodes[node_index.0];
         let now = node.local_time(self.now);
         let core = node.core_mut().expect("the node is up");
-        let published = core.publish(now, &topic, value.clone());
-        if let Ok(seq) = published {
-            self.trace.record_line(self.now, place, format_args!("publishes {seq} on {topic}"));
-            // The checker is told of it before any reader gets it.
+        let result = core.publish(now, &topic, value.clone());
+        if let Ok(seq) = result {
+            self.trace.record_line(self.now, node_index, format_args!("publishes {seq} on {topic}"));
+            // The checker must know of the message before any subscriber receives it.
             if let Some(checker) = &mut self.checker {
-                checker.on_publish(self.now, place, &topic, seq, value);
+                checker.on_publish(self.now, node_index, &topic, seq, value);
             }
         }
-        self.mark_changed(place);
-        self.drain_core_output(place);
-        published
+        self.mark_changed(node_index);
+        self.drain_core_output(node_index);
+        result
     }
 
-    /// Lets a reader at a node get what is published on `topic` from now on, and what was published in the last `since`.
+    /// Subscribes to `topic` at a node. The subscriber receives future messages, and those published within
+    /// the last `lookback`.
     ///
     /// # Panics
-    /// If the node is down, or if there can be no such topic.
-    pub fn subscribe(&mut self, place: NodeIndex, topic: &str, since: Duration) -> SubscriberId {
+    /// If the node is down, or if the topic name is invalid.
+    pub fn subscribe(&mut self, node_index: NodeIndex, topic: &str, lookback: Duration) -> SubscriberId {
         let topic = Topic::new(topic).expect("a proper topic");
-        let reader =
-            self.core(place).topic_reader(self.nodes[place.0].local_time(self.now), topic.clone(), since);
+        let reader = self.core(node_index).topic_reader(
+            self.nodes[node_index.0].local_time(self.now),
+            topic.clone(),
+            lookback,
+        );
         let subscriber = SubscriberId(self.subscriptions.len());
         self.subscriptions.push(Subscription {
-            node_index: place,
+            node_index,
             is_attached: true,
             reader,
             deliveries: Vec::new(),
         });
         if let Some(checker) = &mut self.checker {
-            checker.on_subscribe(self.now, place, &self.nodes[place.0], topic);
+            checker.on_subscribe(self.now, node_index, &self.nodes[node_index.0], topic);
         }
         self.read_all_publishers(subscriber);
         subscriber
     }
 
-    /// Lets a subscriber go on at another node. It is gone from the one where it was.
+    /// Moves a subscriber to the node at `node_index`, where it resumes from its current position.
     ///
     /// # Panics
     /// If the node is down.
-    pub fn resubscribe(&mut self, SubscriberId(number): SubscriberId, place: NodeIndex) {
-        let subscription = &mut self.subscriptions[number];
+    pub fn resubscribe(&mut self, SubscriberId(subscriber_index): SubscriberId, node_index: NodeIndex) {
+        let subscription = &mut self.subscriptions[subscriber_index];
         let position =
             subscription.reader.position(self.nodes[subscription.node_index.0].local_time(self.now).wall);
-        let node = &self.nodes[place.0];
+        let node = &self.nodes[node_index.0];
         let core = node.core.as_ref().expect("the node is up");
         let now = node.local_time(self.now);
         let resumed = core.resume_topic_reader(now, subscription.reader.topic().clone(), &position);
         subscription.reader = resumed.expect("a position that was just made");
-        subscription.node_index = place;
+        subscription.node_index = node_index;
         subscription.is_attached = true;
         if let Some(checker) = &mut self.checker {
-            checker.on_resubscribe(number, Some(place));
+            checker.on_resubscribe(subscriber_index, Some(node_index));
         }
-        self.read_all_publishers(SubscriberId(number));
+        self.read_all_publishers(SubscriberId(subscriber_index));
     }
 
-    /// What a subscriber got, each with its time.
+    /// Returns the messages and gaps delivered to a subscriber so far, each with its time.
     #[must_use]
-    pub fn deliveries(&self, SubscriberId(number): SubscriberId) -> &[(Moment, Delivery)] {
-        &self.subscriptions[number].deliveries
+    pub fn deliveries(&self, SubscriberId(subscriber_index): SubscriberId) -> &[(Moment, Delivery)] {
+        &self.subscriptions[subscriber_index].deliveries
     }
 
-    /// The subscribers that are at a node, or were when it crashed.
+    /// Returns the subscribers that are attached to a node, or were attached when it crashed.
     #[must_use]
-    pub fn subscribers(&self, place: NodeIndex) -> Vec<SubscriberId> {
-        let here = self.subscriptions.iter().enumerate().filter(|(_, one)| one.node_index == place);
-        here.map(|(number, _)| SubscriberId(number)).collect()
+    pub fn subscribers(&self, node_index: NodeIndex) -> Vec<SubscriberId> {
+        let local_subscriptions = self
+            .subscriptions
+            .iter()
+            .enumerate()
+            .filter(|(_, subscription)| subscription.node_index == node_index);
+        local_subscriptions.map(|(subscriber_index, _)| SubscriberId(subscriber_index)).collect()
     }
 
-    /// A new reader looks at all nodes once.
-    fn read_all_publishers(&mut self, SubscriberId(number): SubscriberId) {
-        let place = self.subscriptions[number].node_index;
-        let all = self.core(place).node_ids().to_vec();
-        all.into_iter().for_each(|id| self.read_publisher(number, place, id));
+    /// Reads from every known node once, so that a new or resumed subscriber catches up.
+    fn read_all_publishers(&mut self, SubscriberId(subscriber_index): SubscriberId) {
+        let node_index = self.subscriptions[subscriber_index].node_index;
+        let publishers = self.core(node_index).node_ids().to_vec();
+        for publisher in publishers {
+            self.read_publisher(subscriber_index, node_index, publisher);
+        }
     }
 
-    /// Lets all readers at a node read what its core names.
-    pub(crate) fn deliver_publications(&mut self, place: NodeIndex) {
-        while let Some((id, topic)) = self.nodes[place.0].core_mut().and_then(|core| core.poll_topic_update())
+    /// Polls a node's core for topic updates, and delivers them to the node's subscribers of those topics.
+    pub(crate) fn deliver_publications(&mut self, node_index: NodeIndex) {
+        while let Some((publisher, topic)) =
+            self.nodes[node_index.0].core_mut().and_then(|core| core.poll_topic_update())
         {
-            for number in 0..self.subscriptions.len() {
-                let subscription = &self.subscriptions[number];
-                if subscription.is_attached_to(place)
+            for subscriber_index in 0..self.subscriptions.len() {
+                let subscription = &self.subscriptions[subscriber_index];
+                if subscription.is_attached_to(node_index)
                     && topic.as_ref().is_none_or(|topic| topic == subscription.reader.topic())
                 {
-                    self.read_publisher(number, place, id);
+                    self.read_publisher(subscriber_index, node_index, publisher);
                 }
             }
         }
     }
 
-    fn read_publisher(&mut self, number: usize, place: NodeIndex, publisher: NodeId) {
-        let node = &self.nodes[place.0];
+    fn read_publisher(&mut self, subscriber_index: usize, node_index: NodeIndex, publisher: NodeId) {
+        let node = &self.nodes[node_index.0];
         let Some(core) = &node.core else { return };
-        let subscription = &mut self.subscriptions[number];
+        let subscription = &mut self.subscriptions[subscriber_index];
         for delivery in core.read_topic(node.local_time(self.now), &mut subscription.reader, publisher) {
             match &delivery {
                 Delivery::Message(message) => {
-                    let node = &message.node;
+                    let publisher_name = &message.node;
                     let seq = message.seq;
                     self.trace.record_line(
                         self.now,
-                        place,
-                        format_args!("subscriber {number} reads {seq} of {node}"),
+                        node_index,
+                        format_args!("subscriber {subscriber_index} reads {seq} of {publisher_name}"),
                     );
                 }
                 Delivery::Gap(gap) => {
-                    let node = &gap.node;
+                    let publisher_name = &gap.node;
                     let missed = gap.missed;
                     self.trace.record_line(
                         self.now,
-                        place,
-                        format_args!("subscriber {number} misses {missed:?} of {node}"),
+                        node_index,
+                        format_args!("subscriber {subscriber_index} misses {missed:?} of {publisher_name}"),
                     );
                 }
                 _ => {}
             }
             if let Some(checker) = &mut self.checker {
-                checker.on_delivery(self.now, number, publisher, &delivery);
+                checker.on_delivery(self.now, subscriber_index, publisher, &delivery);
             }
             subscription.deliveries.push((self.now, delivery));
         }
     }
 
-    /// The readers at a node that crashes are gone. They can go on elsewhere by their position.
-    pub(crate) fn end_subscriptions(&mut self, place: NodeIndex) {
-        for (number, subscription) in self.subscriptions.iter_mut().enumerate() {
-            if subscription.is_attached_to(place) {
+    /// Detaches the subscribers of a node that crashes. They keep their positions, so they can resume at
+    /// another node.
+    pub(crate) fn end_subscriptions(&mut self, node_index: NodeIndex) {
+        for (subscriber_index, subscription) in self.subscriptions.iter_mut().enumerate() {
+            if subscription.is_attached_to(node_index) {
                 subscription.is_attached = false;
                 if let Some(checker) = &mut self.checker {
-                    checker.on_resubscribe(number, None);
+                    checker.on_resubscribe(subscriber_index, None);
                 }
             }
         }

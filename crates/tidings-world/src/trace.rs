@@ -1,4 +1,7 @@
-//! The trace of a run: a hash by which two runs are compared, and a text for people.
+//! The trace of a simulation run.
+//!
+//! A running hash of all events is always kept, so that two runs can be compared cheaply. A readable text log
+//! is kept only on request.
 
 use std::fmt::{self, Write};
 
@@ -6,66 +9,73 @@ use tidings_core::Moment;
 
 use crate::node::NodeIndex;
 
-/// What happened in a run.
+/// The record of a run's events, as a hash and optionally as text.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
-    /// A hash of all that happened.
+    /// The running hash of all recorded events.
     hash: u64,
-    /// A line for each thing that happened, if the trace is kept.
+    /// The text log with one line per event, or `None` if text tracing is disabled.
     pub(crate) text: Option<String>,
 }
 
 impl Trace {
-    /// A hash of all that happened. Two runs with the same hash were the same.
+    /// Returns the hash of all events so far. Equal hashes indicate identical runs.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Notes something that happens often. `what` goes into the hash, and `line` tells it to people.
+    /// Records a frequent event. Only `words` are hashed, which avoids formatting `line` unless the text log
+    /// is enabled.
     pub(crate) fn record_words<const N: usize>(
         &mut self,
         now: Moment,
-        place: NodeIndex,
-        what: [u64; N],
+        node_index: NodeIndex,
+        words: [u64; N],
         line: fmt::Arguments<'_>,
     ) {
         self.mix_into_hash(now.as_micros().cast_unsigned());
-        self.mix_into_hash(place.0 as u64);
-        what.into_iter().for_each(|word| self.mix_into_hash(word));
-        self.append_text(now, place, line);
+        self.mix_into_hash(node_index.0 as u64);
+        for word in words {
+            self.mix_into_hash(word);
+        }
+        self.append_text(now, node_index, line);
     }
 
-    /// Notes something that happens rarely. Its line goes into the hash, too.
-    pub(crate) fn record_line(&mut self, now: Moment, place: NodeIndex, line: fmt::Arguments<'_>) {
+    /// Records an infrequent event by hashing the formatted `line`.
+    pub(crate) fn record_line(&mut self, now: Moment, node_index: NodeIndex, line: fmt::Arguments<'_>) {
         self.mix_into_hash(now.as_micros().cast_unsigned());
-        self.mix_into_hash(place.0 as u64);
-        let mut fold = HashWriter(self);
-        fold.write_fmt(line).expect("nothing is written anywhere");
-        self.append_text(now, place, line);
+        self.mix_into_hash(node_index.0 as u64);
+        let mut writer = HashWriter(self);
+        writer.write_fmt(line).expect("hashing cannot fail");
+        self.append_text(now, node_index, line);
     }
 
-    fn append_text(&mut self, now: Moment, place: NodeIndex, line: fmt::Arguments<'_>) {
+    fn append_text(&mut self, now: Moment, node_index: NodeIndex, line: fmt::Arguments<'_>) {
         if let Some(text) = &mut self.text {
-            writeln!(text, "{:>12} {:>4} {line}", now.as_micros(), place.0).expect("a string takes all");
+            writeln!(text, "{:>12} {:>4} {line}", now.as_micros(), node_index.0)
+                .expect("writing to a string cannot fail");
         }
     }
 
-    /// An odd multiplier spreads every bit upwards, and the rotation brings it down again.
+    /// Mixes `word` into the hash. The odd multiplier spreads each bit upwards, and the rotation brings the
+    /// high bits back down.
     fn mix_into_hash(&mut self, word: u64) {
         self.hash = (self.hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 }
 
-/// Folds what is written into a trace.
+/// A [`Write`] adapter that mixes formatted text into a trace's hash.
 struct HashWriter<'a>(&'a mut Trace);
 
 impl Write for HashWriter<'_> {
-    fn write_str(&mut self, part: &str) -> fmt::Result {
-        let (words, rest) = part.as_bytes().as_chunks::<8>();
-        words.iter().for_each(|word| self.0.mix_into_hash(u64::from_be_bytes(*word)));
-        if !rest.is_empty() {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        let (words, remainder) = text.as_bytes().as_chunks::<8>();
+        for word in words {
+            self.0.mix_into_hash(u64::from_be_bytes(*word));
+        }
+        if !remainder.is_empty() {
             self.0.mix_into_hash(
-                rest.iter().fold(rest.len() as u64, |word, &byte| word << 8 | u64::from(byte)),
+                remainder.iter().fold(remainder.len() as u64, |word, &byte| word << 8 | u64::from(byte)),
             );
         }
         Ok(())

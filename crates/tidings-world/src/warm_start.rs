@@ -1,5 +1,6 @@
-//! Clusters whose nodes know each other from the start, as if they had run for a while. Large experiments begin with
-//! them.
+//! Starts clusters whose nodes already know each other, as if they had been running for a while.
+//!
+//! Large experiments use this to skip the joining phase.
 
 use std::time::Duration;
 
@@ -11,64 +12,71 @@ use tidings_core::{
 use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
-/// How many introductions go into a message.
+/// The number of node introductions that are sent in each injected message.
 const INTRODUCTIONS_PER_MESSAGE: usize = 20;
 
 impl Simulation {
-    /// Starts `count` nodes that know each other, named `node-0` and so on. The first one is the seed of all. Two
-    /// intervals pass, so that their rounds begin at random moments.
+    /// Starts `count` nodes that know each other, named `node-0` and so on, with the first one as the seed of
+    /// all. Runs the simulation for two more intervals, so that the nodes' rounds start at random times.
     ///
-    /// Messages introduce the nodes, encoded and decoded as any others. For more than a thousand nodes, use
-    /// [`start_with_known_members`](Self::start_with_known_members).
+    /// The nodes are introduced by injected messages, which are encoded and decoded like any others. For more
+    /// than a thousand nodes, use [`start_with_known_members`](Self::start_with_known_members).
     pub fn start_warm(&mut self, count: usize, config: &Config) -> Vec<NodeIndex> {
-        let first = self.nodes.len();
-        let places: Vec<_> = (0..count)
-            .map(|number| {
-                self.start(&format!("node-{}", first + number), config.clone(), &[NodeIndex(first)])
+        let first_index = self.nodes.len();
+        let node_indices: Vec<_> = (0..count)
+            .map(|offset| {
+                self.start(
+                    &format!("node-{}", first_index + offset),
+                    config.clone(),
+                    &[NodeIndex(first_index)],
+                )
             })
             .collect();
-        // Each node asks the first one about its name before it takes part.
-        let begun = self.run_until_each(&places, 3 * config.interval, Gossiper::has_started);
-        assert_eq!(begun.len(), places.len(), "all begin");
-        let introductions: Vec<Delta> = places.iter().map(|&place| self.introduction_delta(place)).collect();
-        let seal = MessageCodec::new(&config.cluster);
-        for (number, batch) in introductions.chunks(INTRODUCTIONS_PER_MESSAGE).enumerate() {
-            let bytes = seal.encode(&self.anonymous_ack2(batch));
-            for &place in &places {
-                self.inject(place, NodeIndex(first + number).address(), &bytes);
-                self.nodes[place.0].events = Vec::new();
+        // Each node checks its name with the first node before it starts to gossip.
+        let start_times = self.run_until_each(&node_indices, 3 * config.interval, Gossiper::has_started);
+        assert_eq!(start_times.len(), node_indices.len(), "all nodes must finish starting");
+        let introductions: Vec<Delta> =
+            node_indices.iter().map(|&node_index| self.introduction_delta(node_index)).collect();
+        let codec = MessageCodec::new(&config.cluster);
+        for (batch_index, batch) in introductions.chunks(INTRODUCTIONS_PER_MESSAGE).enumerate() {
+            let bytes = codec.encode(&self.anonymous_ack2(batch));
+            for &node_index in &node_indices {
+                self.inject(node_index, NodeIndex(first_index + batch_index).address(), &bytes);
+                self.nodes[node_index.0].events = Vec::new();
             }
         }
         self.run(2 * config.interval);
-        places
+        node_indices
     }
 
-    /// Starts `count` nodes as [`start_warm`](Self::start_warm) does, for thousands of them. No message introduces
-    /// them: each node knows all others from the start, as if it had for long, and has no updates of them.
+    /// Starts `count` nodes like [`start_warm`](Self::start_warm), but scales to thousands of nodes. The
+    /// member list is installed directly in each core, without messages, so no node has recent updates to
+    /// spread.
     pub fn start_with_known_members(&mut self, count: usize, config: &Config) -> Vec<NodeIndex> {
-        let first = self.nodes.len();
-        // Nodes without seeds begin at once.
-        let places: Vec<_> = (0..count)
-            .map(|number| self.start(&format!("node-{}", first + number), config.clone(), &[]))
+        let first_index = self.nodes.len();
+        // Nodes without seeds skip the name check and start at once.
+        let node_indices: Vec<_> = (0..count)
+            .map(|offset| self.start(&format!("node-{}", first_index + offset), config.clone(), &[]))
             .collect();
-        let begun = self.run_until_each(&places, config.interval, Gossiper::has_started);
-        assert_eq!(begun.len(), places.len(), "all begin");
-        let all = Gossiper::warm_start_nodes(places.iter().map(|&place| self.core(place)));
-        let seeds = [NodeIndex(first)];
-        for &place in &places {
-            self.drive_core(place, |core, now| core.warm_start(now, &all));
-            self.nodes[place.0].seeds = seeds.to_vec();
+        let start_times = self.run_until_each(&node_indices, config.interval, Gossiper::has_started);
+        assert_eq!(start_times.len(), node_indices.len(), "all nodes must finish starting");
+        let members =
+            Gossiper::warm_start_nodes(node_indices.iter().map(|&node_index| self.core(node_index)));
+        let seeds = [NodeIndex(first_index)];
+        for &node_index in &node_indices {
+            self.drive_core(node_index, |core, now| core.warm_start(now, &members));
+            self.nodes[node_index.0].seeds = seeds.to_vec();
             let addresses = seeds.map(NodeIndex::address).to_vec();
-            self.drive_core(place, |core, now| core.handle_seeds(now, addresses));
+            self.drive_core(node_index, |core, now| core.handle_seeds(now, addresses));
         }
         self.run(2 * config.interval);
-        places
+        node_indices
     }
 
-    /// An ACK2 with `deltas`, from a sender that no node knows.
+    /// Builds an ACK2 that carries `deltas` and comes from a sender that no node knows.
     fn anonymous_ack2(&self, deltas: &[Delta]) -> Message {
-        let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
-        let sender = Sender { id: NodeId(0), head, max: Version(0) };
+        let heartbeat = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
+        let sender = Sender { id: NodeId(0), head: heartbeat, max: Version(0) };
         Message {
             sender,
             exchange: 0,
@@ -76,11 +84,11 @@ impl Simulation {
         }
     }
 
-    fn introduction_delta(&self, place: NodeIndex) -> Delta {
-        let core = self.core(place);
-        let who = Introduction {
+    fn introduction_delta(&self, node_index: NodeIndex) -> Delta {
+        let core = self.core(node_index);
+        let introduction = Introduction {
             name: core.name().clone(),
-            address: place.address(),
+            address: node_index.address(),
             heartbeat: core.heartbeat(),
             age: Duration::ZERO,
             is_unreachable: false,
@@ -88,7 +96,7 @@ impl Simulation {
         Delta {
             owner: core.name().id(),
             generation: core.generation(),
-            introduction: Some(who),
+            introduction: Some(introduction),
             span: DeltaSpan::After(Version(0)),
             through: Version(0),
             gc: Version(0),

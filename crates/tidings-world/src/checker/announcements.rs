@@ -1,4 +1,8 @@
-//! Whether nodes say of their present what is to be said, whatever their disks do: S13.
+//! Checks S13: announcements and ephemeral values become visible promptly, even if the node's disk fails or
+//! hangs.
+//!
+//! These writes describe a node's current condition, such as the health of a service, so they must not wait
+//! for a save.
 
 use std::time::Duration;
 
@@ -8,27 +12,29 @@ use super::oracle::IncarnationHistory;
 use super::{Checker, Promise, WriteBatch};
 use crate::node::NodeIndex;
 
-/// How long it may take until something of the present shows: as long as a disk may take before it counts as late, and
-/// the time that clocks differ by.
+/// The longest allowed delay before an announcement becomes visible: the time after which the disk counts as
+/// slow, plus a margin for clock drift.
 const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(300);
 
 impl IncarnationHistory {
-    /// Whether `write` is of the present: it was announced, or all that it changes is ephemeral, before and after. It has
-    /// to wait for an earlier write of the same key that waits for the disk.
-    pub(super) fn can_bypass_disk(&self, (pairs, lifetime): &WriteBatch, is_announced: bool) -> bool {
-        let waits = |key: &Key| {
-            self.staged_writes
-                .iter()
-                .any(|one| !one.bypasses_disk && one.write.0.iter().any(|(other, _)| other == key))
+    /// Returns whether a write may become visible before it is saved. That is the case if it is an
+    /// announcement, or if every key that it changes is ephemeral both before and after the write. It must
+    /// still wait if an earlier write to one of its keys is waiting for the disk.
+    pub(super) fn can_bypass_disk(&self, (changes, lifetime): &WriteBatch, is_announced: bool) -> bool {
+        let has_write_waiting_for_disk = |key: &Key| {
+            self.staged_writes.iter().any(|staged| {
+                !staged.bypasses_disk && staged.write.0.iter().any(|(staged_key, _)| staged_key == key)
+            })
         };
-        pairs.iter().all(|(key, value)| {
-            !waits(key) && (is_announced || self.is_ephemeral_change(key, value.as_ref(), *lifetime))
+        changes.iter().all(|(key, value)| {
+            !has_write_waiting_for_disk(key)
+                && (is_announced || self.is_ephemeral_change(key, value.as_ref(), *lifetime))
         })
     }
 
     fn is_ephemeral_change(&self, key: &Key, value: Option<&Value>, lifetime: Lifetime) -> bool {
-        let before = self.latest_writes.get(key).filter(|(_, value)| value.is_some());
-        let was_ephemeral = before.map(|(version, _)| self.is_ephemeral(*version, key));
+        let previous_write = self.latest_writes.get(key).filter(|(_, value)| value.is_some());
+        let was_ephemeral = previous_write.map(|(version, _)| self.is_ephemeral(*version, key));
         if value.is_some() {
             lifetime.is_ephemeral && was_ephemeral.unwrap_or(true)
         } else {
@@ -38,25 +44,37 @@ impl IncarnationHistory {
 }
 
 impl Checker {
-    /// S13: what a node says of its present shows soon, whether its disk works or not.
-    pub(super) fn check_announcement_delay(&mut self, now: Moment, place: NodeIndex) {
-        let view = self.node_record_mut(place);
-        let (Some(me), Some(own), slept_at) = (view.node_id, view.own_heartbeat, view.last_stalled_at) else {
-            return;
-        };
-        let Some(life) = self.owner_history(me).and_then(|ghost| ghost.incarnations.get(&own.generation))
+    /// Checks S13: a write that does not have to wait for the disk becomes visible within
+    /// [`MAX_ANNOUNCEMENT_DELAY`].
+    pub(super) fn check_announcement_delay(&mut self, now: Moment, node_index: NodeIndex) {
+        let record = self.node_record_mut(node_index);
+        let (Some(own_id), Some(own_heartbeat), last_stalled_at) =
+            (record.node_id, record.own_heartbeat, record.last_stalled_at)
         else {
             return;
         };
-        let is_late = |at: Moment| {
-            now.since(at) > MAX_ANNOUNCEMENT_DELAY
-                && slept_at.is_none_or(|slept| now.since(slept) > MAX_ANNOUNCEMENT_DELAY)
+        let Some(incarnation) = self
+            .owner_history(own_id)
+            .and_then(|history| history.incarnations.get(&own_heartbeat.generation))
+        else {
+            return;
         };
-        let late = life.staged_writes.iter().find(|one| one.bypasses_disk && is_late(one.accepted_at));
-        if let Some((version, at)) = late.map(|one| (one.version, one.accepted_at)) {
-            let what =
-                format_args!("does not show version {} of its present after {:?}", version.0, now.since(at));
-            self.record_violation(Promise::S13, now, place, what);
+        let is_late = |accepted_at: Moment| {
+            now.since(accepted_at) > MAX_ANNOUNCEMENT_DELAY
+                && last_stalled_at.is_none_or(|stalled_at| now.since(stalled_at) > MAX_ANNOUNCEMENT_DELAY)
+        };
+        let overdue_write = incarnation
+            .staged_writes
+            .iter()
+            .find(|staged| staged.bypasses_disk && is_late(staged.accepted_at));
+        if let Some((version, accepted_at)) = overdue_write.map(|staged| (staged.version, staged.accepted_at))
+        {
+            let description = format_args!(
+                "does not show version {} of its present after {:?}",
+                version.0,
+                now.since(accepted_at)
+            );
+            self.record_violation(Promise::S13, now, node_index, description);
         }
     }
 }

@@ -1,4 +1,8 @@
-//! What nodes send and what they keep: B1, B2, B3, B5, S9.
+//! Checks the bounds on what nodes send and store: memory (B1), message size (B2), send rate (B3) and queue
+//! length (B5).
+//!
+//! Because this module inspects every outgoing message, it also checks that a generation is saved before it
+//! is sent (S9).
 
 use std::time::Duration;
 
@@ -7,37 +11,44 @@ use tidings_core::{Body, Config, Generation, Gossiper, Message, Moment, Rumor, V
 use super::{Checker, Promise};
 use crate::node::{NodeIndex, SimNode};
 
-/// How much a node began of late.
+/// Counters of the messages that one node has sent recently, for checking the rate limits of B3.
 #[derive(Debug, Default)]
 pub(super) struct SendRates {
-    /// The exchanges of the present interval.
+    /// The exchanges started in the current interval.
     exchanges: WindowedCounter,
-    /// How many exchanges it has begun since all had come true.
+    /// The number of exchanges started since the cluster converged and its membership last changed.
     pub exchanges_since_convergence: u32,
+    /// When the node's memory and queue bounds were last checked.
     last_checked_at: Moment,
-    /// The rumors of the present second, those of them that are of publications alone, and the requests for news.
+    /// The RUMORs sent in the current second, excluding those marked as being about topics.
     rumors: WindowedCounter,
+    /// The RUMORs marked as being about topics that were sent in the current second.
     topic_rumors: WindowedCounter,
+    /// The ASKs sent in the current second.
     rumor_requests: WindowedCounter,
-    /// How often it told of publications alone at the cost of other news.
+    /// The number of RUMORs that carried only publications but were charged to the general rumor budget.
     misbudgeted_rumors: u32,
-    /// The alarms of the present interval.
+    /// The datagrams of evidence broadcasts sent in the current interval.
     evidence_broadcasts: WindowedCounter,
 }
 
-/// How often that may be: an owner of which there was other news goes on to be told of with that for a while. So does one
-/// whose first publication was overwritten before it came, since nothing then says what it was.
+/// The number of publication-only RUMORs that a node may charge to the general rumor budget.
+///
+/// A few are legitimate. An owner that recently had other updates stays on the general budget for a while. So
+/// does an owner whose first publication was overwritten before it arrived, because the receiver cannot tell
+/// what kind of write it was.
 const MAX_MISBUDGETED_RUMORS: u32 = 8;
 
 impl SendRates {
-    /// Counts a rumor that took the budget of others. Returns whether there were too many.
+    /// Counts a publication-only RUMOR that was charged to the general budget. Returns whether the limit is
+    /// now exceeded.
     fn record_misbudgeted_rumor(&mut self) -> bool {
         self.misbudgeted_rumors += 1;
         self.misbudgeted_rumors > MAX_MISBUDGETED_RUMORS
     }
 }
 
-/// How often something happened in the present span of time.
+/// A counter that resets at the start of each fixed-length time window.
 #[derive(Debug, Default)]
 struct WindowedCounter {
     window_start: Moment,
@@ -45,9 +56,10 @@ struct WindowedCounter {
 }
 
 impl WindowedCounter {
-    /// Counts one more at `now`. Returns how many there were since the present `span` began.
-    fn increment(&mut self, now: Moment, span: Duration) -> u32 {
-        if now.since(self.window_start) >= span {
+    /// Counts one occurrence at `now` and returns the total for the current window. Starts a new window if
+    /// the current one is at least `window_length` old.
+    fn increment(&mut self, now: Moment, window_length: Duration) -> u32 {
+        if now.since(self.window_start) >= window_length {
             *self = Self { window_start: now, count: 0 };
         }
         self.count += 1;
@@ -55,265 +67,322 @@ impl WindowedCounter {
     }
 }
 
-/// How many alarms a node gives in an interval at most.
+/// The maximum number of evidence broadcasts that a node may start per interval.
 const MAX_BROADCASTS_PER_INTERVAL: u32 = 10;
 
-/// How many exchanges a node may begin (B3).
+/// The limits on how many gossip exchanges a node may start (promise B3).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ExchangeLimits {
-    /// In a round.
+    /// The maximum number of exchanges that one gossip round starts.
     per_round: u32,
-    /// Beside the rounds, from one round to the next: retries, repeated exchanges and repairs.
+    /// The maximum number of extra exchanges between two rounds: retries, repeated exchanges and repairs.
     between_rounds: u32,
 }
 
 impl ExchangeLimits {
-    /// The limits for `config`, if `known` nodes are known.
-    pub(super) fn from_config(config: &Config, known: usize) -> Self {
+    /// Returns the limits for a node with `config` that knows `known_nodes` nodes.
+    pub(super) fn from_config(config: &Config, known_nodes: usize) -> Self {
         let fanout = u32::try_from(config.fanout).unwrap_or(u32::MAX);
-        // Retries of suspects. If several nodes do not answer, as many attempts to find out which nodes are there.
-        let tried = u32::try_from(known.clamp(8, 64)).unwrap_or(u32::MAX);
-        // The exchanges of the fan-out, one with an unreachable node, and one with a seed.
-        Self { per_round: fanout.saturating_add(2), between_rounds: 2 * tried + 4 + 4 }
+        // A node retries its suspects. If several peers are silent, it sends as many probes again to find out
+        // which peers are still reachable.
+        let max_retries = u32::try_from(known_nodes.clamp(8, 64)).unwrap_or(u32::MAX);
+        // A round contacts `fanout` peers, one unreachable node and one seed.
+        Self { per_round: fanout.saturating_add(2), between_rounds: 2 * max_retries + 4 + 4 }
     }
 
-    /// In an interval of the simulation, in which two rounds may lie.
+    /// Returns the maximum number of exchanges in one simulated interval, which may contain two rounds.
     fn max_per_interval(self) -> u32 {
         2 * (self.per_round + self.between_rounds)
     }
 
-    /// In `intervals` intervals of the calm, if the node's clock is a little too fast.
+    /// Returns the maximum number of exchanges in `intervals` intervals after convergence, allowing for a
+    /// slightly fast clock.
     pub(super) fn max_after_convergence(self, intervals: u32) -> u32 {
         self.per_round * (intervals + 2) + self.between_rounds
     }
 }
 
-/// How many messages a leaving node may send beside its rounds, until another node has confirmed the departure.
+/// The maximum number of extra messages that a leaving node may send until a peer confirms its departure.
 const MAX_LEAVE_MESSAGES: u32 = 48;
-/// How many exchanges a node has under way at most.
+/// The maximum number of exchanges that a node may have in progress.
 const MAX_PENDING_EXCHANGES: usize = 256;
-/// How many RUMORs one turn may send beyond the budget: to both sides of the ring, or to all neighbours.
+/// The number of RUMORs by which one burst may exceed the budget, because it goes to both sides of the ring
+/// or to all neighbours.
 const RUMOR_BURST_ALLOWANCE: u32 = 64;
-/// How many streams a node has opened at most.
+/// The maximum number of outgoing streams that a node may have open at once.
 const MAX_OUTGOING_STREAMS: usize = 4;
-/// How many streams a node serves at most.
+/// The maximum number of incoming streams that a node may serve at once.
 const MAX_INCOMING_STREAMS: usize = 16;
 
 impl Checker {
-    /// A node sends a datagram of `len` bytes.
+    /// Checks the size, content and rate of a datagram of `len` bytes that a node sends.
     pub(crate) fn on_datagram_sent(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         node: &SimNode,
         message: &Message,
         len: usize,
     ) {
         if len > node.config.datagram {
-            let what = format_args!("sends a datagram of {len} bytes: {} are allowed", node.config.datagram);
-            self.record_violation(Promise::B2, now, place, what);
+            let description =
+                format_args!("sends a datagram of {len} bytes: {} are allowed", node.config.datagram);
+            self.record_violation(Promise::B2, now, node_index, description);
         }
-        self.check_sent_heartbeats(now, place, message);
-        self.check_generation_saved(now, place, node, message);
+        self.check_sent_heartbeats(now, node_index, message);
+        self.check_generation_saved(now, node_index, node, message);
         if matches!(&message.body, Body::Rumor(rumor) if !rumor.evidence.is_empty()) {
-            self.check_evidence_broadcast_rate(now, place, node);
+            self.check_evidence_broadcast_rate(now, node_index, node);
         } else if matches!(message.body, Body::Rumor(_) | Body::Ask(_)) {
-            self.check_rumor_budgets(now, place, node, message);
+            self.check_rumor_budgets(now, node_index, node, message);
         }
         if matches!(message.body, Body::Syn(_) | Body::Push(_)) {
             let interval = node.config.interval;
-            let of_farewell = if self.node_record_mut(place).is_leaving { MAX_LEAVE_MESSAGES } else { 0 };
-            let most = ExchangeLimits::from_config(&node.config, self.node_records.len()).max_per_interval()
-                + of_farewell;
-            let rate = &mut self.node_record_mut(place).send_rates;
-            rate.exchanges_since_convergence += 1;
-            let begun = rate.exchanges.increment(now, interval);
-            if begun > most {
-                let what = format_args!("begins {begun} exchanges in an interval: {most} are allowed");
-                self.record_violation(Promise::B3, now, place, what);
+            let leave_allowance =
+                if self.node_record_mut(node_index).is_leaving { MAX_LEAVE_MESSAGES } else { 0 };
+            let max_exchanges = ExchangeLimits::from_config(&node.config, self.node_records.len())
+                .max_per_interval()
+                + leave_allowance;
+            let rates = &mut self.node_record_mut(node_index).send_rates;
+            rates.exchanges_since_convergence += 1;
+            let started_exchanges = rates.exchanges.increment(now, interval);
+            if started_exchanges > max_exchanges {
+                let description = format_args!(
+                    "begins {started_exchanges} exchanges in an interval: {max_exchanges} are allowed"
+                );
+                self.record_violation(Promise::B3, now, node_index, description);
             }
         }
     }
 
-    /// B3: a node gives ten alarms in an interval at most. Each goes to eight nodes, or to the nodes on both sides of
-    /// the ring.
-    fn check_evidence_broadcast_rate(&mut self, now: Moment, place: NodeIndex, node: &SimNode) {
+    /// Checks B3 (rate) for evidence broadcasts: a node starts at most ten per interval. Each goes to eight
+    /// nodes, or to the nodes on both sides of the ring.
+    fn check_evidence_broadcast_rate(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let interval = node.config.interval;
-        let each = (usize::BITS - self.node_records.len().leading_zeros()).max(8);
-        let most = (2 * MAX_BROADCASTS_PER_INTERVAL + 1) * each;
-        let told = self.node_record_mut(place).send_rates.evidence_broadcasts.increment(now, interval);
-        if told > most {
-            let what = format_args!("gives alarms {told} times in an interval: {most} are allowed");
-            self.record_violation(Promise::B3, now, place, what);
+        let recipients_per_broadcast = (usize::BITS - self.node_records.len().leading_zeros()).max(8);
+        let max_datagrams = (2 * MAX_BROADCASTS_PER_INTERVAL + 1) * recipients_per_broadcast;
+        let sent_count =
+            self.node_record_mut(node_index).send_rates.evidence_broadcasts.increment(now, interval);
+        if sent_count > max_datagrams {
+            let description =
+                format_args!("gives alarms {sent_count} times in an interval: {max_datagrams} are allowed");
+            self.record_violation(Promise::B3, now, node_index, description);
         }
     }
 
-    /// B3: RUMORs and ASKs keep to their budgets. A quarter of a second of each may be spent in advance. Some RUMORs are
-    /// answers. News of publications alone has budgets of its own.
-    fn check_rumor_budgets(&mut self, now: Moment, place: NodeIndex, node: &SimNode, message: &Message) {
-        let others = node.config.rumor_datagrams;
-        let topics = node.config.topic_datagrams;
-        let rate = &mut self.node_record_mut(place).send_rates;
-        let (window, budget) = if let Body::Rumor(rumor) = &message.body {
-            let of_topics = (&mut rate.topic_rumors, 2 * topics);
-            if rumor.is_of_topics { of_topics } else { (&mut rate.rumors, 2 * others) }
+    /// Checks B3 (rate) for RUMORs and ASKs, which must stay within their per-second budgets.
+    ///
+    /// The limits allow for a quarter of a second's budget being spent in advance, and for RUMORs that are
+    /// replies. Updates that consist only of publications have a separate budget.
+    fn check_rumor_budgets(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode, message: &Message) {
+        let rumor_budget = node.config.rumor_datagrams;
+        let topic_budget = node.config.topic_datagrams;
+        let rates = &mut self.node_record_mut(node_index).send_rates;
+        let (counter, budget) = if let Body::Rumor(rumor) = &message.body {
+            if rumor.is_of_topics {
+                (&mut rates.topic_rumors, 2 * topic_budget)
+            } else {
+                (&mut rates.rumors, 2 * rumor_budget)
+            }
         } else {
-            (&mut rate.rumor_requests, others + topics)
+            (&mut rates.rumor_requests, rumor_budget + topic_budget)
         };
-        let told = window.increment(now, Duration::from_secs(1));
-        let most = budget * 5 / 4 + RUMOR_BURST_ALLOWANCE;
-        if told > most {
-            let what = format_args!("tells or asks for {told} rumors in a second: {most} are allowed");
-            self.record_violation(Promise::B3, now, place, what);
+        let sent_count = counter.increment(now, Duration::from_secs(1));
+        let max_datagrams = budget * 5 / 4 + RUMOR_BURST_ALLOWANCE;
+        if sent_count > max_datagrams {
+            let description = format_args!(
+                "tells or asks for {sent_count} rumors in a second: {max_datagrams} are allowed"
+            );
+            self.record_violation(Promise::B3, now, node_index, description);
         } else if let Body::Rumor(rumor) = &message.body
             && !rumor.is_of_topics
             && message.exchange != 0
-            && self.carries_only_publications(now, place, rumor)
-            && self.node_record_mut(place).send_rates.record_misbudgeted_rumor()
+            && self.carries_only_publications(now, node_index, rumor)
+            && self.node_record_mut(node_index).send_rates.record_misbudgeted_rumor()
         {
-            let what = format_args!("tells of publications at the cost of other news");
-            self.record_violation(Promise::B3, now, place, what);
+            let description = format_args!("tells of publications at the cost of other news");
+            self.record_violation(Promise::B3, now, node_index, description);
         }
     }
 
-    /// Notes whether a node did more than publish since it was in the life and at the version `before`.
+    /// Records the time of a node's own update, if its generation or version differs from
+    /// `previous_revision`. Publications and other updates are recorded separately, because they use
+    /// different rumor budgets.
     pub(super) fn record_own_update(
         &mut self,
         now: Moment,
-        place: NodeIndex,
-        before: (Option<Generation>, Version),
+        node_index: NodeIndex,
+        previous_revision: (Option<Generation>, Version),
     ) {
-        let view = self.node_record_mut(place);
-        let now_at = (view.own_heartbeat.map(|own| own.generation), view.own_max_version);
-        let Some(me) = view.node_id.filter(|_| now_at != before) else { return };
-        let life = now_at.0.and_then(|life| self.owner_history(me)?.incarnations.get(&life));
-        let published = life.is_some_and(|life| life.has_only_publications_between(before.1, now_at.1));
-        let is_other = now_at.0 != before.0 || !published;
-        let seen = self.node_record_mut(place).observed_members.entry(me).or_default();
-        let at = if is_other { &mut seen.last_other_update_at } else { &mut seen.last_publication_at };
-        *at = Some(now);
+        let record = self.node_record_mut(node_index);
+        let (previous_generation, previous_version) = previous_revision;
+        let generation = record.own_heartbeat.map(|heartbeat| heartbeat.generation);
+        let version = record.own_max_version;
+        let Some(own_id) = record.node_id else { return };
+        if (generation, version) == previous_revision {
+            return;
+        }
+        let incarnation =
+            generation.and_then(|generation| self.owner_history(own_id)?.incarnations.get(&generation));
+        let only_published = incarnation
+            .is_some_and(|incarnation| incarnation.has_only_publications_between(previous_version, version));
+        let is_other_update = generation != previous_generation || !only_published;
+        let observed = self.node_record_mut(node_index).observed_members.entry(own_id).or_default();
+        let last_update_at = if is_other_update {
+            &mut observed.last_other_update_at
+        } else {
+            &mut observed.last_publication_at
+        };
+        *last_update_at = Some(now);
     }
 
-    /// Whether a node learned publications of all the owners in `rumor`, and nothing else, for as long as news is hot.
-    fn carries_only_publications(&mut self, now: Moment, place: NodeIndex, rumor: &Rumor) -> bool {
-        // That a node was forgotten is other news, too.
-        if rumor.lines.iter().any(|line| line.max.0 >= 1 << 63) {
+    /// Returns whether, for every owner in `rumor`, all updates that the sender learned recently enough to
+    /// still be spreading them were publications.
+    fn carries_only_publications(&mut self, now: Moment, node_index: NodeIndex, rumor: &Rumor) -> bool {
+        // A digest entry for a forgotten node is a death certificate, not a publication.
+        if rumor.lines.iter().any(|digest_entry| digest_entry.max.0 >= 1 << 63) {
             return false;
         }
-        let view = self.node_record_mut(place);
-        let told = rumor.lines.iter().map(|line| line.id);
-        let mut owners: Vec<_> = told.chain(rumor.deltas.iter().map(|delta| delta.owner)).collect();
-        owners.extend(view.node_id.filter(|_| owners.is_empty()));
-        // News is hot for four intervals, and waits while a node sleeps.
-        let hot = (10 * view.interval).max(Duration::from_secs(3));
-        if view.last_stalled_at.is_some_and(|at| now.since(at) <= hot) {
+        let record = self.node_record_mut(node_index);
+        let offered_owners = rumor.lines.iter().map(|digest_entry| digest_entry.id);
+        let mut owners: Vec<_> = offered_owners.chain(rumor.deltas.iter().map(|delta| delta.owner)).collect();
+        if owners.is_empty() {
+            owners.extend(record.node_id);
+        }
+        // An update is spread as a rumor for four intervals, and longer if the node is paused meanwhile.
+        let hot_duration = (10 * record.interval).max(Duration::from_secs(3));
+        if record.last_stalled_at.is_some_and(|stalled_at| now.since(stalled_at) <= hot_duration) {
             return false;
         }
         owners.iter().all(|id| {
-            let Some(seen) = view.observed_members.get(id) else { return false };
-            let is_hot = |at: Moment| now.since(at) <= hot;
-            seen.last_publication_at.is_some_and(is_hot)
-                && seen.last_other_update_at.is_some_and(|at| !is_hot(at))
+            let Some(observed) = record.observed_members.get(id) else { return false };
+            let is_hot = |updated_at: Moment| now.since(updated_at) <= hot_duration;
+            observed.last_publication_at.is_some_and(is_hot)
+                && observed.last_other_update_at.is_some_and(|updated_at| !is_hot(updated_at))
         })
     }
 
-    /// A node sends a message of `len` bytes on a stream.
+    /// Checks the size and generation of a message of `len` bytes that a node sends on a stream.
     pub(crate) fn on_frame_sent(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         node: &SimNode,
         message: &Message,
         len: usize,
     ) {
-        let most = node.config.max_stream_message_len();
-        if len > most {
-            let what = format_args!("sends {len} bytes in a frame: {most} are allowed");
-            self.record_violation(Promise::B2, now, place, what);
+        let max_len = node.config.max_stream_message_len();
+        if len > max_len {
+            let description = format_args!("sends {len} bytes in a frame: {max_len} are allowed");
+            self.record_violation(Promise::B2, now, node_index, description);
         }
-        self.check_generation_saved(now, place, node, message);
+        self.check_generation_saved(now, node_index, node, message);
     }
 
-    /// S9: a generation is saved before it is told.
-    fn check_generation_saved(&mut self, now: Moment, place: NodeIndex, node: &SimNode, message: &Message) {
+    /// Checks S9 (a durable generation): a node with a disk saves its generation before sending it.
+    fn check_generation_saved(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        node: &SimNode,
+        message: &Message,
+    ) {
         if !node.config.durable {
             return;
         }
         let generation = message.sender.head.generation;
-        let told = &mut self.node_record_mut(place).highest_sent_generation;
-        *told = (*told).max(generation);
-        let saved = node.disk.as_ref().map(|saved| saved.generation).unwrap_or_default();
-        if generation > saved {
-            let what = format_args!("tells generation {generation}, and {saved} is on its disk");
-            self.record_violation(Promise::S9, now, place, what);
+        let highest_sent = &mut self.node_record_mut(node_index).highest_sent_generation;
+        *highest_sent = (*highest_sent).max(generation);
+        let saved_generation = node.disk.as_ref().map(|disk| disk.generation).unwrap_or_default();
+        if generation > saved_generation {
+            let description =
+                format_args!("tells generation {generation}, and {saved_generation} is on its disk");
+            self.record_violation(Promise::S9, now, node_index, description);
         }
     }
 
-    /// B1, B5: what a node keeps is within its bounds.
+    /// Checks that a node's tables (B1) and queues (B5) are within their limits. Runs at most twice per
+    /// interval for each node.
     pub(super) fn check_memory_bounds(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         node: &SimNode,
         core: &Gossiper,
     ) {
-        let view = self.node_record_mut(place);
-        let interval = view.interval;
-        if now.since(view.send_rates.last_checked_at) < interval / 2 {
+        let record = self.node_record_mut(node_index);
+        let interval = record.interval;
+        if now.since(record.send_rates.last_checked_at) < interval / 2 {
             return;
         }
-        view.send_rates.last_checked_at = now;
+        record.send_rates.last_checked_at = now;
         self.check_propagation_deadlines(now);
-        let view = self.node_record_mut(place);
-        let kept = 12 * interval.max(Duration::from_millis(100));
-        let rested =
-            view.paused_at.is_none() && view.last_stalled_at.is_none_or(|at| now.since(at) > 2 * kept);
-        let load = core.bookkeeping_stats(node.local_moment(now));
-        let known = core.node_ids().len();
-        let most = node.config.max_nodes;
-        if known > most {
+        let record = self.node_record_mut(node_index);
+        let max_exchange_age = 12 * interval.max(Duration::from_millis(100));
+        let was_undisturbed = record.paused_at.is_none()
+            && record.last_stalled_at.is_none_or(|stalled_at| now.since(stalled_at) > 2 * max_exchange_age);
+        let stats = core.bookkeeping_stats(node.local_moment(now));
+        let known_nodes = core.node_ids().len();
+        let max_nodes = node.config.max_nodes;
+        if known_nodes > max_nodes {
             self.record_violation(
                 Promise::B1,
                 now,
-                place,
-                format_args!("knows {known} nodes: {most} are allowed"),
+                node_index,
+                format_args!("knows {known_nodes} nodes: {max_nodes} are allowed"),
             );
         }
-        if load.certificates > most {
-            let what = format_args!("keeps {} certificates: {most} are allowed", load.certificates);
-            self.record_violation(Promise::B1, now, place, what);
+        if stats.certificates > max_nodes {
+            let description =
+                format_args!("keeps {} certificates: {max_nodes} are allowed", stats.certificates);
+            self.record_violation(Promise::B1, now, node_index, description);
         }
-        if load.recent > known + load.certificates {
-            let what = format_args!("keeps {} changes of {known} nodes", load.recent);
-            self.record_violation(Promise::B1, now, place, what);
+        if stats.recent > known_nodes + stats.certificates {
+            let description = format_args!("keeps {} changes of {known_nodes} nodes", stats.recent);
+            self.record_violation(Promise::B1, now, node_index, description);
         }
-        let is_old = rested && load.oldest_exchange > kept;
-        if load.exchanges > MAX_PENDING_EXCHANGES || is_old {
-            let what = format_args!(
+        let has_stale_exchange = was_undisturbed && stats.oldest_exchange > max_exchange_age;
+        if stats.exchanges > MAX_PENDING_EXCHANGES || has_stale_exchange {
+            let description = format_args!(
                 "keeps {} exchanges, one of them for {:?}",
-                load.exchanges, load.oldest_exchange
+                stats.exchanges, stats.oldest_exchange
             );
-            self.record_violation(Promise::B5, now, place, what);
+            self.record_violation(Promise::B5, now, node_index, description);
         }
-        if load.fetching > MAX_OUTGOING_STREAMS || load.serving > MAX_INCOMING_STREAMS || load.queued > 0 {
-            self.record_violation(Promise::B5, now, place, format_args!("keeps {load:?}"));
+        if stats.fetching > MAX_OUTGOING_STREAMS || stats.serving > MAX_INCOMING_STREAMS || stats.queued > 0 {
+            self.record_violation(Promise::B5, now, node_index, format_args!("keeps {stats:?}"));
         }
-        if load.accused > known || load.acquitted > known {
-            self.record_violation(Promise::B5, now, place, format_args!("keeps {load:?} of {known} nodes"));
+        if stats.accused > known_nodes || stats.acquitted > known_nodes {
+            self.record_violation(
+                Promise::B5,
+                now,
+                node_index,
+                format_args!("keeps {stats:?} of {known_nodes} nodes"),
+            );
         }
     }
 
-    /// All has come true. From now on, only rounds begin exchanges.
+    /// Resets every node's count of exchanges since convergence. From this point on, only gossip rounds
+    /// should start exchanges.
     pub(super) fn reset_exchange_counts(&mut self) {
-        self.node_records.iter_mut().for_each(|view| view.send_rates.exchanges_since_convergence = 0);
+        for record in &mut self.node_records {
+            record.send_rates.exchanges_since_convergence = 0;
+        }
     }
 
-    /// B3: in the calm, a node begins the exchanges of its rounds, and few others.
-    pub(super) fn check_idle_exchange_rate(&mut self, now: Moment, place: NodeIndex, most: u32) {
-        let begun = self.node_record_mut(place).send_rates.exchanges_since_convergence;
-        if begun > most {
-            let what = format_args!("begins {begun} exchanges in the calm: {most} are allowed");
-            self.record_violation(Promise::B3, now, place, what);
+    /// Checks B3 (rate) in an idle cluster: the node has started at most `max_exchanges` exchanges since
+    /// convergence.
+    pub(super) fn check_idle_exchange_rate(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        max_exchanges: u32,
+    ) {
+        let started_exchanges = self.node_record_mut(node_index).send_rates.exchanges_since_convergence;
+        if started_exchanges > max_exchanges {
+            let description =
+                format_args!("begins {started_exchanges} exchanges in the calm: {max_exchanges} are allowed");
+            self.record_violation(Promise::B3, now, node_index, description);
         }
     }
 }

@@ -1,4 +1,9 @@
-//! The calm: nothing goes wrong, nothing is written, and L1 to L5, F1 and B3 have to come true.
+//! Runs the convergence phase of a scenario, in which there are no faults and no writes, and checks the
+//! liveness promises.
+//!
+//! During this phase the nodes must converge (L1 to L3), detect all crashes (F1), release temporary state
+//! (L5) and return to their idle message rate (B3). This module also checks that a heavy writer starves no
+//! other writer (L4), and that nodes recover from overload (L6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,235 +16,271 @@ use crate::hosts::HostId;
 use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
-/// What L4 demands while one node writes much.
+/// The parameters for checking L4 (no starvation) while one node writes heavily.
 #[derive(Debug)]
 pub(crate) struct HeavyWriteLoad {
-    /// Within this time, all of `places` have to hold each write of an owner in `light`.
+    /// The time within which every write of a node in `light_writers` must reach all `receivers`.
     pub max_propagation_time: Duration,
     pub receivers: BTreeSet<NodeIndex>,
     pub light_writers: BTreeSet<NodeId>,
 }
 
-/// A write that has to be everywhere by `deadline`.
+/// A light writer's write that must reach the remaining receivers by `deadline`.
 #[derive(Debug)]
 pub(super) struct PropagationDeadline {
     deadline: Moment,
     pending_receivers: BTreeSet<NodeIndex>,
 }
 
-/// For how many intervals the calm lasts once all has come true. Evidence is kept for ten intervals after the last
-/// attempt, and recent changes are listed for twice as long as news is young.
+/// The number of intervals for which the convergence phase continues after the last membership change, so
+/// that temporary state can expire. Evidence is kept for ten intervals after the last probe, and a change
+/// stays in the list of recent changes for twice as long as the update counts as fresh.
 const SETTLE_INTERVALS: u32 = 60;
-/// For how many intervals the calm lasts at most, if nodes go on to convict and to forget each other.
+/// The maximum number of intervals to wait for stable membership while nodes keep convicting and forgetting
+/// each other.
 const MAX_SETTLE_INTERVALS: u32 = 10 * SETTLE_INTERVALS;
-/// How much longer the calm may take because of streams. A stream of the chaos may be silent for ten seconds before it
-/// ends (T1), and what was fetched in vain is left alone for ten more (T3).
+/// The extra convergence time allowed if streams were used. A stream from the fault phase may stall for ten
+/// seconds before it is closed (T1), and a fetch that brought nothing is not retried for another ten (T3).
 const STREAM_ALLOWANCE: Duration = Duration::from_secs(20);
-/// How long a node may wait that hears claims of a later life of its own, after it refuted two of them (G2).
+/// The extra convergence time allowed if a node received claims of a later generation of itself. After
+/// refuting two such claims, a node may wait this long before it refutes another (G2).
 const REFUTATION_ALLOWANCE: Duration = Duration::from_secs(40);
-/// How many intervals after an overload its traces are gone, and over how many that is measured.
+/// The number of intervals within which nodes must recover after an overload ends.
 const OVERLOAD_RECOVERY_INTERVALS: u32 = 10;
+/// The number of intervals over which CPU usage is measured after recovery from an overload.
 const CPU_SAMPLE_INTERVALS: u32 = 3;
-/// Within how many intervals the evidence against a running node is refuted.
+/// The number of intervals within which a running node refutes the evidence against it.
 const REFUTATION_INTERVALS: u32 = 12;
-/// How many nodes may be suspects at any time, if some answers are very late.
+/// The number of suspects that a node may have at any moment if the network delays some replies very long.
 const MAX_TRANSIENT_SUSPECTS: usize = 2;
-/// Within how many intervals a node looks again at all nodes that it takes for live.
+/// The number of intervals within which a node re-evaluates every peer that it considers live.
 const LIVENESS_RECHECK_INTERVALS: u32 = 12;
-/// After how many intervals silence alone convicts a node, at the latest.
+/// The maximum number of intervals before silence alone, without failed probes, convicts a node.
 const MAX_SILENCE_INTERVALS: u32 = 1_500;
-/// How many intervals longer the calm may take if a node starts as the chaos ends. Such a node first looks for another
-/// process of its name.
+/// The extra convergence intervals allowed if a node is still starting when the fault phase ends. A starting
+/// node first checks whether another process uses its name.
 const STARTUP_ALLOWANCE_INTERVALS: u32 = 12;
 
-/// R(n): within how many intervals all running nodes are equal. That is three times what an epidemic takes, which is
-/// log2 n + ln n.
-pub(crate) fn max_convergence_rounds(nodes: usize) -> u32 {
-    let n = f64::from(u32::try_from(nodes.max(2)).unwrap_or(u32::MAX));
-    // Both logarithms are rounded up. They are found by multiplication, so that every machine gets the same.
-    let mut log2 = 0_u32;
-    let mut ln = 0_u32;
+/// Returns R(n), the number of intervals within which a cluster of `node_count` running nodes must converge.
+/// R(n) is three times the expected duration of an epidemic, which is log2 n + ln n rounds.
+pub(crate) fn max_convergence_rounds(node_count: usize) -> u32 {
+    let cluster_size = f64::from(u32::try_from(node_count.max(2)).unwrap_or(u32::MAX));
+    // The logarithms are computed by repeated multiplication, so that every platform gets the same result.
+    let mut ceil_log2 = 0_u32;
+    let mut ceil_ln = 0_u32;
     let mut power = 1.0;
-    while power < n {
+    while power < cluster_size {
         power *= 2.0;
-        log2 += 1;
+        ceil_log2 += 1;
     }
     power = 1.0;
-    while power < n {
+    while power < cluster_size {
         power *= std::f64::consts::E;
-        ln += 1;
+        ceil_ln += 1;
     }
-    3 * (log2 + ln)
+    3 * (ceil_log2 + ceil_ln)
 }
 
-/// How many whole intervals `span` has.
-fn whole_intervals(span: Duration, interval: Duration) -> u32 {
-    u32::try_from(span.as_millis() / interval.as_millis().max(1)).unwrap_or(0)
+/// Returns the number of whole intervals in `duration`.
+fn whole_intervals(duration: Duration, interval: Duration) -> u32 {
+    u32::try_from(duration.as_millis() / interval.as_millis().max(1)).unwrap_or(0)
 }
 
 impl Checker {
-    /// From now on, one node writes much. `None` ends that.
+    /// Starts checking L4 (no starvation) with the parameters in `load`, or stops if `load` is `None`.
     pub(crate) fn set_heavy_write_load(&mut self, load: Option<HeavyWriteLoad>) {
         self.heavy_write_load = load;
     }
 
-    /// `owner` wrote something. If it is an owner that writes little, the write has to be everywhere soon.
+    /// Sets the deadline by which a new write must reach all receivers, if `owner` is a light writer under L4
+    /// (no starvation).
     pub(super) fn set_propagation_deadline(&mut self, now: Moment, owner: NodeId, version: Version) {
         if let Some(load) = self.heavy_write_load.as_ref().filter(|load| load.light_writers.contains(&owner))
         {
-            let urgent = PropagationDeadline {
+            let pending_write = PropagationDeadline {
                 deadline: now + load.max_propagation_time,
                 pending_receivers: load.receivers.clone(),
             };
-            self.propagation_deadlines.insert((owner, version), urgent);
+            self.propagation_deadlines.insert((owner, version), pending_write);
         }
     }
 
-    /// The node at `place` holds all that `owner` wrote up to `version`.
-    pub(super) fn record_propagation(&mut self, place: NodeIndex, owner: NodeId, version: Version) {
+    /// Records that the node at `node_index` holds all writes of `owner` up to `version`.
+    pub(super) fn record_propagation(&mut self, node_index: NodeIndex, owner: NodeId, version: Version) {
         if !self.propagation_deadlines.is_empty() {
-            for (_, urgent) in self.propagation_deadlines.range_mut((owner, Version(0))..=(owner, version)) {
-                urgent.pending_receivers.remove(&place);
+            for (_, pending_write) in
+                self.propagation_deadlines.range_mut((owner, Version(0))..=(owner, version))
+            {
+                pending_write.pending_receivers.remove(&node_index);
             }
         }
     }
 
-    /// The node at `place` has ended, so no write has to reach it any more.
-    pub(super) fn stop_awaiting_receiver(&mut self, place: NodeIndex) {
+    /// Exempts the node at `node_index` from all propagation deadlines, because it has stopped.
+    pub(super) fn stop_awaiting_receiver(&mut self, node_index: NodeIndex) {
         if let Some(load) = &mut self.heavy_write_load {
-            load.receivers.remove(&place);
+            load.receivers.remove(&node_index);
         }
-        for urgent in self.propagation_deadlines.values_mut() {
-            urgent.pending_receivers.remove(&place);
+        for pending_write in self.propagation_deadlines.values_mut() {
+            pending_write.pending_receivers.remove(&node_index);
         }
     }
 
     pub(super) fn check_propagation_deadlines(&mut self, now: Moment) {
-        self.propagation_deadlines.retain(|_, urgent| !urgent.pending_receivers.is_empty());
-        let overdue = self.propagation_deadlines.iter().find(|(_, urgent)| urgent.deadline < now);
-        if let Some((&(owner, version), urgent)) = overdue {
+        self.propagation_deadlines.retain(|_, pending_write| !pending_write.pending_receivers.is_empty());
+        let overdue =
+            self.propagation_deadlines.iter().find(|(_, pending_write)| pending_write.deadline < now);
+        if let Some((&(owner, version), pending_write)) = overdue {
             let name = self.display_name(owner);
-            let place = urgent.pending_receivers.first().copied();
-            let what = format_args!("still lacks version {version} of {name}, which writes little");
-            self.record_violation(Promise::L4, now, place, what);
+            let node_index = pending_write.pending_receivers.first().copied();
+            let description = format_args!("still lacks version {version} of {name}, which writes little");
+            self.record_violation(Promise::L4, now, node_index, description);
         }
     }
 }
 
 impl Simulation {
-    /// Lets time pass in which nothing goes wrong, and checks that all comes true. `down` are the ids of the nodes that
-    /// do not run. `slowness` says how many times longer news takes than where all nodes gossip with all.
-    pub(crate) fn run_convergence_phase(&mut self, down: &BTreeSet<NodeId>, slowness: u32) {
+    /// Runs the simulation without faults until the cluster has converged and settled, and checks the
+    /// liveness promises.
+    ///
+    /// `down_nodes` holds the ids of the nodes that are not running. `slowdown_factor` is how many times
+    /// longer updates take to spread than in a cluster where every node gossips with every other.
+    pub(crate) fn run_convergence_phase(&mut self, down_nodes: &BTreeSet<NodeId>, slowdown_factor: u32) {
         let running = self.running_nodes();
-        let Some(&first) = running.first() else { return };
-        let config = &self.nodes[first.0].config;
+        let Some(&first_running) = running.first() else { return };
+        let config = &self.nodes[first_running.0].config;
         let interval = config.interval;
         self.check_all_event_views();
-        let of_streams = whole_intervals(STREAM_ALLOWANCE, interval);
-        let of_refutation = whole_intervals(REFUTATION_ALLOWANCE, interval);
-        let start = if running.iter().all(|&place| self.core(place).has_started()) {
+        let stream_allowance = whole_intervals(STREAM_ALLOWANCE, interval);
+        let refutation_allowance = whole_intervals(REFUTATION_ALLOWANCE, interval);
+        let startup_allowance = if running.iter().all(|&node_index| self.core(node_index).has_started()) {
             0
         } else {
             STARTUP_ALLOWANCE_INTERVALS
         };
-        let slowness = slowness * self.push_slowdown_factor(&running);
-        let least = max_convergence_rounds(running.len()) * slowness + 4 + start;
-        let least = least + self.backlog_datagrams() * slowness;
-        let mut waited = 0;
-        while let Some((promise, place, what)) = self.first_unmet_promise() {
-            // Streams and pieces may take longer, and so may nodes that have to refute a claim.
-            let mut limit = least;
-            limit += if self.counts.streams + self.counts.pieces > 0 { of_streams } else { 0 };
-            let has_claims = self.checker.as_ref().is_some_and(|checker| checker.has_generation_claims());
-            limit += if has_claims { of_refutation } else { 0 };
-            if waited >= limit {
-                let what = format_args!("{what}, after {waited} calm intervals");
-                return self.record_violation(promise, place, what);
+        let slowdown_factor = slowdown_factor * self.push_slowdown_factor(&running);
+        let base_limit = max_convergence_rounds(running.len()) * slowdown_factor + 4 + startup_allowance;
+        let base_limit = base_limit + self.backlog_datagrams() * slowdown_factor;
+        let mut elapsed_intervals = 0;
+        while let Some((promise, node_index, description)) = self.first_unmet_promise() {
+            // Convergence takes longer if state is transferred by stream or in pieces, or if a node must
+            // refute a claim.
+            let mut max_intervals = base_limit;
+            if self.counts.streams + self.counts.pieces > 0 {
+                max_intervals += stream_allowance;
             }
-            self.run_fault_free_interval(interval);
-            waited += 1;
-        }
-        self.run_until_crashes_detected(down, interval);
-        let mut settled = self.run_until_membership_stable(down, interval);
-        // An attempt may fail at any time, and is refuted soon after. Nodes tell of that for a while.
-        for _ in 0..2 * REFUTATION_INTERVALS {
-            let is_in_doubt = |&place: &NodeIndex| {
-                let load = self.core(place).bookkeeping_stats(self.nodes[place.0].local_moment(self.now));
-                load.accused + load.acquitted > 0
-            };
-            if !self.running_nodes().iter().any(is_in_doubt) {
-                break;
+            if self.checker.as_ref().is_some_and(|checker| checker.has_generation_claims()) {
+                max_intervals += refutation_allowance;
             }
-            self.run_fault_free_interval(interval);
-            settled += 1;
-        }
-        self.check_final_state(settled);
-    }
-
-    /// How many nodes are taken for live for each that runs, where pushes go to all of them, and no missing answer shows
-    /// which ones are down.
-    fn push_slowdown_factor(&self, running: &[NodeIndex]) -> u32 {
-        let pushes = |place: &&NodeIndex| self.nodes[place.0].config.mode == Mode::Push;
-        let believed =
-            running.iter().filter(pushes).map(|&place| self.core(place).member_counts()[0].1).max();
-        u32::try_from(believed.unwrap_or(0).div_ceil(running.len())).unwrap_or(u32::MAX).max(1)
-    }
-
-    /// L6: the nodes on `host` were overloaded until now, and nothing else befell them. Within ten intervals, they need no
-    /// more than at rest, which is this many processors, and all see each other as live.
-    pub(crate) fn check_overload_recovery(&mut self, host: HostId, interval: Duration, at_rest: f64) {
-        self.run(OVERLOAD_RECOVERY_INTERVALS * interval);
-        let before = self.cpu_time_used(host);
-        self.run(CPU_SAMPLE_INTERVALS * interval);
-        let used = (self.cpu_time_used(host) - before).as_secs_f64()
-            / (CPU_SAMPLE_INTERVALS * interval).as_secs_f64();
-        if used > 2.0 * at_rest {
-            let what =
-                format_args!("all take {used:.3} processors after an overload, and {at_rest:.3} at rest");
-            return self.record_violation(Promise::L6, None, what);
-        }
-        let running = self.running_nodes();
-        let gone = running.iter().find_map(|&place| {
-            let is_gone = |other: &&NodeIndex| {
-                self.core(place).member_state(self.id(**other)).is_some_and(|seen| seen != MemberState::Live)
-            };
-            Some((place, self.name(*running.iter().find(is_gone)?).clone()))
-        });
-        if let Some((place, name)) = gone {
-            let what = format_args!("does not see {name} as live after an overload");
-            self.record_violation(Promise::L6, place, what);
-        }
-    }
-
-    /// Lets time pass until no node takes one of `down` for live. Where nodes ask for no answers, silence alone
-    /// convicts, and that may take long.
-    fn run_until_crashes_detected(&mut self, down: &BTreeSet<NodeId>, interval: Duration) {
-        for _ in 0..MAX_SILENCE_INTERVALS {
-            if !self.running_nodes().iter().any(|&place| self.considers_any_live(place, down)) {
+            if elapsed_intervals >= max_intervals {
+                let description = format_args!("{description}, after {elapsed_intervals} calm intervals");
+                self.record_violation(promise, node_index, description);
                 return;
             }
             self.run_fault_free_interval(interval);
-            self.check_crashed_nodes_convicted(down, interval);
+            elapsed_intervals += 1;
+        }
+        self.run_until_crashes_detected(down_nodes, interval);
+        let mut stable_intervals = self.run_until_membership_stable(down_nodes, interval);
+        // A probe may fail at any time. The suspicion is soon refuted, but nodes keep gossiping about it for
+        // a while.
+        for _ in 0..2 * REFUTATION_INTERVALS {
+            let has_recent_suspicion = |&node_index: &NodeIndex| {
+                let stats =
+                    self.core(node_index).bookkeeping_stats(self.nodes[node_index.0].local_moment(self.now));
+                stats.accused + stats.acquitted > 0
+            };
+            if !self.running_nodes().iter().any(has_recent_suspicion) {
+                break;
+            }
+            self.run_fault_free_interval(interval);
+            stable_intervals += 1;
+        }
+        self.check_final_state(stable_intervals);
+    }
+
+    /// Returns the factor by which push-only gossip is slowed by pushes to nodes that are down: the number of
+    /// nodes considered live per running node. Pushes get no reply, so a sender cannot tell which peers are
+    /// down.
+    fn push_slowdown_factor(&self, running: &[NodeIndex]) -> u32 {
+        let is_push_only = |node_index: &&NodeIndex| self.nodes[node_index.0].config.mode == Mode::Push;
+        let max_live_count = running
+            .iter()
+            .filter(is_push_only)
+            .map(|&node_index| self.core(node_index).member_counts()[0].1)
+            .max();
+        u32::try_from(max_live_count.unwrap_or(0).div_ceil(running.len())).unwrap_or(u32::MAX).max(1)
+    }
+
+    /// Checks L6 (overload ends) for the nodes on `host`, whose only fault was an overload that has just
+    /// ended.
+    ///
+    /// After ten intervals, they must use at most twice `idle_cpu_cores`, and all nodes must consider each
+    /// other live.
+    pub(crate) fn check_overload_recovery(&mut self, host: HostId, interval: Duration, idle_cpu_cores: f64) {
+        self.run(OVERLOAD_RECOVERY_INTERVALS * interval);
+        let cpu_time_before = self.cpu_time_used(host);
+        self.run(CPU_SAMPLE_INTERVALS * interval);
+        let used_cpu_cores = (self.cpu_time_used(host) - cpu_time_before).as_secs_f64()
+            / (CPU_SAMPLE_INTERVALS * interval).as_secs_f64();
+        if used_cpu_cores > 2.0 * idle_cpu_cores {
+            let description = format_args!(
+                "all take {used_cpu_cores:.3} processors after an overload, and {idle_cpu_cores:.3} at rest"
+            );
+            self.record_violation(Promise::L6, None, description);
+            return;
+        }
+        let running = self.running_nodes();
+        let not_live_peer = running.iter().find_map(|&node_index| {
+            let is_not_live = |peer: &&NodeIndex| {
+                self.core(node_index)
+                    .member_state(self.id(**peer))
+                    .is_some_and(|state| state != MemberState::Live)
+            };
+            Some((node_index, self.name(*running.iter().find(is_not_live)?).clone()))
+        });
+        if let Some((node_index, name)) = not_live_peer {
+            let description = format_args!("does not see {name} as live after an overload");
+            self.record_violation(Promise::L6, node_index, description);
+        }
+    }
+
+    /// Runs the simulation until no node considers any of `down_nodes` live. This can take long in modes
+    /// without replies, because only silence can convict a node there.
+    fn run_until_crashes_detected(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
+        for _ in 0..MAX_SILENCE_INTERVALS {
+            if !self.running_nodes().iter().any(|&node_index| self.considers_any_live(node_index, down_nodes))
+            {
+                return;
+            }
+            self.run_fault_free_interval(interval);
+            self.check_crashed_nodes_convicted(down_nodes, interval);
         }
         self.record_violation(Promise::F1, None, format_args!("somebody takes for live who is down"));
     }
 
-    /// Lets calm intervals pass until all is gone that nodes keep for a while. Nodes still convict others whose silence
-    /// grows long enough, and forget those that are gone for long. After each such change of belief, the count begins
-    /// anew. Returns how many intervals passed since the last change.
-    fn run_until_membership_stable(&mut self, down: &BTreeSet<NodeId>, interval: Duration) -> u32 {
-        let enough = SETTLE_INTERVALS.max(whole_intervals(STREAM_ALLOWANCE, interval) + 1);
-        let mut settled = 0;
-        // With short intervals `enough` is high, and each late change of belief begins that many anew.
-        for _ in 0..MAX_SETTLE_INTERVALS.max(4 * enough) {
-            if let Some(checker) = self.checker.as_mut().filter(|_| settled == 0) {
+    /// Runs fault-free intervals until membership has been stable long enough for all temporary state to
+    /// expire. Returns the number of intervals since the last membership change.
+    ///
+    /// Nodes may still convict peers that have been silent long enough, and forget peers that have been gone
+    /// for long. Each such change restarts the count.
+    fn run_until_membership_stable(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) -> u32 {
+        let required_intervals = SETTLE_INTERVALS.max(whole_intervals(STREAM_ALLOWANCE, interval) + 1);
+        let mut stable_intervals = 0;
+        // With short intervals, `required_intervals` is large, and each late membership change restarts the
+        // count.
+        for _ in 0..MAX_SETTLE_INTERVALS.max(4 * required_intervals) {
+            if stable_intervals == 0
+                && let Some(checker) = &mut self.checker
+            {
                 checker.reset_exchange_counts();
             }
             self.run_fault_free_interval(interval);
-            self.check_crashed_nodes_convicted(down, interval);
-            settled = if self.has_membership_changed_within(interval) { 0 } else { settled + 1 };
-            if settled == enough {
-                return settled;
+            self.check_crashed_nodes_convicted(down_nodes, interval);
+            stable_intervals =
+                if self.has_membership_changed_within(interval) { 0 } else { stable_intervals + 1 };
+            if stable_intervals == required_intervals {
+                return stable_intervals;
             }
         }
         self.record_violation(
@@ -247,14 +288,15 @@ impl Simulation {
             None,
             format_args!("some go on to believe else of others in the calm"),
         );
-        settled
+        stable_intervals
     }
 
     pub(crate) fn running_nodes(&self) -> Vec<NodeIndex> {
-        self.node_indices().into_iter().filter(|&place| self.is_up(place)).collect()
+        self.node_indices().into_iter().filter(|&node_index| self.is_up(node_index)).collect()
     }
 
-    /// Lets a calm interval pass. A node that was leaving when the calm began may have left by its end.
+    /// Runs the simulation for one interval of the convergence phase. Afterwards it stops the nodes that have
+    /// exited, because a node that was leaving when the phase began may have finished by now.
     fn run_fault_free_interval(&mut self, interval: Duration) {
         self.run(interval);
         self.stop_exited_nodes();
@@ -262,20 +304,21 @@ impl Simulation {
         self.observe(|observer, sim| observer.traffic.on_fault_free_interval(sim));
     }
 
-    /// The groups of nodes that have to converge. All running nodes form one group, unless the seed rule is off: then
-    /// nothing promises that islands merge.
+    /// Returns the groups of nodes that must converge. All running nodes form one group, unless the seed rule
+    /// is off, in which case the protocol does not promise that islands merge.
     fn converging_groups(&self) -> Vec<Vec<NodeIndex>> {
         let has_seed_rule = self.nodes.iter().any(|node| node.config.seed_rule == SeedRule::NoSeedOrFewLive);
         if has_seed_rule { vec![self.running_nodes()] } else { self.islands() }
     }
 
-    /// Ends the nodes that gave way to another process of their name, or have left, as their processes would end.
+    /// Stops the nodes whose real processes would have exited, because they have left or have yielded their
+    /// name to another process.
     pub(crate) fn stop_exited_nodes(&mut self) {
-        for place in self.running_nodes() {
-            let gives_way = self.core(place).name_conflict().is_some();
-            if gives_way || self.core(place).has_left() {
-                self.crash(place);
-                self.nodes[place.0].has_yielded_name = gives_way;
+        for node_index in self.running_nodes() {
+            let has_name_conflict = self.core(node_index).name_conflict().is_some();
+            if has_name_conflict || self.core(node_index).has_left() {
+                self.crash(node_index);
+                self.nodes[node_index.0].has_yielded_name = has_name_conflict;
             }
         }
     }
@@ -283,138 +326,151 @@ impl Simulation {
     fn record_violation(
         &mut self,
         promise: Promise,
-        place: impl Into<Option<NodeIndex>>,
-        what: std::fmt::Arguments<'_>,
+        node_index: impl Into<Option<NodeIndex>>,
+        description: std::fmt::Arguments<'_>,
     ) {
         let now = self.now;
         if let Some(checker) = &mut self.checker {
-            checker.record_violation(promise, now, place, what);
+            checker.record_violation(promise, now, node_index, description);
         }
     }
 
-    /// The first thing that should have come true, and has not. All running nodes have to know each other (L2), take
-    /// each other for live (L3), and hold all that each of them has (L1).
+    /// Returns the first convergence promise that is not met yet, with the offending node and a description.
+    /// All running nodes must know each other (L2), consider each other live (L3), and hold each other's
+    /// complete state (L1).
     fn first_unmet_promise(&self) -> Option<(Promise, NodeIndex, String)> {
         self.converging_groups().iter().find_map(|group| self.first_unmet_promise_among(group))
     }
 
     fn first_unmet_promise_among(&self, running: &[NodeIndex]) -> Option<(Promise, NodeIndex, String)> {
-        for &place in running {
-            let core = self.core(place);
+        for &node_index in running {
+            let core = self.core(node_index);
             if !core.has_started() {
-                return Some((Promise::L2, place, "has not begun".to_owned()));
+                return Some((Promise::L2, node_index, "has not begun".to_owned()));
             }
-            for &other in running.iter().filter(|&&other| self.name(other) != self.name(place)) {
-                let name = self.name(other);
-                match core.member_state(self.id(other)) {
+            for &peer in running.iter().filter(|&&peer| self.name(peer) != self.name(node_index)) {
+                let name = self.name(peer);
+                match core.member_state(self.id(peer)) {
                     Some(MemberState::Live) => {}
-                    None => return Some((Promise::L2, place, format!("does not know {name}"))),
-                    Some(standing) => {
-                        return Some((Promise::L3, place, format!("takes {name} for {standing}")));
+                    None => return Some((Promise::L2, node_index, format!("does not know {name}"))),
+                    Some(state) => {
+                        return Some((Promise::L3, node_index, format!("takes {name} for {state}")));
                     }
                 }
             }
         }
-        running.iter().find_map(|&place| {
-            let differs = |&&owner: &&NodeIndex| {
-                self.replica_revision(place, owner) != self.replica_revision(owner, owner)
+        running.iter().find_map(|&node_index| {
+            let is_out_of_date = |&&owner: &&NodeIndex| {
+                self.replica_revision(node_index, owner) != self.replica_revision(owner, owner)
             };
-            let owner = *running.iter().find(differs)?;
-            let held = self.replica_revision(place, owner)?;
-            let own = self.replica_revision(owner, owner)?;
+            let owner = *running.iter().find(is_out_of_date)?;
+            let replica_revision = self.replica_revision(node_index, owner)?;
+            let owner_revision = self.replica_revision(owner, owner)?;
             let name = self.name(owner);
-            let what = format!("holds {}/{} of {name}, which is at {}/{}", held.0, held.1, own.0, own.1);
-            Some((Promise::L1, place, what))
+            let description = format!(
+                "holds {}/{} of {name}, which is at {}/{}",
+                replica_revision.0, replica_revision.1, owner_revision.0, owner_revision.1
+            );
+            Some((Promise::L1, node_index, description))
         })
     }
 
-    /// How many datagrams the node that lacks most has to be sent, if it gossips by push or pull alone. With push-pull
-    /// this is zero, since the news has other ways.
+    /// Estimates how many datagrams are needed to catch up the node that is furthest behind, in push-only or
+    /// pull-only mode. Returns zero in push-pull mode, which has other ways to transfer a backlog.
     fn backlog_datagrams(&self) -> u32 {
         let running = self.running_nodes();
-        let lacks = |place: NodeIndex, owner: NodeIndex| {
-            let held =
-                self.core(place).replica(self.id(owner)).map(|held| (held.generation(), held.max_version()));
-            let Some(own) = self.core(owner).replica(self.id(owner)) else { return 0 };
-            let later = |entry: &Entry| held.is_none_or(|held| held < (own.generation(), entry.version));
-            let later = own.entries().filter(|(_, entry)| later(entry));
-            let len = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.as_bytes().len());
-            later.map(|(key, entry)| key.as_str().len() + len(&entry.value)).sum::<usize>()
+        let missing_bytes = |node_index: NodeIndex, owner: NodeIndex| {
+            let held_revision = self
+                .core(node_index)
+                .replica(self.id(owner))
+                .map(|replica| (replica.generation(), replica.max_version()));
+            let Some(owner_replica) = self.core(owner).replica(self.id(owner)) else { return 0 };
+            let is_missing = |entry: &Entry| {
+                held_revision.is_none_or(|revision| revision < (owner_replica.generation(), entry.version))
+            };
+            let missing_entries = owner_replica.entries().filter(|(_, entry)| is_missing(entry));
+            let value_len = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.as_bytes().len());
+            missing_entries.map(|(key, entry)| key.as_str().len() + value_len(&entry.value)).sum::<usize>()
         };
-        let lacks_most = running
+        let max_missing_bytes = running
             .iter()
-            .map(|&place| running.iter().map(|&owner| lacks(place, owner)).sum::<usize>())
+            .map(|&node_index| running.iter().map(|&owner| missing_bytes(node_index, owner)).sum::<usize>())
             .max();
         let config = &self.nodes[running[0].0].config;
-        // An owner with much to tell takes half of a datagram as long as others wait.
-        let datagrams = 2 * lacks_most.unwrap_or(0) / config.datagram;
+        // An owner with a large backlog gets only half of each datagram while other owners have updates
+        // waiting.
+        let datagrams = 2 * max_missing_bytes.unwrap_or(0) / config.datagram;
         if config.mode != Mode::PushPull { u32::try_from(datagrams).unwrap_or(u32::MAX) } else { 0 }
     }
 
-    /// How far a node knows the state of another one, or its own.
+    /// Returns the generation and highest version of `owner` that the node at `node_index` holds, or `None`
+    /// if that node does not know `owner`. The two may be the same node.
     pub(crate) fn replica_revision(
         &self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         owner: NodeIndex,
     ) -> Option<(Generation, Version)> {
-        let replica = self.core(place).replica(self.id(owner))?;
+        let replica = self.core(node_index).replica(self.id(owner))?;
         Some((replica.generation(), replica.max_version()))
     }
 
-    /// F1: no node takes a node for live that is down. With each conviction, the heads of the other nodes are due
-    /// sooner. A node takes that into account when it looks at them again, so this check waits until no belief has
-    /// changed for a while.
-    fn check_crashed_nodes_convicted(&mut self, down: &BTreeSet<NodeId>, interval: Duration) {
+    /// Checks F1 (completeness): no node still considers one of `down_nodes` live well after its silence
+    /// deadline.
+    ///
+    /// Each conviction shortens the expected heartbeat spacing of the remaining nodes, which a node applies
+    /// only when it next evaluates them. The check is therefore skipped until membership has been stable for
+    /// a while.
+    fn check_crashed_nodes_convicted(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
         if self.has_membership_changed_within(LIVENESS_RECHECK_INTERVALS * interval) {
             return;
         }
-        for place in self.running_nodes() {
-            let node = &self.nodes[place.0];
+        for node_index in self.running_nodes() {
+            let node = &self.nodes[node_index.0];
             let Some(core) = &node.core else { continue };
             let now = node.local_moment(self.now);
-            let overdue = |id: &&NodeId| {
+            let is_overdue = |id: &&NodeId| {
                 core.member_state(**id) == Some(MemberState::Live)
-                    && core.silence_deadline(**id).is_some_and(|at| at + 3 * interval < now)
+                    && core.silence_deadline(**id).is_some_and(|deadline| deadline + 3 * interval < now)
             };
-            if let Some(&id) = down.iter().find(overdue) {
+            if let Some(&id) = down_nodes.iter().find(is_overdue) {
                 let name = self.checker.as_ref().map(|checker| checker.display_name(id)).unwrap_or_default();
                 self.record_violation(
                     Promise::F1,
-                    place,
+                    node_index,
                     format_args!("takes {name} for live, which is down"),
                 );
             }
         }
     }
 
-    /// Whether any node changed its belief of another one in the last `interval`.
-    fn has_membership_changed_within(&self, interval: Duration) -> bool {
+    /// Returns whether any node emitted a membership event within the last `duration`.
+    fn has_membership_changed_within(&self, duration: Duration) -> bool {
         self.checker
             .as_ref()
             .and_then(|checker| checker.last_membership_change_at)
-            .is_some_and(|at| at + interval > self.now)
+            .is_some_and(|changed_at| changed_at + duration > self.now)
     }
 
-    fn considers_any_live(&self, place: NodeIndex, down: &BTreeSet<NodeId>) -> bool {
-        down.iter().any(|&id| self.core(place).member_state(id) == Some(MemberState::Live))
+    fn considers_any_live(&self, node_index: NodeIndex, down_nodes: &BTreeSet<NodeId>) -> bool {
+        down_nodes.iter().any(|&id| self.core(node_index).member_state(id) == Some(MemberState::Live))
     }
 
-    /// Checks S11 at all running nodes.
+    /// Checks S11 (true events) at every running node: its events must add up to its current snapshot.
     fn check_all_event_views(&mut self) {
         let now = self.now;
         let running = self.running_nodes();
         let Some(checker) = &mut self.checker else { return };
-        for place in running {
-            let node = &self.nodes[place.0];
+        for node_index in running {
+            let node = &self.nodes[node_index.0];
             if let Some(core) = &node.core {
-                checker.check_events_match_snapshot(now, place, node, core);
+                checker.check_events_match_snapshot(now, node_index, node, core);
             }
         }
     }
 
-    fn check_final_state(&mut self, settled: u32) {
-        if let Some((promise, place, what)) = self.first_unmet_promise() {
-            self.record_violation(promise, place, format_args!("{what} at the end of the calm"));
+    fn check_final_state(&mut self, stable_intervals: u32) {
+        if let Some((promise, node_index, description)) = self.first_unmet_promise() {
+            self.record_violation(promise, node_index, format_args!("{description} at the end of the calm"));
         }
         let running = self.running_nodes();
         let now = self.now;
@@ -422,28 +478,38 @@ impl Simulation {
             checker.check_subscribers_caught_up(now, &running);
         }
         let groups = self.converging_groups();
-        for (place, group) in groups.iter().flat_map(|group| group.iter().map(move |&place| (place, group))) {
-            if let Some(name) = self.find_missed_departure(place, group) {
-                let what = format_args!("does not know that {name} departed");
-                self.record_violation(Promise::F6, place, what);
+        for (node_index, group) in
+            groups.iter().flat_map(|group| group.iter().map(move |&node_index| (node_index, group)))
+        {
+            if let Some(name) = self.find_missed_departure(node_index, group) {
+                let description = format_args!("does not know that {name} departed");
+                self.record_violation(Promise::F6, node_index, description);
             }
-            let node = &self.nodes[place.0];
+            let node = &self.nodes[node_index.0];
             let Some(core) = &node.core else { continue };
-            let load = core.bookkeeping_stats(node.local_moment(self.now));
-            // Death certificates end at times of their own, and come again from nodes that entered them later.
-            let recent = load.recent.saturating_sub(load.certificates);
-            // If some answers are very late, there may be a suspect at any time, and it is soon cleared.
-            let usual = if self.network.tail.is_zero() { 0 } else { MAX_TRANSIENT_SUSPECTS };
-            let soft = (load.accused + load.acquitted).saturating_sub(usual) + recent + load.requests;
-            let soft = soft + load.fetching + load.serving;
-            let most = ExchangeLimits::from_config(&node.config, 0).max_after_convergence(settled);
-            if soft > 0 {
-                self.record_violation(Promise::L5, place, format_args!("keeps {load:?} after the calm"));
+            let stats = core.bookkeeping_stats(node.local_moment(self.now));
+            // Death certificates expire on their own schedule, and are sent again by nodes that stored them
+            // later.
+            let recent_changes = stats.recent.saturating_sub(stats.certificates);
+            // If some replies are very late, a node may briefly suspect a peer at any time.
+            let tolerated_suspects = if self.network.tail.is_zero() { 0 } else { MAX_TRANSIENT_SUSPECTS };
+            let leftover_count = (stats.accused + stats.acquitted).saturating_sub(tolerated_suspects)
+                + recent_changes
+                + stats.requests;
+            let leftover_count = leftover_count + stats.fetching + stats.serving;
+            let max_exchanges =
+                ExchangeLimits::from_config(&node.config, 0).max_after_convergence(stable_intervals);
+            if leftover_count > 0 {
+                self.record_violation(
+                    Promise::L5,
+                    node_index,
+                    format_args!("keeps {stats:?} after the calm"),
+                );
             }
             let now = self.now;
             if let Some(checker) = &mut self.checker {
-                checker.check_idle_exchange_rate(now, place, most);
-                checker.check_full_state(now, place, &self.nodes[place.0]);
+                checker.check_idle_exchange_rate(now, node_index, max_exchanges);
+                checker.check_full_state(now, node_index, &self.nodes[node_index.0]);
             }
         }
     }

@@ -1,4 +1,7 @@
-//! F6: a node that leaves is departed for all nodes that stay.
+//! Checks F6: when a node leaves, the remaining nodes learn of its departure.
+//!
+//! A leaving node is checked when it finishes leaving. The other nodes are checked at the end of the
+//! convergence phase.
 
 use tidings_core::{Gossiper, MemberState, Moment, NodeId};
 
@@ -7,95 +10,116 @@ use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
 impl Checker {
-    /// A node has left. Some running node holds its departure, and also the departures that it knew of. If nothing goes
-    /// badly wrong, a node has confirmed that.
-    pub(super) fn check_departure(&mut self, now: Moment, place: NodeIndex, core: &Gossiper) {
-        let Some(me) = self.node_record_mut(place).node_id.filter(|_| core.has_left()) else { return };
-        if std::mem::replace(&mut self.node_record_mut(place).has_left, true) {
+    /// Checks F6 once, when a node has finished leaving.
+    ///
+    /// If the departure was confirmed, another node must know of it, and of every departure that the leaving
+    /// node knew of. An unconfirmed departure is a violation if a healthy peer remains and no fault could
+    /// have blocked the message.
+    pub(super) fn check_departure(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper) {
+        let Some(own_id) = self.node_record_mut(node_index).node_id.filter(|_| core.has_left()) else {
+            return;
+        };
+        if std::mem::replace(&mut self.node_record_mut(node_index).has_left, true) {
             return;
         }
-        if self.owner_history(me).is_some_and(|ghost| ghost.running_processes.len() > 1) {
-            return; // Another process has its name, and may stay.
+        if self.owner_history(own_id).is_some_and(|history| history.running_processes.len() > 1) {
+            return; // Another process has the same name and may keep running.
         }
-        let stays = |other: &NodeIndex| {
-            let view = &self.node_records[other.0];
-            let ghost = view.node_id.and_then(|id| self.owner_histories.get(&id));
-            *other != place
-                && ghost.is_some_and(|ghost| {
-                    ghost.running_processes.contains(other) && ghost.cluster == core.config().cluster
+        let is_staying = |peer: &NodeIndex| {
+            let record = &self.node_records[peer.0];
+            let history = record.node_id.and_then(|id| self.owner_histories.get(&id));
+            *peer != node_index
+                && history.is_some_and(|history| {
+                    history.running_processes.contains(peer) && history.cluster == core.config().cluster
                 })
-                && !view.has_left
+                && !record.has_left
         };
-        let staying: Vec<_> = (0..self.node_records.len()).map(NodeIndex).filter(stays).collect();
+        let staying_nodes: Vec<_> = (0..self.node_records.len()).map(NodeIndex).filter(is_staying).collect();
         if core.is_departure_confirmed() {
-            let gone = core
+            let departed_ids = core
                 .node_ids()
                 .iter()
                 .copied()
                 .filter(|id| core.member_state(*id) == Some(MemberState::Departed));
-            let gone: Vec<_> = gone.chain([me]).collect();
-            let knows_somebody = core.member_counts()[0].1 > 1;
+            let departed_ids: Vec<_> = departed_ids.chain([own_id]).collect();
+            let knows_live_peer = core.member_counts()[0].1 > 1;
             // The node that confirmed the departure may have crashed since.
-            let is_gone = |other: &NodeIndex| {
-                let view = &self.node_records[other.0];
-                let ghost = view.node_id.and_then(|id| self.owner_histories.get(&id));
-                let since = now - 2 * view.interval;
-                !view.has_left
-                    && ghost.is_some_and(|ghost| {
-                        ghost.running_processes.is_empty()
-                            && ghost.last_unavailable_at.is_some_and(|at| at > since)
+            let crashed_recently = |peer: &NodeIndex| {
+                let record = &self.node_records[peer.0];
+                let history = record.node_id.and_then(|id| self.owner_histories.get(&id));
+                let crash_cutoff = now - 2 * record.interval;
+                !record.has_left
+                    && history.is_some_and(|history| {
+                        history.running_processes.is_empty()
+                            && history
+                                .last_unavailable_at
+                                .is_some_and(|unavailable_at| unavailable_at > crash_cutoff)
                     })
             };
-            let told: Vec<_> = (0..self.node_records.len())
+            let possible_confirmers: Vec<_> = (0..self.node_records.len())
                 .map(NodeIndex)
-                .filter(|other| stays(other) || is_gone(other))
+                .filter(|peer| is_staying(peer) || crashed_recently(peer))
                 .collect();
-            let is_lost = |id: &NodeId| !told.iter().any(|other| self.has_observed_departure(*other, *id));
-            if let Some(id) = gone
-                .into_iter()
-                .find(is_lost)
-                .filter(|_| self.assumptions.is_believed && knows_somebody && !staying.is_empty())
+            let is_departure_lost =
+                |id: &NodeId| !possible_confirmers.iter().any(|peer| self.has_observed_departure(*peer, *id));
+            if self.assumptions.is_believed
+                && knows_live_peer
+                && !staying_nodes.is_empty()
+                && let Some(id) = departed_ids.into_iter().find(is_departure_lost)
             {
-                let what = format!("ends, and nobody who runs holds that {} departed", self.display_name(id));
-                self.record_violation(Promise::F6, now, place, format_args!("{what}"));
+                let description =
+                    format!("ends, and nobody who runs holds that {} departed", self.display_name(id));
+                self.record_violation(Promise::F6, now, node_index, format_args!("{description}"));
             }
             return;
         }
         self.count_coverage("departures that nobody confirmed");
-        let is_there = |other: &&NodeIndex| {
-            let view = &self.node_records[other.0];
-            let is_known = view.node_id.is_some_and(|id| core.member_state(id) == Some(MemberState::Live));
-            !view.is_leaving
-                && is_known
-                && view.node_id.is_some_and(|id| self.has_run_undisturbed_for(now, id, 12 * view.interval))
+        let could_confirm = |peer: &&NodeIndex| {
+            let record = &self.node_records[peer.0];
+            let is_considered_live =
+                record.node_id.is_some_and(|id| core.member_state(id) == Some(MemberState::Live));
+            !record.is_leaving
+                && is_considered_live
+                && record
+                    .node_id
+                    .is_some_and(|id| self.has_run_undisturbed_for(now, id, 12 * record.interval))
         };
-        if let Some(other) = staying.iter().find(is_there).filter(|_| self.assumptions.is_heard) {
-            let what = format!("leaves, and {other:?}, which stays, did not confirm it");
-            self.record_violation(Promise::F6, now, place, format_args!("{what}"));
+        if self.assumptions.is_heard
+            && let Some(peer) = staying_nodes.iter().find(could_confirm)
+        {
+            let description = format!("leaves, and {peer:?}, which stays, did not confirm it");
+            self.record_violation(Promise::F6, now, node_index, format_args!("{description}"));
         }
     }
 
-    /// Whether the node at `place` was told that `id` departed, or has forgotten `id`.
-    fn has_observed_departure(&self, place: NodeIndex, id: NodeId) -> bool {
-        let seen = self.node_records[place.0].observed_members.get(&id);
-        seen.is_some_and(|seen| seen.departed_generation.is_some() || seen.death_certificate.is_some())
+    /// Returns whether the node at `node_index` has reported `id` as departed, or has forgotten `id`.
+    fn has_observed_departure(&self, node_index: NodeIndex, id: NodeId) -> bool {
+        let observed = self.node_records[node_index.0].observed_members.get(&id);
+        observed.is_some_and(|observed| {
+            observed.departed_generation.is_some() || observed.death_certificate.is_some()
+        })
     }
 }
 
 impl Simulation {
-    /// The name of a node that is unreachable for the node at `place`, and departed for another running node, in the
-    /// same life or in a later one.
-    pub(super) fn find_missed_departure(&self, place: NodeIndex, running: &[NodeIndex]) -> Option<String> {
-        let core = self.core(place);
-        let lives = |core: &Gossiper, id| core.replica(id).map(tidings_core::Replica::generation);
+    /// Finds a departure that the node at `node_index` has missed, and returns the departed node's name.
+    ///
+    /// A departure is missed if this node considers a member unreachable, while another running node knows
+    /// that the member departed in the same or a later incarnation.
+    pub(super) fn find_missed_departure(
+        &self,
+        node_index: NodeIndex,
+        running: &[NodeIndex],
+    ) -> Option<String> {
+        let core = self.core(node_index);
+        let known_generation = |core: &Gossiper, id| core.replica(id).map(tidings_core::Replica::generation);
         let is_missed = |id: &&NodeId| {
-            let is_gone =
-                |other: &&NodeIndex| self.core(**other).member_state(**id) == Some(MemberState::Departed);
+            let knows_departure =
+                |peer: &&NodeIndex| self.core(**peer).member_state(**id) == Some(MemberState::Departed);
             core.member_state(**id) == Some(MemberState::Unreachable)
-                && running
-                    .iter()
-                    .find(is_gone)
-                    .is_some_and(|other| lives(self.core(*other), **id) >= lives(core, **id))
+                && running.iter().find(knows_departure).is_some_and(|peer| {
+                    known_generation(self.core(*peer), **id) >= known_generation(core, **id)
+                })
         };
         let id = core.node_ids().iter().find(is_missed)?;
         Some(self.checker.as_ref()?.display_name(*id))

@@ -1,4 +1,7 @@
-//! Checks that crashed nodes are not reported as live: the time bound of F1, and F5 for newcomers.
+//! Checks that crashed nodes are not reported as live.
+//!
+//! Every running node must detect a crash within a bounded number of intervals (F1), and a node that joins
+//! later must not report a crashed node as live once all other nodes have convicted it (F5).
 
 use tidings_core::{Generation, MemberState, Moment, NodeId};
 
@@ -6,11 +9,13 @@ use super::{Checker, NodeRecord, Promise};
 use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
-/// Up to this many crashed nodes count as few.
+/// The largest number of crashed nodes for which [`DETECTION_INTERVALS_FEW_CRASHES`] applies.
 const FEW_CRASHES_LIMIT: usize = 2;
-/// The number of intervals within which every node detects a crash, if few nodes are down.
+/// The number of intervals within which every node must detect a crash, if at most [`FEW_CRASHES_LIMIT`]
+/// nodes are down.
 const DETECTION_INTERVALS_FEW_CRASHES: u32 = 15;
-/// The same, if more nodes are down.
+/// The number of intervals within which every node must detect a crash, if more than [`FEW_CRASHES_LIMIT`]
+/// nodes are down.
 const DETECTION_INTERVALS_MANY_CRASHES: u32 = 30;
 
 impl Checker {
@@ -19,7 +24,7 @@ impl Checker {
         self.faults_ended_at = Some(now);
     }
 
-    /// Since when nothing has hindered failure detection. Returns `None` while something does.
+    /// Returns the time since which no fault has hindered failure detection, or `None` if one still does.
     fn undisturbed_since(&self) -> Option<Moment> {
         if !self.assumptions.is_close {
             None
@@ -30,59 +35,65 @@ impl Checker {
         }
     }
 
-    /// F5: the node at `place` has just met `id` and reported it as live. That is wrong if every node that could have
-    /// introduced `id` had already marked this generation as unreachable.
+    /// Checks F5 (evidence) when the node at `node_index` first learns of `id` and reports it as live. That
+    /// is a violation if every node that could have introduced `id` had already marked this generation as
+    /// unreachable.
     pub(super) fn check_new_member_not_convicted(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         id: NodeId,
         generation: Generation,
     ) {
-        // Otherwise the introduction may have been written long before it arrived.
-        let is_fresh = self.assumptions.is_prompt && self.assumptions.is_heard;
-        let is_down = self.owner_history(id).is_some_and(|ghost| ghost.running_processes.is_empty());
-        if !is_fresh || !is_down {
+        // Without these assumptions, the introduction may have been sent long before it arrived.
+        let is_introduction_fresh = self.assumptions.is_prompt && self.assumptions.is_heard;
+        let is_down = self.owner_history(id).is_some_and(|history| history.running_processes.is_empty());
+        if !is_introduction_fresh || !is_down {
             return;
         }
-        let interval = self.node_record_mut(place).interval;
-        let ran_lately = |view: &NodeRecord| {
-            let ghost = view.node_id.and_then(|me| self.owner_history(me));
-            ghost.is_some_and(|ghost| {
-                !ghost.running_processes.is_empty()
-                    || ghost.last_unavailable_at.is_some_and(|at| now.since(at) < interval)
+        let interval = self.node_record_mut(node_index).interval;
+        let ran_recently = |record: &NodeRecord| {
+            let history = record.node_id.and_then(|own_id| self.owner_history(own_id));
+            history.is_some_and(|history| {
+                !history.running_processes.is_empty()
+                    || history
+                        .last_unavailable_at
+                        .is_some_and(|unavailable_at| now.since(unavailable_at) < interval)
             })
         };
-        let others = self
+        let recent_peers = self
             .node_records
             .iter()
             .enumerate()
-            .filter(|(other, view)| *other != place.0 && ran_lately(view));
-        let mut opinions = others.filter_map(|(_, view)| view.observed_members.get(&id)).peekable();
-        let is_unanimous = opinions.peek().is_some()
-            && opinions.all(|seen| {
-                seen.event_view.member_state == Some(MemberState::Unreachable)
-                    && seen
-                        .last_conviction
-                        .is_some_and(|(at, of, _)| of == generation && now.since(at) >= interval)
+            .filter(|(peer_index, record)| *peer_index != node_index.0 && ran_recently(record));
+        let mut observations =
+            recent_peers.filter_map(|(_, record)| record.observed_members.get(&id)).peekable();
+        let is_unanimous = observations.peek().is_some()
+            && observations.all(|observed| {
+                observed.event_view.member_state == Some(MemberState::Unreachable)
+                    && observed.last_conviction.is_some_and(|(convicted_at, convicted_generation, _)| {
+                        convicted_generation == generation && now.since(convicted_at) >= interval
+                    })
             });
         if is_unanimous {
             let name = self.display_name(id);
-            let what = format_args!("meets {name} as live, which all others have marked as unreachable");
-            self.record_violation(Promise::F5, now, place, what);
+            let description =
+                format_args!("meets {name} as live, which all others have marked as unreachable");
+            self.record_violation(Promise::F5, now, node_index, description);
         }
     }
 }
 
 impl Simulation {
-    /// F1: no running node still reports a node as live that crashed longer ago than the manual allows.
+    /// Checks the time bound of F1 (completeness): no running node still reports a node as live that crashed
+    /// longer ago than the documented detection time.
     pub(crate) fn check_detection_time(&mut self) {
-        let Some((place, id)) = self.find_overdue_detection() else { return };
+        let Some((node_index, id)) = self.find_overdue_detection() else { return };
         let now = self.now;
         if let Some(checker) = &mut self.checker {
             let name = checker.display_name(id);
-            let what = format_args!("still takes {name} for live, long after it crashed");
-            checker.record_violation(Promise::F1, now, place, what);
+            let description = format_args!("still takes {name} for live, long after it crashed");
+            checker.record_violation(Promise::F1, now, node_index, description);
         }
     }
 
@@ -90,28 +101,32 @@ impl Simulation {
     fn find_overdue_detection(&self) -> Option<(NodeIndex, NodeId)> {
         let checker = self.checker.as_ref()?;
         let undisturbed_since = checker.undisturbed_since()?;
-        let down = checker.owner_histories.iter().filter(|(_, ghost)| ghost.running_processes.is_empty());
-        let down: Vec<_> =
-            down.filter_map(|(&id, ghost)| Some((id, ghost, ghost.last_unavailable_at?))).collect();
-        let limit = if down.len() <= FEW_CRASHES_LIMIT {
+        let down_nodes =
+            checker.owner_histories.iter().filter(|(_, history)| history.running_processes.is_empty());
+        let down_nodes: Vec<_> = down_nodes
+            .filter_map(|(&id, history)| Some((id, history, history.last_unavailable_at?)))
+            .collect();
+        let max_intervals = if down_nodes.len() <= FEW_CRASHES_LIMIT {
             DETECTION_INTERVALS_FEW_CRASHES
         } else {
             DETECTION_INTERVALS_MANY_CRASHES
         };
-        for place in self.node_indices().into_iter().filter(|&place| self.is_up(place)) {
-            let core = self.core(place);
-            let view = checker.node_records.get(place.0)?;
-            for &(id, ghost, crashed_at) in &down {
-                let Some(seen) = view.observed_members.get(&id) else { continue };
-                // A node that came back lately is given sixty intervals (D7).
-                if seen.event_view.member_state != Some(MemberState::Live)
-                    || core.recovery_reporter(&ghost.name).is_some()
+        for node_index in self.node_indices().into_iter().filter(|&node_index| self.is_up(node_index)) {
+            let core = self.core(node_index);
+            let record = checker.node_records.get(node_index.0)?;
+            for &(id, history, crashed_at) in &down_nodes {
+                let Some(observed) = record.observed_members.get(&id) else { continue };
+                // A node that recovered recently is protected from another conviction for sixty intervals
+                // (D7).
+                if observed.event_view.member_state != Some(MemberState::Live)
+                    || core.recovery_reporter(&history.name).is_some()
                 {
                     continue;
                 }
-                let since = crashed_at.max(undisturbed_since).max(seen.live_since.unwrap_or_default());
-                if self.now.since(since) > limit * view.interval {
-                    return Some((place, id));
+                let detectable_since =
+                    crashed_at.max(undisturbed_since).max(observed.live_since.unwrap_or_default());
+                if self.now.since(detectable_since) > max_intervals * record.interval {
+                    return Some((node_index, id));
                 }
             }
         }

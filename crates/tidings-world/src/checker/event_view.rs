@@ -1,4 +1,6 @@
-//! What a user knows of a node from its state at one time and the events since then: S11.
+//! Checks S11 (true events) by rebuilding each member's state from a node's events, as an application would.
+//!
+//! The rebuilt state must always equal the node's replicas and snapshots.
 
 use std::collections::BTreeMap;
 
@@ -10,108 +12,119 @@ use super::replicas::visible_entries;
 use super::{Checker, Promise};
 use crate::node::{NodeIndex, SimNode};
 
-/// A node, as events describe it.
+/// The state of one member, rebuilt only from the events that an observing node has emitted.
 #[derive(Debug, Default)]
 pub(super) struct EventView {
-    /// The life that the node is in. `None` while nothing was told of it.
+    /// The member's current generation, or `None` if no event has introduced the member yet.
     pub generation: Option<Generation>,
     pub member_state: Option<MemberState>,
-    /// The value of each key, with the life and the version of its write.
+    /// The value of each key, with the generation and version in which it was written.
     pub entries: BTreeMap<Key, (Generation, Version, Value)>,
 }
 
 impl EventView {
-    /// What a node shows of itself from the start.
+    /// Creates a node's initial view of itself from its own replica.
     pub(super) fn from_own_replica(replica: &Replica) -> Self {
         let generation = replica.generation();
-        let of_key = |(key, version, value): (&Key, Version, &Value)| {
+        let to_view_entry = |(key, version, value): (&Key, Version, &Value)| {
             (key.clone(), (generation, version, value.clone()))
         };
-        let shown = visible_entries(replica).map(of_key).collect();
-        Self { generation: Some(generation), member_state: Some(MemberState::Live), entries: shown }
+        let entries = visible_entries(replica).map(to_view_entry).collect();
+        Self { generation: Some(generation), member_state: Some(MemberState::Live), entries }
     }
 
-    /// Takes in what `event` says of the node's life. Returns what is wrong with it, if anything is. A life begins
-    /// once, after the one before it, and all other events are of the life that was told last. A node may fall back to
-    /// a lower generation of its own (G3).
-    pub(super) fn apply_event(&mut self, event: &Event, is_mine: bool) -> Option<String> {
-        let told = self.generation;
-        let now = event.generation;
+    /// Updates the view's generation from `event`. Returns a description of the problem if the event is out
+    /// of order.
+    ///
+    /// Each incarnation must be reported once and after its predecessor, and all other events must refer to
+    /// the incarnation reported last. As an exception, a node may fall back to a lower generation of its own
+    /// (`is_own`) if its clock was ahead (G3).
+    pub(super) fn apply_event(&mut self, event: &Event, is_own: bool) -> Option<String> {
+        let known_generation = self.generation;
+        let event_generation = event.generation;
         match &event.kind {
             EventKind::Joined => {
-                self.generation = Some(now);
-                told.map(|_| "joins twice".to_owned())
+                self.generation = Some(event_generation);
+                known_generation.map(|_| "joins twice".to_owned())
             }
             EventKind::Restarted => {
-                self.generation = Some(now);
-                let follows = told.is_some_and(|told| told < now || is_mine && told != now);
-                (!follows).then(|| format!("begins life {now} after {told:?}"))
+                self.generation = Some(event_generation);
+                let is_valid_successor = known_generation
+                    .is_some_and(|known| known < event_generation || is_own && known != event_generation);
+                (!is_valid_successor)
+                    .then(|| format!("begins life {event_generation} after {known_generation:?}"))
             }
-            EventKind::Live | EventKind::Unreachable { .. } | EventKind::Departed => {
-                (told != Some(now)).then(|| format!("is told of in life {now}, and was in {told:?}"))
-            }
-            EventKind::Set { .. } | EventKind::Deleted { .. } => {
-                (told != Some(now)).then(|| format!("changes in life {now}, and was in {told:?}"))
-            }
+            EventKind::Live | EventKind::Unreachable { .. } | EventKind::Departed => (known_generation
+                != Some(event_generation))
+            .then(|| format!("is told of in life {event_generation}, and was in {known_generation:?}")),
+            EventKind::Set { .. } | EventKind::Deleted { .. } => (known_generation != Some(event_generation))
+                .then(|| format!("changes in life {event_generation}, and was in {known_generation:?}")),
             EventKind::Forgotten { .. } => {
-                told.is_none().then(|| "is forgotten, and was not known".to_owned())
+                known_generation.is_none().then(|| "is forgotten, and was not known".to_owned())
             }
             EventKind::StreamFailed { .. } => None,
         }
     }
 
-    /// Where this picture differs from `replica`, if it does.
+    /// Compares the view with `replica`. Returns the first key that differs or a description of a generation
+    /// mismatch, and `None` if they agree.
     pub(super) fn find_mismatch(&self, replica: &Replica) -> Option<String> {
         if self.generation != Some(replica.generation()) {
             return Some(format!("its life: {:?}, and it holds {}", self.generation, replica.generation()));
         }
-        let mut told = self.entries.iter();
+        let mut view_entries = self.entries.iter();
         for (key, version, value) in visible_entries(replica) {
-            match told.next() {
-                Some((k, (_, v, shown))) if (k, *v, shown) == (key, version, value) => {}
-                Some((k, _)) if k < key => return Some(k.to_string()),
+            match view_entries.next() {
+                Some((view_key, (_, view_version, view_value)))
+                    if (view_key, *view_version, view_value) == (key, version, value) => {}
+                Some((view_key, _)) if view_key < key => return Some(view_key.to_string()),
                 Some(_) | None => return Some(key.to_string()),
             }
         }
-        told.next().map(|(key, _)| key.to_string())
+        view_entries.next().map(|(key, _)| key.to_string())
     }
 
-    /// Whether `state`, which the core shows its user, is the same as this picture.
+    /// Returns whether the view equals `state`, which comes from a snapshot of the core.
     fn matches_snapshot(&self, state: &NodeState) -> bool {
-        let life = state.member.generation;
-        let standing = state.member.standing;
-        let keys = state.entries.iter().map(|(key, shown)| (key, shown.version, &shown.value));
-        let told = self.entries.iter().map(|(key, (_, version, value))| (key, *version, value));
-        (self.generation, self.member_state) == (Some(life), Some(standing)) && keys.eq(told)
+        let generation = state.member.generation;
+        let member_state = state.member.standing;
+        let snapshot_entries = state.entries.iter().map(|(key, entry)| (key, entry.version, &entry.value));
+        let view_entries = self.entries.iter().map(|(key, (_, version, value))| (key, *version, value));
+        (self.generation, self.member_state) == (Some(generation), Some(member_state))
+            && snapshot_entries.eq(view_entries)
     }
 }
 
 impl Checker {
-    /// S11: a user who is told a state once, and then the events, has what another look would show.
+    /// Checks S11 (true events): the state rebuilt from a node's events equals a fresh snapshot of that node.
     pub(crate) fn check_events_match_snapshot(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         node: &SimNode,
         core: &Gossiper,
     ) {
         let snapshot = core.snapshot(node.local_moment(now));
-        let view = self.node_record_mut(place);
-        let known =
-            view.observed_members.values().filter(|seen| seen.event_view.generation.is_some()).count();
-        let is_told = |state: &NodeState| {
-            let seen = view.observed_members.get(&state.member.name.id());
-            seen.is_some_and(|seen| seen.event_view.matches_snapshot(state))
+        let record = self.node_record_mut(node_index);
+        let reported_count = record
+            .observed_members
+            .values()
+            .filter(|observed| observed.event_view.generation.is_some())
+            .count();
+        let matches_events = |state: &NodeState| {
+            let observed = record.observed_members.get(&state.member.name.id());
+            observed.is_some_and(|observed| observed.event_view.matches_snapshot(state))
         };
-        let untold =
-            snapshot.nodes.iter().find(|state| !is_told(state)).map(|state| state.member.name.clone());
-        if let Some(name) = untold {
-            let what = format_args!("its events of {name} do not lead to what it shows");
-            self.record_violation(Promise::S11, now, place, what);
-        } else if known != snapshot.nodes.len() {
-            let shows = snapshot.nodes.len();
-            let what = format_args!("its events tell of {known} nodes, and it shows {shows}");
-            self.record_violation(Promise::S11, now, place, what);
+        let mismatched_name =
+            snapshot.nodes.iter().find(|state| !matches_events(state)).map(|state| state.member.name.clone());
+        if let Some(name) = mismatched_name {
+            let description = format_args!("its events of {name} do not lead to what it shows");
+            self.record_violation(Promise::S11, now, node_index, description);
+        } else if reported_count != snapshot.nodes.len() {
+            let snapshot_count = snapshot.nodes.len();
+            let description =
+                format_args!("its events tell of {reported_count} nodes, and it shows {snapshot_count}");
+            self.record_violation(Promise::S11, now, node_index, description);
         }
     }
 }

@@ -1,4 +1,8 @@
-//! What a node does with its own incarnation: S6 of heartbeats and generations.
+//! Checks the part of S6 (self-authority) that covers a node's own heartbeat and generation.
+//!
+//! The heartbeat may rise only with gossip rounds, or to overtake a heartbeat that a peer claims. The
+//! generation may change only in response to a peer's claim or refusal. This module therefore records what
+//! incoming messages claim about their receiver.
 
 use std::time::Duration;
 
@@ -10,21 +14,22 @@ use tidings_core::{
 use super::{Checker, Promise};
 use crate::node::NodeIndex;
 
-/// What other nodes claim of a node. `since` and `from` are the time and the heartbeat from which its rounds are
-/// counted.
+/// The claims that peers have made about one node's generation and heartbeat, and the baseline from which
+/// that node's gossip rounds are counted.
 #[derive(Debug, Default)]
 pub(super) struct GenerationClaims {
-    /// The highest generation that another node claimed for it. Only a claim of a later life, or of a higher version
-    /// than it has, counts.
+    /// The highest generation that a peer has claimed for the node. A claim counts only if it has a later
+    /// generation or a higher version than the node itself has.
     highest_claimed_generation: Option<Generation>,
-    /// Whether another node refused its generation.
+    /// Whether a peer has refused the node's generation as implausible.
     was_refused: bool,
     baseline_at: Moment,
     baseline_heartbeat: Heartbeat,
 }
 
-/// By how much a heartbeat may be above one for each interval. At the start, two rounds may lie in one interval of the
-/// simulation. And a node that knows no other one has a round at once when its seeds have moved.
+/// The amount by which a heartbeat may exceed one increment per interval. At startup, two rounds may fall
+/// into one simulated interval, and a node that knows no peers starts a round at once when its seed addresses
+/// change.
 const HEARTBEAT_SLACK: u64 = 4;
 
 impl GenerationClaims {
@@ -32,7 +37,8 @@ impl GenerationClaims {
         Self { baseline_at: now, ..Self::default() }
     }
 
-    /// The highest heartbeat that rounds of `interval` can have led to, if the node's clock is a tenth too fast.
+    /// Returns the highest heartbeat that one round per `interval` can have reached by `now`, if the node's
+    /// clock is 10% fast.
     fn max_plausible_heartbeat(&self, now: Moment, interval: Duration) -> Heartbeat {
         let rounds = 11 * now.since(self.baseline_at).as_micros() / (10 * interval.as_micros().max(1));
         Heartbeat(
@@ -45,111 +51,140 @@ impl GenerationClaims {
 }
 
 impl Checker {
-    /// Whether any node heard of a later life of its own, or of more state than it has.
+    /// Returns whether any node has received a claim of a later generation or a higher version than its own.
     pub(super) fn has_generation_claims(&self) -> bool {
-        self.node_records.iter().any(|view| view.claims.highest_claimed_generation.is_some())
+        self.node_records.iter().any(|record| record.claims.highest_claimed_generation.is_some())
     }
 
-    /// A node is about to be told `message`. Notes what it says of that node itself.
-    pub(super) fn record_claims_about_receiver(&mut self, now: Moment, place: NodeIndex, message: &Message) {
-        let view = self.node_record_mut(place);
-        let (Some(me), Some(own), own_max) = (view.node_id, view.own_heartbeat, view.own_max_version) else {
+    /// Records the claims that `message` makes about its receiver, just before the message is delivered.
+    pub(super) fn record_claims_about_receiver(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        message: &Message,
+    ) {
+        let record = self.node_record_mut(node_index);
+        let (Some(own_id), Some(own_heartbeat), own_max_version) =
+            (record.node_id, record.own_heartbeat, record.own_max_version)
+        else {
             return;
         };
-        view.claims.was_refused |= matches!(message.body, Body::Refusal(_));
-        for_each_claim(message, me, &mut |generation, heartbeat, max| {
-            let claims = &mut view.claims;
-            if generation > own.generation || generation == own.generation && max > own_max {
+        record.claims.was_refused |= matches!(message.body, Body::Refusal(_));
+        for_each_claim(message, own_id, &mut |generation, heartbeat, version| {
+            let claims = &mut record.claims;
+            if generation > own_heartbeat.generation
+                || generation == own_heartbeat.generation && version > own_max_version
+            {
                 claims.highest_claimed_generation = claims.highest_claimed_generation.max(Some(generation));
             }
-            // A node raises its heartbeat above one that is claimed of it (G2).
-            if generation == own.generation && heartbeat > own.heartbeat {
+            // A node raises its heartbeat above any heartbeat that a peer claims for it (G2).
+            if generation == own_heartbeat.generation && heartbeat > own_heartbeat.heartbeat {
                 claims.baseline_at = now;
                 claims.baseline_heartbeat = claims.baseline_heartbeat.max(heartbeat);
             }
         });
     }
 
-    /// S6: the heartbeat of a node rises once in a round and never falls. A new generation begins for a claim or a
-    /// refusal only.
+    /// Checks S6 (self-authority): a node's heartbeat rises once per round and never falls, and its
+    /// generation changes only in response to a claim or a refusal.
     pub(super) fn check_heartbeat_and_generation(
         &mut self,
         now: Moment,
-        place: NodeIndex,
-        before: HeartbeatState,
-        head: HeartbeatState,
+        node_index: NodeIndex,
+        previous: HeartbeatState,
+        current: HeartbeatState,
     ) {
-        let view = self.node_record_mut(place);
-        if head.generation == before.generation {
-            let highest = view.claims.max_plausible_heartbeat(now, view.interval);
-            if head.heartbeat < before.heartbeat || head.heartbeat > highest {
-                let from = before.heartbeat;
-                let to = head.heartbeat;
-                let what = format_args!("its heartbeat goes from {from} to {to}: {highest} is the highest");
-                self.record_violation(Promise::S6, now, place, what);
+        let record = self.node_record_mut(node_index);
+        if current.generation == previous.generation {
+            let max_heartbeat = record.claims.max_plausible_heartbeat(now, record.interval);
+            if current.heartbeat < previous.heartbeat || current.heartbeat > max_heartbeat {
+                let old_heartbeat = previous.heartbeat;
+                let new_heartbeat = current.heartbeat;
+                let description = format_args!(
+                    "its heartbeat goes from {old_heartbeat} to {new_heartbeat}: {max_heartbeat} is the highest"
+                );
+                self.record_violation(Promise::S6, now, node_index, description);
             }
             return;
         }
-        let rises = head.generation > before.generation;
-        let is_claimed = view.claims.highest_claimed_generation >= Some(before.generation);
-        let may = if rises { is_claimed } else { view.claims.was_refused };
-        view.claims.baseline_at = now;
-        view.claims.baseline_heartbeat = Heartbeat(0);
-        if !may {
-            let from = before.generation;
-            let to = head.generation;
-            let what = format_args!("goes from generation {from} to {to}, and nobody called for that");
-            self.record_violation(Promise::S6, now, place, what);
+        let is_increase = current.generation > previous.generation;
+        let is_claimed = record.claims.highest_claimed_generation >= Some(previous.generation);
+        let is_justified = if is_increase { is_claimed } else { record.claims.was_refused };
+        record.claims.baseline_at = now;
+        record.claims.baseline_heartbeat = Heartbeat(0);
+        if !is_justified {
+            let old_generation = previous.generation;
+            let new_generation = current.generation;
+            let description = format_args!(
+                "goes from generation {old_generation} to {new_generation}, and nobody called for that"
+            );
+            self.record_violation(Promise::S6, now, node_index, description);
         }
     }
 }
 
-/// Calls `tell` with the generation, the heartbeat and the version of each thing that `message` says of `id`.
-fn for_each_claim(message: &Message, id: NodeId, tell: &mut dyn FnMut(Generation, Heartbeat, Version)) {
-    let (heads, evidence, lines, deltas): (&[HeartbeatEntry], &[Evidence], &[DigestEntry], &[Delta]) =
-        match &message.body {
-            Body::Syn(syn) => (&syn.heads, &syn.evidence, &syn.lines, &[]),
-            Body::Ack(ack) => (&ack.heads, &ack.evidence, &ack.lines, &ack.deltas),
-            Body::Ack2(news) => (&[], &[], &[], &news.deltas),
-            Body::Push(push) => (&push.heads, &push.evidence, &push.lines, &push.deltas),
-            Body::Rumor(rumor) => (&[], &rumor.evidence, &rumor.lines, &rumor.deltas),
-            Body::Ask(lines) => (&[], &[], lines, &[]),
-            Body::Help(evidence) | Body::Report(evidence) => (&[], std::slice::from_ref(evidence), &[], &[]),
-            Body::Fetch(fetch) => (&[], &[], &fetch.lines, &[]),
-            Body::FetchPieces(fetch) => (&[], &[], std::slice::from_ref(&fetch.line), &[]),
-            Body::Piece(_) | Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) => (&[], &[], &[], &[]),
-            Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) => (&[], &[], &[], &[]),
-        };
-    let (window, large): (_, &[DigestEntry]) = match &message.body {
+/// Calls `visit` with the generation, heartbeat and version of every claim that `message` makes about node
+/// `id`.
+fn for_each_claim(message: &Message, id: NodeId, visit: &mut dyn FnMut(Generation, Heartbeat, Version)) {
+    let (heartbeats, evidence, digest_entries, deltas): (
+        &[HeartbeatEntry],
+        &[Evidence],
+        &[DigestEntry],
+        &[Delta],
+    ) = match &message.body {
+        Body::Syn(syn) => (&syn.heads, &syn.evidence, &syn.lines, &[]),
+        Body::Ack(ack) => (&ack.heads, &ack.evidence, &ack.lines, &ack.deltas),
+        Body::Ack2(ack2) => (&[], &[], &[], &ack2.deltas),
+        Body::Push(push) => (&push.heads, &push.evidence, &push.lines, &push.deltas),
+        Body::Rumor(rumor) => (&[], &rumor.evidence, &rumor.lines, &rumor.deltas),
+        Body::Ask(requested_entries) => (&[], &[], requested_entries, &[]),
+        Body::Help(evidence) | Body::Report(evidence) => (&[], std::slice::from_ref(evidence), &[], &[]),
+        Body::Fetch(fetch) => (&[], &[], &fetch.lines, &[]),
+        Body::FetchPieces(fetch) => (&[], &[], std::slice::from_ref(&fetch.line), &[]),
+        Body::Piece(_) | Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) => (&[], &[], &[], &[]),
+        Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) => (&[], &[], &[], &[]),
+    };
+    let (window, large_owner_entries): (_, &[DigestEntry]) = match &message.body {
         Body::Syn(syn) => (syn.window.as_ref(), &[]),
         Body::Push(push) => (push.window.as_ref(), &push.large),
         Body::Ack(ack) => (None, &ack.large),
-        Body::Ack2(news) => (None, &news.large),
+        Body::Ack2(ack2) => (None, &ack2.large),
         Body::Fetch(fetch) => (fetch.window.as_ref(), &[]),
         Body::Help(_) | Body::Report(_) | Body::FetchPieces(_) | Body::Piece(_) => (None, &[]),
         Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) => (None, &[]),
         Body::Rumor(_) | Body::Ask(_) | Body::Reply(_) | Body::Receipt(_) => (None, &[]),
         Body::Check(_) | Body::Seen(_) => (None, &[]),
     };
-    let told = heads.iter().chain(evidence.iter().map(|evidence| &evidence.head));
-    told.filter(|head| head.id == id).for_each(|head| tell(head.generation, head.heartbeat, Version(0)));
-    let window = window.into_iter().flat_map(|window| &window.lines);
-    let lines = lines.iter().chain(large).chain(window).filter(|line| line.id == id);
-    lines.for_each(|line| visit_digest_entry_claim(line, tell));
+    let all_heartbeats = heartbeats.iter().chain(evidence.iter().map(|evidence| &evidence.head));
+    for entry in all_heartbeats.filter(|entry| entry.id == id) {
+        visit(entry.generation, entry.heartbeat, Version(0));
+    }
+    let window_entries = window.into_iter().flat_map(|window_entries| &window_entries.lines);
+    let all_digest_entries = digest_entries.iter().chain(large_owner_entries).chain(window_entries);
+    for digest_entry in all_digest_entries.filter(|digest_entry| digest_entry.id == id) {
+        visit_digest_entry_claim(digest_entry, visit);
+    }
     for delta in deltas.iter().filter(|delta| delta.owner == id) {
         if delta.digest_entry().certificate_heartbeat().is_some() {
-            visit_digest_entry_claim(&delta.digest_entry(), tell);
+            visit_digest_entry_claim(&delta.digest_entry(), visit);
             continue;
         }
-        let heartbeat = delta.introduction.as_ref().map_or(Heartbeat(0), |who| who.heartbeat);
-        tell(delta.generation, heartbeat, delta.through);
+        let heartbeat =
+            delta.introduction.as_ref().map_or(Heartbeat(0), |introduction| introduction.heartbeat);
+        visit(delta.generation, heartbeat, delta.through);
     }
 }
 
-/// Tells what a digest entry says. If the node is forgotten up to a heartbeat, it has to go beyond that.
-fn visit_digest_entry_claim(line: &DigestEntry, tell: &mut dyn FnMut(Generation, Heartbeat, Version)) {
-    match line.certificate_heartbeat() {
-        Some(end) => tell(end.generation, Heartbeat(end.heartbeat.0 + 1), Version(0)),
-        None => tell(line.generation, Heartbeat(0), line.max),
+/// Calls `visit` with the claim in a digest entry. A death certificate counts as a claim of the next
+/// heartbeat, because the forgotten node must exceed the certificate's heartbeat to return.
+fn visit_digest_entry_claim(
+    digest_entry: &DigestEntry,
+    visit: &mut dyn FnMut(Generation, Heartbeat, Version),
+) {
+    match digest_entry.certificate_heartbeat() {
+        Some(certificate) => {
+            visit(certificate.generation, Heartbeat(certificate.heartbeat.0 + 1), Version(0));
+        }
+        None => visit(digest_entry.generation, Heartbeat(0), digest_entry.max),
     }
 }

@@ -1,5 +1,7 @@
-//! F2 of healthy nodes: if both nodes run, and no link between them has faults, neither marks the other one as
-//! unreachable.
+//! Tracks link faults, so that F2 (accuracy) can be checked for healthy pairs of nodes while other nodes have
+//! faults.
+//!
+//! If two nodes are running and no link between them is faulty, neither may mark the other as unreachable.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use super::Checker;
 use crate::network::{Links, RuleId};
 use crate::node::NodeIndex;
 
-/// A fault of some links, and when it ended.
+/// An injected fault on a set of links, with the time at which it ended, if it has.
 #[derive(Debug)]
 pub(super) struct LinkFaultRecord {
     rule: RuleId,
@@ -18,54 +20,61 @@ pub(super) struct LinkFaultRecord {
 }
 
 impl LinkFaultRecord {
-    fn was_active_within(&self, now: Moment, span: Duration) -> bool {
-        self.ended_at.is_none_or(|until| now.since(until) < span)
+    fn was_active_within(&self, now: Moment, duration: Duration) -> bool {
+        self.ended_at.is_none_or(|ended_at| now.since(ended_at) < duration)
     }
 
-    fn affects_link(&self, one: NodeIndex, other: NodeIndex) -> bool {
-        self.links.contains(one, other) || self.links.contains(other, one)
+    fn affects_link(&self, first_node: NodeIndex, second_node: NodeIndex) -> bool {
+        self.links.contains(first_node, second_node) || self.links.contains(second_node, first_node)
     }
 }
 
 impl Checker {
-    /// A fault of `links` begins.
+    /// Records that network rule `rule` has started to affect `links`.
     pub(crate) fn on_link_fault_started(&mut self, rule: RuleId, links: Links) {
         self.link_faults.push(LinkFaultRecord { rule, links, ended_at: None });
     }
 
-    /// The fault of one rule ends, or all faults do.
+    /// Records that the fault of `rule` has ended, or that all link faults have ended if `rule` is `None`.
     pub(crate) fn on_link_fault_ended(&mut self, now: Moment, rule: Option<RuleId>) {
-        for trouble in &mut self.link_faults {
-            if rule.is_none_or(|rule| trouble.rule == rule) {
-                trouble.ended_at.get_or_insert(now);
+        for fault in &mut self.link_faults {
+            if rule.is_none_or(|rule| fault.rule == rule) {
+                fault.ended_at.get_or_insert(now);
             }
         }
     }
 
-    /// Whether the node at `place` and `id` have both run for `span`, and the links between them had no faults. Faults
-    /// on the links of either to fewer than a quarter of all nodes do not count.
+    /// Returns whether the node at `node_index` and node `id` have both run for `duration` without any fault
+    /// on the links between them. Faults on either node's other links are ignored as long as they affect
+    /// fewer than a quarter of all running nodes.
     pub(super) fn are_both_undisturbed(
         &self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         id: NodeId,
-        span: Duration,
+        duration: Duration,
     ) -> bool {
-        let (Some(me), Some(ghost)) = (self.node_records[place.0].node_id, self.owner_history(id)) else {
+        let (Some(own_id), Some(history)) = (self.node_records[node_index.0].node_id, self.owner_history(id))
+        else {
             return false;
         };
-        let troubles: Vec<_> =
-            self.link_faults.iter().filter(|trouble| trouble.was_active_within(now, span)).collect();
-        let are_hit = |one: NodeIndex, other: NodeIndex| {
-            troubles.iter().any(|trouble| trouble.affects_link(one, other))
+        let recent_faults: Vec<_> =
+            self.link_faults.iter().filter(|fault| fault.was_active_within(now, duration)).collect();
+        let is_link_faulty = |first_node: NodeIndex, second_node: NodeIndex| {
+            recent_faults.iter().any(|fault| fault.affects_link(first_node, second_node))
         };
-        let all = self.owner_histories.values().flat_map(|ghost| &ghost.running_processes).copied();
-        let all: Vec<_> = all.collect();
-        let is_well =
-            |one: NodeIndex| 4 * all.iter().filter(|other| are_hit(one, **other)).count() < all.len();
-        self.has_run_undisturbed_for(now, me, span)
-            && self.has_run_undisturbed_for(now, id, span)
-            && ghost.running_processes.iter().all(|&other| !are_hit(place, other) && is_well(other))
-            && is_well(place)
+        let running_nodes =
+            self.owner_histories.values().flat_map(|history| &history.running_processes).copied();
+        let running_nodes: Vec<_> = running_nodes.collect();
+        let is_well_connected = |node: NodeIndex| {
+            4 * running_nodes.iter().filter(|peer| is_link_faulty(node, **peer)).count() < running_nodes.len()
+        };
+        self.has_run_undisturbed_for(now, own_id, duration)
+            && self.has_run_undisturbed_for(now, id, duration)
+            && history
+                .running_processes
+                .iter()
+                .all(|&peer| !is_link_faulty(node_index, peer) && is_well_connected(peer))
+            && is_well_connected(node_index)
     }
 }

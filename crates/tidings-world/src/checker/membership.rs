@@ -1,4 +1,8 @@
-//! Which nodes others take for live, and what that rests on: S5, S11, F2 to F5.
+//! Checks each membership event that a node emits against what really happened in the simulation.
+//!
+//! Departed and forgotten nodes must not return without cause (S5), events must not repeat (S11), and the
+//! failure detector must be accurate (F2), tolerate local pauses (F3), avoid flapping (F4) and revive nodes
+//! only on new evidence (F5).
 
 use std::time::Duration;
 
@@ -10,275 +14,343 @@ use tidings_core::{
 use super::{Checker, NodeRecord, Promise};
 use crate::node::{NodeIndex, SimNode};
 
-/// For how many intervals after a conviction a node does not convict the same life again.
+/// The minimum number of intervals between two convictions of the same incarnation by the same node.
 const MIN_RECONVICTION_INTERVALS: u32 = 45;
-/// For how long a node may look for another process of its name before it takes part.
+/// The maximum time that a starting node spends checking for another process with its name before it gossips.
 const MAX_NAME_CHECK_TIME: Duration = Duration::from_secs(2);
-/// For how many intervals after a start, a pause or slowness a node may be convicted for that. A node that has run for
-/// longer is not convicted.
+/// The number of intervals after a node's start, pause or slowdown during which convicting that node is not a
+/// violation.
 const STARTUP_GRACE_INTERVALS: u32 = 12;
 
 impl Checker {
-    /// A node told its user of `event`.
-    pub(crate) fn on_event(&mut self, now: Moment, place: NodeIndex, core: &Gossiper, event: &Event) {
+    /// Records and checks an `event` that the node at `node_index` has emitted to its application.
+    pub(crate) fn on_event(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper, event: &Event) {
         let id = self.ids_by_name.get(&event.node).copied().unwrap_or_else(|| event.node.id());
-        let view = self.node_record_mut(place);
-        view.dirty_replicas.push(id);
-        let is_mine = view.node_id == Some(id);
-        if let Some(what) =
-            view.observed_members.entry(id).or_default().event_view.apply_event(event, is_mine)
+        let record = self.node_record_mut(node_index);
+        record.dirty_replicas.push(id);
+        let is_own = record.node_id == Some(id);
+        if let Some(description) =
+            record.observed_members.entry(id).or_default().event_view.apply_event(event, is_own)
         {
             let name = self.display_name(id);
-            self.record_violation(Promise::S11, now, place, format_args!("tells that {name} {what}"));
+            self.record_violation(
+                Promise::S11,
+                now,
+                node_index,
+                format_args!("tells that {name} {description}"),
+            );
         }
-        let is_belief = !matches!(
+        let is_membership_event = !matches!(
             event.kind,
             EventKind::Set { .. } | EventKind::Deleted { .. } | EventKind::StreamFailed { .. }
         );
-        if is_belief {
+        if is_membership_event {
             self.last_membership_change_at = Some(now);
         }
         match &event.kind {
             EventKind::Set { .. } | EventKind::Deleted { .. } => {
-                if is_mine {
+                if is_own {
                     self.on_own_key_event(core, id, event);
                 }
-                self.on_key_event(now, place, id, event);
+                self.on_key_event(now, node_index, id, event);
             }
             EventKind::StreamFailed { .. } => self.count_coverage("streams given up"),
             EventKind::Forgotten { remembered_for } => {
-                self.on_forgotten_event(now, place, core, id, now + *remembered_for);
+                self.on_forgotten_event(now, node_index, core, id, now + *remembered_for);
             }
-            EventKind::Joined => self.check_no_resurrection(now, place, core, id),
+            EventKind::Joined => self.check_no_resurrection(now, node_index, core, id),
             EventKind::Restarted => {
                 self.count_coverage("restarts seen");
-                self.node_record_mut(place).observed_members.entry(id).or_default().live_since = Some(now);
+                self.node_record_mut(node_index).observed_members.entry(id).or_default().live_since =
+                    Some(now);
             }
-            EventKind::Live => self.on_live_event(now, place, core, id, event),
-            EventKind::Unreachable { .. } => self.on_unreachable_event(now, place, core, id, event),
+            EventKind::Live => self.on_live_event(now, node_index, core, id, event),
+            EventKind::Unreachable { .. } => self.on_unreachable_event(now, node_index, core, id, event),
             EventKind::Departed => {
                 self.count_coverage("departures seen");
-                let seen = self.node_record_mut(place).observed_members.entry(id).or_default();
-                let before = seen.event_view.member_state.replace(MemberState::Departed);
-                let twice = before == Some(MemberState::Departed)
-                    && seen.departed_generation >= Some(event.generation);
-                seen.departed_generation = seen.departed_generation.max(Some(event.generation));
-                if twice {
-                    let what = format!("tells twice that {} departed", self.display_name(id));
-                    self.record_violation(Promise::S11, now, place, format_args!("{what}"));
+                let observed = self.node_record_mut(node_index).observed_members.entry(id).or_default();
+                let previous_state = observed.event_view.member_state.replace(MemberState::Departed);
+                let is_duplicate = previous_state == Some(MemberState::Departed)
+                    && observed.departed_generation >= Some(event.generation);
+                observed.departed_generation = observed.departed_generation.max(Some(event.generation));
+                if is_duplicate {
+                    let description = format!("tells twice that {} departed", self.display_name(id));
+                    self.record_violation(Promise::S11, now, node_index, format_args!("{description}"));
                 }
             }
         }
     }
 
-    /// A node forgot `id`. It keeps the death certificate until `until`.
+    /// Handles the event that a node has forgotten `id`, and keeps its death certificate until `expires_at`.
     fn on_forgotten_event(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         core: &Gossiper,
         id: NodeId,
-        until: Moment,
+        expires_at: Moment,
     ) {
         self.count_coverage("forgotten nodes");
-        if self.owner_history(id).is_some_and(|ghost| !ghost.running_processes.is_empty()) {
+        if self.owner_history(id).is_some_and(|history| !history.running_processes.is_empty()) {
             self.count_coverage("forgotten nodes that ran");
         }
-        let all = core.forgotten_nodes(Moment::default());
-        let head = all.iter().find(|forgotten| forgotten.name.id() == id);
-        let head = head.map(|one| HeartbeatState {
-            generation: one.generation,
-            heartbeat: one.heartbeat.unwrap_or(Heartbeat(u64::MAX)),
+        let forgotten_nodes = core.forgotten_nodes(Moment::default());
+        let certificate = forgotten_nodes.iter().find(|forgotten| forgotten.name.id() == id);
+        let certificate_heartbeat = certificate.map(|certificate| HeartbeatState {
+            generation: certificate.generation,
+            heartbeat: certificate.heartbeat.unwrap_or(Heartbeat(u64::MAX)),
         });
-        self.longest_certificate_ttl = self.longest_certificate_ttl.max(until.since(now));
-        let entered = until - self.longest_certificate_ttl;
-        let seen = self.node_record_mut(place).observed_members.entry(id).or_default();
-        let was_live = seen.event_view.member_state == Some(MemberState::Live);
-        // The death certificate may come from another node, which entered it earlier.
-        *seen = seen.to_forgotten(head.unwrap_or_default(), entered.min(now), until);
-        self.node_record_mut(place).forgotten_nodes.push(id);
-        self.topics.on_publisher_forgotten(place, id);
+        self.longest_certificate_ttl = self.longest_certificate_ttl.max(expires_at.since(now));
+        let earliest_created_at = expires_at - self.longest_certificate_ttl;
+        let observed = self.node_record_mut(node_index).observed_members.entry(id).or_default();
+        let was_live = observed.event_view.member_state == Some(MemberState::Live);
+        // The death certificate may have come from another node, which created it earlier.
+        *observed = observed.to_forgotten(
+            certificate_heartbeat.unwrap_or_default(),
+            earliest_created_at.min(now),
+            expires_at,
+        );
+        self.node_record_mut(node_index).forgotten_nodes.push(id);
+        self.topics.on_publisher_forgotten(node_index, id);
         if was_live {
-            let what = format!("forgets {}, which it takes for live", self.display_name(id));
-            self.record_violation(Promise::F2, now, place, format_args!("{what}"));
+            let description = format!("forgets {}, which it takes for live", self.display_name(id));
+            self.record_violation(Promise::F2, now, node_index, format_args!("{description}"));
         }
     }
 
-    /// Updates until when death certificates are kept. They may end sooner than was told, because other nodes entered
-    /// them earlier.
+    /// Updates the recorded expiry times of a node's death certificates. A certificate may expire sooner than
+    /// its event announced, because another node created it earlier.
     pub(super) fn refresh_certificate_expiries(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         node: &SimNode,
         core: &Gossiper,
     ) {
-        let view = self.node_record_mut(place);
-        let shown = node.local_moment(now);
-        let NodeRecord { forgotten_nodes: forgotten, observed_members: seen, .. } = view;
-        forgotten.retain(|id| {
-            let Some(seen) = seen.get_mut(id).filter(|seen| seen.death_certificate.is_some()) else {
+        let record = self.node_record_mut(node_index);
+        let local_now = node.local_moment(now);
+        let NodeRecord { forgotten_nodes, observed_members, .. } = record;
+        forgotten_nodes.retain(|id| {
+            let Some(observed) =
+                observed_members.get_mut(id).filter(|observed| observed.death_certificate.is_some())
+            else {
                 return false;
             };
-            let left = core.certificate_ttl(*id, shown);
-            // Clocks differ by a hundredth.
-            let until = left.map(|left| now + left * 98 / 100);
-            seen.death_certificate =
-                seen.death_certificate.zip(until).map(|((head, at, _), until)| (head, at, until));
-            until.is_some()
+            let remaining_ttl = core.certificate_ttl(*id, local_now);
+            // Each clock may drift by 1%.
+            let expires_at = remaining_ttl.map(|remaining_ttl| now + remaining_ttl * 98 / 100);
+            observed.death_certificate = observed
+                .death_certificate
+                .zip(expires_at)
+                .map(|((heartbeat, created_at, _), expires_at)| (heartbeat, created_at, expires_at));
+            expires_at.is_some()
         });
     }
 
-    /// S5: a forgotten node is known again by a greater head than it had then, if it ran since, or in a later life.
-    fn check_no_resurrection(&mut self, now: Moment, place: NodeIndex, core: &Gossiper, id: NodeId) {
-        let forgotten =
-            self.node_record_mut(place).observed_members.entry(id).or_default().death_certificate.take();
-        let Some((before, at, _)) = forgotten.filter(|(.., until)| now < *until) else { return };
+    /// Checks S5 (no node returns from the dead): a forgotten node may reappear only in a later incarnation,
+    /// or with a higher heartbeat than its death certificate if it has run since it was forgotten.
+    fn check_no_resurrection(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper, id: NodeId) {
+        let certificate =
+            self.node_record_mut(node_index).observed_members.entry(id).or_default().death_certificate.take();
+        let Some((certificate_heartbeat, created_at, _)) =
+            certificate.filter(|(.., expires_at)| now < *expires_at)
+        else {
+            return;
+        };
         self.count_coverage("forgotten nodes that came back");
-        let head = core.heartbeat_state(id).unwrap_or_default();
-        // A message may have been on its way when the node was forgotten. It may also have waited for a node that
-        // slept.
-        let late = 3 * self.node_record_mut(place).interval + self.longest_pause;
-        let has_run = self.owner_history(id).is_none_or(|ghost| {
-            !ghost.running_processes.is_empty()
-                || ghost.last_unavailable_at.is_some_and(|away| away + late >= at)
+        let heartbeat = core.heartbeat_state(id).unwrap_or_default();
+        // A message may have been in flight when the node was forgotten, or may have waited for a paused
+        // receiver.
+        let max_message_delay = 3 * self.node_record_mut(node_index).interval + self.longest_pause;
+        let has_run = self.owner_history(id).is_none_or(|history| {
+            !history.running_processes.is_empty()
+                || history
+                    .last_unavailable_at
+                    .is_some_and(|unavailable_at| unavailable_at + max_message_delay >= created_at)
         });
-        if head <= before || head.generation == before.generation && !has_run {
-            let what = format!("knows {} again, forgotten at {before:?}, by {head:?}", self.display_name(id));
-            self.record_violation(Promise::S5, now, place, format_args!("{what}"));
+        if heartbeat <= certificate_heartbeat
+            || heartbeat.generation == certificate_heartbeat.generation && !has_run
+        {
+            let description = format!(
+                "knows {} again, forgotten at {certificate_heartbeat:?}, by {heartbeat:?}",
+                self.display_name(id)
+            );
+            self.record_violation(Promise::S5, now, node_index, format_args!("{description}"));
         }
     }
 
-    fn on_live_event(&mut self, now: Moment, place: NodeIndex, core: &Gossiper, id: NodeId, event: &Event) {
-        let head = core.heartbeat_state(id).unwrap_or_default();
-        let seen = self.node_record_mut(place).observed_members.entry(id).or_default();
-        let before = seen.event_view.member_state.replace(MemberState::Live);
-        let returned = seen.departed_generation.is_some_and(|departed| departed >= event.generation);
-        let convicted_at = seen.heartbeat_at_conviction.take();
-        let unheard_since = seen.last_conviction.and_then(|(_, _, unheard_since)| unheard_since);
-        let is_unfounded = !seen.had_contact_since_conviction
-            && convicted_at.is_some_and(|convicted_at| head <= convicted_at);
-        seen.had_contact_since_conviction = false;
-        seen.live_since = Some(now);
-        if before.is_none() {
-            self.check_new_member_not_convicted(now, place, id, event.generation);
+    fn on_live_event(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        core: &Gossiper,
+        id: NodeId,
+        event: &Event,
+    ) {
+        let heartbeat = core.heartbeat_state(id).unwrap_or_default();
+        let observed = self.node_record_mut(node_index).observed_members.entry(id).or_default();
+        let previous_state = observed.event_view.member_state.replace(MemberState::Live);
+        let is_back_after_departure = observed
+            .departed_generation
+            .is_some_and(|departed_generation| departed_generation >= event.generation);
+        let heartbeat_at_conviction = observed.heartbeat_at_conviction.take();
+        let unanswered_since = observed.last_conviction.and_then(|(_, _, unanswered_since)| unanswered_since);
+        let is_unfounded = !observed.had_contact_since_conviction
+            && heartbeat_at_conviction
+                .is_some_and(|heartbeat_at_conviction| heartbeat <= heartbeat_at_conviction);
+        observed.had_contact_since_conviction = false;
+        observed.live_since = Some(now);
+        if previous_state.is_none() {
+            self.check_new_member_not_convicted(now, node_index, id, event.generation);
         }
-        if before == Some(MemberState::Unreachable) {
+        if previous_state == Some(MemberState::Unreachable) {
             self.count_coverage("revivals");
         }
         let name = self.display_name(id);
-        if returned {
-            let what = format_args!("takes {name} back in generation {}, which departed", event.generation);
-            self.record_violation(Promise::S5, now, place, what);
-        } else if before == Some(MemberState::Live) {
-            self.record_violation(Promise::S11, now, place, format_args!("tells twice that {name} is live"));
+        if is_back_after_departure {
+            let description =
+                format_args!("takes {name} back in generation {}, which departed", event.generation);
+            self.record_violation(Promise::S5, now, node_index, description);
+        } else if previous_state == Some(MemberState::Live) {
+            self.record_violation(
+                Promise::S11,
+                now,
+                node_index,
+                format_args!("tells twice that {name} is live"),
+            );
         } else if is_unfounded {
-            let what = format_args!("takes {name} back on no newer sign of life than it was convicted with");
-            self.record_violation(Promise::F5, now, place, what);
-        } else if before == Some(MemberState::Unreachable)
-            && unheard_since.is_some_and(|at| self.went_down_before(place, id, at))
+            let description =
+                format_args!("takes {name} back on no newer sign of life than it was convicted with");
+            self.record_violation(Promise::F5, now, node_index, description);
+        } else if previous_state == Some(MemberState::Unreachable)
+            && unanswered_since
+                .is_some_and(|unanswered_since| self.went_down_before(node_index, id, unanswered_since))
         {
-            let what = format_args!("takes {name} back, which has been down since before it did not answer");
-            self.record_violation(Promise::F5, now, place, what);
+            let description =
+                format_args!("takes {name} back, which has been down since before it did not answer");
+            self.record_violation(Promise::F5, now, node_index, description);
         }
     }
 
-    /// Whether `id` is down, and went down clearly before `then`.
-    fn went_down_before(&mut self, place: NodeIndex, id: NodeId, then: Moment) -> bool {
-        let slack = self.node_record_mut(place).interval / 4;
-        let ghost = self.owner_history(id).filter(|ghost| ghost.running_processes.is_empty());
+    /// Returns whether node `id` is down, and went down clearly before `moment`.
+    fn went_down_before(&mut self, node_index: NodeIndex, id: NodeId, moment: Moment) -> bool {
+        let slack = self.node_record_mut(node_index).interval / 4;
+        let history = self.owner_history(id).filter(|history| history.running_processes.is_empty());
         self.assumptions.is_prompt
-            && ghost.and_then(|ghost| ghost.last_unavailable_at).is_some_and(|away| away + slack < then)
+            && history
+                .and_then(|history| history.last_unavailable_at)
+                .is_some_and(|unavailable_at| unavailable_at + slack < moment)
     }
 
     fn on_unreachable_event(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         core: &Gossiper,
         id: NodeId,
         event: &Event,
     ) {
         self.count_coverage("convictions");
-        // A message that brought evidence may have begun another life of the node since.
-        let of_that_life = HeartbeatState { generation: event.generation, heartbeat: Heartbeat(u64::MAX) };
-        let head = core.heartbeat_state(id).unwrap_or_default().min(of_that_life);
-        let expectation = self.assumptions;
-        let view = self.node_record_mut(place);
-        let holds = view.no_convictions_until.is_some_and(|until| now < until);
-        let interval = view.interval;
-        let seen = view.observed_members.entry(id).or_default();
-        let before = seen.event_view.member_state.replace(MemberState::Unreachable);
-        seen.heartbeat_at_conviction = Some(head);
-        seen.had_contact_since_conviction = false;
-        let last = seen.last_conviction.replace((now, event.generation, core.unanswered_since(id)));
-        let again = last.filter(|(_, life, _)| *life == event.generation).map(|(at, ..)| now.since(at));
-        let was_live = before == Some(MemberState::Live);
-        // A new life of a departed node may be old news when it comes.
-        let is_newcomer = before.is_none()
-            || before == Some(MemberState::Departed) && seen.departed_generation < Some(event.generation);
+        // The message that brought the evidence may also have introduced a later incarnation of the node.
+        let max_in_generation =
+            HeartbeatState { generation: event.generation, heartbeat: Heartbeat(u64::MAX) };
+        let heartbeat = core.heartbeat_state(id).unwrap_or_default().min(max_in_generation);
+        let assumptions = self.assumptions;
+        let record = self.node_record_mut(node_index);
+        let is_just_resumed = record.no_convictions_until.is_some_and(|holdoff_end| now < holdoff_end);
+        let interval = record.interval;
+        let observed = record.observed_members.entry(id).or_default();
+        let previous_state = observed.event_view.member_state.replace(MemberState::Unreachable);
+        observed.heartbeat_at_conviction = Some(heartbeat);
+        observed.had_contact_since_conviction = false;
+        let previous_conviction =
+            observed.last_conviction.replace((now, event.generation, core.unanswered_since(id)));
+        let time_since_conviction = previous_conviction
+            .filter(|(_, generation, _)| *generation == event.generation)
+            .map(|(convicted_at, ..)| now.since(convicted_at));
+        let was_live = previous_state == Some(MemberState::Live);
+        // A later incarnation of a departed node may already be unreachable when this node learns of it.
+        let is_new_incarnation = previous_state.is_none()
+            || previous_state == Some(MemberState::Departed)
+                && observed.departed_generation < Some(event.generation);
         let name = self.display_name(id);
         let kind = &event.kind;
-        // A newcomer can be unreachable from the start, also just after this node slept. It was never taken for live.
-        if holds && was_live {
+        // A new member can be unreachable from the start, even just after this node resumed, because it was
+        // never considered live.
+        if is_just_resumed && was_live {
             self.record_violation(
                 Promise::F3,
                 now,
-                place,
+                node_index,
                 format_args!("convicts {name} just after it slept"),
             );
-        } else if !is_newcomer && !was_live {
-            self.record_violation(Promise::S11, now, place, format_args!("convicts {name} twice: {kind:?}"));
+        } else if !is_new_incarnation && !was_live {
+            self.record_violation(
+                Promise::S11,
+                now,
+                node_index,
+                format_args!("convicts {name} twice: {kind:?}"),
+            );
         } else if was_live
-            && expectation.no_false_conviction
+            && assumptions.no_false_conviction
             && self.has_run_undisturbed_for(now, id, STARTUP_GRACE_INTERVALS * interval)
         {
             self.record_violation(
                 Promise::F2,
                 now,
-                place,
+                node_index,
                 format_args!("convicts {name}, which runs: {kind:?}"),
             );
         } else if was_live
-            && expectation.is_close
+            && assumptions.is_close
             && self.is_running_generation(id, event.generation)
-            && self.are_both_undisturbed(now, place, id, STARTUP_GRACE_INTERVALS * interval)
+            && self.are_both_undisturbed(now, node_index, id, STARTUP_GRACE_INTERVALS * interval)
         {
-            let what = format_args!("convicts {name}, which is as well as itself: {kind:?}");
-            self.record_violation(Promise::F2, now, place, what);
-        } else if let Some(after) =
-            again.filter(|after| was_live && *after < MIN_RECONVICTION_INTERVALS * interval)
+            let description = format_args!("convicts {name}, which is as well as itself: {kind:?}");
+            self.record_violation(Promise::F2, now, node_index, description);
+        } else if was_live
+            && let Some(elapsed) = time_since_conviction
+            && elapsed < MIN_RECONVICTION_INTERVALS * interval
         {
-            let what = format_args!("convicts {name} again after {after:?}: {kind:?}");
-            self.record_violation(Promise::F4, now, place, what);
+            let description = format_args!("convicts {name} again after {elapsed:?}: {kind:?}");
+            self.record_violation(Promise::F4, now, node_index, description);
         }
-        if was_live && self.owner_history(id).is_some_and(|ghost| !ghost.running_processes.is_empty()) {
+        if was_live && self.owner_history(id).is_some_and(|history| !history.running_processes.is_empty()) {
             self.count_coverage("false convictions");
         }
     }
 
-    /// Whether `id` has run for `span`, and was neither paused nor slow meanwhile.
-    pub(super) fn has_run_undisturbed_for(&self, now: Moment, id: NodeId, span: Duration) -> bool {
-        let stands_still =
-            |place: &NodeIndex| self.node_records.get(place.0).is_some_and(|view| view.paused_at.is_some());
-        let ghost = self.owner_history(id).filter(|ghost| !ghost.running_processes.is_empty());
-        let ghost = ghost.filter(|ghost| !ghost.running_processes.iter().any(stands_still));
-        ghost.is_some_and(|ghost| {
-            now.since(ghost.up_since) >= span + MAX_NAME_CHECK_TIME
-                && ghost.last_unavailable_at.is_none_or(|at| now.since(at) >= span)
+    /// Returns whether node `id` has been running for `duration` without being paused or slowed down.
+    pub(super) fn has_run_undisturbed_for(&self, now: Moment, id: NodeId, duration: Duration) -> bool {
+        let is_paused = |node_index: &NodeIndex| {
+            self.node_records.get(node_index.0).is_some_and(|record| record.paused_at.is_some())
+        };
+        let history = self.owner_history(id).filter(|history| !history.running_processes.is_empty());
+        let history = history.filter(|history| !history.running_processes.iter().any(is_paused));
+        history.is_some_and(|history| {
+            now.since(history.up_since) >= duration + MAX_NAME_CHECK_TIME
+                && history
+                    .last_unavailable_at
+                    .is_none_or(|unavailable_at| now.since(unavailable_at) >= duration)
         })
     }
 
-    /// Whether `id` runs in that life. No other node may know of a new life, for example if the only seed is down.
+    /// Returns whether node `id` is currently running in `generation`. Its peers may not know of a newer
+    /// incarnation yet, for example if the only seed is down.
     fn is_running_generation(&self, id: NodeId, generation: Generation) -> bool {
-        let own = |place: &NodeIndex| self.node_records.get(place.0).and_then(|view| view.own_heartbeat);
-        let is_that = |place: &NodeIndex| own(place).is_some_and(|own| own.generation == generation);
-        self.owner_history(id).is_some_and(|ghost| ghost.running_processes.iter().any(is_that))
+        let own_heartbeat = |node_index: &NodeIndex| {
+            self.node_records.get(node_index.0).and_then(|record| record.own_heartbeat)
+        };
+        let runs_generation = |node_index: &NodeIndex| {
+            own_heartbeat(node_index).is_some_and(|heartbeat| heartbeat.generation == generation)
+        };
+        self.owner_history(id).is_some_and(|history| history.running_processes.iter().any(runs_generation))
     }
 
-    /// F5: no node tells a head that is ahead of its owner.
-    pub(super) fn check_sent_heartbeats(&mut self, now: Moment, place: NodeIndex, message: &Message) {
-        let heads: &[HeartbeatEntry] = match &message.body {
+    /// Checks F5 (evidence): no heartbeat in `message` is higher than the heartbeat that its owner really
+    /// reached.
+    pub(super) fn check_sent_heartbeats(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
+        let heartbeats: &[HeartbeatEntry] = match &message.body {
             Body::Syn(syn) => &syn.heads,
             Body::Ack(ack) => &ack.heads,
             Body::Push(push) => &push.heads,
@@ -287,15 +359,22 @@ impl Checker {
             Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) | Body::Rumor(_) | Body::Ask(_) => &[],
             Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) => &[],
         };
-        let is_ahead = |line: &&HeartbeatEntry| {
-            let life =
-                self.owner_histories.get(&line.id).and_then(|ghost| ghost.incarnations.get(&line.generation));
-            life.is_some_and(|life| line.heartbeat > life.max_heartbeat)
+        let is_ahead = |entry: &&HeartbeatEntry| {
+            let incarnation = self
+                .owner_histories
+                .get(&entry.id)
+                .and_then(|history| history.incarnations.get(&entry.generation));
+            incarnation.is_some_and(|incarnation| entry.heartbeat > incarnation.max_heartbeat)
         };
-        if let Some(line) = heads.iter().find(is_ahead).copied() {
-            let name = self.display_name(line.id);
-            let beat = line.heartbeat;
-            self.record_violation(Promise::F5, now, place, format_args!("tells heartbeat {beat} of {name}"));
+        if let Some(entry) = heartbeats.iter().find(is_ahead).copied() {
+            let name = self.display_name(entry.id);
+            let heartbeat = entry.heartbeat;
+            self.record_violation(
+                Promise::F5,
+                now,
+                node_index,
+                format_args!("tells heartbeat {heartbeat} of {name}"),
+            );
         }
     }
 }

@@ -1,16 +1,21 @@
-//! S14: of two processes with one name, the one that replaced the other stays.
+//! Checks S14 (replacements stay): when two processes have the same node name, the one that replaced the
+//! other keeps it.
+//!
+//! A process is a replacement if, during its startup name check, peers reported the previous holder as gone
+//! and none reported it as live.
 
 use tidings_core::{Body, Generation, Gossiper, Message, Moment, NameHolder};
 
 use super::{Checker, Promise};
 use crate::node::NodeIndex;
 
-/// What other nodes told a process, before it began, of the one that had its name until then.
+/// The replies that a starting process received about the previous holder of its name, and the outcome for
+/// that process.
 #[derive(Debug, Default)]
 pub(super) struct NameTakeover {
     predecessor_was_live: bool,
     predecessor_was_gone: bool,
-    /// Whether the process has begun to take part, and whether it gave way since.
+    /// Whether the process has finished its name check and started to gossip.
     has_started: bool,
     has_yielded_name: bool,
 }
@@ -22,40 +27,53 @@ impl NameTakeover {
 }
 
 impl Checker {
-    /// A node is about to be told `message`.
-    pub(super) fn record_name_check_reply(&mut self, place: NodeIndex, message: &Message) {
-        let Body::Namesake(namesake) = &message.body else { return };
-        let before = &mut self.node_record_mut(place).name_takeover;
-        if !before.has_started {
-            before.predecessor_was_live |= matches!(namesake, NameHolder::At(_));
-            before.predecessor_was_gone |= matches!(namesake, NameHolder::Gone(_));
+    /// Records a reply to a starting node's name check, just before `message` is delivered. Ignores other
+    /// messages.
+    pub(super) fn record_name_check_reply(&mut self, node_index: NodeIndex, message: &Message) {
+        let Body::Namesake(name_holder) = &message.body else { return };
+        let takeover = &mut self.node_record_mut(node_index).name_takeover;
+        if !takeover.has_started {
+            takeover.predecessor_was_live |= matches!(name_holder, NameHolder::At(_));
+            takeover.predecessor_was_gone |= matches!(name_holder, NameHolder::Gone(_));
         }
     }
 
-    /// S14: a process that replaced one which was gone gives way to none in an earlier incarnation.
-    pub(super) fn check_replacement_keeps_name(&mut self, now: Moment, place: NodeIndex, core: &Gossiper) {
-        let view = self.node_record_mut(place);
-        let begins =
-            core.has_started() && !std::mem::replace(&mut view.name_takeover.has_started, core.has_started());
-        if begins && view.name_takeover.is_replacement() {
-            self.count_coverage("replacements");
+    /// Checks S14 (replacements stay): a process that replaced one that was gone never yields its name to an
+    /// earlier incarnation.
+    pub(super) fn check_replacement_keeps_name(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        core: &Gossiper,
+    ) {
+        let record = self.node_record_mut(node_index);
+        if core.has_started() && !record.name_takeover.has_started {
+            record.name_takeover.has_started = true;
+            if record.name_takeover.is_replacement() {
+                self.count_coverage("replacements");
+            }
         }
-        let view = self.node_record_mut(place);
-        let ends = core.name_conflict().is_some_and(|conflict| !conflict.at_start)
-            && !view.name_takeover.has_yielded_name;
-        let Some(id) = view.node_id.filter(|_| ends) else { return };
-        view.name_takeover.has_yielded_name = true;
-        let is_replacement = view.name_takeover.is_replacement();
-        let own = core.generation();
-        let generation =
-            |other: &NodeIndex| self.node_records.get(other.0)?.own_heartbeat.map(|own| own.generation);
-        let others = self.owner_history(id).into_iter().flat_map(|ghost| &ghost.running_processes);
-        let latest: Option<Generation> = others.filter(|other| **other != place).filter_map(generation).max();
-        if is_replacement && latest.is_some_and(|latest| latest < own) {
+        let record = self.node_record_mut(node_index);
+        let has_just_yielded = core.name_conflict().is_some_and(|conflict| !conflict.at_start)
+            && !record.name_takeover.has_yielded_name;
+        let Some(id) = record.node_id.filter(|_| has_just_yielded) else { return };
+        record.name_takeover.has_yielded_name = true;
+        let is_replacement = record.name_takeover.is_replacement();
+        let own_generation = core.generation();
+        let process_generation = |process: &NodeIndex| {
+            self.node_records.get(process.0)?.own_heartbeat.map(|heartbeat| heartbeat.generation)
+        };
+        let processes = self.owner_history(id).into_iter().flat_map(|history| &history.running_processes);
+        let latest_rival_generation: Option<Generation> =
+            processes.filter(|process| **process != node_index).filter_map(process_generation).max();
+        if is_replacement
+            && latest_rival_generation
+                .is_some_and(|latest_rival_generation| latest_rival_generation < own_generation)
+        {
             self.record_violation(
                 Promise::S14,
                 now,
-                place,
+                node_index,
                 format_args!("gives way to the process that it replaced"),
             );
         }

@@ -1,4 +1,10 @@
-//! What each owner wrote in each of its incarnations, and when it ran.
+//! The checker's ground truth: every write of each owner in each incarnation, and the times at which the
+//! owner was running.
+//!
+//! The simulator reports boots, crashes, pauses and writes here, and the other checks compare replicas with
+//! this history. This module also checks each node's own state: every version identifies one write (S3), the
+//! state holds only the node's own writes (S6), and generations and acknowledged writes survive a restart
+//! (S9).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,63 +19,69 @@ use super::requests::{ACK_KEY_PREFIX, RequestedChange};
 use super::{Checker, NodeRecord, Promise, WriteBatch};
 use crate::node::{NodeIndex, SimNode};
 
-/// All that the checker knows of one name, whichever processes have it.
+/// The true history of one node name, across all processes and incarnations that have used the name.
 #[derive(Debug)]
 pub(super) struct OwnerHistory {
     pub name: NodeName,
     pub cluster: String,
     pub incarnations: BTreeMap<Generation, IncarnationHistory>,
-    /// All writes that were ever accepted, in any life, even if they were not saved. A disk may hold each of them.
+    /// Every write that the owner accepted in any incarnation, even if it was never saved. Any of them may be
+    /// on its disk.
     accepted_writes: BTreeSet<(Version, Key, Option<Value>)>,
-    /// The changes that other nodes asked it for.
+    /// The changes to this owner's keys that other nodes have requested.
     pub requested_changes: BTreeMap<(Key, Option<Value>), RequestedChange>,
-    /// The machines that run under this name, and the highest number that did so at once.
+    /// The simulated nodes that currently run under this name.
     pub running_processes: BTreeSet<NodeIndex>,
+    /// The highest number of processes that have run under this name at the same time.
     pub max_concurrent_processes: u32,
-    /// When it last began to run, and when it was last down, paused or slow.
+    /// When a process with this name last booted.
     pub up_since: Moment,
+    /// When a process with this name was last down, paused or slowed down.
     pub last_unavailable_at: Option<Moment>,
 }
 
-/// One life of an owner.
+/// The true history of the writes and heartbeats of one incarnation of an owner.
 #[derive(Debug, Clone, Default)]
 pub(super) struct IncarnationHistory {
-    /// All writes, including those of earlier lives that it began with.
+    /// All writes of this incarnation, including those inherited from earlier incarnations. `None` is a
+    /// delete.
     pub writes: BTreeMap<(Version, Key), Option<Value>>,
     /// The newest write of each key.
     pub latest_writes: BTreeMap<Key, (Version, Option<Value>)>,
     pub max_version: Version,
-    /// Up to which version the checker has looked for writes that it was not told of.
+    /// The version up to which the checker has scanned the owner's state for writes that the simulator did
+    /// not report.
     scanned_version: Version,
-    /// The highest heartbeat that it reached.
+    /// The highest heartbeat that this incarnation reached.
     pub max_heartbeat: Heartbeat,
-    /// The values that end by themselves.
+    /// The writes whose values are ephemeral or have a time to live.
     expiring_values: BTreeMap<(Version, Key), ExpiringValue>,
-    /// Whether it ended with a departure.
+    /// Whether this incarnation ended by leaving the cluster.
     has_departed: bool,
-    /// Writes that were accepted and do not show yet, by their versions.
+    /// The writes that the owner has accepted but not made visible yet, in version order.
     pub(super) staged_writes: VecDeque<StagedWrite>,
-    /// The versions of writes that show before they are saved, if they are saved at all.
+    /// The versions of the writes that become visible before they are saved, if they are saved at all.
     announced_versions: BTreeSet<Version>,
 }
 
-/// A write that was accepted.
+/// A write that the owner has accepted but not made visible yet.
 #[derive(Debug, Clone)]
 pub(super) struct StagedWrite {
     pub version: Version,
-    /// When it was accepted.
+    /// When the owner accepted the write.
     pub accepted_at: Moment,
     pub write: WriteBatch,
-    /// Whether it need not wait for the disk.
+    /// Whether the write may become visible before it is saved.
     pub bypasses_disk: bool,
 }
 
-/// A value that ends by itself.
+/// The expiry of a value that is ephemeral or has a time to live.
 #[derive(Debug, Clone, Copy)]
 struct ExpiringValue {
-    /// When it expires for its owner. [`Moment::NEVER`] if it does not expire.
+    /// When the value expires at its owner, or [`Moment::NEVER`] if it has no time to live.
     expires_at: Moment,
-    /// How much sooner it may expire for other nodes. Clocks differ by two hundredths at most, and each relay rounds.
+    /// How much earlier the value may expire at other nodes, because clocks differ by up to 2% and each relay
+    /// rounds the remaining time.
     expiry_tolerance: Duration,
     is_ephemeral: bool,
 }
@@ -77,9 +89,9 @@ struct ExpiringValue {
 impl ExpiringValue {
     fn new(now: Moment, lifetime: Lifetime) -> Self {
         let Lifetime { ttl, is_ephemeral } = lifetime;
-        let expires = ttl.map_or(Moment::NEVER, |ttl| now + ttl);
+        let expires_at = ttl.map_or(Moment::NEVER, |ttl| now + ttl);
         Self {
-            expires_at: expires,
+            expires_at,
             expiry_tolerance: ttl.unwrap_or_default() / 32 + Duration::from_millis(10),
             is_ephemeral,
         }
@@ -87,16 +99,17 @@ impl ExpiringValue {
 }
 
 impl IncarnationHistory {
-    /// A life that begins at `now` with the entries of `replica`. The owner's clock shows `shown`.
-    fn from_replica(replica: &Replica, now: Moment, shown: Moment) -> Self {
-        let max = replica.max_version();
-        let mut life = Self { max_version: max, scanned_version: max, ..Self::default() };
+    /// Creates the history of an incarnation that starts at `now` with the entries of `replica`. `local_now`
+    /// is the same instant on the owner's clock.
+    fn from_replica(replica: &Replica, now: Moment, local_now: Moment) -> Self {
+        let max_version = replica.max_version();
+        let mut incarnation = Self { max_version, scanned_version: max_version, ..Self::default() };
         for (key, Entry { value, version, expires, is_ephemeral }) in replica.entries() {
-            let ttl = (*expires != Moment::NEVER).then(|| expires.since(shown));
-            life.record_write(*version, key.clone(), value.clone());
-            life.record_lifetime(now, *version, key, Lifetime { ttl, is_ephemeral: *is_ephemeral });
+            let ttl = (*expires != Moment::NEVER).then(|| expires.since(local_now));
+            incarnation.record_write(*version, key.clone(), value.clone());
+            incarnation.record_lifetime(now, *version, key, Lifetime { ttl, is_ephemeral: *is_ephemeral });
         }
-        life
+        incarnation
     }
 
     fn record_write(&mut self, version: Version, key: Key, value: Option<Value>) {
@@ -104,128 +117,145 @@ impl IncarnationHistory {
         self.writes.insert((version, key), value);
     }
 
-    /// The value that was written as `version` has a lifetime, which begins at `now`.
+    /// Records that the value written to `key` at `version` has `lifetime`, starting at `now`.
     fn record_lifetime(&mut self, now: Moment, version: Version, key: &Key, lifetime: Lifetime) {
         if lifetime != Lifetime::default() {
             self.expiring_values.insert((version, key.clone()), ExpiringValue::new(now, lifetime));
         }
     }
 
-    /// Whether the value that was written as `version` may have ended by itself.
+    /// Returns whether the value written to `key` at `version` may have expired, or was ephemeral and ended
+    /// with the owner's departure.
     pub(super) fn may_have_expired(&self, now: Moment, version: Version, key: &Key) -> bool {
-        self.expiring_values.get(&(version, key.clone())).is_some_and(|mortal| {
-            now + mortal.expiry_tolerance >= mortal.expires_at || mortal.is_ephemeral && self.has_departed
+        self.expiring_values.get(&(version, key.clone())).is_some_and(|expiring| {
+            now + expiring.expiry_tolerance >= expiring.expires_at
+                || expiring.is_ephemeral && self.has_departed
         })
     }
 
-    /// How long ago the value that was written as `version` expired for its owner.
+    /// Returns how long ago the value written to `key` at `version` expired at its owner, or zero if it has
+    /// not expired.
     pub(super) fn time_since_expiry(&self, now: Moment, version: Version, key: &Key) -> Duration {
         self.expiring_values
             .get(&(version, key.clone()))
-            .map_or(Duration::ZERO, |mortal| now.since(mortal.expires_at))
+            .map_or(Duration::ZERO, |expiring| now.since(expiring.expires_at))
     }
 
     pub(super) fn is_ephemeral(&self, version: Version, key: &Key) -> bool {
-        self.expiring_values.get(&(version, key.clone())).is_some_and(|mortal| mortal.is_ephemeral)
+        self.expiring_values.get(&(version, key.clone())).is_some_and(|expiring| expiring.is_ephemeral)
     }
 
-    /// Whether `entry` is the write itself, or the tombstone that is left of a value that ended by itself.
+    /// Returns whether `entry` holds `written_value`, or is the tombstone that the value left when it
+    /// expired.
     pub(super) fn entry_matches_write(
         &self,
         now: Moment,
         key: &Key,
         entry: &Entry,
-        written: &Option<Value>,
+        written_value: &Option<Value>,
     ) -> bool {
-        *written == entry.value || entry.value.is_none() && self.may_have_expired(now, entry.version, key)
+        *written_value == entry.value
+            || entry.value.is_none() && self.may_have_expired(now, entry.version, key)
     }
 
-    /// Whether a replica may lack `key` although it knows the newest write of it, because tombstones were collected up
-    /// to `gc`.
-    pub(super) fn may_be_collected(&self, now: Moment, key: &Key, gc: Version) -> bool {
+    /// Returns whether a replica that has applied the newest write of `key` may still lack an entry for it,
+    /// because tombstones were collected up to `gc_version`.
+    pub(super) fn may_be_collected(&self, now: Moment, key: &Key, gc_version: Version) -> bool {
         self.latest_writes.get(key).is_none_or(|(version, value)| {
-            *version <= gc && (value.is_none() || self.may_have_expired(now, *version, key))
+            *version <= gc_version && (value.is_none() || self.may_have_expired(now, *version, key))
         })
     }
 
-    /// Whether all versions after `from`, up to `to`, were publications.
+    /// Returns whether every version after `from`, up to and including `to`, was a publication to a topic.
     pub(super) fn has_only_publications_between(&self, from: Version, to: Version) -> bool {
-        let first = Key::new(" ").expect("the least key");
-        let after = self.writes.range((Version(from.0 + 1), first)..).take_while(|((at, _), _)| *at <= to);
+        let smallest_key = Key::new(" ").expect("a single space is the smallest valid key");
+        let later_writes = self.writes.range((Version(from.0 + 1), smallest_key)..);
         let mut versions = BTreeSet::new();
-        let mut all = after.map(|((at, key), _)| {
-            versions.insert(*at);
-            ["tidings/msg/", "tidings/topic/", "tidings/ended"].iter().any(|of| key.as_str().starts_with(of))
-        });
-        all.all(|published| published) && versions.len() as u64 == to.0.saturating_sub(from.0)
+        for ((version, key), _) in later_writes.take_while(|((version, _), _)| *version <= to) {
+            let prefixes = ["tidings/msg/", "tidings/topic/", "tidings/ended"];
+            if !prefixes.iter().any(|prefix| key.as_str().starts_with(prefix)) {
+                return false;
+            }
+            versions.insert(*version);
+        }
+        versions.len() as u64 == to.0.saturating_sub(from.0)
     }
 
-    /// Whether the checker was not told yet that `key` was written as `version`.
+    /// Returns whether a write to `key` at `version` is still unknown to the checker: it is neither recorded
+    /// nor staged, and is newer than the last scan.
     pub(super) fn is_unreported_write(&self, version: Version, key: &Key) -> bool {
         version > self.scanned_version
             && !self.writes.contains_key(&(version, key.clone()))
             && self.staged_writes.iter().all(|staged| staged.version != version)
     }
 
-    /// Whether something was written as `version`. An answer to a request does not count: it has the same version as
-    /// the change that was granted, perhaps too often.
+    /// Returns whether any write already has `version`. Request outcomes are ignored, because an outcome
+    /// shares its version with the granted change, which may be the very change that was applied too often.
     fn is_version_used(&self, version: Version) -> bool {
-        let is_it = |(v, key): &(Version, Key)| *v == version && !key.as_str().starts_with(ACK_KEY_PREFIX);
-        version <= self.max_version && self.writes.keys().any(is_it)
+        let uses_version = |(written_version, key): &(Version, Key)| {
+            *written_version == version && !key.as_str().starts_with(ACK_KEY_PREFIX)
+        };
+        version <= self.max_version && self.writes.keys().any(uses_version)
     }
 
-    /// The newest write that a user was told of and that has to last. Keys of the protocol do not count: a departure, for
-    /// example, is never saved.
+    /// Returns the version of the newest durable write that was acknowledged to the application. Reserved
+    /// keys are ignored, because some of them, such as the departure, are never saved.
     fn last_acknowledged_version(&self) -> Option<Version> {
-        let by_users = self.latest_writes.iter().filter(|(key, (version, _))| {
-            let lasts = !self.is_ephemeral(*version, key) && !self.announced_versions.contains(version);
-            lasts && !key.as_str().starts_with(Key::RESERVED_PREFIX)
+        let durable_user_writes = self.latest_writes.iter().filter(|(key, (version, _))| {
+            let is_durable = !self.is_ephemeral(*version, key) && !self.announced_versions.contains(version);
+            is_durable && !key.as_str().starts_with(Key::RESERVED_PREFIX)
         });
-        by_users.map(|(_, (version, _))| *version).max()
+        durable_user_writes.map(|(_, (version, _))| *version).max()
     }
 
-    /// Counts the version that a collection of tombstones takes, if the node made one on its way to `max`. It may have
-    /// left after that, which takes another one.
-    fn record_tombstone_gc(&mut self, max: Version, replica: &Replica) {
-        if self.max_version > Version(0) && self.max_version < max && replica.gc_version() == self.max_version
+    /// Accounts for the version that a tombstone collection consumes, if the owner ran one before reaching
+    /// `max_version`. The owner may have left afterwards, which consumes another version.
+    fn record_tombstone_gc(&mut self, max_version: Version, replica: &Replica) {
+        if self.max_version > Version(0)
+            && self.max_version < max_version
+            && replica.gc_version() == self.max_version
         {
-            let departs = replica.entry(DEPARTED_KEY).is_some_and(|entry| entry.version == max);
-            // A disk in trouble leaves 1,024 versions free beneath a collection that waits for it. What need not wait takes
-            // half of them at most.
-            let is_far = max.0 - self.max_version.0 >= 512;
-            self.max_version =
-                Version(if is_far { max.0 - u64::from(departs) } else { self.max_version.0 + 1 });
+            let has_departed = replica.entry(DEPARTED_KEY).is_some_and(|entry| entry.version == max_version);
+            // While the disk is slow or failing, the owner leaves 1,024 versions free below a collection that
+            // waits for the disk. Writes that bypass the disk use at most half of them.
+            let skipped_versions = max_version.0 - self.max_version.0 >= 512;
+            self.max_version = Version(if skipped_versions {
+                max_version.0 - u64::from(has_departed)
+            } else {
+                self.max_version.0 + 1
+            });
         }
     }
 
-    /// Goes on as another life, with what `replica` has of it. No node holds anything of the new life yet, so it needs
+    /// Turns this history into that of the owner's next generation, whose initial state is `replica`. Deleted
+    /// and expired keys that `replica` lacks are dropped: no peer holds the new generation yet, so it needs
     /// no tombstones.
     fn reset_for_new_generation(&mut self, now: Moment, replica: &Replica) {
         self.max_heartbeat = Heartbeat(0);
-        // The node may have collected its tombstones just before, which takes a version.
-        let max = replica.max_version();
-        let has_written = replica.entries().any(|(_, entry)| entry.version == max);
-        if self.max_version > Version(0) && self.max_version.0 + 1 == max.0 && !has_written {
-            self.max_version = max;
+        // The node may have collected its tombstones just before, which consumes a version.
+        let max_version = replica.max_version();
+        let has_written = replica.entries().any(|(_, entry)| entry.version == max_version);
+        if self.max_version > Version(0) && self.max_version.0 + 1 == max_version.0 && !has_written {
+            self.max_version = max_version;
         }
-        let mut newest = std::mem::take(&mut self.latest_writes);
-        newest.retain(|key, (version, value)| {
+        let mut latest_writes = std::mem::take(&mut self.latest_writes);
+        latest_writes.retain(|key, (version, value)| {
             let may_be_gone = value.is_none() || self.may_have_expired(now, *version, key);
             !may_be_gone || replica.entry(key.as_str()).is_some()
         });
-        self.latest_writes = newest;
+        self.latest_writes = latest_writes;
     }
 
-    /// Lets all writes up to `version` show.
+    /// Moves all staged writes up to `version` into the history, because they have become visible.
     fn commit_staged_writes(&mut self, version: Version) {
         while self.staged_writes.front().is_some_and(|staged| staged.version <= version) {
-            let Some(StagedWrite { version, accepted_at: at, write: (write, lifetime), .. }) =
+            let Some(StagedWrite { version, accepted_at, write: (changes, lifetime), .. }) =
                 self.staged_writes.pop_front()
             else {
                 return;
             };
-            for (key, value) in write {
-                self.record_lifetime(at, version, &key, lifetime);
+            for (key, value) in changes {
+                self.record_lifetime(accepted_at, version, &key, lifetime);
                 self.record_write(version, key, value);
             }
             self.max_version = version;
@@ -234,14 +264,15 @@ impl IncarnationHistory {
 }
 
 impl OwnerHistory {
-    /// A process is no longer in the life that it was in at `last`. Returns that life. The process may have begun one more round
-    /// in the same call, and told of it.
-    fn end_incarnation(&mut self, last: HeartbeatState) -> IncarnationHistory {
-        let Some(life) = self.incarnations.get_mut(&last.generation) else {
+    /// Ends the incarnation that was last observed at `last_heartbeat`, and returns a copy of its history.
+    /// Allows for one more heartbeat, because the process may have started and sent another round in the same
+    /// step.
+    fn end_incarnation(&mut self, last_heartbeat: HeartbeatState) -> IncarnationHistory {
+        let Some(incarnation) = self.incarnations.get_mut(&last_heartbeat.generation) else {
             return IncarnationHistory::default();
         };
-        life.max_heartbeat = life.max_heartbeat.max(Heartbeat(last.heartbeat.0 + 1));
-        life.clone()
+        incarnation.max_heartbeat = incarnation.max_heartbeat.max(Heartbeat(last_heartbeat.heartbeat.0 + 1));
+        incarnation.clone()
     }
 
     fn new(name: NodeName, cluster: String, now: Moment) -> Self {
@@ -258,50 +289,59 @@ impl OwnerHistory {
         }
     }
 
-    /// Adds writes to the life of `generation` that its `replica` shows, if the checker was not told of them and can
-    /// explain them. The owner's clock shows `shown` at `now`.
+    /// Adds to the history of `generation` the legitimate writes in `replica` that the simulator did not
+    /// report, such as granted requests. `local_now` is the instant `now` on the owner's clock.
     fn record_unreported_writes(
         &mut self,
         generation: Generation,
         replica: &Replica,
         now: Moment,
-        shown: Moment,
+        local_now: Moment,
     ) {
-        let Some(mut life) = self.incarnations.remove(&generation) else { return };
-        let is_new = |(_, entry): &(&Key, &Entry)| entry.version > life.scanned_version;
-        // A departure also ends the life, so it is not added here. An earlier life may have ended by the same write.
-        let is_untold = |(key, entry): &(&Key, &Entry)| {
-            key.as_str() != DEPARTED_KEY && !life.writes.contains_key(&(entry.version, (*key).clone()))
+        let Some(mut incarnation) = self.incarnations.remove(&generation) else { return };
+        let is_new = |(_, entry): &(&Key, &Entry)| entry.version > incarnation.scanned_version;
+        // A departure also ends the incarnation, so `check_own_state` records it instead. An earlier
+        // incarnation may have ended with an identical write.
+        let is_unreported = |(key, entry): &(&Key, &Entry)| {
+            key.as_str() != DEPARTED_KEY && !incarnation.writes.contains_key(&(entry.version, (*key).clone()))
         };
-        let untold: Vec<_> = replica.entries().filter(is_new).filter(is_untold).collect();
-        for (key, Entry { value, version, expires, is_ephemeral }) in untold {
+        let unreported_entries: Vec<_> = replica.entries().filter(is_new).filter(is_unreported).collect();
+        for (key, Entry { value, version, expires, is_ephemeral }) in unreported_entries {
             if self.accept_if_legitimate(replica, *version, key, value.as_ref()) {
-                life.record_write(*version, key.clone(), value.clone());
-                let ttl = (*expires != Moment::NEVER).then(|| expires.since(shown));
-                life.record_lifetime(now, *version, key, Lifetime { ttl, is_ephemeral: *is_ephemeral });
+                incarnation.record_write(*version, key.clone(), value.clone());
+                let ttl = (*expires != Moment::NEVER).then(|| expires.since(local_now));
+                incarnation.record_lifetime(
+                    now,
+                    *version,
+                    key,
+                    Lifetime { ttl, is_ephemeral: *is_ephemeral },
+                );
                 if ttl.is_some() {
                     self.accepted_writes.insert((*version, key.clone(), None));
                 }
-                life.max_version = life.max_version.max(*version);
+                incarnation.max_version = incarnation.max_version.max(*version);
             }
         }
-        life.scanned_version = life.max_version;
-        self.incarnations.insert(generation, life);
+        incarnation.scanned_version = incarnation.max_version;
+        self.incarnations.insert(generation, incarnation);
     }
 
-    /// Whether it ever deleted `key`.
+    /// Returns whether the owner deleted `key` in any incarnation.
     pub(super) fn has_deleted(&self, key: &str) -> bool {
-        let is_it = |((_, k), value): (&(Version, Key), &Option<Value>)| k.as_str() == key && value.is_none();
-        self.incarnations.values().any(|life| life.writes.iter().any(is_it))
+        let is_delete_of_key = |((_, written_key), value): (&(Version, Key), &Option<Value>)| {
+            written_key.as_str() == key && value.is_none()
+        };
+        self.incarnations.values().any(|incarnation| incarnation.writes.iter().any(is_delete_of_key))
     }
 
-    /// Whether its last life ended with a departure.
+    /// Returns whether the owner's latest incarnation ended by leaving the cluster.
     pub(super) fn has_departed(&self) -> bool {
-        self.incarnations.last_key_value().is_some_and(|(_, life)| life.has_departed)
+        self.incarnations.last_key_value().is_some_and(|(_, incarnation)| incarnation.has_departed)
     }
 
-    /// `replica` holds a write that the checker was not told of. Returns whether it can be explained: it was written
-    /// before, other nodes asked for it, or it is the protocol's own.
+    /// Accepts an unreported write found in `replica` if it is legitimate, and returns whether it is. A write
+    /// is legitimate if the owner accepted it earlier, another node requested it, or the protocol itself
+    /// wrote it.
     fn accept_if_legitimate(
         &mut self,
         replica: &Replica,
@@ -313,291 +353,365 @@ impl OwnerHistory {
         if self.accepted_writes.contains(&write) {
             return true;
         }
-        let is_known = PROTOCOL_KEY_PREFIXES.iter().any(|prefix| key.as_str().starts_with(prefix));
-        (is_known || self.attribute_write_to_request(replica, version, key, value))
+        let is_protocol_key = PROTOCOL_KEY_PREFIXES.iter().any(|prefix| key.as_str().starts_with(prefix));
+        (is_protocol_key || self.attribute_write_to_request(replica, version, key, value))
             && self.accepted_writes.insert(write)
     }
 }
 
-/// The key under which an owner says that it departed.
+/// The reserved key that an owner writes to announce its departure.
 const DEPARTED_KEY: &str = "tidings/departed";
-/// The prefixes of keys that an owner writes by itself: its requests, its answers to requests, its queries, and what it
-/// publishes. The last two are not saved at once.
+/// The prefixes of the keys that the protocol writes on an owner's behalf: requests, request outcomes,
+/// queries and publications. Queries and publications are not saved immediately.
 const PROTOCOL_KEY_PREFIXES: [&str; 6] =
     ["tidings/req/", ACK_KEY_PREFIX, "tidings/query/", "tidings/msg/", "tidings/topic/", "tidings/ended"];
 
 impl Checker {
-    /// A node began to run.
-    pub(crate) fn on_boot(&mut self, now: Moment, place: NodeIndex, node: &SimNode) {
+    /// Starts the history of a new incarnation when a node boots, and checks that its generation and
+    /// acknowledged writes survived the restart (S9).
+    pub(crate) fn on_boot(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let Some(core) = &node.core else { return };
         let id = node.id;
         let generation = core.generation();
         self.ids_by_name.insert(node.name.clone(), id);
         let Some(replica) = core.replica(id) else { return };
-        let old = std::mem::take(self.node_record_mut(place));
-        let told = old.highest_sent_generation;
-        let before = old.own_heartbeat;
-        let is_kept = node.config.durable && node.disk.is_some() && !old.has_lost_disk && before.is_some();
+        let previous_record = std::mem::take(self.node_record_mut(node_index));
+        let highest_sent = previous_record.highest_sent_generation;
+        let previous_heartbeat = previous_record.own_heartbeat;
+        let has_intact_disk = node.config.durable
+            && node.disk.is_some()
+            && !previous_record.has_lost_disk
+            && previous_heartbeat.is_some();
         let claims = GenerationClaims::new(now);
-        *self.node_record_mut(place) =
+        *self.node_record_mut(node_index) =
             NodeRecord { node_id: Some(id), interval: node.config.interval, claims, ..NodeRecord::default() };
-        // What a disk has lost no longer binds the node.
-        let told = if is_kept { told } else { Generation(0) };
-        self.node_record_mut(place).highest_sent_generation = told;
-        if is_kept && generation <= told {
-            let what = format_args!("boots in generation {}, and told {} before", generation.0, told.0);
-            self.record_violation(Promise::S9, now, place, what);
+        // A node whose disk lost data cannot know which generations it has sent.
+        let highest_sent = if has_intact_disk { highest_sent } else { Generation(0) };
+        self.node_record_mut(node_index).highest_sent_generation = highest_sent;
+        if has_intact_disk && generation <= highest_sent {
+            let description =
+                format_args!("boots in generation {}, and told {} before", generation.0, highest_sent.0);
+            self.record_violation(Promise::S9, now, node_index, description);
         }
         let has_run = self.owner_histories.contains_key(&id);
         let has_left = self.owner_history(id).is_some_and(OwnerHistory::has_departed);
         if has_run {
-            self.on_publisher_restart(place, id, is_kept, has_left, node.disk.is_some() && old.has_lost_disk);
+            self.on_publisher_restart(
+                node_index,
+                id,
+                has_intact_disk,
+                has_left,
+                node.disk.is_some() && previous_record.has_lost_disk,
+            );
         }
-        let new = || OwnerHistory::new(core.name().clone(), node.config.cluster.clone(), now);
-        let ghost = self.owner_histories.entry(id).or_insert_with(new);
-        if !is_kept {
-            ghost.requested_changes.values_mut().for_each(RequestedChange::reset_applied_count);
+        let new_history = || OwnerHistory::new(core.name().clone(), node.config.cluster.clone(), now);
+        let history = self.owner_histories.entry(id).or_insert_with(new_history);
+        if !has_intact_disk {
+            for change in history.requested_changes.values_mut() {
+                change.reset_applied_count();
+            }
         }
-        let acknowledged =
-            before.and_then(|head| ghost.incarnations.get(&head.generation)?.last_acknowledged_version());
-        let unknown = replica.entries().find(|(key, entry)| {
-            !ghost.accept_if_legitimate(replica, entry.version, key, entry.value.as_ref())
+        let acknowledged_version = previous_heartbeat.and_then(|heartbeat| {
+            history.incarnations.get(&heartbeat.generation)?.last_acknowledged_version()
         });
-        let unknown = unknown.map(|(key, _)| key.clone());
-        ghost.up_since = now;
-        ghost.last_unavailable_at = Some(now);
-        ghost.running_processes.insert(place);
-        ghost.max_concurrent_processes = ghost
+        let unexplained_entry = replica.entries().find(|(key, entry)| {
+            !history.accept_if_legitimate(replica, entry.version, key, entry.value.as_ref())
+        });
+        let unexplained_key = unexplained_entry.map(|(key, _)| key.clone());
+        history.up_since = now;
+        history.last_unavailable_at = Some(now);
+        history.running_processes.insert(node_index);
+        history.max_concurrent_processes = history
             .max_concurrent_processes
-            .max(u32::try_from(ghost.running_processes.len()).unwrap_or(u32::MAX));
-        ghost
+            .max(u32::try_from(history.running_processes.len()).unwrap_or(u32::MAX));
+        history
             .incarnations
             .insert(generation, IncarnationHistory::from_replica(replica, now, node.local_moment(now)));
-        let max = replica.max_version();
-        if let Some(key) = unknown {
+        let max_version = replica.max_version();
+        if let Some(key) = unexplained_key {
             self.record_violation(
                 Promise::S9,
                 now,
-                place,
+                node_index,
                 format_args!("boots with {key}, which it never wrote"),
             );
         }
-        if let Some(least) = acknowledged.filter(|least| is_kept && max < *least) {
-            let what = format_args!("boots with version {}, and {} was acknowledged", max.0, least.0);
-            self.record_violation(Promise::S9, now, place, what);
+        if has_intact_disk
+            && let Some(acknowledged) = acknowledged_version
+            && max_version < acknowledged
+        {
+            let description =
+                format_args!("boots with version {}, and {} was acknowledged", max_version.0, acknowledged.0);
+            self.record_violation(Promise::S9, now, node_index, description);
         }
-        self.node_record_mut(place).own_state_dirty = true;
-        self.init_own_event_view(place, replica);
+        self.node_record_mut(node_index).own_state_dirty = true;
+        self.init_own_event_view(node_index, replica);
     }
 
-    pub(crate) fn on_crash(&mut self, now: Moment, place: NodeIndex) {
-        self.stop_awaiting_receiver(place);
-        let me = self.node_record_mut(place).node_id;
-        if let Some(ghost) = me.and_then(|me| self.owner_histories.get_mut(&me)) {
-            ghost.running_processes.remove(&place);
-            ghost.last_unavailable_at = Some(now);
-        }
-    }
-
-    /// A node's disk has lost something, or holds an older state than before.
-    pub(crate) fn on_disk_loss(&mut self, place: NodeIndex) {
-        self.node_record_mut(place).has_lost_disk = true;
-    }
-
-    pub(crate) fn on_pause(&mut self, now: Moment, place: NodeIndex) {
-        self.node_record_mut(place).paused_at.get_or_insert(now);
-        self.on_stall(now, place);
-    }
-
-    pub(crate) fn on_resume(&mut self, now: Moment, place: NodeIndex) {
-        let view = self.node_record_mut(place);
-        let slept = view.paused_at.take().map_or(Duration::ZERO, |at| now.since(at));
-        self.longest_pause = self.longest_pause.max(slept);
-        let view = self.node_record_mut(place);
-        // A node need not notice a shorter sleep: of less than two intervals, or of up to 100 ms beyond the next round.
-        if slept >= (2 * view.interval).max(view.interval + Duration::from_millis(100)) {
-            // Its clock may be a hundredth too fast.
-            view.no_convictions_until = Some(now + 2 * view.interval * 98 / 100);
-        }
-        self.on_stall(now, place);
-    }
-
-    /// A node is paused or slow, so its silence says nothing.
-    pub(crate) fn on_stall(&mut self, now: Moment, place: NodeIndex) {
-        let view = self.node_record_mut(place);
-        view.last_stalled_at = Some(now);
-        let me = view.node_id;
-        if let Some(ghost) = me.and_then(|me| self.owner_histories.get_mut(&me)) {
-            ghost.last_unavailable_at = Some(now);
+    pub(crate) fn on_crash(&mut self, now: Moment, node_index: NodeIndex) {
+        self.stop_awaiting_receiver(node_index);
+        let own_id = self.node_record_mut(node_index).node_id;
+        if let Some(history) = own_id.and_then(|own_id| self.owner_histories.get_mut(&own_id)) {
+            history.running_processes.remove(&node_index);
+            history.last_unavailable_at = Some(now);
         }
     }
 
-    /// A node accepted a write, as `version`. No other node can have seen it yet. `is_announced` says that it need not wait
-    /// for the disk, although it has to last.
+    /// Records that a node's disk has lost data or was rolled back to an older state.
+    pub(crate) fn on_disk_loss(&mut self, node_index: NodeIndex) {
+        self.node_record_mut(node_index).has_lost_disk = true;
+    }
+
+    pub(crate) fn on_pause(&mut self, now: Moment, node_index: NodeIndex) {
+        self.node_record_mut(node_index).paused_at.get_or_insert(now);
+        self.on_stall(now, node_index);
+    }
+
+    pub(crate) fn on_resume(&mut self, now: Moment, node_index: NodeIndex) {
+        let record = self.node_record_mut(node_index);
+        let pause_duration = record.paused_at.take().map_or(Duration::ZERO, |paused_at| now.since(paused_at));
+        self.longest_pause = self.longest_pause.max(pause_duration);
+        let record = self.node_record_mut(node_index);
+        // A node need not notice a pause of less than two intervals, or one that ends within 100 ms after its
+        // next round was due.
+        if pause_duration >= (2 * record.interval).max(record.interval + Duration::from_millis(100)) {
+            // The margin allows for a clock that is 1% fast.
+            record.no_convictions_until = Some(now + 2 * record.interval * 98 / 100);
+        }
+        self.on_stall(now, node_index);
+    }
+
+    /// Records that a node is paused or slowed down, so that peers may legitimately convict it.
+    pub(crate) fn on_stall(&mut self, now: Moment, node_index: NodeIndex) {
+        let record = self.node_record_mut(node_index);
+        record.last_stalled_at = Some(now);
+        let own_id = record.node_id;
+        if let Some(history) = own_id.and_then(|own_id| self.owner_histories.get_mut(&own_id)) {
+            history.last_unavailable_at = Some(now);
+        }
+    }
+
+    /// Records that a node has accepted `write` as `version`. No peer can have seen the write yet.
+    /// `is_announced` means that the write becomes visible without waiting for the disk, even if it is
+    /// durable.
     pub(crate) fn on_write(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         version: Version,
         write: WriteBatch,
         is_announced: bool,
     ) {
-        let (Some(me), Some(own)) =
-            (self.node_record_mut(place).node_id, self.node_record_mut(place).own_heartbeat)
+        let (Some(own_id), Some(own_heartbeat)) =
+            (self.node_record_mut(node_index).node_id, self.node_record_mut(node_index).own_heartbeat)
         else {
             return;
         };
-        self.node_record_mut(place).own_state_dirty = true;
-        self.set_propagation_deadline(now, me, version);
-        let Some(ghost) = self.owner_histories.get_mut(&me) else { return };
-        let (writes, Lifetime { ttl, is_ephemeral }) = &write;
-        // An ephemeral value is never on disk. A value that has ended by itself is there as a tombstone.
-        let saved = |(key, value): &(Key, Option<Value>)| (version, key.clone(), value.clone());
-        ghost.accepted_writes.extend(writes.iter().filter(|_| !is_ephemeral).map(saved));
-        let ends = ttl.is_some() || *is_ephemeral;
-        ghost
-            .accepted_writes
-            .extend(writes.iter().filter(|_| ends).map(|(key, _)| (version, key.clone(), None)));
-        if let Some(life) = ghost.incarnations.get_mut(&own.generation) {
-            let is_present = life.can_bypass_disk(&write, is_announced);
-            life.announced_versions.extend((is_announced || is_present).then_some(version));
-            let place = life.staged_writes.partition_point(|staged| staged.version < version);
-            life.staged_writes
-                .insert(place, StagedWrite { version, accepted_at: now, write, bypasses_disk: is_present });
+        self.node_record_mut(node_index).own_state_dirty = true;
+        self.set_propagation_deadline(now, own_id, version);
+        let Some(history) = self.owner_histories.get_mut(&own_id) else { return };
+        let (changes, Lifetime { ttl, is_ephemeral }) = &write;
+        // An ephemeral value is never on disk, and an expired value is saved as a tombstone.
+        let to_accepted_write = |(key, value): &(Key, Option<Value>)| (version, key.clone(), value.clone());
+        if !is_ephemeral {
+            history.accepted_writes.extend(changes.iter().map(to_accepted_write));
+        }
+        if ttl.is_some() || *is_ephemeral {
+            history.accepted_writes.extend(changes.iter().map(|(key, _)| (version, key.clone(), None)));
+        }
+        if let Some(incarnation) = history.incarnations.get_mut(&own_heartbeat.generation) {
+            let bypasses_disk = incarnation.can_bypass_disk(&write, is_announced);
+            if is_announced || bypasses_disk {
+                incarnation.announced_versions.insert(version);
+            }
+            let position = incarnation.staged_writes.partition_point(|staged| staged.version < version);
+            incarnation
+                .staged_writes
+                .insert(position, StagedWrite { version, accepted_at: now, write, bypasses_disk });
         }
     }
 
-    /// Writes that wait for a late disk have other versions now: these, by those that they had.
-    pub(crate) fn on_writes_renumbered(&mut self, place: NodeIndex, moved: &BTreeMap<Version, Version>) {
-        let view = self.node_record_mut(place);
-        let (Some(me), Some(own)) = (view.node_id, view.own_heartbeat) else { return };
-        let Some(ghost) = self.owner_histories.get_mut(&me) else { return };
-        let Some(life) = ghost.incarnations.get_mut(&own.generation) else { return };
-        for staged in &mut life.staged_writes {
-            let Some(version) = moved.get(&staged.version) else { continue };
+    /// Records that writes waiting for a slow disk were assigned new versions. `new_versions` maps each old
+    /// version to its new one.
+    pub(crate) fn on_writes_renumbered(
+        &mut self,
+        node_index: NodeIndex,
+        new_versions: &BTreeMap<Version, Version>,
+    ) {
+        let record = self.node_record_mut(node_index);
+        let (Some(own_id), Some(own_heartbeat)) = (record.node_id, record.own_heartbeat) else { return };
+        let Some(history) = self.owner_histories.get_mut(&own_id) else { return };
+        let Some(incarnation) = history.incarnations.get_mut(&own_heartbeat.generation) else { return };
+        for staged in &mut incarnation.staged_writes {
+            let Some(version) = new_versions.get(&staged.version) else { continue };
             staged.version = *version;
-            let (writes, lifetime) = &staged.write;
-            let saved = |(key, value): &(Key, Option<Value>)| (*version, key.clone(), value.clone());
-            ghost.accepted_writes.extend(writes.iter().filter(|_| !lifetime.is_ephemeral).map(saved));
-            ghost.accepted_writes.extend(writes.iter().map(|(key, _)| (*version, key.clone(), None)));
+            let (changes, lifetime) = &staged.write;
+            let to_accepted_write =
+                |(key, value): &(Key, Option<Value>)| (*version, key.clone(), value.clone());
+            if !lifetime.is_ephemeral {
+                history.accepted_writes.extend(changes.iter().map(to_accepted_write));
+            }
+            history.accepted_writes.extend(changes.iter().map(|(key, _)| (*version, key.clone(), None)));
         }
-        life.staged_writes.make_contiguous().sort_by_key(|staged| staged.version);
-        if !moved.is_empty() {
+        incarnation.staged_writes.make_contiguous().sort_by_key(|staged| staged.version);
+        if !new_versions.is_empty() {
             self.count_coverage("writes that made room");
         }
     }
 
-    /// The disk failed. Writes that have to last and were not saved yet are given up.
-    pub(crate) fn on_save_failed(&mut self, place: NodeIndex) {
-        self.topics.on_disk_failure(place);
-        let view = self.node_record_mut(place);
-        let (Some(me), Some(own)) = (view.node_id, view.own_heartbeat) else { return };
-        if let Some(life) =
-            self.owner_histories.get_mut(&me).and_then(|ghost| ghost.incarnations.get_mut(&own.generation))
+    /// Records that a save failed, which discards the staged writes that were waiting for the disk.
+    pub(crate) fn on_save_failed(&mut self, node_index: NodeIndex) {
+        self.topics.on_disk_failure(node_index);
+        let record = self.node_record_mut(node_index);
+        let (Some(own_id), Some(own_heartbeat)) = (record.node_id, record.own_heartbeat) else { return };
+        if let Some(incarnation) = self
+            .owner_histories
+            .get_mut(&own_id)
+            .and_then(|history| history.incarnations.get_mut(&own_heartbeat.generation))
         {
-            life.staged_writes.retain(|staged| staged.bypasses_disk);
+            incarnation.staged_writes.retain(|staged| staged.bypasses_disk);
         }
     }
 
-    pub(crate) fn on_leave(&mut self, place: NodeIndex) {
-        self.node_record_mut(place).is_leaving = true;
+    pub(crate) fn on_leave(&mut self, node_index: NodeIndex) {
+        self.node_record_mut(node_index).is_leaving = true;
     }
 
-    /// Whether another process of the name runs in the same life. Two processes that began in the same millisecond have
-    /// the same generation. Other nodes take them for one until one of them gives way.
-    fn is_generation_shared(&self, place: NodeIndex, id: NodeId, generation: Generation) -> bool {
-        let own = |other: &NodeIndex| self.node_records.get(other.0).and_then(|view| view.own_heartbeat);
-        let is_same =
-            |other: &NodeIndex| *other != place && own(other).is_some_and(|own| own.generation == generation);
-        self.owner_histories.get(&id).is_some_and(|ghost| ghost.running_processes.iter().any(is_same))
+    /// Returns whether another process with the same name runs in `generation`. This happens if two processes
+    /// start in the same millisecond, and peers cannot tell them apart until one yields the name.
+    fn is_generation_shared(&self, node_index: NodeIndex, id: NodeId, generation: Generation) -> bool {
+        let process_heartbeat =
+            |process: &NodeIndex| self.node_records.get(process.0).and_then(|record| record.own_heartbeat);
+        let shares_generation = |process: &NodeIndex| {
+            *process != node_index
+                && process_heartbeat(process).is_some_and(|heartbeat| heartbeat.generation == generation)
+        };
+        self.owner_histories
+            .get(&id)
+            .is_some_and(|history| history.running_processes.iter().any(shares_generation))
     }
 
-    /// S6: what a node holds of itself is what it wrote. S3: each write has a version of its own.
-    pub(super) fn check_own_state(&mut self, now: Moment, shown: Moment, place: NodeIndex, core: &Gossiper) {
-        let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
-        let max = core.own_version();
-        let view = self.node_record_mut(place);
-        // Most of what a node is told changes nothing in its own state.
-        let is_same =
-            view.own_heartbeat == Some(head) && view.own_max_version == max && !view.own_state_dirty;
-        let Some(id) = view.node_id.filter(|_| !is_same) else { return };
-        let before = view.own_heartbeat.replace(head);
-        let touched = view.own_state_dirty;
-        let leaving = view.is_leaving;
-        view.own_state_dirty = false;
-        view.own_max_version = max;
-        let before = before.unwrap_or(head);
-        self.check_heartbeat_and_generation(now, place, before, head);
-        let Some(ghost) = self.owner_histories.get_mut(&id) else { return };
-        let is_new_life = before.generation != head.generation;
-        if is_new_life {
-            let mut life = ghost.end_incarnation(before);
-            life.commit_staged_writes(max);
+    /// Checks that a node's own state contains exactly what the node wrote (S6), and that each write has its
+    /// own version (S3).
+    pub(super) fn check_own_state(
+        &mut self,
+        now: Moment,
+        local_now: Moment,
+        node_index: NodeIndex,
+        core: &Gossiper,
+    ) {
+        let heartbeat = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
+        let max_version = core.own_version();
+        let record = self.node_record_mut(node_index);
+        // Most steps do not change the node's own state.
+        let is_unchanged = record.own_heartbeat == Some(heartbeat)
+            && record.own_max_version == max_version
+            && !record.own_state_dirty;
+        if is_unchanged {
+            return;
+        }
+        let Some(id) = record.node_id else { return };
+        let previous_heartbeat = record.own_heartbeat.replace(heartbeat);
+        let was_dirty = record.own_state_dirty;
+        let is_leaving = record.is_leaving;
+        record.own_state_dirty = false;
+        record.own_max_version = max_version;
+        let previous_heartbeat = previous_heartbeat.unwrap_or(heartbeat);
+        self.check_heartbeat_and_generation(now, node_index, previous_heartbeat, heartbeat);
+        let Some(history) = self.owner_histories.get_mut(&id) else { return };
+        let is_new_incarnation = previous_heartbeat.generation != heartbeat.generation;
+        if is_new_incarnation {
+            let mut incarnation = history.end_incarnation(previous_heartbeat);
+            incarnation.commit_staged_writes(max_version);
             if let Some(replica) = core.replica(id) {
-                life.reset_for_new_generation(now, replica);
+                incarnation.reset_for_new_generation(now, replica);
             }
-            // A node that kept nothing may take a generation that it had before, in a life that not all nodes had heard
-            // of.
-            let taken =
-                ghost.incarnations.get(&head.generation).map_or(Heartbeat(0), |life| life.max_heartbeat);
-            life.max_heartbeat = life.max_heartbeat.max(taken);
-            ghost.incarnations.insert(head.generation, life);
+            // A node without saved state may reuse the generation of an earlier incarnation that not all
+            // peers knew of.
+            let earlier_max_heartbeat = history
+                .incarnations
+                .get(&heartbeat.generation)
+                .map_or(Heartbeat(0), |incarnation| incarnation.max_heartbeat);
+            incarnation.max_heartbeat = incarnation.max_heartbeat.max(earlier_max_heartbeat);
+            history.incarnations.insert(heartbeat.generation, incarnation);
             self.on_generation_change(id);
-            if head.generation < before.generation {
-                // It fell back, since no node believed the other generation (G3).
-                self.node_record_mut(place).highest_sent_generation = head.generation;
+            if heartbeat.generation < previous_heartbeat.generation {
+                // The node fell back to a lower generation, because its peers refused the higher one as
+                // implausible (G3).
+                self.node_record_mut(node_index).highest_sent_generation = heartbeat.generation;
                 self.count_coverage("generations given up");
             } else {
                 self.count_coverage("refutations");
             }
-            self.node_record_mut(place).own_state_dirty = true;
-            return self.check_own_state(now, shown, place, core);
-        }
-        if self.is_generation_shared(place, id, head.generation) {
+            self.node_record_mut(node_index).own_state_dirty = true;
+            self.check_own_state(now, local_now, node_index, core);
             return;
         }
-        let Some(ghost) = self.owner_histories.get_mut(&id) else { return };
-        let Some(life) = ghost.incarnations.get_mut(&head.generation) else { return };
-        life.max_heartbeat = life.max_heartbeat.max(head.heartbeat);
-        if max == life.max_version && !touched {
+        if self.is_generation_shared(node_index, id, heartbeat.generation) {
+            return;
+        }
+        let Some(history) = self.owner_histories.get_mut(&id) else { return };
+        let Some(incarnation) = history.incarnations.get_mut(&heartbeat.generation) else { return };
+        incarnation.max_heartbeat = incarnation.max_heartbeat.max(heartbeat.heartbeat);
+        if max_version == incarnation.max_version && !was_dirty {
             return;
         }
         let Some(replica) = core.replica(id) else { return };
-        life.commit_staged_writes(max);
-        ghost.record_unreported_writes(head.generation, replica, now, shown);
-        let Some(life) = ghost.incarnations.get_mut(&head.generation) else { return };
-        life.record_tombstone_gc(max, replica);
-        if leaving && life.max_version.0 + 1 == max.0 {
-            let key = Key::new(DEPARTED_KEY).expect("the protocol's own key is one");
-            ghost.accepted_writes.insert((max, key.clone(), Some(Value::from(b""))));
-            life.record_write(max, key, Some(Value::from(b"")));
-            life.max_version = max;
-            life.has_departed = true;
+        incarnation.commit_staged_writes(max_version);
+        history.record_unreported_writes(heartbeat.generation, replica, now, local_now);
+        let Some(incarnation) = history.incarnations.get_mut(&heartbeat.generation) else { return };
+        incarnation.record_tombstone_gc(max_version, replica);
+        if is_leaving && incarnation.max_version.0 + 1 == max_version.0 {
+            let key = Key::new(DEPARTED_KEY).expect("the departure key is valid");
+            history.accepted_writes.insert((max_version, key.clone(), Some(Value::from(b""))));
+            incarnation.record_write(max_version, key, Some(Value::from(b"")));
+            incarnation.max_version = max_version;
+            incarnation.has_departed = true;
         }
-        let wrong = replica.entries().find(|(key, entry)| {
-            let is_left = |written| life.entry_matches_write(now, key, entry, written);
-            !life.latest_writes.get(*key).is_some_and(|(v, written)| *v == entry.version && is_left(written))
-        });
-        let wrong = wrong.map(|(key, entry)| (key.clone(), entry.version));
-        let gc = replica.gc_version();
-        let is_there = |key: &Key| replica.entry(key.as_str()).is_some();
-        let missing =
-            life.latest_writes.keys().any(|key| !is_there(key) && !life.may_be_collected(now, key, gc));
-        let is_reused = wrong.as_ref().is_some_and(|(_, version)| life.is_version_used(*version));
-        let expected = life.max_version;
-        if is_reused && let Some((key, version)) = wrong {
-            let what = format_args!("shows {key} as version {}, which is another write", version.0);
-            self.record_violation(Promise::S3, now, place, what);
-        } else if let Some((key, version)) = wrong {
-            let what = format_args!("holds {key} of its own as version {}, which it never wrote", version.0);
-            self.record_violation(Promise::S6, now, place, what);
-        } else if missing || max != expected {
-            let what = format_args!("is at version {} of its own, and wrote up to {}", max.0, expected.0);
-            self.record_violation(Promise::S6, now, place, what);
+        if let Some((promise, description)) = find_own_state_violation(incarnation, now, replica, max_version)
+        {
+            self.record_violation(promise, now, node_index, format_args!("{description}"));
         }
     }
 
     pub(super) fn owner_history(&self, id: NodeId) -> Option<&OwnerHistory> {
         self.owner_histories.get(&id)
+    }
+}
+
+/// Compares a node's own `replica`, which is at `max_version`, with the history of its `incarnation`. Returns
+/// the violated promise with a description, or `None` if they agree.
+fn find_own_state_violation(
+    incarnation: &IncarnationHistory,
+    now: Moment,
+    replica: &Replica,
+    max_version: Version,
+) -> Option<(Promise, String)> {
+    let mismatch = replica.entries().find(|(key, entry)| {
+        let matches_write = |written_value| incarnation.entry_matches_write(now, key, entry, written_value);
+        !incarnation.latest_writes.get(*key).is_some_and(|(written_version, written_value)| {
+            *written_version == entry.version && matches_write(written_value)
+        })
+    });
+    let mismatch = mismatch.map(|(key, entry)| (key.clone(), entry.version));
+    let gc_version = replica.gc_version();
+    let is_held = |key: &Key| replica.entry(key.as_str()).is_some();
+    let is_key_missing = incarnation
+        .latest_writes
+        .keys()
+        .any(|key| !is_held(key) && !incarnation.may_be_collected(now, key, gc_version));
+    let is_reused = mismatch.as_ref().is_some_and(|(_, version)| incarnation.is_version_used(*version));
+    let expected_version = incarnation.max_version;
+    if is_reused && let Some((key, version)) = mismatch {
+        Some((Promise::S3, format!("shows {key} as version {}, which is another write", version.0)))
+    } else if let Some((key, version)) = mismatch {
+        let description = format!("holds {key} of its own as version {}, which it never wrote", version.0);
+        Some((Promise::S6, description))
+    } else if is_key_missing || max_version != expected_version {
+        let description =
+            format!("is at version {} of its own, and wrote up to {}", max_version.0, expected_version.0);
+        Some((Promise::S6, description))
+    } else {
+        None
     }
 }

@@ -1,33 +1,40 @@
-//! Updates keep flowing (L1) while slow links, narrow paths or unequal limits last.
+//! Checks that replication makes progress (L1) while slow links, small path MTUs or unequal limits are still
+//! in effect.
+//!
+//! This check runs at the end of the fault phase, before those faults are lifted.
 
 use super::Promise;
 use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
 impl Simulation {
-    /// Checks that each running node has joined, and holds the state of each other one or reports that it rejects it.
+    /// Checks that every running node has joined, and either holds each running owner's state or reports that
+    /// it rejects that owner.
     pub(crate) fn check_replication_progress(&mut self) {
         let running: Vec<NodeIndex> =
-            self.node_indices().into_iter().filter(|&place| self.is_up(place)).collect();
-        let stuck = running.iter().find_map(|&place| Some((place, self.stall_reason(place, &running)?)));
-        if let (Some((place, why)), Some(checker)) = (stuck, &mut self.checker) {
+            self.node_indices().into_iter().filter(|&node_index| self.is_up(node_index)).collect();
+        let stalled_node = running
+            .iter()
+            .find_map(|&node_index| Some((node_index, self.stall_reason(node_index, &running)?)));
+        if let (Some((node_index, reason)), Some(checker)) = (stalled_node, &mut self.checker) {
             checker.record_violation(
                 Promise::L1,
                 self.now,
-                place,
-                format_args!("{why} at the end of the chaos"),
+                node_index,
+                format_args!("{reason} at the end of the chaos"),
             );
         }
     }
 
-    fn stall_reason(&self, place: NodeIndex, running: &[NodeIndex]) -> Option<String> {
-        let core = self.core(place);
+    fn stall_reason(&self, node_index: NodeIndex, running: &[NodeIndex]) -> Option<String> {
+        let core = self.core(node_index);
         for &owner in running {
-            let version =
-                |at: NodeIndex| self.core(at).replica(self.id(owner)).map(|replica| replica.max_version());
+            let version_at = |holder: NodeIndex| {
+                self.core(holder).replica(self.id(owner)).map(|replica| replica.max_version())
+            };
             let is_reported =
                 core.rejected_owners().iter().any(|rejected| rejected.name == *self.name(owner));
-            let is_current = version(place) == version(owner);
+            let is_current = version_at(node_index) == version_at(owner);
             if is_current && is_reported {
                 return Some(format!("reports that it rejects {}, whose updates it has", self.name(owner)));
             } else if !is_current && !is_reported {

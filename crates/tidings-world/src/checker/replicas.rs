@@ -1,4 +1,8 @@
-//! What nodes hold of each other, and what they show their users of it: S1, S2, S4, S7, S8, S11.
+//! Checks each node's replicas and key events against the owners' true histories.
+//!
+//! A replica may hold only what its owner wrote (S1, S3), must never move backwards (S2), must not show
+//! deleted or expired keys (S4), must be complete up to its highest version (S7), and must belong to the same
+//! cluster (S8). The node's events must add up to the replica (S11).
 
 use std::time::Duration;
 
@@ -12,48 +16,59 @@ use super::oracle::IncarnationHistory;
 use super::{Checker, Promise};
 use crate::node::NodeIndex;
 
-/// What a node was seen to hold and to tell of another one, or of itself.
+/// The checker's record of what one node holds and has reported about one member, which may be the node
+/// itself.
 #[derive(Debug, Default)]
 pub(super) struct ObservedMember {
-    /// How far its replica had come.
+    /// The generation and highest version of the node's replica of the member at the last check.
     pub replica_revision: (Generation, Version),
-    /// The other node, as the events describe it.
+    /// The member's state as rebuilt from the node's events.
     pub event_view: EventView,
-    /// When it last learned what that node published, and when it last learned anything else that the node wrote.
+    /// When the node last learned of a publication by the member.
     pub last_publication_at: Option<Moment>,
+    /// When the node last learned of a write by the member that was not a publication.
     pub last_other_update_at: Option<Moment>,
-    /// The head of the other node when it was convicted, and whether it was heard of since: by its own word or by an
-    /// answer.
+    /// The member's heartbeat when the node convicted it, or `None` if the member has been live since or was
+    /// never convicted.
     pub heartbeat_at_conviction: Option<HeartbeatState>,
+    /// Whether, since the conviction, the node has received a message from the member or a report that it
+    /// replied.
     pub had_contact_since_conviction: bool,
-    /// The last conviction: when it was, in which life, and since when the other node had not answered.
+    /// The last conviction: its time, the convicted generation, and the time since which probes had gone
+    /// unanswered.
     pub last_conviction: Option<(Moment, Generation, Option<Moment>)>,
-    /// When the other node was last reported as live or restarted.
+    /// When the node last reported the member as live or restarted.
     pub live_since: Option<Moment>,
-    /// The life in which the other node departed.
+    /// The latest generation in which the node reported the member as departed.
     pub departed_generation: Option<Generation>,
-    /// The head of the other node when it was forgotten, when its death certificate was entered at the earliest, and
-    /// when that ends.
+    /// The member's death certificate, if the node has forgotten it: the last heartbeat, the earliest time at
+    /// which the certificate can have been created, and its expiry time.
     pub death_certificate: Option<(HeartbeatState, Moment, Moment)>,
 }
 
 impl ObservedMember {
-    /// The other node was forgotten, so nothing of it is shown any more.
-    pub(super) fn to_forgotten(&self, head: HeartbeatState, now: Moment, until: Moment) -> Self {
+    /// Returns the record of this member once it is forgotten, which keeps only its departure and the new
+    /// death certificate.
+    pub(super) fn to_forgotten(
+        &self,
+        heartbeat: HeartbeatState,
+        created_at: Moment,
+        expires_at: Moment,
+    ) -> Self {
         Self {
             departed_generation: self.departed_generation,
-            death_certificate: Some((head, now, until)),
+            death_certificate: Some((heartbeat, created_at, expires_at)),
             ..Self::default()
         }
     }
 }
 
 impl Checker {
-    /// A node is about to be told `message`.
-    pub(crate) fn on_message_received(&mut self, now: Moment, place: NodeIndex, message: &Message) {
-        self.record_claims_about_receiver(now, place, message);
-        self.record_name_check_reply(place, message);
-        let answered = match &message.body {
+    /// Records what `message` may change at its receiver, just before the message is delivered.
+    pub(crate) fn on_message_received(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
+        self.record_claims_about_receiver(now, node_index, message);
+        self.record_name_check_reply(node_index, message);
+        let all_evidence = match &message.body {
             Body::Syn(syn) => syn.evidence.as_slice(),
             Body::Ack(ack) => &ack.evidence,
             Body::Push(push) => &push.evidence,
@@ -65,7 +80,7 @@ impl Checker {
         };
         let deltas = match &message.body {
             Body::Ack(ack) => ack.deltas.as_slice(),
-            Body::Ack2(news) => &news.deltas,
+            Body::Ack2(ack2) => &ack2.deltas,
             Body::Push(push) => &push.deltas,
             Body::Rumor(rumor) => &rumor.deltas,
             Body::Syn(_) | Body::Report(_) | Body::Help(_) | Body::Fetch(_) | Body::FetchPieces(_) => &[],
@@ -76,115 +91,137 @@ impl Checker {
             self.count_coverage_if("cuts", delta.through < delta.max);
             self.count_coverage_if("resets", delta.span == DeltaSpan::Reset);
         }
-        let view = self.node_record_mut(place);
-        let answered = answered.iter().filter(|evidence| evidence.accusers.is_empty());
-        for id in answered.map(|evidence| evidence.head.id).chain([message.sender.id]) {
-            if let Some(seen) =
-                view.observed_members.get_mut(&id).filter(|seen| seen.heartbeat_at_conviction.is_some())
+        let record = self.node_record_mut(node_index);
+        let acquittals = all_evidence.iter().filter(|evidence| evidence.accusers.is_empty());
+        for id in acquittals.map(|evidence| evidence.head.id).chain([message.sender.id]) {
+            if let Some(observed) = record
+                .observed_members
+                .get_mut(&id)
+                .filter(|observed| observed.heartbeat_at_conviction.is_some())
             {
-                seen.had_contact_since_conviction = true;
+                observed.had_contact_since_conviction = true;
             }
         }
-        view.dirty_replicas.extend(deltas.iter().map(|delta| delta.owner));
+        record.dirty_replicas.extend(deltas.iter().map(|delta| delta.owner));
         if let Body::Piece(piece) = &message.body {
-            view.dirty_replicas.push(piece.line.id);
+            record.dirty_replicas.push(piece.line.id);
         }
-        view.own_state_dirty |= deltas.iter().any(|delta| Some(delta.owner) == view.node_id);
+        record.own_state_dirty |= deltas.iter().any(|delta| Some(delta.owner) == record.node_id);
     }
 
-    fn count_coverage_if(&mut self, what: &'static str, happened: bool) {
+    fn count_coverage_if(&mut self, counter: &'static str, happened: bool) {
         if happened {
-            self.count_coverage(what);
+            self.count_coverage(counter);
         }
     }
 
-    /// Checks what a node holds of `id`, which may be more than before.
-    pub(super) fn check_replica(&mut self, now: Moment, place: NodeIndex, core: &Gossiper, id: NodeId) {
+    /// Checks the replica that a node holds of owner `id`, and records how far it has advanced.
+    pub(super) fn check_replica(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper, id: NodeId) {
         let Some(replica) = core.replica(id) else { return };
-        let at = (replica.generation(), replica.max_version());
-        let me = self.node_record_mut(place).node_id;
-        let cluster = me.and_then(|me| self.owner_history(me)).map(|ghost| &ghost.cluster);
-        let ghost = self.owner_history(id).filter(|ghost| Some(&ghost.cluster) == cluster);
-        let found = match ghost.map(|ghost| ghost.incarnations.get(&at.0)) {
+        let revision = (replica.generation(), replica.max_version());
+        let own_id = self.node_record_mut(node_index).node_id;
+        let cluster = own_id.and_then(|own_id| self.owner_history(own_id)).map(|history| &history.cluster);
+        let history = self.owner_history(id).filter(|history| Some(&history.cluster) == cluster);
+        let violation = match history.map(|history| history.incarnations.get(&revision.0)) {
             None => Some((Promise::S8, "is of no node of this cluster".to_owned())),
-            Some(None) => Some((Promise::S1, format!("is of generation {}, which never was", at.0))),
-            Some(Some(life)) => find_replica_violation(life, now, replica, me == Some(id)),
+            Some(None) => Some((Promise::S1, format!("is of generation {}, which never was", revision.0))),
+            Some(Some(incarnation)) => find_replica_violation(incarnation, now, replica, own_id == Some(id)),
         };
-        if let Some((promise, what)) = found {
+        if let Some((promise, description)) = violation {
             let name = self.display_name(id);
-            self.record_violation(promise, now, place, format_args!("what it holds of {name} {what}"));
+            self.record_violation(
+                promise,
+                now,
+                node_index,
+                format_args!("what it holds of {name} {description}"),
+            );
         }
-        let most = 2 * core.config().max_bytes;
-        if replica.bytes() > most {
-            let what = format_args!("holds {} bytes of one node: {most} are allowed", replica.bytes());
-            self.record_violation(Promise::B1, now, place, what);
+        let max_bytes = 2 * core.config().max_bytes;
+        if replica.bytes() > max_bytes {
+            let description =
+                format_args!("holds {} bytes of one node: {max_bytes} are allowed", replica.bytes());
+            self.record_violation(Promise::B1, now, node_index, description);
         }
-        self.record_propagation(place, id, at.1);
-        let before = self.node_record_mut(place).observed_members.get(&id).map(|seen| seen.replica_revision);
-        let life = self.owner_history(id).and_then(|ghost| ghost.incarnations.get(&at.0));
-        let brings_other_news = before.is_none_or(|before| {
-            before.0 != at.0 || life.is_none_or(|life| !life.has_only_publications_between(before.1, at.1))
+        self.record_propagation(node_index, id, revision.1);
+        let previous_revision = self
+            .node_record_mut(node_index)
+            .observed_members
+            .get(&id)
+            .map(|observed| observed.replica_revision);
+        let incarnation = self.owner_history(id).and_then(|history| history.incarnations.get(&revision.0));
+        let has_other_update = previous_revision.is_none_or(|previous_revision| {
+            previous_revision.0 != revision.0
+                || incarnation.is_none_or(|incarnation| {
+                    !incarnation.has_only_publications_between(previous_revision.1, revision.1)
+                })
         });
-        let seen = self.node_record_mut(place).observed_members.entry(id).or_default();
-        let before = std::mem::replace(&mut seen.replica_revision, at);
-        if brings_other_news {
-            seen.last_other_update_at = Some(now);
-        } else if at != before {
-            seen.last_publication_at = Some(now);
+        let observed = self.node_record_mut(node_index).observed_members.entry(id).or_default();
+        let previous_revision = std::mem::replace(&mut observed.replica_revision, revision);
+        if has_other_update {
+            observed.last_other_update_at = Some(now);
+        } else if revision != previous_revision {
+            observed.last_publication_at = Some(now);
         }
-        let untrue = seen.event_view.find_mismatch(replica);
-        let said = seen.event_view.member_state;
-        let held = core.member_state(id);
-        let is_mine = me == Some(id);
-        if at < before && !is_mine {
+        let mismatch = observed.event_view.find_mismatch(replica);
+        let reported_state = observed.event_view.member_state;
+        let actual_state = core.member_state(id);
+        let is_own = own_id == Some(id);
+        if revision < previous_revision && !is_own {
             let name = self.display_name(id);
-            let (g, v) = before;
-            let what = format_args!("what it holds of {name} falls from {g}/{v} to {}/{}", at.0, at.1);
-            self.record_violation(Promise::S2, now, place, what);
+            let (previous_generation, previous_version) = previous_revision;
+            let description = format_args!(
+                "what it holds of {name} falls from {previous_generation}/{previous_version} to {}/{}",
+                revision.0, revision.1
+            );
+            self.record_violation(Promise::S2, now, node_index, description);
         }
-        if said != held && !is_mine {
+        if reported_state != actual_state && !is_own {
             let name = self.display_name(id);
-            let what = format_args!("its events say that {name} is {said:?}, and it takes it for {held:?}");
-            self.record_violation(Promise::S11, now, place, what);
+            let description = format_args!(
+                "its events say that {name} is {reported_state:?}, and it takes it for {actual_state:?}"
+            );
+            self.record_violation(Promise::S11, now, node_index, description);
         }
-        if let Some(what) = untrue {
+        if let Some(description) = mismatch {
             let name = self.display_name(id);
-            let what = format_args!("its events of {name} do not lead to what it holds: {what}");
-            self.record_violation(Promise::S11, now, place, what);
+            let description =
+                format_args!("its events of {name} do not lead to what it holds: {description}");
+            self.record_violation(Promise::S11, now, node_index, description);
         }
     }
 
-    /// S4: in the calm, a value that has ended for its owner has ended for all nodes. A paused node may have heard of
-    /// the value late, and so may the nodes that heard of it there.
+    /// Checks S4 (no deleted key returns): a node does not show a value that expired long ago, or an
+    /// ephemeral value of a departed owner. The margin is generous because a paused node may receive a value
+    /// late and then pass it on.
     pub(super) fn check_expired_values_hidden(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         core: &Gossiper,
         id: NodeId,
     ) {
-        let late = 60 * self.node_record_mut(place).interval + Duration::from_secs(20);
+        let max_expiry_delay = 60 * self.node_record_mut(node_index).interval + Duration::from_secs(20);
         let Some(replica) = core.replica(id) else { return };
-        let Some(life) =
-            self.owner_history(id).and_then(|ghost| ghost.incarnations.get(&replica.generation()))
+        let Some(incarnation) =
+            self.owner_history(id).and_then(|history| history.incarnations.get(&replica.generation()))
         else {
             return;
         };
         let has_departed = replica.entry("tidings/departed").is_some();
-        let undying = visible_entries(replica).find(|&(key, version, _)| {
-            life.time_since_expiry(now, version, key) > late
-                || has_departed && life.is_ephemeral(version, key)
+        let stale_entry = visible_entries(replica).find(|&(key, version, _)| {
+            incarnation.time_since_expiry(now, version, key) > max_expiry_delay
+                || has_departed && incarnation.is_ephemeral(version, key)
         });
-        if let Some((key, version, _)) = undying {
+        if let Some((key, version, _)) = stale_entry {
             let key = key.clone();
             let name = self.display_name(id);
-            let what = format_args!("shows {key} of {name}, whose life as version {version} is over");
-            self.record_violation(Promise::S4, now, place, what);
+            let description = format_args!("shows {key} of {name}, whose life as version {version} is over");
+            self.record_violation(Promise::S4, now, node_index, description);
         }
     }
 
-    /// A node told its user that a key changed.
-    pub(super) fn on_key_event(&mut self, now: Moment, place: NodeIndex, id: NodeId, event: &Event) {
+    /// Checks an event that reports a set or deleted key of owner `id`, and applies it to the event view.
+    pub(super) fn on_key_event(&mut self, now: Moment, node_index: NodeIndex, id: NodeId, event: &Event) {
         let (key, version, value) = match &event.kind {
             EventKind::Set { key, value, version } => (key, *version, Some(value)),
             EventKind::Deleted { key, version } => (key, *version, None),
@@ -194,97 +231,126 @@ impl Checker {
             EventKind::Restarted | EventKind::StreamFailed { .. } | EventKind::Forgotten { .. } => return,
         };
         let generation = event.generation;
-        let shown =
-            &mut self.node_record_mut(place).observed_members.entry(id).or_default().event_view.entries;
-        let before = match value {
-            Some(value) => shown.insert(key.clone(), (generation, version, value.clone())),
-            None => shown.remove(key),
+        let view_entries =
+            &mut self.node_record_mut(node_index).observed_members.entry(id).or_default().event_view.entries;
+        let previous_entry = match value {
+            Some(value) => view_entries.insert(key.clone(), (generation, version, value.clone())),
+            None => view_entries.remove(key),
         };
-        // A node may fall back to a lower generation of its own, which others believe (G3).
-        let is_mine = self.node_record_mut(place).node_id == Some(id);
-        let falls = before.as_ref().is_some_and(|(g, v, _)| {
-            if *g == generation { *v > version } else { *g > generation && !is_mine }
-        });
-        let vain = before.is_none() && value.is_none();
-        // A value that ends by itself is told as a delete under its own version. That is no repetition.
-        let again =
-            value.is_some() && before.as_ref().is_some_and(|(g, v, _)| (*g, *v) == (generation, version));
-        // A node tells its own deletes before they show.
-        let deleted = value.is_some()
-            || is_mine
-            || self.owner_history(id).is_none_or(|ghost| {
-                let life = ghost.incarnations.get(&generation);
-                let is_new_life = before.as_ref().is_some_and(|(g, ..)| *g < generation);
-                life.is_none_or(|life| may_be_absent(life, now, key, version, is_new_life))
+        // A node may fall back to a lower generation of its own, which its peers find plausible (G3).
+        let is_own = self.node_record_mut(node_index).node_id == Some(id);
+        let is_regression =
+            previous_entry.as_ref().is_some_and(|(previous_generation, previous_version, _)| {
+                if *previous_generation == generation {
+                    *previous_version > version
+                } else {
+                    *previous_generation > generation && !is_own
+                }
+            });
+        let deletes_unknown_key = previous_entry.is_none() && value.is_none();
+        // An expiry is reported as a delete with the version of the expired value, so it is not a duplicate.
+        let is_duplicate = value.is_some()
+            && previous_entry.as_ref().is_some_and(|(previous_generation, previous_version, _)| {
+                (*previous_generation, *previous_version) == (generation, version)
+            });
+        // A node reports its own deletes before the checker sees them in its state.
+        let is_change_justified = value.is_some()
+            || is_own
+            || self.owner_history(id).is_none_or(|history| {
+                let incarnation = history.incarnations.get(&generation);
+                let is_new_incarnation = previous_entry
+                    .as_ref()
+                    .is_some_and(|(previous_generation, ..)| *previous_generation < generation);
+                incarnation.is_none_or(|incarnation| {
+                    may_be_absent(incarnation, now, key, version, is_new_incarnation)
+                })
             });
         let name = self.display_name(id);
-        if falls {
-            let before = before.map(|(g, v, _)| (g, v));
-            let what = format_args!("tells of {key} of {name} as version {version}, after {before:?}");
-            self.record_violation(Promise::S2, now, place, what);
-        } else if again {
-            let what = format_args!("tells twice of {key} of {name} as version {version}");
-            self.record_violation(Promise::S11, now, place, what);
-        } else if vain {
-            let what = format_args!("tells that {key} of {name} goes, and never told that it was there");
-            self.record_violation(Promise::S11, now, place, what);
-        } else if !deleted {
-            let what = format_args!("loses {key} of {name}, which was not deleted");
-            self.record_violation(Promise::S7, now, place, what);
+        if is_regression {
+            let previous_revision = previous_entry
+                .map(|(previous_generation, previous_version, _)| (previous_generation, previous_version));
+            let description =
+                format_args!("tells of {key} of {name} as version {version}, after {previous_revision:?}");
+            self.record_violation(Promise::S2, now, node_index, description);
+        } else if is_duplicate {
+            let description = format_args!("tells twice of {key} of {name} as version {version}");
+            self.record_violation(Promise::S11, now, node_index, description);
+        } else if deletes_unknown_key {
+            let description =
+                format_args!("tells that {key} of {name} goes, and never told that it was there");
+            self.record_violation(Promise::S11, now, node_index, description);
+        } else if !is_change_justified {
+            let description = format_args!("loses {key} of {name}, which was not deleted");
+            self.record_violation(Promise::S7, now, node_index, description);
         }
     }
 
-    /// A node tells no events of the keys that it shows of itself from the start.
-    pub(super) fn init_own_event_view(&mut self, place: NodeIndex, replica: &Replica) {
-        let Some(me) = self.node_record_mut(place).node_id else { return };
-        let seen = self.node_record_mut(place).observed_members.entry(me).or_default();
-        seen.replica_revision = (replica.generation(), replica.max_version());
-        seen.event_view = EventView::from_own_replica(replica);
+    /// Initialises a node's event view of itself from `replica`, because a node emits no events for the keys
+    /// that it boots with.
+    pub(super) fn init_own_event_view(&mut self, node_index: NodeIndex, replica: &Replica) {
+        let Some(own_id) = self.node_record_mut(node_index).node_id else { return };
+        let observed = self.node_record_mut(node_index).observed_members.entry(own_id).or_default();
+        observed.replica_revision = (replica.generation(), replica.max_version());
+        observed.event_view = EventView::from_own_replica(replica);
     }
 }
 
-/// Whether `key` may be gone at `version` of that life: it was deleted, its value ended by itself, or it never was
-/// there. A new life begins with what a delta tells of it. So a key that was written again since may be missing until
-/// the rest has come.
+/// Returns whether `key` may legitimately be absent at `version` of `incarnation`: it was deleted, expired or
+/// never written.
+///
+/// A replica of a new incarnation starts with the first delta only, so a key with a later version may also be
+/// missing until the remaining deltas arrive.
 fn may_be_absent(
-    life: &IncarnationHistory,
+    incarnation: &IncarnationHistory,
     now: Moment,
     key: &Key,
     version: Version,
-    is_new_life: bool,
+    is_new_incarnation: bool,
 ) -> bool {
-    let of_key = life.writes.iter().filter(|((v, k), _)| k == key && *v <= version);
-    let is_gone = |((v, k), value): (&(Version, Key), &Option<Value>)| {
-        value.is_none() || life.may_have_expired(now, *v, k)
+    let writes_of_key = incarnation
+        .writes
+        .iter()
+        .filter(|((written_version, written_key), _)| written_key == key && *written_version <= version);
+    let is_removed = |((written_version, written_key), value): (&(Version, Key), &Option<Value>)| {
+        value.is_none() || incarnation.may_have_expired(now, *written_version, written_key)
     };
-    let mut of_key = of_key.map(is_gone).peekable();
-    // The write of the new life may still be on its way. A tombstone of the earlier life never comes, since a new life
-    // begins without any.
-    let is_on_its_way = is_new_life && life.writes.keys().any(|(v, k)| k == key && *v > version);
-    of_key.peek().is_none() || of_key.any(|is_gone| is_gone) || is_on_its_way
+    let mut removals = writes_of_key.map(is_removed).peekable();
+    // The new incarnation's write may still be in flight. A tombstone from the earlier incarnation never
+    // arrives, because a new incarnation starts without tombstones.
+    let is_rewrite_in_flight = is_new_incarnation
+        && incarnation
+            .writes
+            .keys()
+            .any(|(written_version, written_key)| written_key == key && *written_version > version);
+    removals.peek().is_none() || removals.any(|is_removed| is_removed) || is_rewrite_in_flight
 }
 
-/// The keys that users see, with their versions and values.
+/// Returns the keys that applications see, with their versions and values. Skips tombstones and reserved
+/// keys.
 pub(super) fn visible_entries(replica: &Replica) -> impl Iterator<Item = (&Key, Version, &Value)> {
     let entries = replica.entries().filter(|(key, _)| !key.as_str().starts_with(Key::RESERVED_PREFIX));
     entries.filter_map(|(key, entry)| Some((key, entry.version, entry.value.as_ref()?)))
 }
 
-/// Compares a replica with the life that it is of. Returns the first promise that it breaks.
+/// Compares `replica` with the history of its incarnation. Returns the first violated promise, with a
+/// description.
 fn find_replica_violation(
-    life: &IncarnationHistory,
+    incarnation: &IncarnationHistory,
     now: Moment,
     replica: &Replica,
     is_own: bool,
 ) -> Option<(Promise, String)> {
-    let max = replica.max_version();
-    if max > life.max_version {
-        return Some((Promise::S1, format!("is at version {max}, and the owner at {}", life.max_version)));
+    let max_version = replica.max_version();
+    if max_version > incarnation.max_version {
+        return Some((
+            Promise::S1,
+            format!("is at version {max_version}, and the owner at {}", incarnation.max_version),
+        ));
     }
     for (key, entry) in replica.entries() {
-        // The first failure is told, since others may follow from it.
-        match life.writes.get(&(entry.version, key.clone())) {
-            Some(written) if life.entry_matches_write(now, key, entry, written) => {}
+        // Only the first violation is reported, because later ones may be its consequences.
+        match incarnation.writes.get(&(entry.version, key.clone())) {
+            Some(written_value) if incarnation.entry_matches_write(now, key, entry, written_value) => {}
             Some(_) => {
                 return Some((Promise::S3, format!("shows another write of {key} as {}", entry.version)));
             }
@@ -296,25 +362,32 @@ fn find_replica_violation(
     if is_own {
         return None;
     }
-    // Both are sorted by key.
+    // One pass is enough, because the replica and the history are both sorted by key.
     let mut entries = replica.entries().peekable();
-    for (key, (version, value)) in &life.latest_writes {
-        if *version > max {
+    for (key, (version, value)) in &incarnation.latest_writes {
+        if *version > max_version {
             continue;
         }
-        let mut up_to_key = std::iter::from_fn(|| entries.next_if(|(held, _)| *held <= key));
-        let entry = up_to_key.find(|(held, _)| *held == key).map(|(_, entry)| entry);
-        let is_collected = entry.is_none() && life.may_be_collected(now, key, replica.gc_version());
+        let mut entries_up_to_key =
+            std::iter::from_fn(|| entries.next_if(|(entry_key, _)| *entry_key <= key));
+        let entry = entries_up_to_key.find(|(entry_key, _)| *entry_key == key).map(|(_, entry)| entry);
+        let is_collected = entry.is_none() && incarnation.may_be_collected(now, key, replica.gc_version());
         let is_exact = entry.is_some_and(|entry| entry.version == *version);
         if is_exact || is_collected {
             continue;
         }
-        let is_shown = entry.is_some_and(|entry| entry.value.is_some());
-        if value.is_none() && is_shown {
-            return Some((Promise::S4, format!("shows {key}, deleted as version {version}, at {max}")));
+        let is_visible = entry.is_some_and(|entry| entry.value.is_some());
+        if value.is_none() && is_visible {
+            return Some((
+                Promise::S4,
+                format!("shows {key}, deleted as version {version}, at {max_version}"),
+            ));
         }
-        // A missing tombstone does no harm by itself, but the replica has to have it.
-        return Some((Promise::S7, format!("is at version {max} without {key} of version {version}")));
+        // A missing tombstone is harmless by itself, but the replica is still required to hold it.
+        return Some((
+            Promise::S7,
+            format!("is at version {max_version} without {key} of version {version}"),
+        ));
     }
     None
 }

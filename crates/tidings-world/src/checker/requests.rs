@@ -1,4 +1,7 @@
-//! What nodes ask owners for, how often owners make the changes, and which answers the requesters get: S6, S11.
+//! Checks change requests, by which one node asks another to set or delete one of its keys.
+//!
+//! An owner may apply a change no more often than it was requested (S6), and a requester must receive exactly
+//! one outcome, which must be true (S11).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,26 +14,26 @@ use super::oracle::OwnerHistory;
 use super::{Checker, Promise};
 use crate::node::{NodeIndex, RequestAnswer};
 
-/// The prefix of the keys under which an owner answers requests.
+/// The prefix of the reserved keys under which an owner publishes the outcomes of requests.
 pub(super) const ACK_KEY_PREFIX: &str = "tidings/ack/";
 
-/// A change that other nodes asked an owner for.
+/// How often one particular change was requested from an owner, and how often the owner applied it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RequestedChange {
-    /// How often they asked for it.
+    /// The number of requests for this change.
     times_requested: u32,
-    /// How often the owner made it, since it last lost its memory of that.
+    /// The number of times that the owner has applied this change since it last lost its saved state.
     times_applied: u32,
 }
 
 impl RequestedChange {
-    /// The owner lost its memory of the changes that it made.
+    /// Resets the applied count, because the owner has lost its saved state and may apply the change again.
     pub(super) fn reset_applied_count(&mut self) {
         self.times_applied = 0;
     }
 }
 
-/// What a process asked for, and which answers it got.
+/// The change requests that one process has issued, divided into pending and answered ones.
 #[derive(Debug, Default)]
 pub(super) struct IssuedRequests {
     pending: BTreeMap<RequestId, (NodeId, Key, Option<Value>)>,
@@ -38,8 +41,9 @@ pub(super) struct IssuedRequests {
 }
 
 impl OwnerHistory {
-    /// Counts a write of `key` that only a request can explain, and returns whether one does. Other nodes asked for it
-    /// more often than it was made so far, and `replica` has an answer in the version of the write, or in a later one.
+    /// Attributes a write of `key` to a change request, and returns whether a request justifies it. The
+    /// change must not have been applied more often than it was requested, and `replica` must hold an outcome
+    /// at `version` or later.
     pub(super) fn attribute_write_to_request(
         &mut self,
         replica: &Replica,
@@ -47,54 +51,60 @@ impl OwnerHistory {
         key: &Key,
         value: Option<&Value>,
     ) -> bool {
-        let answers = replica.entries().filter(|(key, _)| key.as_str().starts_with(ACK_KEY_PREFIX));
-        let is_answered = answers.map(|(_, entry)| entry.version).max() >= Some(version);
-        let Some(wanted) = self.requested_changes.get_mut(&(key.clone(), value.cloned())) else {
+        let outcomes = replica.entries().filter(|(key, _)| key.as_str().starts_with(ACK_KEY_PREFIX));
+        let is_answered = outcomes.map(|(_, entry)| entry.version).max() >= Some(version);
+        let Some(change) = self.requested_changes.get_mut(&(key.clone(), value.cloned())) else {
             return false;
         };
-        wanted.times_applied += 1;
-        // Two processes of one name may each grant it.
-        wanted.times_applied <= wanted.times_requested * self.max_concurrent_processes && is_answered
+        change.times_applied += 1;
+        // Two processes with the same name may each grant the request.
+        change.times_applied <= change.times_requested * self.max_concurrent_processes && is_answered
     }
 
-    /// Whether `key` may have been written as `version`, in that life or in a later one. A write that was overwritten
-    /// at once, perhaps for another node, left no entry.
-    fn may_have_written(&self, (life, version): Revision, key: &Key, value: &Option<Value>) -> bool {
-        self.incarnations.range(life..).any(|(_, life)| {
-            let is_a_change =
-                |(at, key): &(Version, Key)| *at == version && !key.as_str().starts_with(ACK_KEY_PREFIX);
-            let mut then = life.writes.iter().filter(|(write, _)| is_a_change(write)).peekable();
-            let was_again = || life.latest_writes.get(key).is_none_or(|(newest, _)| *newest > version);
-            let is_so = if then.peek().is_none() {
-                was_again()
-            } else {
-                then.any(|((_, k), v)| k == key && v == value)
+    /// Returns whether `value` may have been written to `key` at `version`, in `generation` or a later one. A
+    /// write that was overwritten immediately, for example by another request, leaves no trace in the
+    /// history.
+    fn may_have_written(&self, (generation, version): Revision, key: &Key, value: &Option<Value>) -> bool {
+        self.incarnations.range(generation..).any(|(_, incarnation)| {
+            let is_change_at_version = |(written_version, key): &(Version, Key)| {
+                *written_version == version && !key.as_str().starts_with(ACK_KEY_PREFIX)
             };
-            version <= life.max_version && is_so
+            let mut changes_at_version =
+                incarnation.writes.iter().filter(|(write, _)| is_change_at_version(write)).peekable();
+            let was_overwritten = || {
+                incarnation.latest_writes.get(key).is_none_or(|(newest_version, _)| *newest_version > version)
+            };
+            let matches_write = if changes_at_version.peek().is_none() {
+                was_overwritten()
+            } else {
+                changes_at_version
+                    .any(|((_, written_key), written_value)| written_key == key && written_value == value)
+            };
+            version <= incarnation.max_version && matches_write
         })
     }
 }
 
 impl Checker {
-    /// A node asks `owner` for a change.
+    /// Records that the node at `node_index` has sent a change request to `owner`.
     pub(crate) fn on_request_issued(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         owner: NodeId,
         id: RequestId,
         request: Request,
     ) {
         let key = request.key;
         let value = request.value;
-        if let Some(ghost) = self.owner_histories.get_mut(&owner) {
-            ghost.requested_changes.entry((key.clone(), value.clone())).or_default().times_requested += 1;
+        if let Some(history) = self.owner_histories.get_mut(&owner) {
+            history.requested_changes.entry((key.clone(), value.clone())).or_default().times_requested += 1;
         }
-        self.node_record_mut(place).requests.pending.insert(id, (owner, key, value));
+        self.node_record_mut(node_index).requests.pending.insert(id, (owner, key, value));
     }
 
-    /// A node tells a change of its own. If the key was written again in the same moment, only this event shows the
-    /// change. Other nodes may have asked for both.
-    pub(super) fn on_own_key_event(&mut self, core: &Gossiper, me: NodeId, event: &Event) {
+    /// Records a granted change that is visible only in the owner's own event, because the key was
+    /// overwritten in the same step. This happens when peers requested both changes.
+    pub(super) fn on_own_key_event(&mut self, core: &Gossiper, own_id: NodeId, event: &Event) {
         let (key, value, version) = if let EventKind::Set { key, value, version } = &event.kind {
             (key, Some(value), *version)
         } else if let EventKind::Deleted { key, version } = &event.kind {
@@ -102,36 +112,36 @@ impl Checker {
         } else {
             return;
         };
-        let is_newer =
-            |replica: &Replica| replica.entry(key.as_str()).is_none_or(|now| now.version > version);
-        let Some(replica) = core.replica(me).filter(|replica| is_newer(replica)) else { return };
-        let Some(ghost) = self.owner_histories.get_mut(&me) else { return };
-        let is_untold = ghost
+        let is_overwritten =
+            |replica: &Replica| replica.entry(key.as_str()).is_none_or(|entry| entry.version > version);
+        let Some(replica) = core.replica(own_id).filter(|replica| is_overwritten(replica)) else { return };
+        let Some(history) = self.owner_histories.get_mut(&own_id) else { return };
+        let is_unreported = history
             .incarnations
             .get(&event.generation)
-            .is_some_and(|life| life.is_unreported_write(version, key));
-        if is_untold
-            && ghost.attribute_write_to_request(replica, version, key, value)
-            && let Some(life) = ghost.incarnations.get_mut(&event.generation)
+            .is_some_and(|incarnation| incarnation.is_unreported_write(version, key));
+        if is_unreported
+            && history.attribute_write_to_request(replica, version, key, value)
+            && let Some(incarnation) = history.incarnations.get_mut(&event.generation)
         {
-            life.writes.insert((version, key.clone()), value.cloned());
-            // The tombstone of a deletion may be collected in the same call.
+            incarnation.writes.insert((version, key.clone()), value.cloned());
+            // The tombstone of a delete may be collected in the same step.
             if replica.entry(key.as_str()).is_none() {
-                life.latest_writes.insert(key.clone(), (version, value.cloned()));
+                incarnation.latest_writes.insert(key.clone(), (version, value.cloned()));
             }
         }
     }
 
-    /// A node is told the outcome of a request, of this life or of an earlier one. Each outcome is told once, and is
-    /// true.
+    /// Checks the outcome of a request from this or an earlier incarnation: each outcome is reported only
+    /// once, and an applied change really was written.
     pub(crate) fn on_request_outcome(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         core: &Gossiper,
-        (id, answer): &RequestAnswer,
+        (id, outcome): &RequestAnswer,
     ) {
-        self.count_coverage(match answer {
+        self.count_coverage(match outcome {
             Ok(RequestOutcome::Applied(_)) => "requests applied",
             Ok(RequestOutcome::NotAllowed | RequestOutcome::Absent | RequestOutcome::Refused(_)) => {
                 "requests refused"
@@ -139,30 +149,34 @@ impl Checker {
             Ok(RequestOutcome::Conflict(_)) => "requests in conflict",
             Err(_) => "requests unanswered",
         });
-        let asked = &mut self.node_record_mut(place).requests;
-        let is_first = asked.answered.insert(*id);
-        let request = asked.pending.remove(id);
-        if !is_first {
-            let what = format_args!("is told twice what became of its request {id}");
-            return self.record_violation(Promise::S11, now, place, what);
+        let requests = &mut self.node_record_mut(node_index).requests;
+        let is_first_outcome = requests.answered.insert(*id);
+        let request = requests.pending.remove(id);
+        if !is_first_outcome {
+            let description = format_args!("is told twice what became of its request {id}");
+            self.record_violation(Promise::S11, now, node_index, description);
+            return;
         }
-        let (Ok(RequestOutcome::Applied(stamp)), Some((owner, key, value))) = (answer, request) else {
+        let (Ok(RequestOutcome::Applied(revision)), Some((owner, key, value))) = (outcome, request) else {
             return;
         };
-        let is_so =
-            self.owner_history(owner).is_some_and(|ghost| ghost.may_have_written(*stamp, &key, &value));
-        // Q4: a node that sees an outcome sees the change.
-        let held = core.replica(owner).map(|replica| (replica.generation(), replica.max_version()));
-        // An owner whose clock was wrong falls back (G3). Then the later life has the lower generation.
-        let fell_back = self.node_records.iter().any(|view| {
-            view.node_id == Some(owner) && view.own_heartbeat.is_some_and(|own| own.generation < stamp.0)
+        let was_written = self
+            .owner_history(owner)
+            .is_some_and(|history| history.may_have_written(*revision, &key, &value));
+        // A node that sees an outcome must also see the change (Q4).
+        let held_revision = core.replica(owner).map(|replica| (replica.generation(), replica.max_version()));
+        // An owner whose clock was ahead falls back (G3), so its later incarnation has the lower generation.
+        let fell_back = self.node_records.iter().any(|record| {
+            record.node_id == Some(owner)
+                && record.own_heartbeat.is_some_and(|heartbeat| heartbeat.generation < revision.0)
         });
-        if !is_so || held < Some(*stamp) && !fell_back {
-            let (generation, version) = stamp;
+        if !was_written || held_revision < Some(*revision) && !fell_back {
+            let (generation, version) = revision;
             let name = self.display_name(owner);
-            let what =
-                format_args!("is told that {name} set {key} as {generation}:{version}, and holds {held:?}");
-            self.record_violation(Promise::S11, now, place, what);
+            let description = format_args!(
+                "is told that {name} set {key} as {generation}:{version}, and holds {held_revision:?}"
+            );
+            self.record_violation(Promise::S11, now, node_index, description);
         }
     }
 }

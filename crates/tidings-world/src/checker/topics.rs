@@ -1,4 +1,7 @@
-//! What is published, and what readers get of it: S12.
+//! Checks S12 (whole topics) by comparing what subscribers receive with what was really published.
+//!
+//! A subscriber must receive each publisher's messages at most once and in order. Every message that it
+//! misses must be covered by a reported gap, and every gap must have a legitimate cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,24 +11,26 @@ use tidings_core::{Delivery, Generation, Gossiper, MemberState, Moment, NodeId, 
 use super::{Checker, Promise};
 use crate::node::{NodeIndex, SimNode};
 
-/// All that was published, and how far readers are.
+/// The ground truth for topics: every publication, and each subscriber's progress through the publications.
 #[derive(Debug, Default)]
 pub(super) struct TopicOracle {
     publications: BTreeMap<(Topic, NodeId), Vec<PublicationRecord>>,
     subscribers: Vec<SubscriberRecord>,
-    /// How often a publisher began a life after one that had not ended well.
+    /// The number of times that each publisher started a new incarnation without a complete record of its
+    /// earlier publications.
     unclean_restarts: BTreeMap<NodeId, u32>,
-    /// How often a publisher was started again.
+    /// The number of times that each publisher has restarted.
     restarts: BTreeMap<NodeId, u32>,
-    /// Publishers that got an old copy of their disk. It hides what was published after it was made.
+    /// The publishers whose disk was rolled back to an older state, which hides their later publications.
     rolled_back_publishers: BTreeSet<NodeId>,
-    /// Nodes whose disks failed.
+    /// The nodes at which a save has failed.
     failed_disks: BTreeSet<NodeIndex>,
-    /// Whether the clock of a node was set. A reader that goes on may not know then how long it was away.
+    /// Whether any node's wall clock was changed. If so, a resuming subscriber may not know how long it was
+    /// away.
     was_clock_set: bool,
 }
 
-/// What a node published.
+/// One message that a node published to a topic.
 #[derive(Debug)]
 struct PublicationRecord {
     seq: u64,
@@ -34,343 +39,420 @@ struct PublicationRecord {
     incarnation: PublisherIncarnation,
 }
 
-/// A life of a publisher. Without a disk, and if its clock went back, one that starts again may use a generation again. So the
-/// number of starts before it counts, too.
+/// An incarnation of a publisher, identified by its generation and restart count. The generation alone is
+/// ambiguous, because a node without a disk may reuse one if its clock went backwards.
 type PublisherIncarnation = (Generation, u32);
 
-/// A reader of a topic.
+/// The checker's record of one subscriber to a topic.
 #[derive(Debug)]
 struct SubscriberRecord {
     topic: Topic,
-    /// The node that it is at. `None` if that crashed.
+    /// The node that the subscriber is attached to, or `None` if that node has crashed.
     node_index: Option<NodeIndex>,
     subscribed_at: Moment,
     retention: Duration,
     progress_by_publisher: BTreeMap<NodeId, ReadProgress>,
 }
 
-/// How far a reader has read a publisher.
+/// One subscriber's progress through one publisher's messages.
 #[derive(Debug, Clone, Copy, Default)]
 struct ReadProgress {
-    /// How many publications are behind it.
+    /// The index of the first publication that the subscriber has neither received nor skipped.
     next_index: usize,
-    /// Whether its node knew that the publisher publishes, when it began or later.
+    /// Whether the subscriber's node already knew this publisher of the topic when the subscription began.
     is_publisher_known: bool,
-    /// Whether it got a message.
+    /// Whether the subscriber has received any message from this publisher.
     has_received_message: bool,
-    /// How many messages it was told to miss since the last one that it got, and when.
+    /// The number of messages that gaps have reported as missed since the last received message.
     reported_missed: usize,
+    /// When the last gap of known size was reported.
     last_sized_gap_at: Moment,
-    /// When it was last told of a gap of an unknown number, and how often it was.
+    /// When the last gap of unknown size was reported, or `None` if there was none.
     last_unsized_gap_at: Option<Moment>,
+    /// The number of reported gaps of unknown size, except those reported while the publisher's replica was
+    /// empty.
     unsized_gaps: u32,
-    /// Whether its node has forgotten the publisher.
+    /// Whether the subscriber's node has forgotten the publisher since the last received message.
     is_publisher_forgotten: bool,
 }
 
-/// How clocks may differ, as a part of the time.
+/// The tolerance for clock drift, as a divisor of the measured duration: 25 allows for 4%.
 const CLOCK_DRIFT_DIVISOR: u32 = 25;
 
 impl TopicOracle {
-    /// The publisher `id` goes on without knowing all that it published.
+    /// Records that publisher `id` has started a new incarnation without a complete record of its earlier
+    /// publications.
     fn record_unclean_restart(&mut self, id: NodeId) {
         *self.unclean_restarts.entry(id).or_default() += 1;
     }
 
-    /// The life of `id` in `generation`, since it was last started.
+    /// Returns the incarnation of publisher `id` that has `generation` and the current restart count.
     fn publisher_incarnation(&self, id: NodeId, generation: Generation) -> PublisherIncarnation {
         (generation, self.restarts.get(&id).copied().unwrap_or_default())
     }
 
-    /// The node at `place` forgot `id`.
-    pub(super) fn on_publisher_forgotten(&mut self, place: NodeIndex, id: NodeId) {
-        for reader in self.subscribers.iter_mut().filter(|reader| reader.node_index == Some(place)) {
-            reader.progress_by_publisher.entry(id).or_default().is_publisher_forgotten = true;
+    /// Records, for every subscriber at `node_index`, that the node has forgotten publisher `id`.
+    pub(super) fn on_publisher_forgotten(&mut self, node_index: NodeIndex, id: NodeId) {
+        for subscriber in
+            self.subscribers.iter_mut().filter(|subscriber| subscriber.node_index == Some(node_index))
+        {
+            subscriber.progress_by_publisher.entry(id).or_default().is_publisher_forgotten = true;
         }
     }
 
-    pub(super) fn on_disk_failure(&mut self, place: NodeIndex) {
-        self.failed_disks.insert(place);
+    pub(super) fn on_disk_failure(&mut self, node_index: NodeIndex) {
+        self.failed_disks.insert(node_index);
     }
 
-    /// What is wrong with what a reader misses of `id` between the message that it got last and the one numbered `end`.
-    /// That is of `life`, or the publisher is in it now. The reader may be `elsewhere`, and not at the publisher's node.
-    /// Elsewhere, an incarnation below the one that was read can look like an old copy. Then it may be passed over.
+    /// Checks the gaps reported for the messages of publisher `id` that `subscriber` skipped between its last
+    /// received message and `end_index`. Returns a description of the violation, if there is one.
+    ///
+    /// `incarnation` is that of the message at `end_index`, or the publisher's current one. `is_remote` means
+    /// that the subscriber is not at the publisher's node. A remote node may take a generation below one that
+    /// it has already read for a stale copy, so it may skip such messages silently.
     fn find_gap_violation(
         &self,
-        reader: &SubscriberRecord,
-        (id, elsewhere): (NodeId, bool),
-        end: usize,
-        life: PublisherIncarnation,
+        subscriber: &SubscriberRecord,
+        (id, is_remote): (NodeId, bool),
+        end_index: usize,
+        incarnation: PublisherIncarnation,
     ) -> Option<String> {
-        let wrong = self.find_gap_violation_from_generation(Generation(0), reader, id, end, life)?;
-        let read = reader.progress_by_publisher.get(&id).copied().unwrap_or_default();
-        let all = self.publications.get(&(reader.topic.clone(), id))?;
-        let highest = all[..read.next_index].iter().map(|one| one.incarnation.0).max().filter(|_| elsewhere);
-        highest
-            .is_none_or(|least| {
-                self.find_gap_violation_from_generation(least, reader, id, end, life).is_some()
-            })
-            .then_some(wrong)
+        let violation =
+            self.find_gap_violation_from_generation(Generation(0), subscriber, id, end_index, incarnation)?;
+        let progress = subscriber.progress_by_publisher.get(&id).copied().unwrap_or_default();
+        let publications = self.publications.get(&(subscriber.topic.clone(), id))?;
+        let read_publications = &publications[..progress.next_index];
+        let highest_read_generation =
+            read_publications.iter().map(|publication| publication.incarnation.0).max();
+        if is_remote
+            && let Some(min_generation) = highest_read_generation
+            && self
+                .find_gap_violation_from_generation(min_generation, subscriber, id, end_index, incarnation)
+                .is_none()
+        {
+            return None;
+        }
+        Some(violation)
     }
 
-    /// The same, if what was published in generations below `least` does not count.
+    /// Checks the reported gaps like [`Self::find_gap_violation`], but ignores publications from generations
+    /// below `min_generation`.
     fn find_gap_violation_from_generation(
         &self,
-        least: Generation,
-        reader: &SubscriberRecord,
+        min_generation: Generation,
+        subscriber: &SubscriberRecord,
         id: NodeId,
-        end: usize,
-        life: PublisherIncarnation,
+        end_index: usize,
+        incarnation: PublisherIncarnation,
     ) -> Option<String> {
-        let read = reader.progress_by_publisher.get(&id).copied().unwrap_or_default();
-        let all = self.publications.get(&(reader.topic.clone(), id))?;
-        let counts = |one: &&PublicationRecord| one.incarnation.0 >= least;
-        let skipped: Vec<&PublicationRecord> =
-            all[read.next_index..end.max(read.next_index)].iter().filter(counts).collect();
-        let is_due = |one: &&PublicationRecord| {
-            // A life of which the node never heard that it published leaves no trace.
-            let is_known = read.is_publisher_known || read.has_received_message || one.incarnation == life;
-            // What a forgotten node publishes belongs to the gap that was told then.
-            let is_told = read.is_publisher_forgotten
-                || read.last_unsized_gap_at.is_some_and(|at| one.published_at <= at);
-            one.published_at > reader.subscribed_at && is_known && !is_told
+        let progress = subscriber.progress_by_publisher.get(&id).copied().unwrap_or_default();
+        let publications = self.publications.get(&(subscriber.topic.clone(), id))?;
+        let is_in_scope = |publication: &&PublicationRecord| publication.incarnation.0 >= min_generation;
+        let skipped: Vec<&PublicationRecord> = publications
+            [progress.next_index..end_index.max(progress.next_index)]
+            .iter()
+            .filter(is_in_scope)
+            .collect();
+        let must_be_reported = |publication: &&PublicationRecord| {
+            // No gap can be expected for an incarnation that the node never knew to be a publisher.
+            let is_known = progress.is_publisher_known
+                || progress.has_received_message
+                || publication.incarnation == incarnation;
+            // A forgotten publisher's messages are covered by the gap that was reported when it was
+            // forgotten.
+            let is_covered_by_gap = progress.is_publisher_forgotten
+                || progress.last_unsized_gap_at.is_some_and(|gap_at| publication.published_at <= gap_at);
+            publication.published_at > subscriber.subscribed_at && is_known && !is_covered_by_gap
         };
-        let due = skipped.iter().copied().filter(is_due).count();
-        // What was lost may lie between messages that were read afterwards.
-        let is_past = |at| read.next_index > 0 && all[read.next_index - 1].published_at > at;
-        let is_exact = read.has_received_message
-            && !read.is_publisher_forgotten
-            && read.last_unsized_gap_at.is_none_or(is_past);
-        let untold = due > read.reported_missed;
-        if untold || read.reported_missed > skipped.len() || is_exact && read.reported_missed != skipped.len()
+        let expected_count = skipped.iter().copied().filter(must_be_reported).count();
+        // The lost messages may lie between messages that were received after the gap.
+        let has_read_past =
+            |gap_at| progress.next_index > 0 && publications[progress.next_index - 1].published_at > gap_at;
+        let is_exact = progress.has_received_message
+            && !progress.is_publisher_forgotten
+            && progress.last_unsized_gap_at.is_none_or(has_read_past);
+        let has_unreported_loss = expected_count > progress.reported_missed;
+        if has_unreported_loss
+            || progress.reported_missed > skipped.len()
+            || is_exact && progress.reported_missed != skipped.len()
         {
-            let missed = read.reported_missed;
-            let lacks = skipped.len();
-            return Some(format!("lacks {due} to {lacks} messages, and was told of {missed}"));
+            let missed = progress.reported_missed;
+            let skipped_count = skipped.len();
+            return Some(format!(
+                "lacks {expected_count} to {skipped_count} messages, and was told of {missed}"
+            ));
         }
-        let breaks = self.unclean_restarts.get(&id).copied().unwrap_or_default();
-        let is_young = |one: &PublicationRecord| {
-            read.last_sized_gap_at.since(one.published_at)
-                < reader.retention - reader.retention / CLOCK_DRIFT_DIVISOR
+        let unclean_restarts = self.unclean_restarts.get(&id).copied().unwrap_or_default();
+        let is_retained = |publication: &PublicationRecord| {
+            progress.last_sized_gap_at.since(publication.published_at)
+                < subscriber.retention - subscriber.retention / CLOCK_DRIFT_DIVISOR
         };
-        let young = skipped.iter().rev().take(read.reported_missed).find(|one| is_young(one));
-        if let Some(young) = young.filter(|_| is_exact && breaks == 0) {
-            return Some(format!("misses message {}, which was young", young.seq));
+        let retained =
+            skipped.iter().rev().take(progress.reported_missed).find(|publication| is_retained(publication));
+        if is_exact
+            && unclean_restarts == 0
+            && let Some(retained) = retained
+        {
+            return Some(format!("misses message {}, which was young", retained.seq));
         }
         None
     }
 }
 
 impl Checker {
-    /// A node published something. No reader can have got it yet.
+    /// Records a publication. Must be called before any subscriber can receive the message.
     pub(crate) fn on_publish(
         &mut self,
         now: Moment,
-        place: NodeIndex,
+        node_index: NodeIndex,
         topic: &Topic,
         seq: u64,
         value: Value,
     ) {
-        let (Some(me), Some(own)) =
-            (self.node_record_mut(place).node_id, self.node_record_mut(place).own_heartbeat)
+        let (Some(own_id), Some(own_heartbeat)) =
+            (self.node_record_mut(node_index).node_id, self.node_record_mut(node_index).own_heartbeat)
         else {
             return;
         };
-        let one = PublicationRecord {
+        let publication = PublicationRecord {
             seq,
             value,
             published_at: now,
-            incarnation: self.topics.publisher_incarnation(me, own.generation),
+            incarnation: self.topics.publisher_incarnation(own_id, own_heartbeat.generation),
         };
-        self.topics.publications.entry((topic.clone(), me)).or_default().push(one);
+        self.topics.publications.entry((topic.clone(), own_id)).or_default().push(publication);
     }
 
-    /// A reader begins at a node.
-    pub(crate) fn on_subscribe(&mut self, now: Moment, place: NodeIndex, node: &SimNode, topic: Topic) {
+    /// Records a new subscriber to `topic` at a node, along with the publishers that the node already knows.
+    pub(crate) fn on_subscribe(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode, topic: Topic) {
         let key = format!("tidings/topic/{topic}");
-        let publishes =
-            |core: &Gossiper, id| core.replica(id).is_some_and(|known| known.entry(&key).is_some());
-        let known = node
+        let is_publisher =
+            |core: &Gossiper, id| core.replica(id).is_some_and(|replica| replica.entry(&key).is_some());
+        let known_publishers = node
             .core
             .iter()
-            .flat_map(|core| core.node_ids().iter().copied().filter(move |id| publishes(core, *id)));
-        let read = ReadProgress { is_publisher_known: true, ..ReadProgress::default() };
-        let of = known.map(|id| (id, read)).collect();
+            .flat_map(|core| core.node_ids().iter().copied().filter(move |id| is_publisher(core, *id)));
+        let progress = ReadProgress { is_publisher_known: true, ..ReadProgress::default() };
+        let progress_by_publisher = known_publishers.map(|id| (id, progress)).collect();
         let retention = node.config.retention;
         self.topics.subscribers.push(SubscriberRecord {
             topic,
-            node_index: Some(place),
+            node_index: Some(node_index),
             subscribed_at: now,
             retention,
-            progress_by_publisher: of,
+            progress_by_publisher,
         });
     }
 
-    /// A reader goes on at another node, or its node crashed.
-    pub(crate) fn on_resubscribe(&mut self, number: usize, place: Option<NodeIndex>) {
-        self.topics.subscribers[number].node_index = place;
+    /// Records that a subscriber has resumed at `node_index`, or that its node has crashed if `node_index` is
+    /// `None`.
+    pub(crate) fn on_resubscribe(&mut self, subscriber_index: usize, node_index: Option<NodeIndex>) {
+        self.topics.subscribers[subscriber_index].node_index = node_index;
     }
 
-    /// The clock of a node was set.
+    /// Records that some node's wall clock was changed.
     pub(crate) fn on_clock_set(&mut self) {
         self.topics.was_clock_set = true;
     }
 
-    /// The node `id` begins another life, because other nodes know of one that it does not know.
+    /// Records that the running node `id` has changed its generation in response to its peers, which counts
+    /// as an unclean restart.
     pub(super) fn on_generation_change(&mut self, id: NodeId) {
         self.count_coverage("generation changes");
         self.topics.record_unclean_restart(id);
     }
 
-    /// A node begins to run. If its life before had not left, it does not know all that it published.
+    /// Records the restart of publisher `id`. The restart is unclean, so the node may not know all its
+    /// earlier publications, unless the previous incarnation left gracefully and its disk is intact.
     pub(super) fn on_publisher_restart(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         id: NodeId,
-        is_kept: bool,
+        has_intact_disk: bool,
         has_left: bool,
-        is_old: bool,
+        is_disk_rolled_back: bool,
     ) {
         *self.topics.restarts.entry(id).or_default() += 1;
-        if !(is_kept && has_left) || self.topics.failed_disks.contains(&place) {
+        if !(has_intact_disk && has_left) || self.topics.failed_disks.contains(&node_index) {
             self.topics.record_unclean_restart(id);
         }
-        if is_old {
+        if is_disk_rolled_back {
             self.topics.rolled_back_publishers.insert(id);
         }
     }
 
-    /// A reader gets something of `publisher`.
-    pub(crate) fn on_delivery(&mut self, now: Moment, number: usize, publisher: NodeId, delivery: &Delivery) {
-        let reader = &self.topics.subscribers[number];
-        let place = reader.node_index;
-        let mut read = reader.progress_by_publisher.get(&publisher).copied().unwrap_or_default();
-        let wrong = match delivery {
+    /// Checks a message or gap that a subscriber receives from `publisher`, and advances the subscriber's
+    /// progress.
+    pub(crate) fn on_delivery(
+        &mut self,
+        now: Moment,
+        subscriber_index: usize,
+        publisher: NodeId,
+        delivery: &Delivery,
+    ) {
+        let subscriber = &self.topics.subscribers[subscriber_index];
+        let node_index = subscriber.node_index;
+        let mut progress = subscriber.progress_by_publisher.get(&publisher).copied().unwrap_or_default();
+        let violation = match delivery {
             Delivery::Message(message) => {
                 self.count_coverage("messages read");
-                let reader = &self.topics.subscribers[number];
-                let all = self.topics.publications.get(&(reader.topic.clone(), publisher));
-                let is_it = |one: &PublicationRecord| (one.seq, &one.value) == (message.seq, &message.value);
-                // If a disk is lost and a clock goes back, numbers may come again.
-                let found = all.and_then(|all| all.iter().rposition(is_it));
-                let wrong = match found {
+                let subscriber = &self.topics.subscribers[subscriber_index];
+                let publications = self.topics.publications.get(&(subscriber.topic.clone(), publisher));
+                let matches_message = |publication: &PublicationRecord| {
+                    (publication.seq, &publication.value) == (message.seq, &message.value)
+                };
+                // Sequence numbers may repeat if a disk is lost and the clock goes backwards.
+                let position =
+                    publications.and_then(|publications| publications.iter().rposition(matches_message));
+                let violation = match position {
                     None => Some("gets what was never published".to_owned()),
-                    Some(found) if found < read.next_index => Some("gets it again, or too late".to_owned()),
-                    Some(found) => {
-                        let life = all.map_or((Generation(0), 0), |all| all[found].incarnation);
+                    Some(position) if position < progress.next_index => {
+                        Some("gets it again, or too late".to_owned())
+                    }
+                    Some(position) => {
+                        let incarnation = publications
+                            .map_or((Generation(0), 0), |publications| publications[position].incarnation);
                         self.topics.find_gap_violation(
-                            reader,
-                            (publisher, self.is_remote_publisher(place, publisher)),
-                            found,
-                            life,
+                            subscriber,
+                            (publisher, self.is_remote_publisher(node_index, publisher)),
+                            position,
+                            incarnation,
                         )
                     }
                 };
-                let next = found.map_or(read.next_index, |found| found + 1);
-                read = ReadProgress {
-                    next_index: next,
+                let next_index = position.map_or(progress.next_index, |position| position + 1);
+                progress = ReadProgress {
+                    next_index,
                     has_received_message: true,
                     reported_missed: 0,
                     is_publisher_forgotten: false,
-                    ..read
+                    ..progress
                 };
-                wrong.map(|wrong| format!("{wrong}: message {}", message.seq))
+                violation.map(|violation| format!("{violation}: message {}", message.seq))
             }
             Delivery::Gap(gap) => match gap.missed {
                 Some(missed) => {
                     self.count_coverage("gaps of a known number");
-                    read.reported_missed += usize::try_from(missed).unwrap_or(usize::MAX / 2);
-                    read.last_sized_gap_at = now;
+                    progress.reported_missed += usize::try_from(missed).unwrap_or(usize::MAX / 2);
+                    progress.last_sized_gap_at = now;
                     None
                 }
                 None => {
                     self.count_coverage("gaps of an unknown number");
-                    let is_blank = self.has_empty_replica(place, publisher);
-                    read.last_unsized_gap_at = Some(now);
-                    read.unsized_gaps += u32::from(!is_blank);
-                    let wrong = !is_blank && !self.is_unsized_gap_justified(now, number, publisher, read);
-                    wrong.then(|| "is told of a gap, and nothing was lost".to_owned())
+                    let is_replica_empty = self.has_empty_replica(node_index, publisher);
+                    progress.last_unsized_gap_at = Some(now);
+                    progress.unsized_gaps += u32::from(!is_replica_empty);
+                    let is_unjustified = !is_replica_empty
+                        && !self.is_unsized_gap_justified(now, subscriber_index, publisher, progress);
+                    is_unjustified.then(|| "is told of a gap, and nothing was lost".to_owned())
                 }
             },
             _ => None,
         };
-        self.topics.subscribers[number].progress_by_publisher.insert(publisher, read);
-        if let Some(wrong) = wrong.filter(|_| self.has_linear_history(publisher)) {
-            let what = format!("reader {number} of {} {wrong}", self.display_name(publisher));
-            self.record_violation(Promise::S12, now, place, format_args!("{what}"));
+        self.topics.subscribers[subscriber_index].progress_by_publisher.insert(publisher, progress);
+        if let Some(violation) = violation
+            && self.has_linear_history(publisher)
+        {
+            let description =
+                format!("reader {subscriber_index} of {} {violation}", self.display_name(publisher));
+            self.record_violation(Promise::S12, now, node_index, format_args!("{description}"));
         }
     }
 
-    /// Whether `place` is not where `publisher` runs.
-    fn is_remote_publisher(&self, place: Option<NodeIndex>, publisher: NodeId) -> bool {
-        place.is_none_or(|place| self.node_records[place.0].node_id != Some(publisher))
+    /// Returns whether `publisher` runs on a node other than `node_index`. Also true if `node_index` is
+    /// `None`.
+    fn is_remote_publisher(&self, node_index: Option<NodeIndex>, publisher: NodeId) -> bool {
+        node_index.is_none_or(|node_index| self.node_records[node_index.0].node_id != Some(publisher))
     }
 
-    /// Whether a name has one process at a time, whose disk was never put back to an earlier state.
+    /// Returns whether node `id` has only ever had one process at a time, and its disk was never rolled back.
     fn has_linear_history(&self, id: NodeId) -> bool {
         !self.topics.rolled_back_publishers.contains(&id)
-            && self.owner_history(id).is_some_and(|ghost| ghost.max_concurrent_processes == 1)
+            && self.owner_history(id).is_some_and(|history| history.max_concurrent_processes == 1)
     }
 
-    /// Whether the node at `place` has heard of a life of `publisher`, and has no state of it. After twelve rounds, that
-    /// counts as a crash.
-    fn has_empty_replica(&self, place: Option<NodeIndex>, publisher: NodeId) -> bool {
-        let seen = place.and_then(|place| self.node_records[place.0].observed_members.get(&publisher));
-        seen.is_some_and(|seen| seen.replica_revision.1 == Version(0))
+    /// Returns whether the node at `node_index` knows an incarnation of `publisher` but holds none of its
+    /// state. After twelve rounds, the node treats that like a crash of the publisher.
+    fn has_empty_replica(&self, node_index: Option<NodeIndex>, publisher: NodeId) -> bool {
+        let observed = node_index
+            .and_then(|node_index| self.node_records[node_index.0].observed_members.get(&publisher));
+        observed.is_some_and(|observed| observed.replica_revision.1 == Version(0))
     }
 
-    /// Whether nobody may know what a reader misses of `publisher`.
+    /// Returns whether a gap of unknown size is justified, because no node can know how many messages of
+    /// `publisher` the subscriber missed.
     fn is_unsized_gap_justified(
         &self,
         now: Moment,
-        number: usize,
+        subscriber_index: usize,
         publisher: NodeId,
-        read: ReadProgress,
+        progress: ReadProgress,
     ) -> bool {
-        let reader = &self.topics.subscribers[number];
-        let breaks = self.topics.unclean_restarts.get(&publisher).copied().unwrap_or_default();
-        let is_unknown = !read.has_received_message
-            && (now.since(reader.subscribed_at) > reader.retention || self.topics.was_clock_set);
-        let key = format!("tidings/topic/{}", reader.topic);
-        let is_dropped = self.owner_history(publisher).is_some_and(|ghost| ghost.has_deleted(&key));
-        read.unsized_gaps <= 2 * breaks || read.is_publisher_forgotten || is_unknown || is_dropped
+        let subscriber = &self.topics.subscribers[subscriber_index];
+        let unclean_restarts = self.topics.unclean_restarts.get(&publisher).copied().unwrap_or_default();
+        let may_have_missed_expired = !progress.has_received_message
+            && (now.since(subscriber.subscribed_at) > subscriber.retention || self.topics.was_clock_set);
+        let key = format!("tidings/topic/{}", subscriber.topic);
+        let was_topic_dropped =
+            self.owner_history(publisher).is_some_and(|history| history.has_deleted(&key));
+        progress.unsized_gaps <= 2 * unclean_restarts
+            || progress.is_publisher_forgotten
+            || may_have_missed_expired
+            || was_topic_dropped
     }
 
-    /// S12: at the end of the calm, no reader lacks anything of which it was not told. `running` are the nodes that run.
-    /// What a node published just before it crashed, or left unheard, may have reached nobody, and nobody knows that while
-    /// the node is down.
+    /// Checks S12 (whole topics) at the end of the convergence phase: every message that a subscriber at a
+    /// `running` node has not received is covered by a reported gap.
+    ///
+    /// Publishers that are down without a known departure are exempt. Their last messages may have reached no
+    /// node, and that cannot be detected until they return.
     pub(super) fn check_subscribers_caught_up(&mut self, now: Moment, running: &[NodeIndex]) {
-        let mut wrong = None;
-        for (number, reader) in self.topics.subscribers.iter().enumerate() {
-            let Some(place) = reader.node_index.filter(|place| running.contains(place)) else { continue };
-            for ((_, id), all) in
-                self.topics.publications.iter().filter(|((topic, _), _)| *topic == reader.topic)
+        let mut violation = None;
+        for (subscriber_index, subscriber) in self.topics.subscribers.iter().enumerate() {
+            let Some(node_index) = subscriber.node_index.filter(|node_index| running.contains(node_index))
+            else {
+                continue;
+            };
+            for ((_, id), publications) in
+                self.topics.publications.iter().filter(|((topic, _), _)| *topic == subscriber.topic)
             {
-                let ghost = self.owner_history(*id);
-                let life = ghost.and_then(|ghost| ghost.incarnations.last_key_value());
-                let life = life.map_or(Generation(0), |(life, _)| *life);
-                let is_running = ghost.is_some_and(|ghost| !ghost.running_processes.is_empty());
-                // A departure is its node's last write. Where it never came, the node is as one that crashed.
-                let has_left = self.node_records[place.0].observed_members.get(id).is_some_and(|seen| {
-                    (seen.event_view.generation, seen.event_view.member_state)
-                        == (Some(life), Some(MemberState::Departed))
-                });
-                let is_whole = is_running || has_left;
-                let whose = (*id, self.is_remote_publisher(Some(place), *id));
-                let lacks = self.topics.find_gap_violation(
-                    reader,
-                    whose,
-                    all.len(),
-                    self.topics.publisher_incarnation(*id, life),
+                let history = self.owner_history(*id);
+                let latest_incarnation = history.and_then(|history| history.incarnations.last_key_value());
+                let generation = latest_incarnation.map_or(Generation(0), |(generation, _)| *generation);
+                let is_running = history.is_some_and(|history| !history.running_processes.is_empty());
+                // The departure is a node's last write. A node that never received it must treat the
+                // publisher as crashed.
+                let has_left =
+                    self.node_records[node_index.0].observed_members.get(id).is_some_and(|observed| {
+                        (observed.event_view.generation, observed.event_view.member_state)
+                            == (Some(generation), Some(MemberState::Departed))
+                    });
+                let must_be_complete = is_running || has_left;
+                let publisher_and_remoteness = (*id, self.is_remote_publisher(Some(node_index), *id));
+                let problem = self.topics.find_gap_violation(
+                    subscriber,
+                    publisher_and_remoteness,
+                    publications.len(),
+                    self.topics.publisher_incarnation(*id, generation),
                 );
-                if let Some(lacks) = lacks.filter(|_| is_whole && self.has_linear_history(*id)) {
-                    wrong = Some((place, format!("reader {number} {lacks}, of {}", self.display_name(*id))));
+                if let Some(problem) = problem
+                    && must_be_complete
+                    && self.has_linear_history(*id)
+                {
+                    violation = Some((
+                        node_index,
+                        format!("reader {subscriber_index} {problem}, of {}", self.display_name(*id)),
+                    ));
                 }
             }
         }
-        if let Some((place, what)) = wrong {
-            self.record_violation(Promise::S12, now, place, format_args!("{what} at the end of the calm"));
+        if let Some((node_index, description)) = violation {
+            self.record_violation(
+                Promise::S12,
+                now,
+                node_index,
+                format_args!("{description} at the end of the calm"),
+            );
         }
     }
 }

@@ -1,10 +1,13 @@
-//! What has to hold in every state and at every step, given what the owner wrote.
+//! The invariants of the model checker, which compare replicas with the owner's true write history and with
+//! each other.
+//!
+//! The search runs these checks on every state and on every transition that changes a replica.
 
 use super::Invariant;
 use super::memoized_core::{CompactEntry, CompactReplica};
 use super::owner::{KEYS, ModelIncarnation, ModelOwner};
 
-/// A broken promise, and what is wrong.
+/// A violated invariant, with a description of the violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct InvariantViolation {
     pub invariant: Invariant,
@@ -12,9 +15,9 @@ pub(super) struct InvariantViolation {
 }
 
 impl InvariantViolation {
-    /// A fault of the real code in a step, whatever the owner wrote.
-    pub(super) fn from_core_failure(promise: Invariant) -> Self {
-        let what = match promise {
+    /// Creates a violation for a failure of the core that shows without the owner's history, such as a panic.
+    pub(super) fn from_core_failure(invariant: Invariant) -> Self {
+        let description = match invariant {
             Invariant::NoPanic => "the code panics",
             Invariant::Growth => "something fell, or moved when nothing was taken",
             Invariant::Told => "other changes are told than those that were made",
@@ -26,142 +29,166 @@ impl InvariantViolation {
             | Invariant::Together
             | Invariant::Settles => "the code is wrong",
         };
-        new_violation(promise, format!("in the last step, {what}"))
+        new_violation(invariant, format!("in the last step, {description}"))
     }
 }
 
-fn new_violation(promise: Invariant, what: String) -> InvariantViolation {
-    InvariantViolation { invariant: promise, description: what }
+fn new_violation(invariant: Invariant, description: String) -> InvariantViolation {
+    InvariantViolation { invariant, description }
 }
 
-/// Compares one replica with what `owner` wrote.
-pub(super) fn check_replica(owner: &ModelOwner, view: &CompactReplica) -> Result<(), InvariantViolation> {
-    if *view == CompactReplica::default() {
+/// Checks one replica against the write history of `owner`.
+pub(super) fn check_replica(owner: &ModelOwner, replica: &CompactReplica) -> Result<(), InvariantViolation> {
+    if *replica == CompactReplica::default() {
         return Ok(());
     }
-    let Some(life) = owner.incarnation(view.generation) else {
-        return Err(new_violation(Invariant::NoInvention, format!("there was no life {}", view.generation)));
+    let Some(incarnation) = owner.incarnation(replica.generation) else {
+        return Err(new_violation(
+            Invariant::NoInvention,
+            format!("there was no life {}", replica.generation),
+        ));
     };
-    for (place, name) in KEYS.iter().enumerate() {
-        check_entry_was_written(life, place, view)
-            .map_err(|what| new_violation(Invariant::NoInvention, format!("{name} is {what}")))?;
+    for (key_index, key_name) in KEYS.iter().enumerate() {
+        check_entry_was_written(incarnation, key_index, replica).map_err(|description| {
+            new_violation(Invariant::NoInvention, format!("{key_name} is {description}"))
+        })?;
     }
-    check_write_atomicity(life, view)?;
-    for (place, name) in KEYS.iter().enumerate() {
-        check_latest_write_visible(life, place, view)
-            .map_err(|(promise, what)| new_violation(promise, format!("{name} {what}")))?;
+    check_write_atomicity(incarnation, replica)?;
+    for (key_index, key_name) in KEYS.iter().enumerate() {
+        check_latest_write_visible(incarnation, key_index, replica).map_err(|(invariant, description)| {
+            new_violation(invariant, format!("{key_name} {description}"))
+        })?;
     }
     Ok(())
 }
 
 fn check_entry_was_written(
-    life: &ModelIncarnation,
-    place: usize,
-    view: &CompactReplica,
+    incarnation: &ModelIncarnation,
+    key_index: usize,
+    replica: &CompactReplica,
 ) -> Result<(), &'static str> {
-    let held = view.keys[place];
-    match held {
+    let entry = replica.keys[key_index];
+    match entry {
         CompactEntry::Absent => Ok(()),
-        CompactEntry::Tombstone(version) if life.keys[place].was_deleted_at(version) => Ok(()),
-        CompactEntry::Tombstone(version) if life.keys[place].can_expire_at(version) => Ok(()),
+        CompactEntry::Tombstone(version) if incarnation.keys[key_index].was_deleted_at(version) => Ok(()),
+        CompactEntry::Tombstone(version) if incarnation.keys[key_index].can_expire_at(version) => Ok(()),
         CompactEntry::Tombstone(_) => Err("a tombstone of a delete that never was"),
-        CompactEntry::Write(version, mark) => {
-            let is_true = mark.origin_generation == life.origin_generation
-                && mark.version == version
-                && usize::from(mark.key_index) == place
-                && mark.can_expire == life.keys[place].can_expire_at(version)
-                && version <= life.max_version;
-            if is_true { Ok(()) } else { Err("a write that never was") }
+        CompactEntry::Write(version, tag) => {
+            let matches_history = tag.origin_generation == incarnation.origin_generation
+                && tag.version == version
+                && usize::from(tag.key_index) == key_index
+                && tag.can_expire == incarnation.keys[key_index].can_expire_at(version)
+                && version <= incarnation.max_version;
+            if matches_history { Ok(()) } else { Err("a write that never was") }
         }
     }
 }
 
 fn check_latest_write_visible(
-    life: &ModelIncarnation,
-    place: usize,
-    view: &CompactReplica,
+    incarnation: &ModelIncarnation,
+    key_index: usize,
+    replica: &CompactReplica,
 ) -> Result<(), (Invariant, &'static str)> {
-    let held = view.keys[place];
-    let written = life.keys[place];
-    if held.version().is_some_and(|version| version > view.max_version) {
+    let entry = replica.keys[key_index];
+    let history = incarnation.keys[key_index];
+    if entry.version().is_some_and(|version| version > replica.max_version) {
         return Err((Invariant::Kept, "is of a version that is not known yet"));
     }
-    if written.latest_version == 0 || written.latest_version > view.max_version {
+    if history.latest_version == 0 || history.latest_version > replica.max_version {
         return Ok(());
     }
-    if written.was_deleted_at(written.latest_version) {
-        let shown = held.visible_version().is_some();
-        return if shown { Err((Invariant::NoResurrection, "is shown, and was deleted")) } else { Ok(()) };
+    if history.was_deleted_at(history.latest_version) {
+        let is_visible = entry.visible_version().is_some();
+        return if is_visible {
+            Err((Invariant::NoResurrection, "is shown, and was deleted"))
+        } else {
+            Ok(())
+        };
     }
-    let is_over = written.can_expire_at(written.latest_version)
-        && match held {
-            CompactEntry::Absent => written.latest_version <= view.gc_version,
-            CompactEntry::Tombstone(version) => version == written.latest_version,
+    let has_expired = history.can_expire_at(history.latest_version)
+        && match entry {
+            CompactEntry::Absent => history.latest_version <= replica.gc_version,
+            CompactEntry::Tombstone(version) => version == history.latest_version,
             CompactEntry::Write(..) => false,
         };
-    let is_kept = held.visible_version() == Some(written.latest_version) || is_over;
-    if is_kept { Ok(()) } else { Err((Invariant::Kept, "is not its newest write, which is known")) }
+    let is_correct = entry.visible_version() == Some(history.latest_version) || has_expired;
+    if is_correct { Ok(()) } else { Err((Invariant::Kept, "is not its newest write, which is known")) }
 }
 
-/// If one key shows a write that changed both keys, the other key shows it, too, or was written again.
-fn check_write_atomicity(life: &ModelIncarnation, view: &CompactReplica) -> Result<(), InvariantViolation> {
-    for (place, held) in view.keys.iter().enumerate() {
-        let Some(version) = held.version().filter(|version| life.wrote_both_keys_at(*version)) else {
+/// Checks atomicity: if one key holds a write that changed both keys, the other key holds that write too,
+/// unless it was overwritten, deleted or has expired.
+fn check_write_atomicity(
+    incarnation: &ModelIncarnation,
+    replica: &CompactReplica,
+) -> Result<(), InvariantViolation> {
+    for (key_index, entry) in replica.keys.iter().enumerate() {
+        let Some(version) = entry.version().filter(|version| incarnation.wrote_both_keys_at(*version)) else {
             continue;
         };
-        let written = life.keys[1 - place];
-        let other = view.keys[1 - place];
-        let may_go = written.was_deleted_at(version) || written.can_expire_at(version);
-        let is_gone = may_go && other == CompactEntry::Absent;
-        if written.latest_version == version && other.version() != Some(version) && !is_gone {
-            let what = format!("{} is there of {version}, {} is not", KEYS[place], KEYS[1 - place]);
-            return Err(new_violation(Invariant::Together, what));
+        let history = incarnation.keys[1 - key_index];
+        let sibling_entry = replica.keys[1 - key_index];
+        let may_be_absent = history.was_deleted_at(version) || history.can_expire_at(version);
+        let is_legitimately_absent = may_be_absent && sibling_entry == CompactEntry::Absent;
+        if history.latest_version == version
+            && sibling_entry.version() != Some(version)
+            && !is_legitimately_absent
+        {
+            let description =
+                format!("{} is there of {version}, {} is not", KEYS[key_index], KEYS[1 - key_index]);
+            return Err(new_violation(Invariant::Together, description));
         }
     }
     Ok(())
 }
 
-/// Compares two replicas with each other.
+/// Checks that two replicas of the same incarnation do not hold different entries under the same version.
 pub(super) fn check_replicas_agree(
-    one: &CompactReplica,
-    other: &CompactReplica,
+    first: &CompactReplica,
+    second: &CompactReplica,
 ) -> Result<(), InvariantViolation> {
-    if one.generation != other.generation {
+    if first.generation != second.generation {
         return Ok(());
     }
-    for (place, name) in KEYS.iter().enumerate() {
-        let one = one.keys[place];
-        let other = other.keys[place];
-        let is_mortal = |held: CompactEntry| matches!(held, CompactEntry::Write(_, mark) if mark.can_expire);
-        let has_expired = one.visible_version().is_none() && is_mortal(other)
-            || other.visible_version().is_none() && is_mortal(one);
-        if one.version().is_some() && one.version() == other.version() && one != other && !has_expired {
-            let what = format!("{name} is two things at the same version");
-            return Err(new_violation(Invariant::OneMeaning, what));
+    for (key_index, key_name) in KEYS.iter().enumerate() {
+        let first_entry = first.keys[key_index];
+        let second_entry = second.keys[key_index];
+        let can_expire = |entry: CompactEntry| matches!(entry, CompactEntry::Write(_, tag) if tag.can_expire);
+        let has_expired = first_entry.visible_version().is_none() && can_expire(second_entry)
+            || second_entry.visible_version().is_none() && can_expire(first_entry);
+        if first_entry.version().is_some()
+            && first_entry.version() == second_entry.version()
+            && first_entry != second_entry
+            && !has_expired
+        {
+            let description = format!("{key_name} is two things at the same version");
+            return Err(new_violation(Invariant::OneMeaning, description));
         }
     }
     Ok(())
 }
 
-/// Compares a step of one replica with what `owner` wrote. If `may_hide` is true, keys that were written again may go.
+/// Checks that no visible key disappears between the `old` and `new` state of a replica without a delete or
+/// expiry. If `may_hide` is true, a key may also disappear while its newer write has not arrived.
 pub(super) fn check_no_key_lost(
     owner: &ModelOwner,
     old: &CompactReplica,
     new: &CompactReplica,
     may_hide: bool,
 ) -> Result<(), InvariantViolation> {
-    let Some(life) = owner.incarnation(old.generation).filter(|_| old.generation == new.generation) else {
+    if old.generation != new.generation {
         return Ok(());
-    };
-    for (place, name) in KEYS.iter().enumerate() {
-        let (Some(before), now) = (old.keys[place].visible_version(), new.keys[place].visible_version())
-        else {
-            continue;
-        };
-        let is_hidden = may_hide && life.keys[place].latest_version > new.max_version;
-        if now.is_none() && !is_hidden && !life.keys[place].may_be_gone(before, new.max_version) {
-            let what = format!("{name} was shown, and went without a delete");
-            return Err(new_violation(Invariant::OnlyDeleted, what));
+    }
+    let Some(incarnation) = owner.incarnation(old.generation) else { return Ok(()) };
+    for (key_index, key_name) in KEYS.iter().enumerate() {
+        let Some(old_version) = old.keys[key_index].visible_version() else { continue };
+        let new_version = new.keys[key_index].visible_version();
+        let is_hidden = may_hide && incarnation.keys[key_index].latest_version > new.max_version;
+        if new_version.is_none()
+            && !is_hidden
+            && !incarnation.keys[key_index].may_be_gone(old_version, new.max_version)
+        {
+            let description = format!("{key_name} was shown, and went without a delete");
+            return Err(new_violation(Invariant::OnlyDeleted, description));
         }
     }
     Ok(())

@@ -1,6 +1,8 @@
-//! The real code. It is asked each question once: which deltas a replica can make, and what a delta does to a replica.
+//! A memoising wrapper around the core's replica code, for the model checker.
 //!
-//! The answer depends on nothing else, so it holds wherever the question comes up again. All deltas travel as bytes.
+//! The search asks two questions many times: which deltas a replica can send, and what a delta does to a
+//! replica. Both are pure functions, so replicas and deltas are interned and each answer is computed once.
+//! Every delta passes through the real encoder and decoder.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -17,22 +19,23 @@ use tidings_core::{
 use super::owner::{KEYS, WriteTag};
 use super::{Bounds, Invariant};
 
-/// A hasher that is fast, and the same in every run. No stranger chooses the keys, so collisions are no danger.
+/// A hash builder that is fast and gives the same hashes in every run. It needs no collision resistance,
+/// because no key comes from untrusted input.
 pub(super) type DeterministicBuildHasher = BuildHasherDefault<MultiplyRotateHasher>;
 
-/// Mixes a hash word by word, by a rotation and a multiplication.
+/// A simple hasher that mixes in each word with a rotation and a multiplication.
 #[derive(Default)]
 pub(super) struct MultiplyRotateHasher(u64);
 
-/// The id of a replica. The first id stands for a node that knows nothing of the owner.
+/// The id of an interned replica. Id 0 stands for a node that does not know the owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(super) struct ReplicaId(pub u32);
 
-/// The id of a delta. The first id stands for no delta.
+/// The id of an interned delta. Id 0 stands for no delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(super) struct DeltaId(pub u32);
 
-/// All that a replica holds, in a few bytes. Generation 0 is that of an unknown owner.
+/// The complete state of a replica, packed into a few bytes. Generation 0 means that the owner is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct CompactReplica {
     pub generation: u8,
@@ -41,7 +44,7 @@ pub(super) struct CompactReplica {
     pub keys: [CompactEntry; 2],
 }
 
-/// What a replica holds under a key.
+/// A replica's entry for one key: nothing, a tombstone with its version, or a value with its version and tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) enum CompactEntry {
     #[default]
@@ -50,17 +53,17 @@ pub(super) enum CompactEntry {
     Write(u8, WriteTag),
 }
 
-/// What a delta did to a replica.
+/// The result of applying a delta to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ApplyResult {
     pub outcome: DeltaOutcome,
-    /// The replica after the delta.
+    /// The replica after the delta was handled.
     pub replica_after: ReplicaId,
-    /// The promise that the real code broke, whatever the owner did.
+    /// The invariant that the core violated regardless of the owner's history, if any.
     pub violated_invariant: Option<Invariant>,
 }
 
-/// Whether a delta was taken.
+/// Whether a replica applied a delta, ignored it as stale, or could not use it because of a gap in versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeltaOutcome {
     Ignored,
@@ -68,7 +71,7 @@ pub(super) enum DeltaOutcome {
     Applied,
 }
 
-/// All replicas and deltas that ever occurred, and the answers of the real code about them.
+/// The interned replicas and deltas of a search, and the cached results of running the core on them.
 pub(super) struct MemoizedCore {
     bounds: Bounds,
     seal: MessageCodec,
@@ -81,18 +84,20 @@ pub(super) struct MemoizedCore {
     apply_cache: HashMap<(ReplicaId, DeltaId), ApplyResult, DeterministicBuildHasher>,
     sync_cache: HashMap<(ReplicaId, ReplicaId), Option<(DeltaId, ApplyResult)>, DeterministicBuildHasher>,
     expiry_cache: HashMap<ReplicaId, ApplyResult, DeterministicBuildHasher>,
-    /// How many deltas the decoder refused.
+    /// The number of deltas that the decoder rejected.
     pub undecodable_deltas: u64,
 }
 
 impl MultiplyRotateHasher {
-    /// An odd number without a pattern: the digits of the golden ratio.
+    /// An odd constant with no regular bit pattern, derived from the golden ratio.
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 }
 
 impl Hasher for MultiplyRotateHasher {
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+        for byte in bytes {
+            self.write_u64(u64::from(*byte));
+        }
     }
 
     fn write_u32(&mut self, word: u32) {
@@ -113,7 +118,7 @@ impl Hasher for MultiplyRotateHasher {
 }
 
 impl CompactEntry {
-    /// The version of the value that is shown.
+    /// Returns the version of the visible value, or `None` if the key is absent or deleted.
     pub(super) fn visible_version(self) -> Option<u8> {
         match self {
             Self::Absent | Self::Tombstone(_) => None,
@@ -121,7 +126,7 @@ impl CompactEntry {
         }
     }
 
-    /// The version of the entry, which may be a tombstone.
+    /// Returns the version of the value or tombstone, or `None` if the key is absent.
     pub(super) fn version(self) -> Option<u8> {
         match self {
             Self::Absent => None,
@@ -132,13 +137,14 @@ impl CompactEntry {
 
 impl CompactReplica {
     fn from_replica(replica: &Replica) -> Self {
-        let held = |key: &str| replica.entry(key).map_or(CompactEntry::Absent, CompactEntry::from_entry);
+        let compact_entry =
+            |key: &str| replica.entry(key).map_or(CompactEntry::Absent, CompactEntry::from_entry);
         assert!(replica.entries().all(|(key, _)| KEYS.contains(&key.as_str())), "there are no other keys");
         Self {
             generation: narrow_to_u8(replica.generation().0),
             max_version: narrow_to_u8(replica.max_version().0),
             gc_version: narrow_to_u8(replica.gc_version().0),
-            keys: KEYS.map(held),
+            keys: KEYS.map(compact_entry),
         }
     }
 }
@@ -154,25 +160,26 @@ impl CompactEntry {
 }
 
 impl MemoizedCore {
-    /// More bytes than the largest delta has, which consists of two entries and an introduction.
+    /// An upper bound on the size of any delta in the model, which has at most two entries and an
+    /// introduction.
     const MAX_DELTA_BYTES: usize = 64;
-    /// When all values expire that can. This is always the same moment, so the time that a value has left is always the
-    /// same.
+    /// The time at which every expiring value expires. It is constant so that a value's remaining lifetime is
+    /// the same in every delta.
     pub(super) const EXPIRY_TIME: Moment = Moment::from_micros(1_000);
     const LIMITS: StateSize = StateSize { keys: 8, bytes: 1024 };
 
     pub(super) fn new(bounds: Bounds) -> Self {
-        let who = Introduction {
-            name: NodeName::new("owner").expect("it is a name"),
+        let introduction = Introduction {
+            name: NodeName::new("owner").expect("the name is valid"),
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
             heartbeat: Heartbeat(1),
             age: Duration::ZERO,
             is_unreachable: false,
         };
-        let mut real = Self {
+        let mut core = Self {
             bounds,
             seal: MessageCodec::new("model"),
-            owner_introduction: who,
+            owner_introduction: introduction,
             replicas: Vec::new(),
             replica_ids: HashMap::default(),
             deltas: Vec::new(),
@@ -183,42 +190,42 @@ impl MemoizedCore {
             expiry_cache: HashMap::default(),
             undecodable_deltas: 0,
         };
-        real.insert_replica(CompactReplica::default(), None);
-        let nothing = Replica::new(Generation(1)).build_delta(
-            real.owner_introduction.name.id(),
-            &real.owner_introduction,
+        core.insert_replica(CompactReplica::default(), None);
+        let placeholder_delta = Replica::new(Generation(1)).build_delta(
+            core.owner_introduction.name.id(),
+            &core.owner_introduction,
             None,
             NOW,
             usize::MAX,
         );
-        real.deltas.extend(nothing);
-        real
+        core.deltas.extend(placeholder_delta);
+        core
     }
 
-    /// The id of `replica`.
+    /// Returns the id of `replica`, and assigns a new one if no equal replica has been interned.
     pub(super) fn intern_replica(&mut self, replica: Replica) -> ReplicaId {
-        let view = CompactReplica::from_replica(&replica);
-        if let Some(&id) = self.replica_ids.get(&view) {
-            let known = self.replicas[id.0 as usize].0.as_ref();
-            assert_eq!(known, Some(&replica), "what looks the same is the same");
+        let compact = CompactReplica::from_replica(&replica);
+        if let Some(&id) = self.replica_ids.get(&compact) {
+            let interned = self.replicas[id.0 as usize].0.as_ref();
+            assert_eq!(interned, Some(&replica), "replicas with the same compact form must be equal");
             return id;
         }
-        self.insert_replica(view, Some(replica))
+        self.insert_replica(compact, Some(replica))
     }
 
-    fn insert_replica(&mut self, view: CompactReplica, replica: Option<Replica>) -> ReplicaId {
+    fn insert_replica(&mut self, compact: CompactReplica, replica: Option<Replica>) -> ReplicaId {
         let id = ReplicaId(index_to_u32(self.replicas.len()));
-        self.replicas.push((replica, view));
-        self.replica_ids.insert(view, id);
+        self.replicas.push((replica, compact));
+        self.replica_ids.insert(compact, id);
         id
     }
 
-    /// The replica with this id. `None` if nothing is known of the owner.
+    /// Returns the replica with this id, or `None` for the id of a node that does not know the owner.
     pub(super) fn replica(&self, id: ReplicaId) -> Option<&Replica> {
         self.replicas[id.0 as usize].0.as_ref()
     }
 
-    /// What the replica with this id holds.
+    /// Returns the compact form of the replica with this id.
     pub(super) fn compact_replica(&self, id: ReplicaId) -> CompactReplica {
         self.replicas[id.0 as usize].1
     }
@@ -227,200 +234,210 @@ impl MemoizedCore {
         &self.deltas[id.0 as usize]
     }
 
-    /// How many different replicas and deltas there were.
+    /// Returns the number of distinct replicas and the number of distinct deltas interned so far.
     pub(super) fn replica_and_delta_counts(&self) -> (usize, usize) {
         (self.replicas.len(), self.deltas.len())
     }
 
-    /// All deltas that `teller` can send. Receivers may claim any digest entry, right or wrong, and each delta is cut
-    /// wherever it can be.
-    pub(super) fn sendable_deltas(&mut self, teller: ReplicaId) -> Rc<[DeltaId]> {
-        if let Some(known) = self.sendable_deltas_cache.get(&teller) {
-            return Rc::clone(known);
+    /// Returns every delta that the replica `sender` can send: for every digest entry that a receiver could
+    /// claim, true or not, and truncated at every possible size.
+    pub(super) fn sendable_deltas(&mut self, sender: ReplicaId) -> Rc<[DeltaId]> {
+        if let Some(cached) = self.sendable_deltas_cache.get(&sender) {
+            return Rc::clone(cached);
         }
-        let Some(replica) = self.replica(teller).cloned() else { return Rc::new([]) };
+        let Some(replica) = self.replica(sender).cloned() else { return Rc::new([]) };
         let mut deltas = BTreeSet::new();
-        for line in self.possible_digest_entries() {
-            let cut = |room| {
+        for digest_entry in self.possible_digest_entries() {
+            let build_delta = |max_bytes| {
                 replica.build_delta(
                     self.owner_introduction.name.id(),
                     &self.owner_introduction,
-                    line,
+                    digest_entry,
                     NOW,
-                    room,
+                    max_bytes,
                 )
             };
-            let mut cuts: Vec<_> = (0..=Self::MAX_DELTA_BYTES).filter_map(cut).collect();
-            assert_eq!(cuts.last().cloned(), cut(usize::MAX), "there is room for everything");
-            cuts.dedup();
-            deltas.extend(cuts.into_iter().filter_map(|delta| self.encode_and_intern_delta(delta)));
+            let mut truncations: Vec<_> = (0..=Self::MAX_DELTA_BYTES).filter_map(build_delta).collect();
+            assert_eq!(
+                truncations.last().cloned(),
+                build_delta(usize::MAX),
+                "MAX_DELTA_BYTES must fit a whole delta"
+            );
+            truncations.dedup();
+            deltas.extend(truncations.into_iter().filter_map(|delta| self.encode_and_intern_delta(delta)));
         }
         let deltas: Rc<[DeltaId]> = deltas.into_iter().collect();
-        self.sendable_deltas_cache.insert(teller, Rc::clone(&deltas));
+        self.sendable_deltas_cache.insert(sender, Rc::clone(&deltas));
         deltas
     }
 
     fn possible_digest_entries(&self) -> Vec<Option<(Generation, Version)>> {
-        let known = (1..=self.bounds.lives).flat_map(|generation| {
+        let revisions = (1..=self.bounds.lives).flat_map(|generation| {
             let versions = 0..=u64::from(self.bounds.versions);
             versions.map(move |version| Some((Generation(generation.into()), Version(version))))
         });
-        std::iter::once(None).chain(known).collect()
+        std::iter::once(None).chain(revisions).collect()
     }
 
-    /// Puts `delta` on its way, as bytes. `None` if the decoder refuses it.
+    /// Passes `delta` through the encoder and decoder, and returns its id. Returns `None` if the decoder
+    /// rejects it.
     fn encode_and_intern_delta(&mut self, delta: Delta) -> Option<DeltaId> {
-        let head = HeartbeatState { generation: delta.generation, heartbeat: Heartbeat(1) };
-        let sender = Sender { id: delta.owner, head, max: delta.max };
+        let heartbeat = HeartbeatState { generation: delta.generation, heartbeat: Heartbeat(1) };
+        let sender = Sender { id: delta.owner, head: heartbeat, max: delta.max };
         let body = Body::Ack2(DeltaBatch { deltas: vec![delta.clone()], ..DeltaBatch::default() });
         let bytes = self.seal.encode(&Message { sender, exchange: 0, body });
-        if let Some(&known) = self.delta_ids.get(&bytes) {
-            return Some(known);
+        if let Some(&id) = self.delta_ids.get(&bytes) {
+            return Some(id);
         }
         let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) = self.seal.decode(&bytes) else {
             self.undecodable_deltas += 1;
             return None;
         };
-        assert_eq!(deltas, [delta], "what is read is what was written");
+        assert_eq!(deltas, [delta], "a delta must survive encoding and decoding");
         let id = DeltaId(index_to_u32(self.deltas.len()));
         self.deltas.extend(deltas);
         self.delta_ids.insert(bytes, id);
         Some(id)
     }
 
-    /// What `delta` does to the replica `hearer`.
-    pub(super) fn apply_delta(&mut self, hearer: ReplicaId, delta: DeltaId) -> ApplyResult {
-        if let Some(&heard) = self.apply_cache.get(&(hearer, delta)) {
-            return heard;
+    /// Returns the result of applying `delta` to the replica `receiver`.
+    pub(super) fn apply_delta(&mut self, receiver: ReplicaId, delta: DeltaId) -> ApplyResult {
+        if let Some(&result) = self.apply_cache.get(&(receiver, delta)) {
+            return result;
         }
-        let before = self.replica(hearer).cloned();
-        let deed = || apply_to_replica(before.clone(), self.delta(delta));
-        let heard = match catch_unwind(AssertUnwindSafe(deed)) {
+        let replica_before = self.replica(receiver).cloned();
+        let apply = || apply_to_replica(replica_before.clone(), self.delta(delta));
+        let result = match catch_unwind(AssertUnwindSafe(apply)) {
             Err(_) => ApplyResult {
                 outcome: DeltaOutcome::Gap,
-                replica_after: hearer,
+                replica_after: receiver,
                 violated_invariant: Some(Invariant::NoPanic),
             },
-            Ok((after, outcome, told)) => {
-                let then = after.map_or(ReplicaId(0), |after| self.intern_replica(after));
-                let broken = self.find_violated_invariant(hearer, outcome, then, &told);
-                ApplyResult { outcome, replica_after: then, violated_invariant: broken }
+            Ok((replica_after, outcome, changes)) => {
+                let after_id =
+                    replica_after.map_or(ReplicaId(0), |replica_after| self.intern_replica(replica_after));
+                let violated_invariant = self.find_violated_invariant(receiver, outcome, after_id, &changes);
+                ApplyResult { outcome, replica_after: after_id, violated_invariant }
             }
         };
-        self.apply_cache.insert((hearer, delta), heard);
-        heard
+        self.apply_cache.insert((receiver, delta), result);
+        result
     }
 
-    /// What a replica becomes when all its values expire that can.
+    /// Returns the result of expiring all values in `replica` that can expire.
     pub(super) fn expire_values(&mut self, replica: ReplicaId) -> ApplyResult {
-        if let Some(&heard) = self.expiry_cache.get(&replica) {
-            return heard;
+        if let Some(&result) = self.expiry_cache.get(&replica) {
+            return result;
         }
-        let mut heard =
+        let mut result =
             ApplyResult { outcome: DeltaOutcome::Applied, replica_after: replica, violated_invariant: None };
-        if let Some(mut after) = self.replica(replica).cloned() {
-            let told = after.expire(Self::EXPIRY_TIME);
-            heard.replica_after = self.intern_replica(after);
-            heard.violated_invariant =
-                self.find_violated_invariant(replica, DeltaOutcome::Applied, heard.replica_after, &told);
+        if let Some(mut replica_after) = self.replica(replica).cloned() {
+            let changes = replica_after.expire(Self::EXPIRY_TIME);
+            result.replica_after = self.intern_replica(replica_after);
+            result.violated_invariant =
+                self.find_violated_invariant(replica, DeltaOutcome::Applied, result.replica_after, &changes);
         }
-        self.expiry_cache.insert(replica, heard);
-        heard
+        self.expiry_cache.insert(replica, result);
+        result
     }
 
     fn find_violated_invariant(
         &self,
-        before: ReplicaId,
+        before_id: ReplicaId,
         outcome: DeltaOutcome,
-        then: ReplicaId,
-        told: &[ReportedChange],
+        after_id: ReplicaId,
+        changes: &[ReportedChange],
     ) -> Option<Invariant> {
-        let old = self.compact_replica(before);
-        let new = self.compact_replica(then);
-        let moved = outcome == DeltaOutcome::Applied;
-        if (new.generation, new.max_version) < (old.generation, old.max_version) || (!moved && before != then)
+        let old = self.compact_replica(before_id);
+        let new = self.compact_replica(after_id);
+        let was_applied = outcome == DeltaOutcome::Applied;
+        if (new.generation, new.max_version) < (old.generation, old.max_version)
+            || (!was_applied && before_id != after_id)
         {
             return Some(Invariant::Growth);
         }
-        let falls = |(old, new): (&CompactEntry, &CompactEntry)| {
-            new.version().is_some_and(|new| Some(new) < old.version())
+        let version_decreased = |(old_entry, new_entry): (&CompactEntry, &CompactEntry)| {
+            new_entry.version().is_some_and(|new_version| Some(new_version) < old_entry.version())
         };
-        if old.generation == new.generation && old.keys.iter().zip(&new.keys).any(falls) {
+        if old.generation == new.generation && old.keys.iter().zip(&new.keys).any(version_decreased) {
             return Some(Invariant::Growth);
         }
-        let mark = |held: &CompactEntry| match *held {
+        let write_tag = |entry: &CompactEntry| match *entry {
             CompactEntry::Absent | CompactEntry::Tombstone(_) => None,
-            CompactEntry::Write(_, mark) => Some(mark),
+            CompactEntry::Write(_, tag) => Some(tag),
         };
-        let mut shown = old.keys.each_ref().map(mark);
-        for (key, value, _) in told {
-            let place = KEYS.iter().position(|name| *name == key.as_str()).expect("there are no other keys");
-            shown[place] = value.as_ref().map(WriteTag::from_value);
+        let mut visible_tags = old.keys.each_ref().map(write_tag);
+        for (key, value, _) in changes {
+            let key_index =
+                KEYS.iter().position(|name| *name == key.as_str()).expect("there are no other keys");
+            visible_tags[key_index] = value.as_ref().map(WriteTag::from_value);
         }
-        (shown != new.keys.each_ref().map(mark)).then_some(Invariant::Told)
+        (visible_tags != new.keys.each_ref().map(write_tag)).then_some(Invariant::Told)
     }
 
-    /// What happens when `teller` tells `hearer` everything that it lacks by its own digest entry. `None` if that is
-    /// nothing.
+    /// Builds the complete delta that `receiver` lacks from `sender`, according to the receiver's true digest
+    /// entry, and applies it. Returns the delta and the result, or `None` if there is nothing to send.
     pub(super) fn sync_replica(
         &mut self,
-        teller: ReplicaId,
-        hearer: ReplicaId,
+        sender: ReplicaId,
+        receiver: ReplicaId,
     ) -> Option<(DeltaId, ApplyResult)> {
-        if let Some(&heard) = self.sync_cache.get(&(teller, hearer)) {
-            return heard;
+        if let Some(&result) = self.sync_cache.get(&(sender, receiver)) {
+            return result;
         }
-        let line = self.replica(hearer).map(|hearer| (hearer.generation(), hearer.max_version()));
-        let teller_now = self.replica(teller);
-        let all = teller_now.and_then(|teller| {
-            teller.build_delta(
+        let digest_entry =
+            self.replica(receiver).map(|replica| (replica.generation(), replica.max_version()));
+        let sender_replica = self.replica(sender);
+        let full_delta = sender_replica.and_then(|replica| {
+            replica.build_delta(
                 self.owner_introduction.name.id(),
                 &self.owner_introduction,
-                line,
+                digest_entry,
                 NOW,
                 Self::MAX_DELTA_BYTES,
             )
         });
-        let told = all.and_then(|all| self.encode_and_intern_delta(all));
-        let heard = told.map(|delta| (delta, self.apply_delta(hearer, delta)));
-        self.sync_cache.insert((teller, hearer), heard);
-        heard
+        let delta_id = full_delta.and_then(|full_delta| self.encode_and_intern_delta(full_delta));
+        let result = delta_id.map(|delta| (delta, self.apply_delta(receiver, delta)));
+        self.sync_cache.insert((sender, receiver), result);
+        result
     }
 }
 
-/// The time at which all deltas are sent and taken.
+/// The fixed time at which all deltas are built and applied.
 const NOW: Moment = Moment::from_micros(0);
 
 type ReportedChange = (Key, Option<Value>, Version);
 
-/// What a node does with a delta about another node, which it may know or not.
+/// Applies `delta` as a node would, where `known_replica` is `None` if the node does not know the owner yet.
+/// Returns the new replica, the outcome and the reported changes.
 fn apply_to_replica(
-    known: Option<Replica>,
+    known_replica: Option<Replica>,
     delta: &Delta,
 ) -> (Option<Replica>, DeltaOutcome, Vec<ReportedChange>) {
-    let is_known = known.is_some();
+    let is_known = known_replica.is_some();
     if !is_known && delta.introduction.is_none() {
         return (None, DeltaOutcome::Gap, Vec::new());
     }
-    let before = known.clone();
-    let mut replica = known.unwrap_or_else(|| Replica::new(delta.generation));
+    let original = known_replica.clone();
+    let mut replica = known_replica.unwrap_or_else(|| Replica::new(delta.generation));
     match replica.apply(delta, NOW, MemoizedCore::LIMITS) {
-        ApplyOutcome::Taken(told) => (Some(replica), DeltaOutcome::Applied, told),
+        ApplyOutcome::Taken(changes) => (Some(replica), DeltaOutcome::Applied, changes),
         ApplyOutcome::Ignored if !is_known && delta.through == Version(0) => {
             (Some(replica), DeltaOutcome::Applied, Vec::new())
         }
-        ApplyOutcome::Ignored => (before.map(|_| replica), DeltaOutcome::Ignored, Vec::new()),
-        ApplyOutcome::Gap => (before.map(|_| replica), DeltaOutcome::Gap, Vec::new()),
-        ApplyOutcome::TooLarge => panic!("nothing here is large"),
+        ApplyOutcome::Ignored => (original.map(|_| replica), DeltaOutcome::Ignored, Vec::new()),
+        ApplyOutcome::Gap => (original.map(|_| replica), DeltaOutcome::Gap, Vec::new()),
+        ApplyOutcome::TooLarge => panic!("the model's state is always within the limits"),
     }
 }
 
-/// A number of the real code as a byte. The bounds keep it small.
+/// Converts a generation or version to a byte, which the search bounds guarantee to be enough.
 fn narrow_to_u8(number: u64) -> u8 {
     u8::try_from(number).expect("the bounds are small")
 }
 
-/// A place in a list as the number of an id.
-pub(super) fn index_to_u32(place: usize) -> u32 {
-    u32::try_from(place).expect("a search ends before that")
+/// Converts an index into a list to the `u32` that ids use.
+pub(super) fn index_to_u32(index: usize) -> u32 {
+    u32::try_from(index).expect("a search has fewer than 2^32 items")
 }

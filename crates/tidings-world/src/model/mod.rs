@@ -1,18 +1,17 @@
-//! An exhaustive search over the copies of one owner's state. It tries every order of everything that can happen to
-//! them.
+//! A bounded model checker for the replication of one owner's state. It explores every interleaving of
+//! writes, deliveries, expiries and restarts within small [`Bounds`].
 //!
-//! The search does not repeat the rules of the protocol: `tidings_core` itself cuts, writes, reads and applies each
-//! delta. The search adds what the owner does, what happens to deltas on their way, and a memory of what was really
-//! written. It compares every state that can be reached with that memory. The [`Bounds`] are small, but everything
-//! within them is tried. States come in the order of the number of steps, so a broken promise is reported with a
-//! shortest way to it.
+//! The model does not reimplement the protocol: `tidings_core` itself builds, encodes, decodes and applies
+//! each delta. The model adds the owner's actions, the loss, delay and duplication of deltas, and a history
+//! of what was really written, against which every reachable state is checked. The search is breadth-first,
+//! so a violated invariant is reported with a shortest counterexample.
 //!
 //! ```
 //! use tidings_world::model::{Bounds, explore};
 //!
-//! let found = explore(Bounds { versions: 2, ..Bounds::default() });
-//! assert!(found.broken.is_none());
-//! assert!(found.states > 100);
+//! let result = explore(Bounds { versions: 2, ..Bounds::default() });
+//! assert!(result.broken.is_none());
+//! assert!(result.states > 100);
 //! ```
 
 mod invariants;
@@ -27,38 +26,39 @@ use std::fmt;
 pub use search::explore;
 pub use stats::SearchStats;
 
-/// The limits of a search.
+/// The limits on the state space that [`explore`] searches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// How many nodes there are beside the owner. At most 3.
+    /// The number of nodes besides the owner, from 1 to 3.
     pub others: usize,
-    /// How many versions the owner takes in all its incarnations together. At most 15. A write takes one, and so does a
-    /// raised `gc_version`.
+    /// The number of versions that the owner may use across all its incarnations, at most 15. Each write uses
+    /// one, and so does raising `gc_version`.
     pub versions: u8,
-    /// How many incarnations the owner has. At most 4.
+    /// The number of incarnations that the owner may have, from 1 to 4.
     pub lives: u8,
-    /// How many deltas can be on their way while other things happen. At most 2. They arrive in any order, at any node,
-    /// any number of times or never. All other deltas arrive at once, or never.
+    /// The number of deltas that may be in flight at once, at most 2. Such deltas can arrive in any order, at
+    /// any node, any number of times or never. All other deltas arrive immediately or never.
     pub delayed: usize,
-    /// To which version the owner raises its `gc_version`.
+    /// The versions to which the owner may raise its `gc_version` when it collects tombstones.
     pub raises: GcRaisePolicy,
-    /// Whether the owner can write values that expire. They expire at each node by itself, at any later time.
+    /// Whether the owner may write values that expire. Such a value can expire at each node independently, at
+    /// any later time.
     pub expiry: bool,
-    /// Whether a reset may hide a key that was written again, until the newer write is known.
+    /// Whether a reset delta may temporarily hide a key that was overwritten, until the newer write arrives.
     pub may_hide: bool,
 }
 
-/// To which version an owner raises its `gc_version`.
+/// The versions to which the modelled owner may raise its `gc_version` when it collects tombstones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GcRaisePolicy {
-    /// To its newest version.
+    /// The owner raises `gc_version` only to its newest version.
     ToNewest,
-    /// To any version that it has taken.
+    /// The owner raises `gc_version` to any version that it has used.
     ToAny,
 }
 
 impl Default for Bounds {
-    /// Two other nodes, and one life of three versions. All deltas arrive at once.
+    /// Returns bounds with two other nodes, one incarnation, three versions and no delayed deltas.
     fn default() -> Self {
         Self {
             others: 2,
@@ -72,63 +72,71 @@ impl Default for Bounds {
     }
 }
 
-/// How far a search went, and what it found.
+/// The result of [`explore`]: the size of the searched state space, and any counterexample.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchResult {
-    /// The number of states that were reached. States that differ only in the names of the other nodes count as one.
+    /// The number of distinct states reached. States that differ only by a permutation of the other nodes
+    /// count as one.
     pub states: usize,
-    /// The number of steps to the farthest state.
+    /// The number of transitions from the initial state to the most distant state.
     pub depth: usize,
-    /// How often things happened.
+    /// Counters of the situations that the search encountered.
     pub tally: SearchStats,
-    /// The first broken promise, on a shortest way to it. The search ends with it, unless it is [`Invariant::Settles`].
-    /// Any other broken promise is worse, and is reported instead.
+    /// A shortest counterexample for the first violated invariant, or `None` if all invariants hold. A
+    /// violation ends the search, except for [`Invariant::Settles`], which is reported only if no other
+    /// invariant is violated.
     pub broken: Option<Counterexample>,
 }
 
-/// A promise that a search checks in every state and at every step.
+/// An invariant that the model checker verifies in every state or on every transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Invariant {
-    /// The owner wrote every entry of a replica in that incarnation and under that version. Tombstones count, too.
+    /// Every entry of a replica, including tombstones, was written by the owner in that incarnation and under
+    /// that version.
     NoInvention,
-    /// (generation, `max_version`) of a replica never falls, nor does the version of a key within an incarnation. A
-    /// delta that is not taken changes nothing.
+    /// A replica's (generation, `max_version`) never decreases, nor does the version of a key within an
+    /// incarnation. A delta that is not applied changes nothing.
     Growth,
     /// No two nodes hold different entries for the same version of the same incarnation, except for the tombstone of a
     /// value that expired.
     OneMeaning,
-    /// A replica that is past the newest write of a key does not show the key if that write is a delete.
+    /// If the newest write of a key is a delete and a replica has reached its version, the replica does not
+    /// show the key.
     NoResurrection,
-    /// A replica that is past the newest write of a key shows exactly that write, or nothing if the value can expire.
+    /// A replica that has reached the version of a key's newest write shows exactly that write, or nothing if
+    /// the value can expire.
     Kept,
-    /// A key that was shown goes only by a delete, when its value expires, or with its incarnation.
+    /// A visible key disappears only through a delete, expiry, or the end of its incarnation.
     OnlyDeleted,
-    /// Keys that were written together are seen together, except those that were written again.
+    /// Keys that were written atomically become visible together, except those that have been overwritten
+    /// since.
     Together,
-    /// The reported changes lead from what was shown before to what is shown now.
+    /// Applying the changes that a replica reports to its previous visible state yields its new visible
+    /// state.
     Told,
-    /// Once all nodes have exchanged everything, nothing changes any more. Once all values have expired that can, all
-    /// nodes hold what the owner holds.
+    /// Repeated full exchanges between all nodes reach a fixed point, in which every node holds the owner's
+    /// state once all expiring values have expired.
     Settles,
-    /// Nothing panics.
+    /// The core never panics.
     NoPanic,
 }
 
-/// A broken promise, and the steps that led to it.
+/// A violated invariant, together with the transitions that lead to the violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counterexample {
-    /// Which promise.
+    /// The invariant that is violated.
     pub promise: Invariant,
-    /// What is wrong in the end.
+    /// A description of the violation in the final state.
     pub what: String,
-    /// A shortest way there, step by step.
+    /// A shortest sequence of transitions from the initial state to the violation, with one description per
+    /// transition.
     pub story: Vec<String>,
 }
 
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (step, line) in self.story.iter().enumerate() {
-            writeln!(f, "{:>3}. {line}", step + 1)?;
+        for (step_index, line) in self.story.iter().enumerate() {
+            writeln!(f, "{:>3}. {line}", step_index + 1)?;
         }
         write!(f, "broken: {}: {}", self.promise, self.what)
     }
@@ -151,7 +159,7 @@ impl fmt::Display for Invariant {
     }
 }
 
-// Earlier names, which programs may still use.
+// Aliases that keep code written against the earlier names compiling.
 #[doc(hidden)]
 pub use {
     Counterexample as Broken, GcRaisePolicy as Raises, Invariant as Promise, SearchResult as Explored,

@@ -1,32 +1,36 @@
-//! The owner: what it can do, and the memory of what it wrote in each of its incarnations.
+//! The owner in the model checker: the actions that it can take, and the history of its writes in each
+//! incarnation.
+//!
+//! The history is the ground truth against which the invariants check all replicas.
 
 use tidings_core::{Entry, Generation, Key, Moment, Replica, Value, Version};
 
 use super::memoized_core::{MemoizedCore, ReplicaId};
 use super::{Bounds, GcRaisePolicy};
 
-/// All keys.
+/// The only two keys that the modelled owner writes.
 pub(super) const KEYS: [&str; 2] = ["a", "b"];
 
-/// The most lives that are remembered.
+/// The maximum number of incarnations whose history the model can hold.
 pub(super) const MAX_INCARNATIONS: usize = 4;
 
-/// Something that the owner does.
+/// An action that the modelled owner can take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OwnerAction {
-    /// Takes a version that changes one key or both.
+    /// Changes one key or both under a new version.
     Write([Option<KeyChange>; 2]),
-    /// Lets all its values expire that can.
+    /// Expires all of the owner's values that can expire.
     ExpireValues,
-    /// Takes a version that raises `gc_version` to this one.
+    /// Collects tombstones by raising `gc_version` to the given version, which uses a new version.
     RaiseGcVersion(u8),
-    /// Begins a new life with all that it has: from the disk, or because another node claimed a later life.
+    /// Starts a new incarnation with the current state, as after a restart from disk or a peer's claim of a
+    /// later generation.
     RestartWithState,
-    /// Begins a new life with nothing.
+    /// Starts a new incarnation with an empty state.
     RestartEmpty,
 }
 
-/// What a write does to a key.
+/// The change that a write makes to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeyChange {
     Put,
@@ -35,10 +39,10 @@ pub(super) enum KeyChange {
     Delete,
 }
 
-/// The write that a value comes from. The value says it itself, so no two writes have the same value.
+/// The identity of a write. It is encoded as the written value, so no two writes have the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct WriteTag {
-    /// The life in which the count of versions began.
+    /// The generation in which the owner last started with an empty state, and thus began counting versions.
     pub origin_generation: u8,
     pub version: u8,
     pub key_index: u8,
@@ -46,33 +50,34 @@ pub(super) struct WriteTag {
     pub can_expire: bool,
 }
 
-/// The owner, and all that the search remembers of it.
+/// The state of the modelled owner: its own replica, and the write history of each incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct ModelOwner {
     pub replica: ReplicaId,
     pub generation: u8,
-    /// How many versions were taken in all lives.
+    /// The number of versions used across all incarnations.
     versions_used: u8,
     incarnations: [ModelIncarnation; MAX_INCARNATIONS],
 }
 
-/// What was written in one life, as far as later states depend on it.
+/// The write history of one incarnation, reduced to what the invariants need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct ModelIncarnation {
     pub origin_generation: u8,
     pub max_version: u8,
     pub keys: [KeyHistory; 2],
-    /// The versions that changed both keys, one bit each.
+    /// A bit set of the versions that changed both keys.
     both_key_versions: u16,
 }
 
-/// What was written under one key.
+/// The write history of one key within an incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct KeyHistory {
-    /// The version of the newest write. 0 if there is none.
+    /// The version of the newest write, or 0 if the key was never written.
     pub latest_version: u8,
-    /// The versions that deleted the key, and those whose values can expire, one bit each.
+    /// A bit set of the versions that deleted the key.
     delete_versions: u16,
+    /// A bit set of the versions that wrote a value that can expire.
     expiring_versions: u16,
 }
 
@@ -82,157 +87,172 @@ impl WriteTag {
     }
 
     pub(super) fn from_value(value: &Value) -> Self {
-        let [era, version, key, mortal] = *value.as_bytes() else { panic!("the model wrote each value") };
-        Self { origin_generation: era, version, key_index: key, can_expire: mortal == 1 }
+        let [origin_generation, version, key_index, expiry_flag] = *value.as_bytes() else {
+            panic!("the model wrote each value")
+        };
+        Self { origin_generation, version, key_index, can_expire: expiry_flag == 1 }
     }
 }
 
 impl ModelOwner {
-    /// An owner in its first life, which has done nothing yet.
-    pub(super) fn new(real: &mut MemoizedCore) -> Self {
-        let lives = [
+    /// Creates an owner in its first incarnation, without any writes.
+    pub(super) fn new(core: &mut MemoizedCore) -> Self {
+        let incarnations = [
             ModelIncarnation { origin_generation: 1, ..ModelIncarnation::default() },
             ModelIncarnation::default(),
             ModelIncarnation::default(),
             ModelIncarnation::default(),
         ];
         Self {
-            replica: real.intern_replica(Replica::new(Generation(1))),
+            replica: core.intern_replica(Replica::new(Generation(1))),
             generation: 1,
             versions_used: 0,
-            incarnations: lives,
+            incarnations,
         }
     }
 
-    /// What was written in the life of this generation. `None` if there was no such life.
+    /// Returns the history of the incarnation with `generation`, or `None` if the owner never had that
+    /// generation.
     pub(super) fn incarnation(&self, generation: u8) -> Option<&ModelIncarnation> {
-        let known = (1..=self.generation).contains(&generation);
-        known.then(|| &self.incarnations[usize::from(generation) - 1])
+        let exists = (1..=self.generation).contains(&generation);
+        exists.then(|| &self.incarnations[usize::from(generation) - 1])
     }
 
-    /// The same owner without the memory of lives that no replica and no delta is of. It keeps the present life, and
-    /// those for which `generations` is true.
-    pub(super) fn retain_incarnations(mut self, generations: impl Fn(u8) -> bool) -> Self {
+    /// Returns the owner with the history of unreferenced incarnations cleared, so that equivalent states
+    /// compare equal. Keeps the current incarnation, and those for which `is_referenced` returns true.
+    pub(super) fn retain_incarnations(mut self, is_referenced: impl Fn(u8) -> bool) -> Self {
         for generation in 1..self.generation {
-            if !generations(generation) {
+            if !is_referenced(generation) {
                 self.incarnations[usize::from(generation) - 1] = ModelIncarnation::default();
             }
         }
         self
     }
 
-    /// All that the owner can do next, each with the owner after it.
+    /// Returns every action that the owner can take within `bounds`, each with the resulting owner state.
     pub(super) fn possible_actions(
         &self,
-        real: &mut MemoizedCore,
+        core: &mut MemoizedCore,
         bounds: Bounds,
     ) -> Vec<(OwnerAction, Self)> {
-        let mut deeds = Vec::new();
+        let mut actions = Vec::new();
         if self.versions_used < bounds.versions {
             let changes = [None, Some(KeyChange::Put), Some(KeyChange::Delete), Some(KeyChange::PutExpiring)];
             let changes = &changes[..if bounds.expiry { 4 } else { 3 }];
-            for &a in changes {
-                for &b in changes {
-                    deeds.extend(
-                        self.after_write(real, [a, b]).map(|next| (OwnerAction::Write([a, b]), next)),
-                    );
+            for &change_a in changes {
+                for &change_b in changes {
+                    if let Some(next) = self.after_write(core, [change_a, change_b]) {
+                        actions.push((OwnerAction::Write([change_a, change_b]), next));
+                    }
                 }
             }
-            let own = real.compact_replica(self.replica);
-            let least = match bounds.raises {
-                GcRaisePolicy::ToNewest => own.max_version.max(own.gc_version + 1),
-                GcRaisePolicy::ToAny => own.gc_version + 1,
+            let own_replica = core.compact_replica(self.replica);
+            let min_gc_version = match bounds.raises {
+                GcRaisePolicy::ToNewest => own_replica.max_version.max(own_replica.gc_version + 1),
+                GcRaisePolicy::ToAny => own_replica.gc_version + 1,
             };
-            let raises = least..=own.max_version;
-            deeds.extend(raises.map(|gc| (OwnerAction::RaiseGcVersion(gc), self.after_gc_raise(real, gc))));
+            let gc_versions = min_gc_version..=own_replica.max_version;
+            actions.extend(gc_versions.map(|gc_version| {
+                (OwnerAction::RaiseGcVersion(gc_version), self.after_gc_raise(core, gc_version))
+            }));
         }
-        let replica = real.expire_values(self.replica).replica_after;
+        let replica = core.expire_values(self.replica).replica_after;
         if replica != self.replica {
-            deeds.push((OwnerAction::ExpireValues, Self { replica, ..*self }));
+            actions.push((OwnerAction::ExpireValues, Self { replica, ..*self }));
         }
         if self.generation < bounds.lives {
-            deeds.push((OwnerAction::RestartWithState, self.after_restart_with_state(real)));
-            deeds.push((OwnerAction::RestartEmpty, self.after_empty_restart(real)));
+            actions.push((OwnerAction::RestartWithState, self.after_restart_with_state(core)));
+            actions.push((OwnerAction::RestartEmpty, self.after_empty_restart(core)));
         }
-        deeds
+        actions
     }
 
-    /// Writes `changes` as one version. `None` if they change nothing, or delete a key that is not there.
-    fn after_write(&self, real: &mut MemoizedCore, changes: [Option<KeyChange>; 2]) -> Option<Self> {
-        let own = real.replica(self.replica)?;
-        let absent = |(key, change): (&str, Option<KeyChange>)| {
-            change == Some(KeyChange::Delete) && own.entry(key).is_none_or(|entry| entry.value.is_none())
+    /// Returns the owner after writing `changes` as one version, or `None` if they are empty or delete a key
+    /// that has no value.
+    fn after_write(&self, core: &mut MemoizedCore, changes: [Option<KeyChange>; 2]) -> Option<Self> {
+        let own_replica = core.replica(self.replica)?;
+        let deletes_absent_key = |(key, change): (&str, Option<KeyChange>)| {
+            change == Some(KeyChange::Delete)
+                && own_replica.entry(key).is_none_or(|entry| entry.value.is_none())
         };
-        if changes == [None, None] || KEYS.into_iter().zip(changes).any(absent) {
+        if changes == [None, None] || KEYS.into_iter().zip(changes).any(deletes_absent_key) {
             return None;
         }
         let mut next = *self;
         let version = next.allocate_version();
-        let life = next.current_incarnation_mut();
-        let mut entries: Vec<_> = own.entries().map(|(key, entry)| (key.clone(), entry.clone())).collect();
-        for (key, change) in (0_u8..).zip(changes) {
+        let incarnation = next.current_incarnation_mut();
+        let mut entries: Vec<_> =
+            own_replica.entries().map(|(key, entry)| (key.clone(), entry.clone())).collect();
+        for (key_index, change) in (0_u8..).zip(changes) {
             let Some(change) = change else { continue };
-            let written = &mut life.keys[usize::from(key)];
-            written.latest_version = version;
-            written.delete_versions |= u16::from(change == KeyChange::Delete) << version;
-            written.expiring_versions |= u16::from(change == KeyChange::PutExpiring) << version;
-            let mark = WriteTag {
-                origin_generation: life.origin_generation,
+            let history = &mut incarnation.keys[usize::from(key_index)];
+            history.latest_version = version;
+            history.delete_versions |= u16::from(change == KeyChange::Delete) << version;
+            history.expiring_versions |= u16::from(change == KeyChange::PutExpiring) << version;
+            let tag = WriteTag {
+                origin_generation: incarnation.origin_generation,
                 version,
-                key_index: key,
+                key_index,
                 can_expire: change == KeyChange::PutExpiring,
             };
-            let value = (change != KeyChange::Delete).then(|| mark.to_value());
-            let expires = if mark.can_expire { MemoizedCore::EXPIRY_TIME } else { Moment::NEVER };
-            let key = Key::new(KEYS[usize::from(key)]).expect("it is a key");
-            entries.retain(|(other, _)| *other != key);
+            let value = (change != KeyChange::Delete).then(|| tag.to_value());
+            let expires = if tag.can_expire { MemoizedCore::EXPIRY_TIME } else { Moment::NEVER };
+            let key = Key::new(KEYS[usize::from(key_index)]).expect("it is a key");
+            entries.retain(|(existing_key, _)| *existing_key != key);
             entries.push((key, Entry { expires, ..Entry::new(value, Version(version.into())) }));
         }
-        life.both_key_versions |= u16::from(changes.iter().all(Option::is_some)) << version;
-        let generation = own.generation();
-        let gc = own.gc_version();
+        incarnation.both_key_versions |= u16::from(changes.iter().all(Option::is_some)) << version;
+        let generation = own_replica.generation();
+        let gc_version = own_replica.gc_version();
         next.replica =
-            real.intern_replica(Replica::restored(generation, Version(version.into()), gc, entries));
+            core.intern_replica(Replica::restored(generation, Version(version.into()), gc_version, entries));
         Some(next)
     }
 
-    fn after_gc_raise(&self, real: &mut MemoizedCore, gc: u8) -> Self {
+    fn after_gc_raise(&self, core: &mut MemoizedCore, gc_version: u8) -> Self {
         let mut next = *self;
         let version = Version(next.allocate_version().into());
-        let own = real.replica(self.replica).expect("the owner knows itself");
-        let entries: Vec<_> = own.entries().map(|(key, entry)| (key.clone(), entry.clone())).collect();
-        let raised = Replica::restored(own.generation(), version, Version(gc.into()), entries);
-        next.replica = real.intern_replica(raised);
+        let own_replica = core.replica(self.replica).expect("the owner knows itself");
+        let entries: Vec<_> =
+            own_replica.entries().map(|(key, entry)| (key.clone(), entry.clone())).collect();
+        let collected_replica =
+            Replica::restored(own_replica.generation(), version, Version(gc_version.into()), entries);
+        next.replica = core.intern_replica(collected_replica);
         next
     }
 
-    fn after_restart_with_state(&self, real: &mut MemoizedCore) -> Self {
+    fn after_restart_with_state(&self, core: &mut MemoizedCore) -> Self {
         let mut next = *self;
         next.generation += 1;
-        let own = real.compact_replica(self.replica);
-        let mut life = self.incarnations[usize::from(self.generation) - 1];
-        // An expired value counts as deleted, since no replica of the new life ever had it.
-        for (held, written) in own.keys.iter().zip(&mut life.keys) {
-            written.delete_versions |=
-                u16::from(held.visible_version().is_none() && written.latest_version > 0)
-                    << written.latest_version;
+        let own_replica = core.compact_replica(self.replica);
+        let mut incarnation = self.incarnations[usize::from(self.generation) - 1];
+        // An expired value counts as deleted, because no replica of the new incarnation ever held it.
+        for (entry, history) in own_replica.keys.iter().zip(&mut incarnation.keys) {
+            history.delete_versions |=
+                u16::from(entry.visible_version().is_none() && history.latest_version > 0)
+                    << history.latest_version;
         }
-        next.incarnations[usize::from(self.generation)] = life;
-        let replica = real.replica(self.replica).expect("the owner knows itself");
-        let shown = replica.entries().filter(|(_, entry)| entry.value.is_some());
-        let shown: Vec<_> = shown.map(|(key, entry)| (key.clone(), entry.clone())).collect();
+        next.incarnations[usize::from(self.generation)] = incarnation;
+        let replica = core.replica(self.replica).expect("the owner knows itself");
+        let visible_entries = replica.entries().filter(|(_, entry)| entry.value.is_some());
+        let visible_entries: Vec<_> =
+            visible_entries.map(|(key, entry)| (key.clone(), entry.clone())).collect();
         let generation = Generation(next.generation.into());
-        next.replica =
-            real.intern_replica(Replica::restored(generation, replica.max_version(), Version(0), shown));
+        next.replica = core.intern_replica(Replica::restored(
+            generation,
+            replica.max_version(),
+            Version(0),
+            visible_entries,
+        ));
         next
     }
 
-    fn after_empty_restart(&self, real: &mut MemoizedCore) -> Self {
+    fn after_empty_restart(&self, core: &mut MemoizedCore) -> Self {
         let mut next = *self;
         next.generation += 1;
         *next.current_incarnation_mut() =
             ModelIncarnation { origin_generation: next.generation, ..ModelIncarnation::default() };
-        next.replica = real.intern_replica(Replica::new(Generation(next.generation.into())));
+        next.replica = core.intern_replica(Replica::new(Generation(next.generation.into())));
         next
     }
 
@@ -248,25 +268,26 @@ impl ModelOwner {
 }
 
 impl ModelIncarnation {
-    /// Whether `version` changed both keys.
+    /// Returns whether the write at `version` changed both keys.
     pub(super) fn wrote_both_keys_at(&self, version: u8) -> bool {
         self.both_key_versions >> version & 1 == 1
     }
 }
 
 impl KeyHistory {
-    /// Whether `version` deleted the key.
+    /// Returns whether the write at `version` deleted the key.
     pub(super) fn was_deleted_at(&self, version: u8) -> bool {
         self.delete_versions >> version & 1 == 1
     }
 
-    /// Whether `version` wrote a value that can expire.
+    /// Returns whether the write at `version` set a value that can expire.
     pub(super) fn can_expire_at(&self, version: u8) -> bool {
         self.expiring_versions >> version & 1 == 1
     }
 
-    /// Whether the value that was written as `version` may be gone at a replica that knows everything up to `through`.
-    /// It can expire, it was deleted since, or it was written again with a value that can expire.
+    /// Returns whether the value written at `version` may be missing from a replica that has all versions up
+    /// to `through`. That is the case if the value can expire, or was since deleted or overwritten by a value
+    /// that can expire.
     pub(super) fn may_be_gone(&self, version: u8, through: u8) -> bool {
         self.can_expire_at(version)
             || (version + 1..=through)

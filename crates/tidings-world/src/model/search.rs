@@ -1,4 +1,7 @@
-//! The search: all states that can be reached, the nearest first.
+//! The model checker's breadth-first search over all reachable states.
+//!
+//! States are canonicalised by symmetry reduction, so that states that differ only in the order of nodes or
+//! in-flight deltas are visited once. Parent links give a shortest counterexample.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -11,10 +14,11 @@ use super::owner::{MAX_INCARNATIONS, ModelOwner, OwnerAction};
 use super::transition::{ModelNode, Transition};
 use super::{Bounds, Counterexample, Invariant, SearchResult, SearchStats};
 
-/// Goes through all states within `bounds`. It ends early only if a promise is broken.
+/// Explores all states within `bounds` and checks the invariants in each. Stops early only if an invariant is
+/// violated.
 ///
 /// # Panics
-/// If the bounds are wider than [`Bounds`] allows.
+/// If a value exceeds the limits documented in [`Bounds`].
 #[must_use]
 pub fn explore(bounds: Bounds) -> SearchResult {
     assert!(bounds.versions < 16 && bounds.delayed <= 2, "these bounds are too wide: {bounds:?}");
@@ -24,23 +28,28 @@ pub fn explore(bounds: Bounds) -> SearchResult {
         "these bounds are too wide: {bounds:?}"
     );
     let mut search = BreadthFirstSearch::new(bounds);
-    let broken = search.run();
+    let counterexample = search.run();
     let (replicas, deltas) = search.core.replica_and_delta_counts();
-    let unreadable = search.core.undecodable_deltas;
-    let tally = SearchStats { replicas: replicas as u64, deltas: deltas as u64, unreadable, ..search.stats };
+    let undecodable_deltas = search.core.undecodable_deltas;
+    let stats = SearchStats {
+        replicas: replicas as u64,
+        deltas: deltas as u64,
+        unreadable: undecodable_deltas,
+        ..search.stats
+    };
     let depth = search.path_to(search.states.len() - 1).len() - 1;
-    SearchResult { states: search.states.len(), depth, tally, broken }
+    SearchResult { states: search.states.len(), depth, tally: stats, broken: counterexample }
 }
 
-/// The most nodes beside the owner.
+/// The maximum number of nodes besides the owner.
 pub(super) const MAX_OTHER_NODES: usize = 3;
 
-/// The id of an owner with its memory.
+/// The id of an interned owner state, including its write history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct OwnerId(u32);
 
-/// A state of the search. The other nodes are sorted, and so are the delayed deltas, since their order makes no
-/// difference.
+/// One state of the model. In canonical form, the other nodes' replicas and the delayed deltas are sorted,
+/// because their order makes no difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct SearchState {
     owner: OwnerId,
@@ -48,7 +57,7 @@ struct SearchState {
     delayed_deltas: [DeltaId; 2],
 }
 
-/// Something that can happen in a state, and the state after it.
+/// A transition from some state, with the resulting state and any invariant that the transition violates.
 struct SearchStep {
     transition: Transition,
     next_state: SearchState,
@@ -63,22 +72,23 @@ struct BreadthFirstSearch {
     owner_actions_cache: HashMap<OwnerId, Rc<[(OwnerAction, OwnerId)]>, DeterministicBuildHasher>,
     pruned_owner_cache: HashMap<(OwnerId, u8), OwnerId, DeterministicBuildHasher>,
     states: Vec<SearchState>,
-    /// For each state, the state from which it was first reached.
+    /// For each state, the index of the state from which it was first reached.
     parent_indices: Vec<u32>,
     visited_states: HashSet<SearchState, DeterministicBuildHasher>,
     convergence_checked: HashSet<(ReplicaId, [ReplicaId; MAX_OTHER_NODES]), DeterministicBuildHasher>,
-    /// The first state in which not all nodes settle. It is told if nothing worse is found.
+    /// The counterexample for the first state that fails to converge. It is reported only if no other
+    /// invariant is violated.
     first_convergence_failure: Option<Counterexample>,
     stats: SearchStats,
 }
 
 impl BreadthFirstSearch {
     fn new(bounds: Bounds) -> Self {
-        let mut real = MemoizedCore::new(bounds);
-        let owner = ModelOwner::new(&mut real);
+        let mut core = MemoizedCore::new(bounds);
+        let owner = ModelOwner::new(&mut core);
         let mut search = Self {
             bounds,
-            core: real,
+            core,
             owners: Vec::new(),
             owner_ids: HashMap::default(),
             owner_actions_cache: HashMap::default(),
@@ -91,72 +101,73 @@ impl BreadthFirstSearch {
             stats: SearchStats::default(),
         };
         let owner = search.intern_owner(owner);
-        let start = SearchState {
+        let initial_state = SearchState {
             owner,
             other_replicas: [ReplicaId(0); MAX_OTHER_NODES],
             delayed_deltas: [DeltaId(0); 2],
         };
-        search.states.push(start);
+        search.states.push(initial_state);
         search.parent_indices.push(0);
-        search.visited_states.insert(start);
+        search.visited_states.insert(initial_state);
         search
     }
 
     fn run(&mut self) -> Option<Counterexample> {
         let mut steps = Vec::new();
-        let mut at = 0;
-        while at < self.states.len() {
-            let state = self.states[at];
+        let mut state_index = 0;
+        while state_index < self.states.len() {
+            let state = self.states[state_index];
             self.collect_successors(state, &mut steps);
             for step in steps.drain(..) {
                 self.count_step(state, &step);
-                if let Some(fault) = step.violation {
-                    return Some(self.build_counterexample(at, vec![step.transition], fault));
+                if let Some(violation) = step.violation {
+                    return Some(self.build_counterexample(state_index, vec![step.transition], violation));
                 }
                 if step.next_state == state {
                     continue;
                 }
-                let next = self.canonicalize(step.next_state);
-                if !self.visited_states.insert(next) {
+                let next_state = self.canonicalize(step.next_state);
+                if !self.visited_states.insert(next_state) {
                     continue;
                 }
-                self.states.push(next);
-                self.parent_indices.push(index_to_u32(at));
-                if let Err((happenings, fault)) = self.check_state(next) {
-                    let is_worst = fault.invariant != Invariant::Settles;
-                    let broken = self.build_counterexample(self.states.len() - 1, happenings, fault);
-                    if is_worst {
-                        return Some(broken);
+                self.states.push(next_state);
+                self.parent_indices.push(index_to_u32(state_index));
+                if let Err((transitions, violation)) = self.check_state(next_state) {
+                    let is_safety_violation = violation.invariant != Invariant::Settles;
+                    let counterexample =
+                        self.build_counterexample(self.states.len() - 1, transitions, violation);
+                    if is_safety_violation {
+                        return Some(counterexample);
                     }
-                    self.first_convergence_failure = Some(broken);
+                    self.first_convergence_failure = Some(counterexample);
                 }
             }
-            at += 1;
+            state_index += 1;
         }
         self.first_convergence_failure.take()
     }
 
-    /// All that can happen in `state`.
+    /// Appends every transition that is possible in `state` to `steps`.
     fn collect_successors(&mut self, state: SearchState, steps: &mut Vec<SearchStep>) {
-        for &(deed, owner) in &*self.owner_actions(state.owner) {
+        for &(action, owner) in &*self.owner_actions(state.owner) {
             steps.push(SearchStep {
-                transition: Transition::OwnerAction(deed),
+                transition: Transition::OwnerAction(action),
                 next_state: SearchState { owner, ..state },
                 violation: None,
             });
         }
         for from in std::iter::once(ModelNode::Owner).chain(self.other_nodes()) {
-            let tellings = self.core.sendable_deltas(self.replica_at(state, from));
-            for &delta in &*tellings {
+            let sendable_deltas = self.core.sendable_deltas(self.replica_at(state, from));
+            for &delta in &*sendable_deltas {
                 for to in (0..self.bounds.others).filter(|to| from != ModelNode::Other(*to)) {
-                    let heard = self.core.apply_delta(state.other_replicas[to], delta);
-                    let happening = Transition::DeliverImmediately { from, to, delta, result: heard };
-                    steps.push(self.replica_update_step(state, to, heard, happening));
+                    let result = self.core.apply_delta(state.other_replicas[to], delta);
+                    let transition = Transition::DeliverImmediately { from, to, delta, result };
+                    steps.push(self.replica_update_step(state, to, result, transition));
                 }
                 if state.can_delay_another(self.bounds.delayed) && !state.delayed_deltas.contains(&delta) {
-                    let happening = Transition::SendDelayed { from, delta };
+                    let transition = Transition::SendDelayed { from, delta };
                     steps.push(SearchStep {
-                        transition: happening,
+                        transition,
                         next_state: state.with_delayed_delta_replaced(DeltaId(0), delta),
                         violation: None,
                     });
@@ -165,35 +176,30 @@ impl BreadthFirstSearch {
         }
         for delta in state.delayed_deltas.into_iter().filter(|delta| *delta != DeltaId(0)) {
             for to in 0..self.bounds.others {
-                let heard = self.core.apply_delta(state.other_replicas[to], delta);
+                let result = self.core.apply_delta(state.other_replicas[to], delta);
                 steps.push(self.replica_update_step(
                     state,
                     to,
-                    heard,
-                    Transition::DeliverDelayed { to, delta, result: heard },
+                    result,
+                    Transition::DeliverDelayed { to, delta, result },
                 ));
             }
-            let next = state.with_delayed_delta_replaced(delta, DeltaId(0));
+            let next_state = state.with_delayed_delta_replaced(delta, DeltaId(0));
             steps.push(SearchStep {
                 transition: Transition::DropDelayed { delta },
-                next_state: next,
+                next_state,
                 violation: None,
             });
         }
-        for who in 0..self.bounds.others {
-            let heard = self.core.expire_values(state.other_replicas[who]);
-            if heard.replica_after != state.other_replicas[who] {
-                steps.push(self.replica_update_step(
-                    state,
-                    who,
-                    heard,
-                    Transition::ExpireValues { node: who },
-                ));
+        for node in 0..self.bounds.others {
+            let result = self.core.expire_values(state.other_replicas[node]);
+            if result.replica_after != state.other_replicas[node] {
+                steps.push(self.replica_update_step(state, node, result, Transition::ExpireValues { node }));
             }
-            let next = state.with_replica(who, ReplicaId(0));
+            let next_state = state.with_replica(node, ReplicaId(0));
             steps.push(SearchStep {
-                transition: Transition::RestartEmpty { node: who },
-                next_state: next,
+                transition: Transition::RestartEmpty { node },
+                next_state,
                 violation: None,
             });
         }
@@ -203,27 +209,27 @@ impl BreadthFirstSearch {
         &self,
         state: SearchState,
         to: usize,
-        heard: ApplyResult,
-        happening: Transition,
+        result: ApplyResult,
+        transition: Transition,
     ) -> SearchStep {
-        let fault = self.find_step_violation(self.owner(state.owner), state.other_replicas[to], heard);
-        SearchStep {
-            transition: happening,
-            next_state: state.with_replica(to, heard.replica_after),
-            violation: fault,
-        }
+        let violation = self.find_step_violation(self.owner(state.owner), state.other_replicas[to], result);
+        SearchStep { transition, next_state: state.with_replica(to, result.replica_after), violation }
     }
 
-    /// Checks what has to hold in `state`. An error has the steps that are needed to see it.
+    /// Checks all invariants of `state`. An error includes any further transitions that are needed to expose
+    /// the violation.
     fn check_state(&mut self, state: SearchState) -> Result<(), (Vec<Transition>, InvariantViolation)> {
         let owner = *self.owner(state.owner);
-        let others = state.other_replicas.iter().take(self.bounds.others);
-        let views: Vec<_> =
-            std::iter::once(&owner.replica).chain(others).map(|id| self.core.compact_replica(*id)).collect();
-        for (place, one) in views.iter().enumerate() {
-            check_replica(&owner, one).map_err(|fault| (Vec::new(), fault))?;
-            for other in &views[..place] {
-                check_replicas_agree(one, other).map_err(|fault| (Vec::new(), fault))?;
+        let other_replicas = state.other_replicas.iter().take(self.bounds.others);
+        let replicas: Vec<_> = std::iter::once(&owner.replica)
+            .chain(other_replicas)
+            .map(|id| self.core.compact_replica(*id))
+            .collect();
+        for (position, replica) in replicas.iter().enumerate() {
+            check_replica(&owner, replica).map_err(|violation| (Vec::new(), violation))?;
+            for earlier_replica in &replicas[..position] {
+                check_replicas_agree(replica, earlier_replica)
+                    .map_err(|violation| (Vec::new(), violation))?;
             }
         }
         if self.first_convergence_failure.is_some()
@@ -231,108 +237,121 @@ impl BreadthFirstSearch {
         {
             return Ok(());
         }
-        let mut happenings = Vec::new();
-        self.check_convergence(&owner, state.other_replicas, &mut happenings)
-            .map_err(|fault| (happenings, fault))
+        let mut transitions = Vec::new();
+        self.check_convergence(&owner, state.other_replicas, &mut transitions)
+            .map_err(|violation| (transitions, violation))
     }
 
-    /// Lets all nodes tell each other everything until nothing changes any more. Then all of them have to hold what the
-    /// owner holds.
+    /// Checks convergence: runs complete exchanges between all nodes until nothing changes, after which every
+    /// node must hold the owner's state. Appends the exchanges to `transitions`.
     fn check_convergence(
         &mut self,
         owner: &ModelOwner,
-        others: [ReplicaId; MAX_OTHER_NODES],
-        happenings: &mut Vec<Transition>,
+        other_replicas: [ReplicaId; MAX_OTHER_NODES],
+        transitions: &mut Vec<Transition>,
     ) -> Result<(), InvariantViolation> {
-        let fault = |what: &str| {
-            Err(InvariantViolation { invariant: Invariant::Settles, description: what.to_owned() })
+        let convergence_failure = |description: &str| {
+            Err(InvariantViolation { invariant: Invariant::Settles, description: description.to_owned() })
         };
-        let mut others = others[..self.bounds.others].to_vec();
-        let mut moved = true;
-        while moved {
-            moved = false;
-            // The owner comes last, so that nodes learn all they can from the others.
+        let mut other_replicas = other_replicas[..self.bounds.others].to_vec();
+        let mut has_changed = true;
+        while has_changed {
+            has_changed = false;
+            // The owner sends last, so that nodes first learn all they can from each other.
             for from in self.other_nodes().chain([ModelNode::Owner]) {
-                for to in (0..others.len()).filter(|to| from != ModelNode::Other(*to)) {
-                    let teller = match from {
+                for to in (0..other_replicas.len()).filter(|to| from != ModelNode::Other(*to)) {
+                    let sender = match from {
                         ModelNode::Owner => owner.replica,
-                        ModelNode::Other(other) => others[other],
+                        ModelNode::Other(index) => other_replicas[index],
                     };
-                    let Some((delta, heard)) = self.core.sync_replica(teller, others[to]) else { continue };
-                    happenings.push(Transition::DeliverImmediately { from, to, delta, result: heard });
-                    self.find_step_violation(owner, others[to], heard).map_or(Ok(()), Err)?;
-                    check_replica(owner, &self.core.compact_replica(heard.replica_after))?;
-                    if heard.outcome == DeltaOutcome::Gap {
-                        return fault("one is told what is of no use to it");
+                    let Some((delta, result)) = self.core.sync_replica(sender, other_replicas[to]) else {
+                        continue;
+                    };
+                    transitions.push(Transition::DeliverImmediately { from, to, delta, result });
+                    if let Some(violation) = self.find_step_violation(owner, other_replicas[to], result) {
+                        return Err(violation);
                     }
-                    moved |= heard.replica_after != others[to];
-                    others[to] = heard.replica_after;
+                    check_replica(owner, &self.core.compact_replica(result.replica_after))?;
+                    if result.outcome == DeltaOutcome::Gap {
+                        return convergence_failure("one is told what is of no use to it");
+                    }
+                    has_changed |= result.replica_after != other_replicas[to];
+                    other_replicas[to] = result.replica_after;
                 }
             }
         }
-        let own = self.core.expire_values(owner.replica).replica_after;
-        let equal = others.iter().all(|id| self.core.expire_values(*id).replica_after == own);
-        if equal { Ok(()) } else { fault("all told each other everything, and they differ") }
+        let owner_replica = self.core.expire_values(owner.replica).replica_after;
+        let has_converged =
+            other_replicas.iter().all(|id| self.core.expire_values(*id).replica_after == owner_replica);
+        if has_converged {
+            Ok(())
+        } else {
+            convergence_failure("all told each other everything, and they differ")
+        }
     }
 
-    /// What is wrong with a replica of this owner after it heard something.
+    /// Returns the invariant that is violated when the replica `receiver` changes as `result` describes, if
+    /// there is one.
     fn find_step_violation(
         &self,
         owner: &ModelOwner,
-        hearer: ReplicaId,
-        heard: ApplyResult,
+        receiver: ReplicaId,
+        result: ApplyResult,
     ) -> Option<InvariantViolation> {
-        let old = self.core.compact_replica(hearer);
-        let new = self.core.compact_replica(heard.replica_after);
-        let of_owner = || check_no_key_lost(owner, &old, &new, self.bounds.may_hide).err();
-        heard.violated_invariant.map(InvariantViolation::from_core_failure).or_else(of_owner)
+        let old = self.core.compact_replica(receiver);
+        let new = self.core.compact_replica(result.replica_after);
+        let check_history = || check_no_key_lost(owner, &old, &new, self.bounds.may_hide).err();
+        result.violated_invariant.map(InvariantViolation::from_core_failure).or_else(check_history)
     }
 
     fn other_nodes(&self) -> impl Iterator<Item = ModelNode> + use<> {
         (0..self.bounds.others).map(ModelNode::Other)
     }
 
-    /// `state` without what makes no difference: the order of nodes and deltas, and the memory of lives that none of
-    /// them is of.
+    /// Returns the canonical form of `state`, with nodes and delayed deltas sorted, and without the history
+    /// of incarnations that no replica or delta refers to.
     fn canonicalize(&mut self, mut state: SearchState) -> SearchState {
-        let mut lives = 0_u8;
+        let mut generation_mask = 0_u8;
         for id in state.other_replicas {
-            lives |= 1 << self.core.compact_replica(id).generation;
+            generation_mask |= 1 << self.core.compact_replica(id).generation;
         }
         for id in state.delayed_deltas.into_iter().filter(|id| *id != DeltaId(0)) {
-            lives |= 1 << self.core.delta(id).generation.0;
+            generation_mask |= 1 << self.core.delta(id).generation.0;
         }
-        state.owner = self.prune_owner_history(state.owner, lives);
+        state.owner = self.prune_owner_history(state.owner, generation_mask);
         state.other_replicas[..self.bounds.others].sort_unstable();
         state.delayed_deltas.sort_unstable();
         state
     }
 
-    /// The owner with the memory of its present life and of `lives` alone. Each generation is a bit of `lives`.
-    fn prune_owner_history(&mut self, owner: OwnerId, lives: u8) -> OwnerId {
-        if let Some(&known) = self.pruned_owner_cache.get(&(owner, lives)) {
-            return known;
+    /// Returns the id of `owner` with only the history of its current incarnation and of the generations
+    /// whose bits are set in `generation_mask`.
+    fn prune_owner_history(&mut self, owner: OwnerId, generation_mask: u8) -> OwnerId {
+        if let Some(&cached) = self.pruned_owner_cache.get(&(owner, generation_mask)) {
+            return cached;
         }
-        let rest = self.owner(owner).retain_incarnations(|generation| lives >> generation & 1 == 1);
-        let rest = self.intern_owner(rest);
-        self.pruned_owner_cache.insert((owner, lives), rest);
-        rest
+        let pruned =
+            self.owner(owner).retain_incarnations(|generation| generation_mask >> generation & 1 == 1);
+        let pruned = self.intern_owner(pruned);
+        self.pruned_owner_cache.insert((owner, generation_mask), pruned);
+        pruned
     }
 
     fn owner_actions(&mut self, owner: OwnerId) -> Rc<[(OwnerAction, OwnerId)]> {
-        if let Some(known) = self.owner_actions_cache.get(&owner) {
-            return Rc::clone(known);
+        if let Some(cached) = self.owner_actions_cache.get(&owner) {
+            return Rc::clone(cached);
         }
-        let deeds = self.owners[owner.0 as usize].possible_actions(&mut self.core, self.bounds);
-        let deeds: Rc<[_]> = deeds.into_iter().map(|(deed, next)| (deed, self.intern_owner(next))).collect();
-        self.owner_actions_cache.insert(owner, Rc::clone(&deeds));
-        deeds
+        let actions = self.owners[owner.0 as usize].possible_actions(&mut self.core, self.bounds);
+        let actions: Rc<[_]> =
+            actions.into_iter().map(|(action, next_owner)| (action, self.intern_owner(next_owner))).collect();
+        self.owner_actions_cache.insert(owner, Rc::clone(&actions));
+        actions
     }
 
     fn intern_owner(&mut self, owner: ModelOwner) -> OwnerId {
-        let next = OwnerId(index_to_u32(self.owners.len()));
-        let id = *self.owner_ids.entry(owner).or_insert(next);
-        if id == next {
+        let next_id = OwnerId(index_to_u32(self.owners.len()));
+        let id = *self.owner_ids.entry(owner).or_insert(next_id);
+        if id == next_id {
             self.owners.push(owner);
         }
         id
@@ -342,81 +361,90 @@ impl BreadthFirstSearch {
         &self.owners[id.0 as usize]
     }
 
-    fn replica_at(&self, state: SearchState, place: ModelNode) -> ReplicaId {
-        match place {
+    fn replica_at(&self, state: SearchState, node: ModelNode) -> ReplicaId {
+        match node {
             ModelNode::Owner => self.owner(state.owner).replica,
-            ModelNode::Other(other) => state.other_replicas[other],
+            ModelNode::Other(index) => state.other_replicas[index],
         }
     }
 
-    /// The states on the way from the start to the one at `place`.
-    fn path_to(&self, place: usize) -> Vec<usize> {
-        let mut way = vec![place];
-        while let Some(&last) = way.last().filter(|last| **last != 0) {
-            way.push(self.parent_indices[last] as usize);
+    /// Returns the indices of the states on the shortest path from the initial state to the state at
+    /// `state_index`.
+    fn path_to(&self, state_index: usize) -> Vec<usize> {
+        let mut path = vec![state_index];
+        while let Some(&last) = path.last().filter(|last| **last != 0) {
+            path.push(self.parent_indices[last] as usize);
         }
-        way.reverse();
-        way
+        path.reverse();
+        path
     }
 
-    /// Tells the steps to the state at `place`, and what happened there.
+    /// Builds a counterexample from the path to the state at `state_index`, followed by `final_transitions`.
     fn build_counterexample(
         &mut self,
-        place: usize,
-        last: Vec<Transition>,
-        InvariantViolation { invariant: promise, description: what }: InvariantViolation,
+        state_index: usize,
+        final_transitions: Vec<Transition>,
+        InvariantViolation { invariant, description }: InvariantViolation,
     ) -> Counterexample {
         let mut names = ["x", "y", "z"];
-        let mut story = Vec::new();
+        let mut descriptions = Vec::new();
         let mut steps = Vec::new();
-        for pair in self.path_to(place).windows(2) {
+        for pair in self.path_to(state_index).windows(2) {
             self.collect_successors(self.states[pair[0]], &mut steps);
             let goal = self.states[pair[1]];
             let step = steps.drain(..).find(|step| self.canonicalize(step.next_state) == goal);
-            let SearchStep { transition: happening, next_state: next, .. } =
-                step.expect("there is a step to each state");
-            story.push(happening.describe(&self.core, names));
-            // The next state is sorted by what the nodes hold. The names have to follow their nodes.
-            let mut places = [0, 1, 2];
-            places[..self.bounds.others].sort_by_key(|place| next.other_replicas[*place]);
-            names = places.map(|place| names[place]);
+            let SearchStep { transition, next_state, .. } = step.expect("there is a step to each state");
+            descriptions.push(transition.describe(&self.core, names));
+            // Canonicalisation sorts the nodes by replica, so the names must be permuted in the same way.
+            let mut permutation = [0, 1, 2];
+            permutation[..self.bounds.others].sort_by_key(|index| next_state.other_replicas[*index]);
+            names = permutation.map(|index| names[index]);
         }
-        story.extend(last.iter().map(|last| last.describe(&self.core, names)));
-        Counterexample { promise, what, story }
+        descriptions
+            .extend(final_transitions.iter().map(|transition| transition.describe(&self.core, names)));
+        Counterexample { promise: invariant, what: description, story: descriptions }
     }
 
     fn count_step(&mut self, state: SearchState, step: &SearchStep) {
         self.stats.steps += 1;
-        let (delta, to, heard, is_late) = match step.transition {
-            Transition::OwnerAction(deed) => return self.stats.count_owner_action(deed),
-            Transition::DeliverImmediately { delta, to, result: heard, .. } => (delta, to, heard, false),
-            Transition::DeliverDelayed { delta, to, result: heard } => (delta, to, heard, true),
-            Transition::ExpireValues { .. } => return self.stats.expiries += 1,
+        let (delta, to, result, is_delayed) = match step.transition {
+            Transition::OwnerAction(action) => {
+                self.stats.count_owner_action(action);
+                return;
+            }
+            Transition::DeliverImmediately { delta, to, result, .. } => (delta, to, result, false),
+            Transition::DeliverDelayed { delta, to, result } => (delta, to, result, true),
+            Transition::ExpireValues { .. } => {
+                self.stats.expiries += 1;
+                return;
+            }
             Transition::SendDelayed { .. }
             | Transition::DropDelayed { .. }
             | Transition::RestartEmpty { .. } => return,
         };
         let old = self.core.compact_replica(state.other_replicas[to]);
-        let new = self.core.compact_replica(heard.replica_after);
-        self.stats.count_delta(self.core.delta(delta), is_late, heard.outcome, old, new);
+        let new = self.core.compact_replica(result.replica_after);
+        self.stats.count_delta(self.core.delta(delta), is_delayed, result.outcome, old, new);
     }
 }
 
 impl SearchState {
-    fn with_replica(mut self, other: usize, replica: ReplicaId) -> Self {
-        self.other_replicas[other] = replica;
+    fn with_replica(mut self, node: usize, replica: ReplicaId) -> Self {
+        self.other_replicas[node] = replica;
         self
     }
 
-    /// Whether another delta can be delayed, if there can be `most`.
-    fn can_delay_another(&self, most: usize) -> bool {
-        self.delayed_deltas.iter().filter(|delta| **delta != DeltaId(0)).count() < most
+    /// Returns whether fewer than `max_delayed` deltas are in flight.
+    fn can_delay_another(&self, max_delayed: usize) -> bool {
+        self.delayed_deltas.iter().filter(|delta| **delta != DeltaId(0)).count() < max_delayed
     }
 
-    /// The same state with `new` on its way in the place of `old`.
+    /// Returns the state with the in-flight delta `old` replaced by `new`. `DeltaId(0)` stands for an empty
+    /// slot.
     fn with_delayed_delta_replaced(mut self, old: DeltaId, new: DeltaId) -> Self {
-        let place = self.delayed_deltas.iter().position(|delta| *delta == old).expect("it is on its way");
-        self.delayed_deltas[place] = new;
+        let slot =
+            self.delayed_deltas.iter().position(|delta| *delta == old).expect("the old delta is in flight");
+        self.delayed_deltas[slot] = new;
         self
     }
 }

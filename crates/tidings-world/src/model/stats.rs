@@ -1,58 +1,63 @@
-//! How often things happened in a search. This shows whether the search goes where it should.
+//! Coverage counters of the model checker. Tests use them to confirm that a search reaches the situations
+//! that it is meant to test.
 
 use tidings_core::{Delta, DeltaSpan};
 
 use super::memoized_core::{CompactEntry, CompactReplica, DeltaOutcome};
 use super::owner::{KeyChange, OwnerAction};
 
-/// How often things happened in a search.
+/// Counters of the situations that one run of the model checker encountered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SearchStats {
-    /// All steps, from all states.
+    /// The number of transitions tried, summed over all states.
     pub steps: u64,
-    /// Different replicas that occurred.
+    /// The number of distinct replicas that occurred.
     pub replicas: u64,
-    /// Different deltas that occurred.
+    /// The number of distinct deltas that occurred.
     pub deltas: u64,
-    /// Deltas that were taken.
+    /// The number of times that a delta was applied.
     pub taken: u64,
-    /// Resets that were taken.
+    /// The number of applied deltas that reset the replica.
     pub resets: u64,
-    /// Resets of a replica of the same incarnation. The node was away for longer than the tombstones were kept.
+    /// The number of resets within the same incarnation, which happen when a replica has fallen behind the
+    /// collected tombstones.
     pub caught_up: u64,
-    /// Deltas of a later incarnation that end below what was known of the earlier one.
+    /// The number of applied deltas of a later incarnation that end below the version known of the earlier
+    /// incarnation.
     pub fell_back: u64,
-    /// Deltas that were taken, and end below what their sender knew.
+    /// The number of applied deltas that were truncated before their sender's highest version.
     pub cut: u64,
-    /// Deltas that were taken, and replace a known incarnation by a later one.
+    /// The number of applied deltas that replaced a known incarnation with a later one.
     pub new_lives: u64,
-    /// Deltas of which nothing was taken, since they build upon something that is missing.
+    /// The number of deltas that could not be applied, because the receiver lacked the versions that they
+    /// build on.
     pub gaps: u64,
-    /// Deltas by which a value went.
+    /// The number of applied deltas that made a visible value disappear.
     pub gone: u64,
-    /// Delayed deltas that were taken.
+    /// The number of delayed deltas that were applied.
     pub late_taken: u64,
-    /// Delayed deltas that came too late: their receiver knew as much of the same incarnation.
+    /// The number of delayed deltas that were ignored, because the receiver already had those versions of the
+    /// same incarnation.
     pub overtaken: u64,
-    /// Delayed deltas of an earlier incarnation than the one that their receiver knew.
+    /// The number of delayed deltas that were ignored, because the receiver already knew a later incarnation.
     pub outlived: u64,
-    /// How often values expired.
+    /// The number of transitions in which values expired.
     pub expiries: u64,
-    /// Raises of `gc_version`.
+    /// The number of transitions in which the owner raised its `gc_version`.
     pub raises: u64,
-    /// Changes of both keys in one version.
+    /// The number of writes that changed both keys in one version.
     pub together: u64,
-    /// Incarnations that began with all that was there.
+    /// The number of restarts in which the owner kept its state.
     pub lives: u64,
-    /// Incarnations that began with nothing.
+    /// The number of restarts in which the owner lost its state.
     pub lives_anew: u64,
-    /// Deltas that were cut, and that the decoder refused.
+    /// The number of truncated deltas that the decoder rejected.
     pub unreadable: u64,
 }
 
 impl SearchStats {
-    pub(super) fn count_owner_action(&mut self, deed: OwnerAction) {
-        match deed {
+    pub(super) fn count_owner_action(&mut self, action: OwnerAction) {
+        match action {
             OwnerAction::Write(changes) => {
                 self.together += u64::from(changes.iter().all(Option::<KeyChange>::is_some));
             }
@@ -66,17 +71,21 @@ impl SearchStats {
     pub(super) fn count_delta(
         &mut self,
         delta: &Delta,
-        is_late: bool,
+        is_delayed: bool,
         outcome: DeltaOutcome,
         old: CompactReplica,
         new: CompactReplica,
     ) {
         match outcome {
-            DeltaOutcome::Applied => self.count_applied_delta(delta, is_late, old, new),
+            DeltaOutcome::Applied => self.count_applied_delta(delta, is_delayed, old, new),
             DeltaOutcome::Gap => self.gaps += 1,
-            DeltaOutcome::Ignored if is_late => {
-                let is_outlived = delta.generation.0 < u64::from(old.generation);
-                *(if is_outlived { &mut self.outlived } else { &mut self.overtaken }) += 1;
+            DeltaOutcome::Ignored if is_delayed => {
+                let is_earlier_incarnation = delta.generation.0 < u64::from(old.generation);
+                if is_earlier_incarnation {
+                    self.outlived += 1;
+                } else {
+                    self.overtaken += 1;
+                }
             }
             DeltaOutcome::Ignored => {}
         }
@@ -85,21 +94,24 @@ impl SearchStats {
     fn count_applied_delta(
         &mut self,
         delta: &Delta,
-        is_late: bool,
+        is_delayed: bool,
         old: CompactReplica,
         new: CompactReplica,
     ) {
-        let shown = |view: CompactReplica| view.keys.map(CompactEntry::visible_version);
-        let is_gone = |(old, new): (Option<u8>, Option<u8>)| old.is_some() && new.is_none();
+        let visible_versions = |replica: CompactReplica| replica.keys.map(CompactEntry::visible_version);
+        let has_disappeared = |(old_version, new_version): (Option<u8>, Option<u8>)| {
+            old_version.is_some() && new_version.is_none()
+        };
         let is_reset = delta.span == DeltaSpan::Reset;
-        let is_new_life = old.generation != 0 && old.generation < new.generation;
+        let is_new_incarnation = old.generation != 0 && old.generation < new.generation;
         self.taken += 1;
         self.resets += u64::from(is_reset);
         self.caught_up += u64::from(is_reset && old.generation == new.generation);
-        self.fell_back += u64::from(is_new_life && new.max_version < old.max_version);
+        self.fell_back += u64::from(is_new_incarnation && new.max_version < old.max_version);
         self.cut += u64::from(delta.through < delta.max);
-        self.new_lives += u64::from(is_new_life);
-        self.gone += u64::from(shown(old).into_iter().zip(shown(new)).any(is_gone));
-        self.late_taken += u64::from(is_late);
+        self.new_lives += u64::from(is_new_incarnation);
+        self.gone +=
+            u64::from(visible_versions(old).into_iter().zip(visible_versions(new)).any(has_disappeared));
+        self.late_taken += u64::from(is_delayed);
     }
 }

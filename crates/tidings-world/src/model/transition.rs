@@ -1,4 +1,4 @@
-//! The steps of a search, in words.
+//! The transitions of the model checker, and the descriptions with which they appear in a counterexample.
 
 use std::fmt::Write as _;
 
@@ -8,26 +8,26 @@ use super::memoized_core::{ApplyResult, CompactEntry, DeltaId, DeltaOutcome, Mem
 use super::owner::{KEYS, KeyChange, OwnerAction};
 use super::search::MAX_OTHER_NODES;
 
-/// Something that can happen in a search.
+/// One atomic change from a state of the model to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transition {
-    /// The owner does something.
+    /// The owner writes, collects tombstones, expires values or restarts.
     OwnerAction(OwnerAction),
-    /// A node tells another one something that arrives at once.
+    /// A node sends a delta that another node receives immediately.
     DeliverImmediately { from: ModelNode, to: usize, delta: DeltaId, result: ApplyResult },
-    /// A node sends something that is on its way for a while.
+    /// A node sends a delta that stays in flight.
     SendDelayed { from: ModelNode, delta: DeltaId },
-    /// A delayed delta arrives, and may arrive again.
+    /// An in-flight delta arrives at a node, and stays in flight so that it can arrive again.
     DeliverDelayed { to: usize, delta: DeltaId, result: ApplyResult },
-    /// A delayed delta is lost, or has arrived for the last time.
+    /// An in-flight delta is removed, because it is lost or has arrived for the last time.
     DropDelayed { delta: DeltaId },
-    /// At one of the other nodes, all values expire that can.
+    /// All expiring values expire at one of the other nodes.
     ExpireValues { node: usize },
-    /// One of the other nodes starts again, and knows nothing.
+    /// One of the other nodes restarts without its replica of the owner.
     RestartEmpty { node: usize },
 }
 
-/// The owner, or one of the other nodes.
+/// A node in the model: the owner, or one of the other nodes by its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ModelNode {
     Owner,
@@ -35,32 +35,33 @@ pub(super) enum ModelNode {
 }
 
 impl Transition {
-    /// This step in words. `names` are the names of the other nodes.
-    pub(super) fn describe(&self, real: &MemoizedCore, names: [&str; MAX_OTHER_NODES]) -> String {
-        let name = |place: ModelNode| match place {
+    /// Describes the transition for a counterexample. `names` holds the names of the nodes other than the
+    /// owner.
+    pub(super) fn describe(&self, core: &MemoizedCore, names: [&str; MAX_OTHER_NODES]) -> String {
+        let node_name = |node: ModelNode| match node {
             ModelNode::Owner => "the owner",
-            ModelNode::Other(other) => names[other],
+            ModelNode::Other(index) => names[index],
         };
         match *self {
-            Self::OwnerAction(deed) => format!("the owner {}", deed.describe()),
-            Self::DeliverImmediately { from, to, delta, result: heard } => {
-                let told = describe_delta(real.delta(delta));
-                let outcome = heard.outcome.describe();
-                format!("{} tells {} {told}: {outcome}", name(from), names[to])
+            Self::OwnerAction(action) => format!("the owner {}", action.describe()),
+            Self::DeliverImmediately { from, to, delta, result } => {
+                let delta_text = describe_delta(core.delta(delta));
+                let outcome = result.outcome.describe();
+                format!("{} tells {} {delta_text}: {outcome}", node_name(from), names[to])
             }
             Self::SendDelayed { from, delta } => {
-                format!("{} sends {}; it takes a while", name(from), describe_delta(real.delta(delta)))
+                format!("{} sends {}; it takes a while", node_name(from), describe_delta(core.delta(delta)))
             }
-            Self::DeliverDelayed { to, delta, result: heard } => {
-                let told = describe_delta(real.delta(delta));
-                let outcome = heard.outcome.describe();
-                format!("{} gets, late, {told}: {outcome}", names[to])
+            Self::DeliverDelayed { to, delta, result } => {
+                let delta_text = describe_delta(core.delta(delta));
+                let outcome = result.outcome.describe();
+                format!("{} gets, late, {delta_text}: {outcome}", names[to])
             }
             Self::DropDelayed { delta } => {
-                format!("on its way no more: {}", describe_delta(real.delta(delta)))
+                format!("on its way no more: {}", describe_delta(core.delta(delta)))
             }
-            Self::ExpireValues { node: who } => format!("at {} all expires that can", names[who]),
-            Self::RestartEmpty { node: who } => format!("{} starts again and knows nothing", names[who]),
+            Self::ExpireValues { node } => format!("at {} all expires that can", names[node]),
+            Self::RestartEmpty { node } => format!("{} starts again and knows nothing", names[node]),
         }
     }
 }
@@ -70,15 +71,15 @@ impl OwnerAction {
         match self {
             Self::Write([Some(KeyChange::Put), Some(KeyChange::Put)]) => "writes a and b together".to_owned(),
             Self::Write(changes) => {
-                let deeds = KEYS.iter().zip(changes).filter_map(|(key, change)| match change? {
+                let descriptions = KEYS.iter().zip(changes).filter_map(|(key, change)| match change? {
                     KeyChange::Put => Some(format!("writes {key}")),
                     KeyChange::PutExpiring => Some(format!("writes {key} for a time")),
                     KeyChange::Delete => Some(format!("deletes {key}")),
                 });
-                deeds.collect::<Vec<_>>().join(" and, together, ")
+                descriptions.collect::<Vec<_>>().join(" and, together, ")
             }
             Self::ExpireValues => "lets expire what can".to_owned(),
-            Self::RaiseGcVersion(gc) => format!("raises its gc_version to {gc}"),
+            Self::RaiseGcVersion(gc_version) => format!("raises its gc_version to {gc_version}"),
             Self::RestartWithState => "begins another life with all that it has".to_owned(),
             Self::RestartEmpty => "begins another life with nothing".to_owned(),
         }
@@ -97,27 +98,29 @@ impl DeltaOutcome {
 
 fn describe_delta(delta: &Delta) -> String {
     let Delta { generation, through, gc, max, .. } = delta;
-    let mut told = match &delta.span {
+    let mut text = match &delta.span {
         DeltaSpan::Forgotten(_) => format!("that life {generation} is forgotten"),
         DeltaSpan::Reset => format!("everything of life {generation}, through {through}, gc {gc}"),
         DeltaSpan::After(after) => {
             format!("life {generation} after {after} through {through} of {max}, gc {gc}")
         }
     };
-    told += " (";
-    for (place, (key, entry)) in delta.entries.iter().enumerate() {
-        let comma = if place > 0 { ", " } else { "" };
+    text += " (";
+    for (position, (key, entry)) in delta.entries.iter().enumerate() {
+        let separator = if position > 0 { ", " } else { "" };
         let _ = match CompactEntry::from_entry(entry) {
             CompactEntry::Absent => Ok(()),
-            CompactEntry::Tombstone(version) => write!(told, "{comma}{version}: no {key}"),
-            CompactEntry::Write(version, mark) if mark.version == version => {
-                write!(told, "{comma}{version}: {key}")
+            CompactEntry::Tombstone(version) => write!(text, "{separator}{version}: no {key}"),
+            CompactEntry::Write(version, tag) if tag.version == version => {
+                write!(text, "{separator}{version}: {key}")
             }
-            CompactEntry::Write(version, mark) => write!(told, "{comma}{version}: {key} of {}", mark.version),
+            CompactEntry::Write(version, tag) => {
+                write!(text, "{separator}{version}: {key} of {}", tag.version)
+            }
         };
     }
     if delta.entries.is_empty() {
-        told += "no entries";
+        text += "no entries";
     }
-    told + ")"
+    text + ")"
 }

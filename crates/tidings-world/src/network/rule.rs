@@ -1,5 +1,6 @@
-//! Rules: faults of some links, each for as long as its rule holds. If several rules concern a datagram, each does its
-//! part.
+//! Network rules, each of which injects one fault on a set of links until the rule is removed.
+//!
+//! If several rules match a datagram, all their effects apply. Burst loss follows the Gilbert-Elliott model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,23 +10,23 @@ use tidings_core::Rng;
 use super::{LinkEffects, PerMille, SentDatagram, StreamFault, sample_bernoulli, sample_uniform_duration};
 use crate::node::NodeIndex;
 
-/// The id of a rule that holds.
+/// The identifier of an active [`Rule`], which is needed to remove the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RuleId(pub(super) u64);
 
-/// A fault, and the links that have it.
+/// A network fault, together with the links that it affects.
 #[derive(Debug, Clone)]
 pub struct Rule {
-    /// The links.
+    /// The links that the fault affects.
     pub links: Links,
-    /// The fault.
+    /// The fault to inject on those links.
     pub trouble: LinkFault,
 }
 
-/// Links, each in one direction.
+/// A set of directed links between simulated nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Links {
-    /// All links.
+    /// Every link, in both directions.
     All,
     /// The links from a node in the first set to a node in the second one.
     FromTo(BTreeSet<NodeIndex>, BTreeSet<NodeIndex>),
@@ -33,59 +34,60 @@ pub enum Links {
     FromAny(BTreeSet<NodeIndex>),
     /// All links to these nodes.
     ToAny(BTreeSet<NodeIndex>),
-    /// The links between a node in the first set and a node in the second one, both ways.
+    /// The links between a node in the first set and a node in the second one, in both directions.
     Between(BTreeSet<NodeIndex>, BTreeSet<NodeIndex>),
-    /// The links between nodes that are more than `reach` places apart on a ring of `nodes` nodes. If `reach` is a
-    /// quarter of the ring or more, each node sees a majority, and no two nodes see the same one.
+    /// The links between nodes that are more than `reach` positions apart on a ring of `nodes` nodes. If
+    /// these links are cut and `reach` is at least a quarter of the ring, each node still reaches a majority,
+    /// but no two nodes reach the same majority.
     BeyondRing {
-        /// How many places apart two nodes may be and still reach each other.
+        /// The largest distance on the ring at which two nodes are unaffected.
         reach: usize,
-        /// How many nodes the ring has.
+        /// The number of nodes on the ring. Nodes with higher indices are unaffected.
         nodes: usize,
     },
 }
 
-/// A fault of a link.
+/// A fault that a [`Rule`] injects on network links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkFault {
-    /// Nothing comes through.
+    /// The link delivers neither datagrams nor stream data.
     Cut,
-    /// This share of datagrams is lost.
+    /// This fraction of datagrams is lost.
     Loss(PerMille),
-    /// Losses come in bursts. At each datagram, a link may turn bad, or well again. A bad link loses the share `loss`
-    /// (Gilbert 1960, Elliott 1963).
+    /// Datagrams are lost in bursts, as in the Gilbert-Elliott model (Gilbert 1960, Elliott 1963). With each
+    /// datagram, the link may switch between a good and a bad state, and only the bad state loses datagrams.
     Bursts {
-        /// How often a link that is well turns bad.
+        /// The probability per datagram that a link in the good state switches to the bad state.
         begins: PerMille,
-        /// How often a bad link turns well.
+        /// The probability per datagram that a link in the bad state switches to the good state.
         ends: PerMille,
-        /// The share of datagrams that a bad link loses.
+        /// The fraction of datagrams that are lost in the bad state.
         loss: PerMille,
     },
-    /// This share of datagrams arrives twice.
+    /// This fraction of datagrams is delivered twice.
     Duplicates(PerMille),
-    /// A share of datagrams is held back.
+    /// Some datagrams are delayed by a random time.
     Hold {
-        /// Which share.
+        /// The fraction of datagrams that are delayed.
         share: PerMille,
-        /// For how long at most.
+        /// The maximum extra delay.
         most: Duration,
     },
-    /// All datagrams are held back until a certain time. So the messages of a node wait while its clocks run on.
+    /// All datagrams are held back until a fixed time, while the nodes and their clocks keep running.
     Wait {
-        /// Until when, since the start of the simulation.
+        /// When the datagrams are released, measured from the start of the simulation.
         until: Duration,
     },
-    /// This share of datagrams is damaged: a bit is flipped, the end is lost, or noise takes its place.
+    /// This fraction of datagrams is corrupted by a flipped bit, truncation, or noise at the end.
     Damage(PerMille),
-    /// Datagrams of more bytes are lost.
+    /// Datagrams larger than this number of bytes are lost, as on a path with a small MTU.
     Largest(usize),
-    /// Streams have this fault.
+    /// Streams on the link have this fault. Datagrams are unaffected.
     Streams(StreamFault),
 }
 
 impl Links {
-    /// The links from any node in `from` to any node in `to`.
+    /// Returns the links from any node in `from` to any node in `to`.
     #[must_use]
     pub fn from_to(
         from: impl IntoIterator<Item = NodeIndex>,
@@ -94,37 +96,38 @@ impl Links {
         Self::FromTo(from.into_iter().collect(), to.into_iter().collect())
     }
 
-    /// The links between any node in `one` and any node in `other`, both ways.
+    /// Returns the links between any node in `side_a` and any node in `side_b`, in both directions.
     #[must_use]
     pub fn between(
-        one: impl IntoIterator<Item = NodeIndex>,
-        other: impl IntoIterator<Item = NodeIndex>,
+        side_a: impl IntoIterator<Item = NodeIndex>,
+        side_b: impl IntoIterator<Item = NodeIndex>,
     ) -> Self {
-        Self::Between(one.into_iter().collect(), other.into_iter().collect())
+        Self::Between(side_a.into_iter().collect(), side_b.into_iter().collect())
     }
 
     pub(crate) fn contains(&self, from: NodeIndex, to: NodeIndex) -> bool {
         match self {
             Self::All => true,
-            Self::FromTo(one, other) => one.contains(&from) && other.contains(&to),
-            Self::FromAny(ones) => ones.contains(&from),
-            Self::ToAny(ones) => ones.contains(&to),
-            Self::Between(one, other) => {
-                one.contains(&from) && other.contains(&to) || one.contains(&to) && other.contains(&from)
+            Self::FromTo(senders, receivers) => senders.contains(&from) && receivers.contains(&to),
+            Self::FromAny(senders) => senders.contains(&from),
+            Self::ToAny(receivers) => receivers.contains(&to),
+            Self::Between(side_a, side_b) => {
+                side_a.contains(&from) && side_b.contains(&to)
+                    || side_a.contains(&to) && side_b.contains(&from)
             }
             Self::BeyondRing { reach, nodes } => {
-                let apart = from.0.abs_diff(to.0);
-                from.0 < *nodes && to.0 < *nodes && apart.min(nodes - apart) > *reach
+                let distance = from.0.abs_diff(to.0);
+                from.0 < *nodes && to.0 < *nodes && distance.min(nodes - distance) > *reach
             }
         }
     }
 }
 
-/// A rule that holds, with its state.
+/// A rule that is in effect, with the per-link state that burst loss needs.
 #[derive(Debug, Clone)]
 pub(super) struct ActiveRule {
     rule: Rule,
-    /// Whether a link is in a burst of losses.
+    /// Whether each link, keyed by sender and receiver, is currently in a loss burst.
     is_in_loss_burst: BTreeMap<(NodeIndex, NodeIndex), bool>,
 }
 
@@ -145,27 +148,32 @@ impl ActiveRule {
         if let LinkFault::Streams(fault) = self.rule.trouble { Some(fault) } else { None }
     }
 
-    pub(super) fn apply_to_datagram(&mut self, rng: &mut Rng, sent: SentDatagram, verdict: &mut LinkEffects) {
-        let SentDatagram { sent_at: at, from, to, len } = sent;
+    pub(super) fn apply_to_datagram(
+        &mut self,
+        rng: &mut Rng,
+        datagram: SentDatagram,
+        effects: &mut LinkEffects,
+    ) {
+        let SentDatagram { sent_at, from, to, len } = datagram;
         match self.rule.trouble {
-            LinkFault::Cut => verdict.is_lost = true,
-            LinkFault::Loss(share) => verdict.is_lost |= sample_bernoulli(rng, share),
+            LinkFault::Cut => effects.is_lost = true,
+            LinkFault::Loss(probability) => effects.is_lost |= sample_bernoulli(rng, probability),
             LinkFault::Bursts { begins, ends, loss } => {
-                let bad = self.is_in_loss_burst.entry((from, to)).or_default();
-                *bad ^= sample_bernoulli(rng, if *bad { ends } else { begins });
-                verdict.is_lost |= *bad && sample_bernoulli(rng, loss);
+                let is_in_burst = self.is_in_loss_burst.entry((from, to)).or_default();
+                *is_in_burst ^= sample_bernoulli(rng, if *is_in_burst { ends } else { begins });
+                effects.is_lost |= *is_in_burst && sample_bernoulli(rng, loss);
             }
-            LinkFault::Duplicates(share) => verdict.is_duplicated |= sample_bernoulli(rng, share),
-            LinkFault::Hold { share, most } => {
-                if sample_bernoulli(rng, share) {
-                    verdict.extra_delay += sample_uniform_duration(rng, most);
+            LinkFault::Duplicates(probability) => effects.is_duplicated |= sample_bernoulli(rng, probability),
+            LinkFault::Hold { share: probability, most: max_delay } => {
+                if sample_bernoulli(rng, probability) {
+                    effects.extra_delay += sample_uniform_duration(rng, max_delay);
                 }
             }
             LinkFault::Wait { until } => {
-                verdict.extra_delay = verdict.extra_delay.max(until.saturating_sub(at));
+                effects.extra_delay = effects.extra_delay.max(until.saturating_sub(sent_at));
             }
-            LinkFault::Damage(share) => verdict.is_corrupted |= sample_bernoulli(rng, share),
-            LinkFault::Largest(most) => verdict.is_lost |= len > most,
+            LinkFault::Damage(probability) => effects.is_corrupted |= sample_bernoulli(rng, probability),
+            LinkFault::Largest(max_len) => effects.is_lost |= len > max_len,
             LinkFault::Streams(_) => {}
         }
     }
@@ -175,18 +183,18 @@ impl ActiveRule {
 mod tests {
     use super::*;
 
-    fn places(of: &[usize]) -> Vec<NodeIndex> {
-        of.iter().copied().map(NodeIndex).collect()
+    fn node_indices(numbers: &[usize]) -> Vec<NodeIndex> {
+        numbers.iter().copied().map(NodeIndex).collect()
     }
 
     #[test]
-    fn links_have_directions() {
-        let one_way = Links::from_to(places(&[1]), places(&[2, 3]));
+    fn links_match_only_their_nodes_and_directions() {
+        let one_way = Links::from_to(node_indices(&[1]), node_indices(&[2, 3]));
         assert!(
             one_way.contains(NodeIndex(1), NodeIndex(3)) && !one_way.contains(NodeIndex(3), NodeIndex(1))
         );
-        let both = Links::between(places(&[1]), places(&[2]));
-        assert!(both.contains(NodeIndex(1), NodeIndex(2)) && both.contains(NodeIndex(2), NodeIndex(1)));
+        let two_way = Links::between(node_indices(&[1]), node_indices(&[2]));
+        assert!(two_way.contains(NodeIndex(1), NodeIndex(2)) && two_way.contains(NodeIndex(2), NodeIndex(1)));
         // On a ring of five nodes, each node reaches its two neighbours.
         let ring = Links::BeyondRing { reach: 1, nodes: 5 };
         assert!(!ring.contains(NodeIndex(0), NodeIndex(4)) && ring.contains(NodeIndex(0), NodeIndex(2)));
@@ -194,22 +202,22 @@ mod tests {
     }
 
     #[test]
-    fn bursts_lose_as_much_as_they_say_and_in_a_row() {
+    fn burst_loss_has_the_expected_rate_and_burst_length() {
         let bursts = LinkFault::Bursts { begins: PerMille(50), ends: PerMille(200), loss: PerMille(1_000) };
         let mut rule = ActiveRule::new(Rule { links: Links::All, trouble: bursts });
         let mut rng = Rng::new(1);
-        let lost: Vec<bool> = (0..50_000)
+        let losses: Vec<bool> = (0..50_000)
             .map(|_| {
-                let mut verdict = LinkEffects::default();
-                let sent =
+                let mut effects = LinkEffects::default();
+                let datagram =
                     SentDatagram { sent_at: Duration::ZERO, from: NodeIndex(0), to: NodeIndex(1), len: 100 };
-                rule.apply_to_datagram(&mut rng, sent, &mut verdict);
-                verdict.is_lost
+                rule.apply_to_datagram(&mut rng, datagram, &mut effects);
+                effects.is_lost
             })
             .collect();
-        let all = lost.iter().filter(|lost| **lost).count();
-        let runs = lost.windows(2).filter(|pair| !pair[0] && pair[1]).count();
-        assert!((9_300..10_700).contains(&all), "a fifth of the time is bad: {all}");
-        assert!((4..7).contains(&(all / runs)), "five in a row: {}", all / runs);
+        let lost_count = losses.iter().filter(|is_lost| **is_lost).count();
+        let burst_count = losses.windows(2).filter(|pair| !pair[0] && pair[1]).count();
+        assert!((9_300..10_700).contains(&lost_count), "a fifth of the time is bad: {lost_count}");
+        assert!((4..7).contains(&(lost_count / burst_count)), "five in a row: {}", lost_count / burst_count);
     }
 }

@@ -1,4 +1,7 @@
-//! Finds the first moment after the latest disturbance at which all nodes agree.
+//! Measures the convergence time: how long after the latest disturbance all running nodes first agree.
+//!
+//! Checking every node after every step would be slow, so the tracker watches one node that is known to be
+//! behind.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,8 +26,8 @@ impl ConvergenceTracker {
         self.check_converged(sim);
     }
 
-    pub(super) fn on_step(&mut self, sim: &Simulation, place: NodeIndex) {
-        if self.straggler == Some(place) {
+    pub(super) fn on_step(&mut self, sim: &Simulation, node_index: NodeIndex) {
+        if self.straggler == Some(node_index) {
             self.check_converged(sim);
         }
     }
@@ -34,53 +37,61 @@ impl ConvergenceTracker {
             return;
         }
         let running = sim.running_nodes();
-        // The nodes before the last straggler were up to date a moment ago, so they are checked last.
+        // The nodes before the last straggler were up to date at the previous check, so they are checked
+        // last.
         let (earlier, later) =
-            running.split_at(running.partition_point(|&place| Some(place) < self.straggler));
-        self.straggler = later.iter().chain(earlier).copied().find(|&place| is_behind(sim, place, &running));
+            running.split_at(running.partition_point(|&node_index| Some(node_index) < self.straggler));
+        self.straggler =
+            later.iter().chain(earlier).copied().find(|&node_index| is_behind(sim, node_index, &running));
         if self.straggler.is_none() && !running.is_empty() {
             self.result = Some(Convergence { after: self.disturbance, took: sim.now() - self.disturbed_at });
         }
     }
 }
 
-/// Whether `place` has a wrong view of some node, or a change of its own that is not complete.
-fn is_behind(sim: &Simulation, place: NodeIndex, running: &[NodeIndex]) -> bool {
-    let core = sim.core(place);
+/// Returns whether a node has an outdated view of some other node, an unsaved write, or an unfinished change
+/// request.
+fn is_behind(sim: &Simulation, node_index: NodeIndex, running: &[NodeIndex]) -> bool {
+    let core = sim.core(node_index);
     let is_current = |&owner: &NodeIndex| {
-        owner == place
+        owner == node_index
             || (core.member_state(sim.id(owner)) == Some(MemberState::Live)
-                && sim.replica_revision(place, owner) == sim.replica_revision(owner, owner))
+                && sim.replica_revision(node_index, owner) == sim.replica_revision(owner, owner))
     };
     let sees_stopped_node_as_live = || {
-        let live = core
+        let live_peers = core
             .node_ids()
             .iter()
-            .filter(|&&id| id != sim.id(place) && core.member_state(id) == Some(MemberState::Live));
-        live.count() >= running.len()
+            .filter(|&&id| id != sim.id(node_index) && core.member_state(id) == Some(MemberState::Live));
+        live_peers.count() >= running.len()
     };
     !running.iter().all(is_current)
         || sees_stopped_node_as_live()
         || core.pending_persist_mark().is_some()
-        || core.bookkeeping_stats(sim.nodes[place.0].local_moment(sim.now)).requests > 0
+        || core.bookkeeping_stats(sim.nodes[node_index.0].local_moment(sim.now)).requests > 0
 }
 
 impl Simulation {
-    /// Groups the running nodes so that no node knows a node of another group.
+    /// Returns the islands of the cluster: the groups of running nodes in which no node knows a node of
+    /// another group.
     pub(crate) fn islands(&self) -> Vec<Vec<NodeIndex>> {
-        let knows = |one: NodeIndex, other: NodeIndex| self.core(one).member_state(self.id(other)).is_some();
+        let knows_node = |viewer: NodeIndex, subject: NodeIndex| {
+            self.core(viewer).member_state(self.id(subject)).is_some()
+        };
         let mut unassigned: BTreeSet<NodeIndex> = self.running_nodes().into_iter().collect();
         let mut islands = Vec::new();
-        while let Some(first) = unassigned.pop_first() {
-            let mut island = vec![first];
-            let mut next = 0;
-            while let Some(&member) = island.get(next) {
-                unassigned.retain(|&other| {
-                    let is_linked = knows(member, other) || knows(other, member);
-                    island.extend(is_linked.then_some(other));
+        while let Some(first_node) = unassigned.pop_first() {
+            let mut island = vec![first_node];
+            let mut next_position = 0;
+            while let Some(&member) = island.get(next_position) {
+                unassigned.retain(|&candidate| {
+                    let is_linked = knows_node(member, candidate) || knows_node(candidate, member);
+                    if is_linked {
+                        island.push(candidate);
+                    }
                     !is_linked
                 });
-                next += 1;
+                next_position += 1;
             }
             island.sort_unstable();
             islands.push(island);

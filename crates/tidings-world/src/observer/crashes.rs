@@ -1,4 +1,7 @@
-//! Measures how soon crashes are detected, and which running nodes are marked as unreachable.
+//! Measures failure detection: how soon crashes are detected, and which nodes are marked as unreachable while
+//! running.
+//!
+//! The results go into the run's [`Measurements`](super::Measurements).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +12,9 @@ use crate::{NodeIndex, Simulation};
 
 #[derive(Debug, Default)]
 pub(super) struct CrashTracker {
-    /// Each crash, with the nodes that have not detected it.
+    /// Each crash, with the nodes that have not detected it yet.
     crashes: Vec<(CrashDetection, BTreeSet<NodeIndex>)>,
-    /// The index of the crash of each node that is still down.
+    /// For each node that is still down, the index of its entry in `crashes`.
     crash_index_by_node: BTreeMap<NodeId, usize>,
     pub(super) falsely_convicted: BTreeSet<NodeIndex>,
 }
@@ -19,46 +22,48 @@ pub(super) struct CrashTracker {
 impl CrashTracker {
     pub(super) fn on_crash(&mut self, sim: &Simulation, node: NodeIndex) {
         let id = sim.id(node);
-        let mut unaware: BTreeSet<_> = sim.running_nodes().into_iter().collect();
-        unaware.retain(|&place| {
-            sim.id(place) != id && sim.core(place).member_state(id) == Some(MemberState::Live)
+        let mut unaware_nodes: BTreeSet<_> = sim.running_nodes().into_iter().collect();
+        unaware_nodes.retain(|&node_index| {
+            sim.id(node_index) != id && sim.core(node_index).member_state(id) == Some(MemberState::Live)
         });
         self.crash_index_by_node.insert(id, self.crashes.len());
-        self.crashes.push((CrashDetection { node, at: sim.now(), detected_by: 0, took: None }, unaware));
+        self.crashes
+            .push((CrashDetection { node, at: sim.now(), detected_by: 0, took: None }, unaware_nodes));
     }
 
     pub(super) fn on_start(&mut self, id: NodeId) {
         self.crash_index_by_node.remove(&id);
     }
 
-    pub(super) fn on_stop(&mut self, place: NodeIndex) {
-        for &index in self.crash_index_by_node.values() {
-            self.crashes[index].1.remove(&place);
+    pub(super) fn on_stop(&mut self, node_index: NodeIndex) {
+        for &crash_index in self.crash_index_by_node.values() {
+            self.crashes[crash_index].1.remove(&node_index);
         }
     }
 
-    pub(super) fn on_event(&mut self, sim: &Simulation, place: NodeIndex, event: &Event) {
+    pub(super) fn on_event(&mut self, sim: &Simulation, node_index: NodeIndex, event: &Event) {
         if !matches!(event.kind, EventKind::Unreachable { .. }) {
             return;
         }
         let id = event.node.id();
-        if let Some(&index) = self.crash_index_by_node.get(&id) {
-            let (crash, unaware) = &mut self.crashes[index];
-            if unaware.remove(&place) {
+        if let Some(&crash_index) = self.crash_index_by_node.get(&id) {
+            let (crash, unaware_nodes) = &mut self.crashes[crash_index];
+            if unaware_nodes.remove(&node_index) {
                 crash.detected_by += 1;
                 crash.took = Some(sim.now() - crash.at);
             }
         }
-        let is_marked =
-            |&other: &NodeIndex| sim.id(other) == id && sim.core(other).generation() == event.generation;
-        self.falsely_convicted.extend(sim.running_nodes().into_iter().find(is_marked));
+        let is_convicted_process = |&candidate: &NodeIndex| {
+            sim.id(candidate) == id && sim.core(candidate).generation() == event.generation
+        };
+        self.falsely_convicted.extend(sim.running_nodes().into_iter().find(is_convicted_process));
     }
 
     pub(super) fn finish(self) -> Vec<CrashDetection> {
-        let finish = |(crash, unaware): (CrashDetection, BTreeSet<NodeIndex>)| CrashDetection {
-            took: crash.took.filter(|_| unaware.is_empty()),
+        let to_detection = |(crash, unaware_nodes): (CrashDetection, BTreeSet<NodeIndex>)| CrashDetection {
+            took: crash.took.filter(|_| unaware_nodes.is_empty()),
             ..crash
         };
-        self.crashes.into_iter().map(finish).collect()
+        self.crashes.into_iter().map(to_detection).collect()
     }
 }

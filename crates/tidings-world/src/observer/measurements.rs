@@ -1,4 +1,5 @@
-//! What an observed run measured.
+//! The results that the observer reports for a scenario run: convergence, write propagation, crash detection
+//! and traffic.
 
 use std::time::Duration;
 
@@ -6,27 +7,29 @@ use tidings_core::{RequestOutcome, RoundTargets, UnansweredReason};
 
 use crate::{NodeIndex, TrafficCounts};
 
-/// How a cluster behaved during a scenario. All times are simulated.
+/// The measured behaviour of a cluster during one scenario run. All times are simulated.
 #[derive(Debug, Clone, PartialEq, Default)]
 #[non_exhaustive]
 pub struct Measurements {
-    /// When the cluster converged. `None` if it did not, or if a broken promise ended the run.
+    /// How long the cluster took to converge, or `None` if it did not converge or a violated promise ended
+    /// the run.
     pub convergence: Option<Convergence>,
     /// The groups of running nodes that did not know each other at the end. Empty if there was only one group.
     pub islands: Vec<Vec<NodeIndex>>,
-    /// How many nodes were running at the end.
+    /// The number of nodes that were running at the end.
     pub running: usize,
-    /// The sets and deletes of the scenario, in order of time.
+    /// The propagation of each set and delete in the scenario, in chronological order.
     pub writes: Vec<WriteSpread>,
-    /// The change requests, in order of time.
+    /// The result of each change request, in chronological order.
     pub requests: Vec<RequestResult>,
-    /// The crashes, in order of time.
+    /// The detection of each crash, in chronological order.
     pub crashes: Vec<CrashDetection>,
-    /// How many nodes were marked as unreachable by some node while they were running.
+    /// The number of nodes that some peer marked as unreachable while they were running.
     pub marked_while_running: usize,
     /// The traffic of the whole run.
     pub traffic: Traffic,
-    /// The traffic of the last thirty intervals, in which nothing changes. `None` if the run did not get that far.
+    /// The traffic of the idle cluster during the last thirty intervals, or `None` if the run ended before
+    /// that.
     pub at_rest: Option<Traffic>,
 }
 
@@ -49,7 +52,8 @@ pub enum Disturbance {
     FaultEnd,
 }
 
-/// How soon all running nodes held the same state, saw each other as live, and saw no stopped node as live.
+/// The time until all running nodes held the same state, considered each other live, and considered no
+/// stopped node live.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Convergence {
@@ -59,78 +63,83 @@ pub struct Convergence {
     pub took: Duration,
 }
 
-/// How one write spread to the other nodes that were running when it was made.
+/// The propagation of one write to the other nodes that were running when it was made.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct WriteSpread {
-    /// The node that wrote.
+    /// The node that made the write.
     pub owner: NodeIndex,
-    /// The key, or the first of several keys.
+    /// The written key, or the first key if the write changed several.
     pub key: String,
-    /// When it was written.
+    /// When the write was made, measured from the start of the simulation.
     pub at: Duration,
-    /// How many nodes first received it in a rumor, or by asking for what a rumor offered.
+    /// The number of nodes that first received the write in a rumor, or by requesting it after a rumor
+    /// offered it.
     pub by_rumor: usize,
-    /// How many nodes first received it in an exchange, or in a transfer of large state.
+    /// The number of nodes that first received the write in a gossip exchange or a transfer of large state.
     pub by_anti_entropy: usize,
-    /// How many nodes never received it. Nodes that stopped before it could reach them are not counted.
+    /// The number of nodes that never received the write, not counting nodes that stopped before it reached
+    /// them.
     pub missing: usize,
-    /// How long it took to reach the last node. `None` if some node never received it, or none did.
+    /// The time that the write took to reach the last node, or `None` if any node missed it or there was no
+    /// receiver.
     pub took: Option<Duration>,
-    /// All traffic of the cluster during that time.
+    /// The traffic of the whole cluster while the write was spreading, or `None` if `took` is `None`.
     pub traffic: Option<Traffic>,
 }
 
-/// What became of a change request.
+/// The result of one change request, in which a node asked another node to change one of its keys.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct RequestResult {
-    /// The node that asked.
+    /// The node that sent the request.
     pub requester: NodeIndex,
     /// The owner of the key.
     pub owner: NodeIndex,
-    /// The key.
+    /// The key to be changed.
     pub key: String,
-    /// The answer. `None` if the requester crashed, or the run ended, before there was one.
+    /// The outcome of the request, or `None` if the requester crashed or the run ended before there was one.
     pub answer: Option<Result<RequestOutcome, UnansweredReason>>,
 }
 
-/// How a crash was detected by the nodes that saw the crashed node as live.
+/// The detection of one crash by the nodes that considered the crashed node live at the time.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct CrashDetection {
     /// The node that crashed.
     pub node: NodeIndex,
-    /// When it crashed.
+    /// When the node crashed, measured from the start of the simulation.
     pub at: Duration,
-    /// How many nodes marked it as unreachable before it restarted.
+    /// The number of nodes that marked the crashed node as unreachable before it restarted.
     pub detected_by: usize,
-    /// How long the last of them took. `None` unless all nodes that kept running detected the crash.
+    /// The time from the crash until the last node detected it, or `None` unless all nodes that kept running
+    /// detected it.
     pub took: Option<Duration>,
 }
 
-/// What all nodes together sent during some time.
+/// The combined traffic of all nodes during a period of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 #[non_exhaustive]
 pub struct Traffic {
-    /// The messages and their bytes.
+    /// The number of messages of each type, and their total size.
     pub counts: TrafficCounts,
-    /// How many of [`TrafficCounts::syns`] were PULLs.
+    /// The number of PULLs among [`TrafficCounts::syns`].
     pub pulls: u64,
-    /// The gossip rounds and their targets.
+    /// The number of gossip rounds, and how often they contacted a live node, an unreachable node or a seed.
     pub targets: RoundTargets,
-    /// How long the nodes ran, summed over all nodes.
+    /// The running time during the period, summed over all nodes.
     pub uptime: Duration,
 }
 
 impl Traffic {
-    /// The datagrams that an average node sent per second. `None` if no time passed.
+    /// Returns the average number of datagrams sent per node and second, or `None` if `uptime` is zero.
     #[must_use]
     pub fn messages_per_node_second(&self) -> Option<f64> {
         self.per_node_second(self.counts.messages())
     }
 
-    /// The bytes that an average node sent per second, in datagrams and on streams. `None` if no time passed.
+    /// Returns the average number of bytes sent per node and second, in datagrams and on streams, or `None`
+    /// if `uptime` is zero.
     #[must_use]
     pub fn bytes_per_node_second(&self) -> Option<f64> {
         self.per_node_second(self.counts.bytes + self.counts.stream_bytes)
@@ -140,7 +149,7 @@ impl Traffic {
         (!self.uptime.is_zero()).then(|| total as f64 / self.uptime.as_secs_f64())
     }
 
-    /// What was added since the totals were `earlier`.
+    /// Returns the traffic since the `earlier` totals were recorded.
     pub(super) fn since(self, earlier: Self) -> Self {
         let mut targets = self.targets;
         targets.rounds -= earlier.targets.rounds;

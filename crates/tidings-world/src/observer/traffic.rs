@@ -1,4 +1,6 @@
-//! Sums up messages, rounds and uptime across restarts.
+//! Totals the messages, gossip rounds and uptime of all nodes, including processes that have since stopped.
+//!
+//! It also samples the totals during the convergence phase, to measure the traffic of an idle cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -8,7 +10,8 @@ use tidings_core::{Body, Message};
 use super::Traffic;
 use crate::{NodeIndex, Simulation};
 
-/// Over how many intervals the traffic at rest is measured. The calm ends with at least twice as many quiet ones.
+/// The number of intervals over which idle traffic is measured. The convergence phase ends with at least
+/// twice as many idle intervals.
 const IDLE_SAMPLE_INTERVALS: usize = 30;
 
 #[derive(Debug, Default)]
@@ -18,7 +21,7 @@ pub(crate) struct TrafficMeter {
     started_at: BTreeMap<NodeIndex, Duration>,
     /// The rounds and uptime of the processes that have stopped.
     stopped_totals: Traffic,
-    /// The totals after each of the latest calm intervals.
+    /// The totals after each of the most recent intervals of the convergence phase, oldest first.
     samples: VecDeque<Traffic>,
 }
 
@@ -27,13 +30,13 @@ impl TrafficMeter {
         self.pulls += u64::from(matches!(&message.body, Body::Syn(syn) if syn.is_pull));
     }
 
-    pub(super) fn on_start(&mut self, sim: &Simulation, place: NodeIndex) {
-        self.started_at.insert(place, sim.now());
+    pub(super) fn on_start(&mut self, sim: &Simulation, node_index: NodeIndex) {
+        self.started_at.insert(node_index, sim.now());
     }
 
-    pub(super) fn on_stop(&mut self, sim: &Simulation, place: NodeIndex) {
-        if let Some(started) = self.started_at.remove(&place) {
-            add_rounds_and_uptime(&mut self.stopped_totals, sim, place, started);
+    pub(super) fn on_stop(&mut self, sim: &Simulation, node_index: NodeIndex) {
+        if let Some(started_at) = self.started_at.remove(&node_index) {
+            add_rounds_and_uptime(&mut self.stopped_totals, sim, node_index, started_at);
         }
     }
 
@@ -44,11 +47,11 @@ impl TrafficMeter {
         }
     }
 
-    /// The traffic since the start of the simulation.
+    /// Returns the traffic since the start of the simulation.
     pub(super) fn total(&self, sim: &Simulation) -> Traffic {
         let mut total = Traffic { counts: sim.counts(), pulls: self.pulls, ..self.stopped_totals };
-        for (&place, &started) in &self.started_at {
-            add_rounds_and_uptime(&mut total, sim, place, started);
+        for (&node_index, &started_at) in &self.started_at {
+            add_rounds_and_uptime(&mut total, sim, node_index, started_at);
         }
         total
     }
@@ -58,11 +61,11 @@ impl TrafficMeter {
     }
 }
 
-fn add_rounds_and_uptime(total: &mut Traffic, sim: &Simulation, place: NodeIndex, started: Duration) {
-    let targets = sim.core(place).round_targets();
+fn add_rounds_and_uptime(total: &mut Traffic, sim: &Simulation, node_index: NodeIndex, started_at: Duration) {
+    let targets = sim.core(node_index).round_targets();
     total.targets.rounds += targets.rounds;
     total.targets.live += targets.live;
     total.targets.unreachable += targets.unreachable;
     total.targets.seed += targets.seed;
-    total.uptime += sim.now() - started;
+    total.uptime += sim.now() - started_at;
 }

@@ -1,4 +1,6 @@
-//! Follows each write until it has reached the other nodes.
+//! Measures write propagation by tracking each write until it has reached all other running nodes.
+//!
+//! For each receiver, it records whether the write arrived by rumor or by anti-entropy.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,7 @@ use crate::{NodeIndex, Simulation};
 pub(crate) struct AcceptedWrite {
     pub(crate) owner: NodeIndex,
     pub(crate) key: String,
-    /// `None` for a delete.
+    /// The written value, or `None` for a delete.
     pub(crate) value: Option<Value>,
     pub(crate) version: Version,
 }
@@ -30,21 +32,21 @@ struct TrackedWrite {
 #[derive(Debug, Default)]
 pub(super) struct WriteTracker {
     writes: Vec<TrackedWrite>,
-    /// The indices of the writes that each node still lacks.
+    /// For each node, the indices in `writes` of the writes that it has not received yet.
     missing_writes_by_node: BTreeMap<NodeIndex, Vec<usize>>,
 }
 
 impl WriteTracker {
-    pub(super) fn on_write(&mut self, sim: &Simulation, meter: &TrafficMeter, written: AcceptedWrite) {
-        let owner = sim.id(written.owner);
+    pub(super) fn on_write(&mut self, sim: &Simulation, meter: &TrafficMeter, write: AcceptedWrite) {
+        let owner = sim.id(write.owner);
         let mut missing = 0;
-        for place in sim.running_nodes().into_iter().filter(|&place| sim.id(place) != owner) {
-            self.missing_writes_by_node.entry(place).or_default().push(self.writes.len());
+        for node_index in sim.running_nodes().into_iter().filter(|&node_index| sim.id(node_index) != owner) {
+            self.missing_writes_by_node.entry(node_index).or_default().push(self.writes.len());
             missing += 1;
         }
         let spread = WriteSpread {
-            owner: written.owner,
-            key: written.key.clone(),
+            owner: write.owner,
+            key: write.key.clone(),
             at: sim.now(),
             by_rumor: 0,
             by_anti_entropy: 0,
@@ -52,28 +54,28 @@ impl WriteTracker {
             took: None,
             traffic: None,
         };
-        let generation = sim.core(written.owner).generation();
+        let generation = sim.core(write.owner).generation();
         self.writes.push(TrackedWrite {
             owner,
             generation,
-            accepted: written,
+            accepted: write,
             traffic_before: meter.total(sim),
             spread,
         });
     }
 
-    /// Records the writes that `place` has just received.
+    /// Records which of the tracked writes the node at `node_index` received in its last step.
     pub(super) fn on_step(
         &mut self,
         sim: &Simulation,
         meter: &TrafficMeter,
-        place: NodeIndex,
+        node_index: NodeIndex,
         is_rumor: bool,
     ) {
-        let Some(lacking) = self.missing_writes_by_node.get_mut(&place) else { return };
-        lacking.retain(|&index| {
-            let write = &mut self.writes[index];
-            if !write.is_held_by(sim.core(place)) {
+        let Some(missing_writes) = self.missing_writes_by_node.get_mut(&node_index) else { return };
+        missing_writes.retain(|&write_index| {
+            let write = &mut self.writes[write_index];
+            if !write.is_held_by(sim.core(node_index)) {
                 return true;
             }
             write.spread.missing -= 1;
@@ -88,18 +90,18 @@ impl WriteTracker {
         });
     }
 
-    pub(super) fn on_stop(&mut self, place: NodeIndex) {
-        for index in self.missing_writes_by_node.remove(&place).unwrap_or_default() {
-            self.writes[index].spread.missing -= 1;
+    pub(super) fn on_stop(&mut self, node_index: NodeIndex) {
+        for write_index in self.missing_writes_by_node.remove(&node_index).unwrap_or_default() {
+            self.writes[write_index].spread.missing -= 1;
         }
     }
 
     pub(super) fn finish(self) -> Vec<WriteSpread> {
-        let finish = |TrackedWrite { spread, .. }| match spread.missing {
+        let to_spread = |TrackedWrite { spread, .. }| match spread.missing {
             0 => spread,
             _ => WriteSpread { took: None, traffic: None, ..spread },
         };
-        self.writes.into_iter().map(finish).collect()
+        self.writes.into_iter().map(to_spread).collect()
     }
 }
 

@@ -1,4 +1,7 @@
-//! Carries out the steps of a scenario.
+//! Executes the actions of a scenario's steps on the simulation.
+//!
+//! An action that cannot be executed, for example because its node is down, returns `None`, so that the
+//! runner can report steps that had no effect.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -11,37 +14,43 @@ use crate::observer::AcceptedWrite;
 use crate::{DiskAfterCrash, NodeIndex, PausedDelivery};
 
 impl ScenarioRunner<'_> {
-    /// Carries out a step. Returns whether anything happened.
-    pub(super) fn execute_step(&mut self, number: usize, step: &Step) -> bool {
+    /// Executes a step, and schedules the end of its fault if it has a duration. Returns whether the step had
+    /// any effect.
+    pub(super) fn execute_step(&mut self, step_index: usize, step: &Step) -> bool {
         let rules = step.action.link_rules(self.scenario.nodes);
         for rule in rules {
             let links = rule.links.clone();
-            let rule = self.sim.network.add_rule(rule);
+            let rule_id = self.sim.network.add_rule(rule);
             if let Some(checker) = &mut self.sim.checker {
-                checker.on_link_fault_started(rule, links);
+                checker.on_link_fault_started(rule_id, links);
             }
-            self.schedule_after(step.lasts, ScheduledTask::RemoveRule(rule));
+            self.schedule_after(step.lasts, ScheduledTask::RemoveRule(rule_id));
         }
-        self.execute_node_action(number, &step.action, step.lasts).is_some()
+        self.execute_node_action(step_index, &step.action, step.lasts).is_some()
     }
 
-    fn execute_node_action(&mut self, number: usize, action: &Action, lasts: Option<Duration>) -> Option<()> {
+    fn execute_node_action(
+        &mut self,
+        step_index: usize,
+        action: &Action,
+        duration: Option<Duration>,
+    ) -> Option<()> {
         match action {
             Action::Set { node, key, value, bytes } => {
-                let text = value.clone().unwrap_or_else(|| unique_value(number, bytes.unwrap_or(8)));
+                let text = value.clone().unwrap_or_else(|| unique_value(step_index, bytes.unwrap_or(8)));
                 self.set_keys(*node, std::slice::from_ref(key), &text, Lifetime::default())
             }
             Action::SetMany { node, keys, bytes } => {
-                self.set_keys(*node, keys, &unique_value(number, bytes.unwrap_or(8)), Lifetime::default())
+                self.set_keys(*node, keys, &unique_value(step_index, bytes.unwrap_or(8)), Lifetime::default())
             }
             Action::SetFor { node, key, ttl, ephemeral } => {
                 let lifetime = Lifetime { ttl: *ttl, is_ephemeral: *ephemeral };
-                self.set_keys(*node, std::slice::from_ref(key), &unique_value(number, 8), lifetime)
+                self.set_keys(*node, std::slice::from_ref(key), &unique_value(step_index, 8), lifetime)
             }
             Action::Delete { node, key } => self.delete_key(*node, key),
-            Action::Request { .. } => self.request_change(number, action),
+            Action::Request { .. } => self.request_change(step_index, action),
             Action::Publish { node, topic, bytes } => {
-                let text = unique_value(number, bytes.unwrap_or(8));
+                let text = unique_value(step_index, bytes.unwrap_or(8));
                 self.sim.try_publish(self.unpaused_node(*node)?, topic, &text).ok().map(drop)
             }
             Action::Subscribe { node, topic, since } => self.subscribe(*node, topic, *since),
@@ -49,38 +58,39 @@ impl ScenarioRunner<'_> {
             Action::Leave { node } => self.leave(*node),
             Action::Crash { node, stays } => self.crash(*node, *stays),
             Action::Restart { node, disk } => {
-                let place = self.restartable_node(*node)?;
-                self.permanently_down.remove(&place);
-                self.sim.restart(place, *disk);
+                let node_index = self.restartable_node(*node)?;
+                self.permanently_down.remove(&node_index);
+                self.sim.restart(node_index, *disk);
                 Some(())
             }
             Action::MassRestart { disk, within } => self.restart_all(*disk, *within),
             Action::Pause { node, lossy } => {
-                let place = self.running_node(*node)?;
-                self.sim.pause(place, if *lossy { PausedDelivery::AreLost } else { PausedDelivery::Wait });
-                self.schedule_after(lasts, ScheduledTask::ResumeNode(place))
+                let node_index = self.running_node(*node)?;
+                self.sim
+                    .pause(node_index, if *lossy { PausedDelivery::AreLost } else { PausedDelivery::Wait });
+                self.schedule_after(duration, ScheduledTask::ResumeNode(node_index))
             }
             Action::Slow { node, work } => {
-                let place = self.running_node(*node)?;
-                self.sim.set_processing_delay(place, *work);
-                self.schedule_after(lasts, ScheduledTask::EndSlowdown(place))
+                let node_index = self.running_node(*node)?;
+                self.sim.set_processing_delay(node_index, *work);
+                self.schedule_after(duration, ScheduledTask::EndSlowdown(node_index))
             }
-            Action::Overload { left } => self.overload_host(*left, lasts),
+            Action::Overload { left: cpu_share } => self.overload_host(*cpu_share, duration),
             Action::Clock { node, by } => self.jump_clock(*node, *by),
             Action::BreakDisk { node } => {
-                let place = self.running_node(*node)?;
-                self.inject_disk_fault(number, place);
-                self.schedule_after(lasts, ScheduledTask::RepairDisk(place))
+                let node_index = self.running_node(*node)?;
+                self.inject_disk_fault(step_index, node_index);
+                self.schedule_after(duration, ScheduledTask::RepairDisk(node_index))
             }
             Action::Join {} => self.start_new_node(self.scenario.max_bytes),
             Action::JoinWithLimit { bytes } => self.start_new_node(bytes.get() as usize),
-            Action::Bandwidth { bytes } => self.limit_bandwidth(*bytes, lasts),
+            Action::Bandwidth { bytes } => self.limit_bandwidth(*bytes, duration),
             Action::Wave { count, lifetime } => self.start_short_lived_nodes(*count, *lifetime),
             Action::Successor { node } => self.start_successor(*node),
             Action::Remove { node, by } => {
-                let place = self.unpaused_node(*by)?;
-                let subject = Some(NodeIndex(*node)).filter(|_| *node < self.sim.nodes.len())?;
-                self.sim.remove(place, subject).ok().map(drop)
+                let node_index = self.unpaused_node(*by)?;
+                let subject = (*node < self.sim.nodes.len()).then_some(NodeIndex(*node))?;
+                self.sim.remove(node_index, subject).ok().map(drop)
             }
             Action::Namesake { node } => self.start_conflicting_node(*node),
             Action::Swap { one, other } => self.swap_addresses(*one, *other),
@@ -92,43 +102,47 @@ impl ScenarioRunner<'_> {
         }
     }
 
-    /// Leaves the nodes a share of the processors of their host.
-    fn overload_host(&mut self, left: f64, lasts: Option<Duration>) -> Option<()> {
-        self.sim.set_cpu_share(self.shared_host?, left * self.provisioned_cpu_share());
-        self.schedule_after(lasts, ScheduledTask::EndOverload)
+    /// Limits the nodes to the fraction `cpu_share` of the CPU capacity that their host normally gives them.
+    fn overload_host(&mut self, cpu_share: f64, duration: Option<Duration>) -> Option<()> {
+        self.sim.set_cpu_share(self.shared_host?, cpu_share * self.provisioned_cpu_share());
+        self.schedule_after(duration, ScheduledTask::EndOverload)
     }
 
-    /// Lets a disk fail or hang, in turn.
-    fn inject_disk_fault(&mut self, number: usize, place: NodeIndex) {
-        if number.is_multiple_of(2) {
-            self.sim.break_disk(place, true);
+    /// Makes a node's disk fail if `step_index` is even and hang if it is odd, so that scenarios cover both
+    /// faults.
+    fn inject_disk_fault(&mut self, step_index: usize, node_index: NodeIndex) {
+        if step_index.is_multiple_of(2) {
+            self.sim.break_disk(node_index, true);
         } else {
-            self.sim.hang_disk(place, true);
+            self.sim.hang_disk(node_index, true);
         }
     }
 
-    /// The place of a node that runs.
+    /// Returns the index of `node` if it exists and is running.
     fn running_node(&self, node: usize) -> Option<NodeIndex> {
-        Some(NodeIndex(node)).filter(|&place| node < self.sim.nodes.len() && self.sim.is_up(place))
+        Some(NodeIndex(node)).filter(|&node_index| node < self.sim.nodes.len() && self.sim.is_up(node_index))
     }
 
-    /// The place of a node that runs and takes commands. A paused process takes none.
+    /// Returns the index of `node` if it is running and not paused, because a paused process accepts no
+    /// commands.
     fn unpaused_node(&self, node: usize) -> Option<NodeIndex> {
-        self.running_node(node).filter(|place| self.sim.nodes[place.0].pause.is_none())
+        self.running_node(node).filter(|node_index| self.sim.nodes[node_index.0].pause.is_none())
     }
 
-    /// The place of a node that is down, and may start.
+    /// Returns the index of `node` if it is down and may restart, which requires that no other node has taken
+    /// its address.
     fn restartable_node(&self, node: usize) -> Option<NodeIndex> {
-        let place = NodeIndex(node);
-        let occupied =
-            self.foreign_nodes.values().any(|&taken| taken == place) || self.replaced_nodes.contains(&place);
-        let is_down = node < self.sim.nodes.len() && !self.sim.is_up(place) && !occupied;
-        Some(place).filter(|_| is_down && !self.foreign_nodes.contains_key(&place))
+        let node_index = NodeIndex(node);
+        let is_address_taken = self.foreign_nodes.values().any(|&displaced| displaced == node_index)
+            || self.replaced_nodes.contains(&node_index);
+        let is_down = node < self.sim.nodes.len() && !self.sim.is_up(node_index);
+        let is_foreign = self.foreign_nodes.contains_key(&node_index);
+        (is_down && !is_address_taken && !is_foreign).then_some(node_index)
     }
 
     fn set_keys(&mut self, node: usize, keys: &[String], text: &str, lifetime: Lifetime) -> Option<()> {
-        let pair = |key: &String| Some((Key::new(key).ok()?, Value::from(text)));
-        let pairs = keys.iter().map(pair).collect::<Option<_>>()?;
+        let to_pair = |key: &String| Some((Key::new(key).ok()?, Value::from(text)));
+        let pairs = keys.iter().map(to_pair).collect::<Option<_>>()?;
         let owner = self.unpaused_node(node)?;
         let version = self.sim.try_set_for(owner, pairs, lifetime).ok()?;
         if let Some(key) = keys.first() {
@@ -151,75 +165,81 @@ impl ScenarioRunner<'_> {
         Some(())
     }
 
-    fn request_change(&mut self, number: usize, action: &Action) -> Option<()> {
+    fn request_change(&mut self, step_index: usize, action: &Action) -> Option<()> {
         let Action::Request { node, owner, key, delete, expected, ttl, ephemeral, wait } = action else {
             return None;
         };
-        let place = self.unpaused_node(*node)?;
+        let node_index = self.unpaused_node(*node)?;
         let owner = NodeIndex(*owner);
-        let seen = || {
-            let (generation, shown) = self.sim.core(place).value(self.sim.name(owner), key)?;
-            Some((generation, shown.version))
+        let visible_revision = || {
+            let (generation, versioned_value) = self.sim.core(node_index).value(self.sim.name(owner), key)?;
+            Some((generation, versioned_value.version))
         };
         let expected = match expected {
             WritePrecondition::Any => None,
-            WritePrecondition::Seen => seen(),
+            WritePrecondition::Seen => visible_revision(),
             WritePrecondition::Never => Some((Generation(1), Version(1))),
         };
-        let value = (!delete).then(|| Value::from(unique_value(number, 8)));
+        let value = (!delete).then(|| Value::from(unique_value(step_index, 8)));
         let lifetime = Lifetime { ttl: *ttl, is_ephemeral: *ephemeral };
         let request = Request { key: Key::new(key).ok()?, value, lifetime, expected };
-        let id = self.sim.request(place, owner, request, *wait).ok()?;
-        self.sim.observe(|observer, _| observer.on_request(id, place, owner, key));
+        let id = self.sim.request(node_index, owner, request, *wait).ok()?;
+        self.sim.observe(|observer, _| observer.on_request(id, node_index, owner, key));
         Some(())
     }
 
-    fn subscribe(&mut self, node: usize, topic: &str, since: Option<Duration>) -> Option<()> {
-        let place = self.unpaused_node(node)?;
-        self.sim.subscribe(place, topic, since.unwrap_or_default());
+    fn subscribe(&mut self, node: usize, topic: &str, lookback: Option<Duration>) -> Option<()> {
+        let node_index = self.unpaused_node(node)?;
+        self.sim.subscribe(node_index, topic, lookback.unwrap_or_default());
         Some(())
     }
 
-    fn move_subscribers(&mut self, node: usize, to: usize) -> Option<()> {
-        let to = self.unpaused_node(to)?;
-        let all = self.sim.subscribers(NodeIndex(node));
-        all.iter().for_each(|&subscriber| self.sim.resubscribe(subscriber, to));
-        (!all.is_empty()).then_some(())
+    fn move_subscribers(&mut self, node: usize, destination: usize) -> Option<()> {
+        let destination = self.unpaused_node(destination)?;
+        let subscribers = self.sim.subscribers(NodeIndex(node));
+        for &subscriber in &subscribers {
+            self.sim.resubscribe(subscriber, destination);
+        }
+        (!subscribers.is_empty()).then_some(())
     }
 
     fn leave(&mut self, node: usize) -> Option<()> {
-        let place = self.unpaused_node(node)?;
-        self.permanently_down.insert(place);
-        self.sim.leave(place);
+        let node_index = self.unpaused_node(node)?;
+        self.permanently_down.insert(node_index);
+        self.sim.leave(node_index);
         Some(())
     }
 
-    pub(super) fn crash(&mut self, node: usize, stays: bool) -> Option<()> {
-        let place = self.running_node(node)?;
-        self.sim.crash(place);
-        if stays {
-            self.permanently_down.insert(place);
+    pub(super) fn crash(&mut self, node: usize, stays_down: bool) -> Option<()> {
+        let node_index = self.running_node(node)?;
+        self.sim.crash(node_index);
+        if stays_down {
+            self.permanently_down.insert(node_index);
         }
         Some(())
     }
 
     fn jump_clock(&mut self, node: usize, seconds: i64) -> Option<()> {
-        let place = self.running_node(node).or_else(|| self.restartable_node(node))?;
-        let skew = self.sim.nodes[place.0].clock_skew_ms;
-        self.sim.set_clock_skew(place, skew.saturating_add(seconds.saturating_mul(1_000)));
+        let node_index = self.running_node(node).or_else(|| self.restartable_node(node))?;
+        let skew_ms = self.sim.nodes[node_index.0].clock_skew_ms;
+        self.sim.set_clock_skew(node_index, skew_ms.saturating_add(seconds.saturating_mul(1_000)));
         Some(())
     }
 
-    fn restart_all(&mut self, disk: DiskAfterCrash, within: Duration) -> Option<()> {
-        let up = (0..self.sim.nodes.len()).filter_map(|node| self.running_node(node));
-        let mut running: Vec<_> = up.filter(|place| !self.foreign_nodes.contains_key(place)).collect();
-        for &place in &running {
-            self.sim.crash(place);
+    fn restart_all(&mut self, disk: DiskAfterCrash, restart_window: Duration) -> Option<()> {
+        let running_nodes = (0..self.sim.nodes.len()).filter_map(|node| self.running_node(node));
+        let mut running: Vec<_> =
+            running_nodes.filter(|node_index| !self.foreign_nodes.contains_key(node_index)).collect();
+        for &node_index in &running {
+            self.sim.crash(node_index);
         }
         self.sim.rng.shuffle(&mut running);
         let count = u32::try_from(running.len()).ok().filter(|count| *count > 0)?;
-        for (turn, place) in (1..).zip(running) {
-            self.schedule_after(Some(within * turn / count), ScheduledTask::RestartNode(place, disk));
+        for (position, node_index) in (1..).zip(running) {
+            self.schedule_after(
+                Some(restart_window * position / count),
+                ScheduledTask::RestartNode(node_index, disk),
+            );
         }
         Some(())
     }
@@ -234,67 +254,73 @@ impl ScenarioRunner<'_> {
 
     fn start_short_lived_nodes(&mut self, count: usize, lifetime: Duration) -> Option<()> {
         for _ in 0..count {
-            let place = NodeIndex(self.sim.nodes.len());
+            let node_index = NodeIndex(self.sim.nodes.len());
             self.start_new_node(self.scenario.max_bytes)?;
-            self.schedule_after(Some(lifetime), ScheduledTask::CrashNode(place))?;
+            self.schedule_after(Some(lifetime), ScheduledTask::CrashNode(node_index))?;
         }
         Some(())
     }
 
     fn start_successor(&mut self, node: usize) -> Option<()> {
-        let place = self.running_node(node).filter(|place| !self.foreign_nodes.contains_key(place))?;
+        let node_index =
+            self.running_node(node).filter(|node_index| !self.foreign_nodes.contains_key(node_index))?;
         self.crash(node, true)?;
-        self.replaced_nodes.insert(place);
+        self.replaced_nodes.insert(node_index);
         let name = format!("node-{}", self.sim.nodes.len());
         let config = self.node_config();
         let seeds = self.seeds();
-        self.sim.start_at_address_of(place, &name, config, &seeds);
+        self.sim.start_at_address_of(node_index, &name, config, &seeds);
         Some(())
     }
 
-    fn limit_bandwidth(&mut self, bandwidth: NonZeroU32, lasts: Option<Duration>) -> Option<()> {
+    fn limit_bandwidth(&mut self, bandwidth: NonZeroU32, duration: Option<Duration>) -> Option<()> {
         self.sim.network.bandwidth = Some(bandwidth);
-        self.schedule_after(lasts, ScheduledTask::EndBandwidthLimit)
+        self.schedule_after(duration, ScheduledTask::EndBandwidthLimit)
     }
 
     fn start_conflicting_node(&mut self, node: usize) -> Option<()> {
         let name = self.sim.name(self.running_node(node)?).to_string();
         let config = self.node_config();
         let seeds = self.seeds();
-        let namesake = self.sim.add_node(&name, config, &seeds);
-        // No two machines show the same time. If two processes of one name began in the same millisecond, other nodes
-        // would take them for one.
-        self.sim.set_clock_skew(namesake, i64::try_from(namesake.0).unwrap_or_default());
-        self.sim.boot(namesake);
+        let conflicting_node = self.sim.add_node(&name, config, &seeds);
+        // No two real machines have exactly the same clock. If two processes with one name started in the
+        // same millisecond, their peers could not tell them apart.
+        self.sim.set_clock_skew(conflicting_node, i64::try_from(conflicting_node.0).unwrap_or_default());
+        self.sim.boot(conflicting_node);
         Some(())
     }
 
-    fn swap_addresses(&mut self, one: usize, other: usize) -> Option<()> {
-        let (one, other) = (self.running_node(one)?, self.running_node(other).filter(|_| one != other)?);
-        self.sim.swap_addresses(one, other);
+    fn swap_addresses(&mut self, first: usize, second: usize) -> Option<()> {
+        if first == second {
+            return None;
+        }
+        let first_node = self.running_node(first)?;
+        let second_node = self.running_node(second)?;
+        self.sim.swap_addresses(first_node, second_node);
         Some(())
     }
 
-    /// A node crashes, and a node of another cluster starts at its address. The seeds of that node are the nodes of
-    /// this cluster.
+    /// Crashes a node, and starts a node of another cluster at its address. The new node uses this cluster's
+    /// nodes as its seeds.
     fn replace_with_foreign_node(&mut self, node: usize) -> Option<()> {
-        let place = self.running_node(node)?;
-        self.sim.crash(place);
+        let node_index = self.running_node(node)?;
+        self.sim.crash(node_index);
         let config = Config { cluster: "another".to_owned(), ..self.node_config() };
-        let all: Vec<_> = (0..self.scenario.nodes).map(NodeIndex).collect();
+        let seeds: Vec<_> = (0..self.scenario.nodes).map(NodeIndex).collect();
         let name = format!("stranger-{}", self.sim.nodes.len());
-        let stranger = self.sim.start_at_address_of(place, &name, config, &all);
-        self.foreign_nodes.insert(stranger, place);
+        let foreign_node = self.sim.start_at_address_of(node_index, &name, config, &seeds);
+        self.foreign_nodes.insert(foreign_node, node_index);
         Some(())
     }
 }
 
-/// A value of `bytes` bytes that differs from the values of all other steps.
-fn unique_value(number: usize, bytes: usize) -> String {
-    let mut text = format!("{number:x}-");
-    while text.len() < bytes {
+/// Returns a value of `len` bytes, but at least one, that starts with `step_index` so that it differs from
+/// the values of other steps.
+fn unique_value(step_index: usize, len: usize) -> String {
+    let mut text = format!("{step_index:x}-");
+    while text.len() < len {
         text.push(char::from(b'a' + u8::try_from(text.len() % 26).unwrap_or_default()));
     }
-    text.truncate(bytes.max(1));
+    text.truncate(len.max(1));
     text
 }

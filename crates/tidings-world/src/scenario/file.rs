@@ -1,23 +1,24 @@
-//! Scenario files, including the keys that [`Scenario`] has no fields for.
+//! Parses scenario files, including the [`Setup`] keys that [`Scenario`] has no fields for.
 
 use std::time::Duration;
 
 use serde::Deserialize;
 use toml::de::{DeTable, Deserializer};
 
-use super::{Scenario, ScenarioError, span};
+use super::{Scenario, ScenarioError, serde_duration};
 
-/// A scenario file: a [`Scenario`], and how its nodes are set up.
+/// The contents of a scenario file: a [`Scenario`], and the additional settings for its nodes.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ScenarioFile {
-    /// What happens to the cluster.
+    /// The cluster's settings and the steps to execute.
     pub scenario: Scenario,
-    /// How its nodes are set up.
+    /// The additional settings, which [`Scenario`] has no fields for.
     pub setup: Setup,
 }
 
-/// The keys of a scenario file beyond those of [`Scenario`], which cannot gain fields without breaking its users.
+/// The settings of a scenario file beyond those in [`Scenario`]. They are separate because adding fields to
+/// that struct would break its users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -25,8 +26,9 @@ pub struct Setup {
     /// Whether a node contacts a seed whenever it sees fewer live nodes than there are seeds. Without this rule the
     /// protocol does not promise that islands merge, so each island is checked on its own.
     pub seed_rule: bool,
-    /// When the first node starts. Faults that begin earlier are in place before the nodes first meet.
-    #[serde(with = "span")]
+    /// When the first node starts, measured from the start of the simulation. Faults that begin earlier are
+    /// already in place when the nodes first meet.
+    #[serde(with = "serde_duration")]
     pub start: Duration,
 }
 
@@ -47,22 +49,23 @@ impl From<Scenario> for ScenarioFile {
 }
 
 impl ScenarioFile {
-    /// Reads a scenario file from TOML.
+    /// Parses and validates a scenario file in TOML.
     ///
     /// # Errors
-    /// The text is not a scenario, or has a value that is not allowed.
-    #[inline] // As `Scenario::parse`.
+    /// If the text is not a scenario, or contains an invalid value.
+    #[inline] // For the same reason as `Scenario::parse`.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
-        let syntax = |mut error: toml::de::Error| {
+        let to_syntax_error = |mut error: toml::de::Error| {
             error.set_input(Some(text));
             ScenarioError::Syntax(error.to_string().trim().to_owned())
         };
-        let mut table = DeTable::parse(text).map_err(syntax)?;
-        let setup = Setup::deserialize(Deserializer::from(table.clone())).map_err(syntax)?;
+        let mut table = DeTable::parse(text).map_err(to_syntax_error)?;
+        let setup = Setup::deserialize(Deserializer::from(table.clone())).map_err(to_syntax_error)?;
         for key in Setup::TOML_KEYS {
             table.get_mut().remove(key);
         }
-        let scenario = Scenario::deserialize(Deserializer::from(table)).map_err(syntax)?.validated()?;
+        let scenario =
+            Scenario::deserialize(Deserializer::from(table)).map_err(to_syntax_error)?.validated()?;
         if !setup.start.is_zero() && setup.start >= scenario.chaos {
             return Err(ScenarioError::Range {
                 what: "start",

@@ -1,4 +1,7 @@
-//! Runs scenarios.
+//! Runs a scenario through its fault, load and convergence phases, with the checker enabled.
+//!
+//! The runner keeps a schedule of steps and of the tasks that end their faults. It also derives from the
+//! scenario which assumptions the checker may make, and reports a panic as a violation of S10 (totality).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,77 +15,81 @@ use crate::checker::{Checker, FaultAssumptions, HeavyWriteLoad, Promise, Violati
 use crate::{DiskAfterCrash, NodeIndex};
 use crate::{Host, HostId, Simulation, TrafficCounts};
 
-/// What came of a scenario.
+/// The result of running a scenario.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
-    /// The first broken promise, if there is one. The run ended there.
+    /// The first violated promise, which ended the run, or `None` if all promises were kept.
     pub broken: Option<Violation>,
-    /// What went over the network.
+    /// The counters of all network traffic during the run.
     pub counts: TrafficCounts,
-    /// How often each thing happened.
+    /// How often each action, fault and notable protocol event occurred, keyed by name.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// The steps that never did anything: their node was down, was up already, or refused.
+    /// The indices of the steps that never had an effect, for example because their node was down, was
+    /// already running, or refused.
     pub idle: Vec<usize>,
-    /// How much time passed in the simulation.
+    /// The total simulated time of the run.
     pub simulated: Duration,
-    /// A hash of all that happened: see [`Simulation::trace_hash`].
+    /// The hash of the whole run. See [`Simulation::trace_hash`].
     pub trace_hash: u64,
 }
 
-/// Runs `scenario`.
+/// Runs `scenario` with the checker enabled, and returns the outcome.
 #[must_use]
 pub fn run(scenario: &Scenario) -> Outcome {
     ScenarioRunner::new(scenario, Setup::default()).run()
 }
 
-/// Runs `scenario`, and keeps the [trace](Simulation::trace).
+/// Runs `scenario`, and returns the outcome together with the text [trace](Simulation::trace).
 #[must_use]
 pub fn run_with_trace(scenario: &Scenario) -> (Outcome, String) {
     ScenarioRunner::new(scenario, Setup::default()).run_with_trace()
 }
 
 impl ScenarioFile {
-    /// Runs the scenario, and measures how the cluster behaves.
+    /// Runs the scenario, and returns the outcome together with measurements of the cluster's behaviour.
     #[must_use]
     pub fn run(&self) -> (Outcome, Measurements) {
-        let mut stage = ScenarioRunner::new(&self.scenario, self.setup);
-        stage.sim.observer = Some(Box::default());
-        let outcome = stage.run();
-        let observer = stage.sim.observer.take().unwrap_or_default();
-        let measurements = observer.finish(&stage.sim, outcome.broken.is_none());
+        let mut runner = ScenarioRunner::new(&self.scenario, self.setup);
+        runner.sim.observer = Some(Box::default());
+        let outcome = runner.run();
+        let observer = runner.sim.observer.take().unwrap_or_default();
+        let measurements = observer.finish(&runner.sim, outcome.broken.is_none());
         (outcome, measurements)
     }
 
-    /// Runs the scenario, and keeps the [trace](Simulation::trace).
+    /// Runs the scenario, and returns the outcome together with the text [trace](Simulation::trace).
     #[must_use]
     pub fn run_with_trace(&self) -> (Outcome, String) {
         ScenarioRunner::new(&self.scenario, self.setup).run_with_trace()
     }
 }
 
-/// A scenario that is being run.
+/// The state of one scenario run: the simulation, the schedule of pending tasks, and the effects of past
+/// steps.
 pub(super) struct ScenarioRunner<'a> {
     pub(super) scenario: &'a Scenario,
     setup: Setup,
     pub(super) sim: Simulation,
-    /// Whether some fault lasts until the end of the chaos.
+    /// Whether some fault has no duration, and therefore lasts until the fault phase ends.
     has_open_ended_fault: bool,
-    /// What is to happen, in order of time. Things of the same time come in the order in which they were put in.
+    /// The pending tasks, keyed by due time and by a sequence number that orders tasks with equal times.
     schedule: BTreeMap<(Duration, usize), ScheduledTask>,
-    /// The host of all nodes, if it is ever overloaded.
+    /// The host that all nodes share, or `None` if the scenario has no overload step.
     pub(super) shared_host: Option<HostId>,
-    /// The nodes that stay down. And the strangers, each with the place whose address it has.
+    /// The nodes that are not restarted at the end of the fault phase.
     pub(super) permanently_down: BTreeSet<NodeIndex>,
+    /// The nodes of other clusters, each mapped to the node whose address it has taken.
     pub(super) foreign_nodes: BTreeMap<NodeIndex, NodeIndex>,
-    /// The nodes whose address a successor has taken. They can never start again.
+    /// The nodes whose address a successor has taken, so that they can never restart.
     pub(super) replaced_nodes: BTreeSet<NodeIndex>,
     action_counts: BTreeMap<&'static str, u64>,
-    /// The steps that did something, and those that did nothing at some time.
+    /// The indices of the steps that had an effect at least once.
     effective_steps: BTreeSet<usize>,
+    /// The indices of the steps that had no effect at least once.
     no_op_steps: BTreeSet<usize>,
 }
 
-/// One thing on the agenda.
+/// A task in the runner's schedule: a scenario step, the end of a fault, or a delayed crash or restart.
 #[derive(Debug)]
 pub(super) enum ScheduledTask {
     ExecuteStep(usize),
@@ -102,10 +109,11 @@ impl ScheduledTask {
     }
 }
 
-/// How many milliseconds a clock may be wrong for good: half of what other nodes believe.
+/// The largest clock skew that may remain after the fault phase, in milliseconds. It is half of the skew that
+/// peers accept as plausible.
 const MAX_PLAUSIBLE_SKEW_MS: u64 = 12 * 3_600_000;
 
-/// Within what time all nodes start.
+/// The period over which the starts of the initial nodes are spread.
 const STARTUP_WINDOW: Duration = Duration::from_millis(500);
 
 impl<'a> ScenarioRunner<'a> {
@@ -114,25 +122,24 @@ impl<'a> ScenarioRunner<'a> {
         sim.network.latency = scenario.latency;
         sim.network.tail = scenario.tail;
         sim.checker = Some(Box::new(Checker::new(derive_assumptions(scenario))));
-        // After the chaos, steps only write.
-        let in_time = |step: &Step| step.at < scenario.chaos || step.action.is_write();
-        let steps = scenario.steps.iter().enumerate().filter(|(_, step)| in_time(step));
-        let turns = steps.flat_map(|(number, step)| {
-            let end = if step.at < scenario.chaos { scenario.chaos } else { scenario.chaos + scenario.load };
-            step.occurrence_times(end).map(move |at| ((at, number), ScheduledTask::ExecuteStep(number)))
+        // Only writes are allowed after the fault phase.
+        let is_allowed = |step: &Step| step.at < scenario.chaos || step.action.is_write();
+        let steps = scenario.steps.iter().enumerate().filter(|(_, step)| is_allowed(step));
+        let occurrences = steps.flat_map(|(step_index, step)| {
+            let phase_end =
+                if step.at < scenario.chaos { scenario.chaos } else { scenario.chaos + scenario.load };
+            step.occurrence_times(phase_end)
+                .map(move |due_at| ((due_at, step_index), ScheduledTask::ExecuteStep(step_index)))
         });
-        let agenda = turns.collect();
-        let staying = BTreeSet::new();
-        let strangers = BTreeMap::new();
         Self {
             scenario,
             setup,
             sim,
             has_open_ended_fault: !scenario.tail.is_zero(),
-            schedule: agenda,
+            schedule: occurrences.collect(),
             shared_host: None,
-            permanently_down: staying,
-            foreign_nodes: strangers,
+            permanently_down: BTreeSet::new(),
+            foreign_nodes: BTreeMap::new(),
             replaced_nodes: BTreeSet::new(),
             action_counts: BTreeMap::new(),
             effective_steps: BTreeSet::new(),
@@ -141,21 +148,21 @@ impl<'a> ScenarioRunner<'a> {
     }
 
     fn run(&mut self) -> Outcome {
-        let panicked = with_panic_output_suppressed(|| catch_unwind(AssertUnwindSafe(|| self.run_phases())));
-        let broken = match panicked {
+        let result = with_panic_output_suppressed(|| catch_unwind(AssertUnwindSafe(|| self.run_phases())));
+        let violation = match result {
             Ok(()) => self.sim.first_violation().cloned(),
             Err(panic) => {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
+                let message = panic.downcast_ref::<String>().map(String::as_str);
+                let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
                 Some(Violation {
                     promise: Promise::S10,
                     at: self.sim.now(),
                     place: None,
-                    what: text.to_owned(),
+                    what: message.to_owned(),
                 })
             }
         };
-        self.build_outcome(broken)
+        self.build_outcome(violation)
     }
 
     fn run_with_trace(mut self) -> (Outcome, String) {
@@ -163,7 +170,8 @@ impl<'a> ScenarioRunner<'a> {
         (self.run(), self.sim.trace().to_owned())
     }
 
-    /// The configuration of each node.
+    /// Returns the protocol configuration of every node, including the seed rule from the scenario's
+    /// [`Setup`].
     pub(super) fn node_config(&self) -> Config {
         let seed_rule = if self.setup.seed_rule { SeedRule::NoSeedOrFewLive } else { SeedRule::NoSeed };
         Config { seed_rule, ..self.scenario.node_config() }
@@ -176,9 +184,11 @@ impl<'a> ScenarioRunner<'a> {
             self.sim.check_replication_progress();
         }
         self.end_all_faults();
-        let only_overloaded =
+        let is_write_or_overload =
             |step: &Step| step.action.is_write() || matches!(step.action, Action::Overload { .. });
-        if let Some(host) = self.shared_host.filter(|_| self.scenario.steps.iter().all(only_overloaded)) {
+        if let Some(host) = self.shared_host
+            && self.scenario.steps.iter().all(is_write_or_overload)
+        {
             self.sim.check_overload_recovery(
                 host,
                 self.scenario.interval,
@@ -188,16 +198,16 @@ impl<'a> ScenarioRunner<'a> {
         if !self.scenario.load.is_zero() {
             self.run_load_phase();
         }
-        let slowness = topology_slowdown_factor(self.scenario);
-        let down = self.down_node_ids();
-        self.sim.run_convergence_phase(&down, slowness);
+        let slowdown_factor = topology_slowdown_factor(self.scenario);
+        let down_nodes = self.down_node_ids();
+        self.sim.run_convergence_phase(&down_nodes, slowdown_factor);
     }
 
-    fn build_outcome(&self, broken: Option<Violation>) -> Outcome {
+    fn build_outcome(&self, violation: Option<Violation>) -> Outcome {
         let sim = &self.sim;
         let counts = self.sim.counts();
         let mut coverage = self.action_counts.clone();
-        let counted = [
+        let network_counters = [
             ("lost datagrams", counts.lost),
             ("doubled datagrams", counts.twice),
             ("late datagrams", counts.late),
@@ -209,24 +219,26 @@ impl<'a> ScenarioRunner<'a> {
             ("calls for help", counts.help),
             ("refusals", counts.refusals),
         ];
-        coverage.extend(counted);
+        coverage.extend(network_counters);
         if let Some(checker) = &sim.checker {
             coverage.extend(checker.coverage());
         }
-        let idle = self.no_op_steps.difference(&self.effective_steps).copied().collect();
+        let idle_steps = self.no_op_steps.difference(&self.effective_steps).copied().collect();
         let simulated = sim.now();
         let trace_hash = sim.trace_hash();
-        Outcome { broken, counts, coverage, idle, simulated, trace_hash }
+        Outcome { broken: violation, counts, coverage, idle: idle_steps, simulated, trace_hash }
     }
 
-    /// The processors that all nodes need in an interval at rest, four times.
+    /// Returns the share of one processor that the shared host provides, which is four times what all nodes
+    /// need when idle.
     pub(super) fn provisioned_cpu_share(&self) -> f64 {
-        let rounds = Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() / self.scenario.interval.as_secs_f64();
-        4.0 * rounds
+        let idle_cpu_per_node =
+            Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() / self.scenario.interval.as_secs_f64();
+        4.0 * idle_cpu_per_node
             * f64::from(u32::try_from(self.scenario.nodes * self.scenario.fanout).unwrap_or(u32::MAX))
     }
 
-    /// Leaves the nodes all of their host again.
+    /// Restores the full provisioned CPU share of the shared host, if there is one.
     fn end_overload(&mut self) {
         if let Some(host) = self.shared_host {
             self.sim.set_cpu_share(host, self.provisioned_cpu_share());
@@ -239,38 +251,44 @@ impl<'a> ScenarioRunner<'a> {
             self.end_overload();
         }
         let seeds = self.seeds();
-        for number in 0..self.scenario.nodes {
-            let place = self.sim.add_node(&format!("node-{number}"), self.node_config(), &seeds);
-            self.shared_host.into_iter().for_each(|host| self.sim.assign_to_host(host, &[place]));
-            self.sim.set_clock_drift(place, self.scenario.drift.get(number).copied().unwrap_or(0));
-            if let Some(neighbours) = neighbours(self.scenario, number) {
-                self.sim.nodes[place.0].neighbours = Some(neighbours);
+        for index in 0..self.scenario.nodes {
+            let node_index = self.sim.add_node(&format!("node-{index}"), self.node_config(), &seeds);
+            if let Some(host) = self.shared_host {
+                self.sim.assign_to_host(host, &[node_index]);
+            }
+            self.sim.set_clock_drift(node_index, self.scenario.drift.get(index).copied().unwrap_or(0));
+            if let Some(neighbours) = neighbours(self.scenario, index) {
+                self.sim.nodes[node_index.0].neighbours = Some(neighbours);
             }
         }
         self.run_schedule_until(self.setup.start);
-        for number in 0..self.scenario.nodes {
+        for index in 0..self.scenario.nodes {
             // A `restart` step may have started the node early.
-            if !self.sim.is_up(NodeIndex(number)) {
-                self.sim.boot(NodeIndex(number));
+            if !self.sim.is_up(NodeIndex(index)) {
+                self.sim.boot(NodeIndex(index));
             }
             self.sim.run(STARTUP_WINDOW / u32::try_from(self.scenario.nodes).unwrap_or(u32::MAX));
         }
     }
 
-    /// The seeds of all nodes.
+    /// Returns the seed nodes, which are the same for every node.
     pub(super) fn seeds(&self) -> Vec<NodeIndex> {
         (0..self.scenario.seeds).map(NodeIndex).collect()
     }
 
-    /// Lets everything happen that is due before `end`.
+    /// Runs the simulation until `end` or the first violation, and executes the scheduled tasks that are due
+    /// before `end`.
     fn run_schedule_until(&mut self, end: Duration) {
         let interval = self.scenario.interval;
         while self.sim.now() < end && self.has_no_violation() {
-            let next = self.schedule.first_key_value().map_or(end, |((at, _), _)| (*at).min(end));
-            // Nodes that gave way, or left, end soon after that, as their processes would. The simulation counts in
-            // microseconds, so each pause has one at least.
-            let pause = next.saturating_sub(self.sim.now()).clamp(Duration::from_micros(1), interval);
-            self.sim.run(pause);
+            let next_due_at =
+                self.schedule.first_key_value().map_or(end, |((due_at, _), _)| (*due_at).min(end));
+            // Time advances by at most one interval, so that nodes that have left or yielded their name are
+            // stopped soon, as their processes would exit. It advances by at least one microsecond, the
+            // resolution of the clock.
+            let advance_by =
+                next_due_at.saturating_sub(self.sim.now()).clamp(Duration::from_micros(1), interval);
+            self.sim.run(advance_by);
             self.sim.stop_exited_nodes();
             self.sim.check_detection_time();
             while let Some(entry) =
@@ -279,13 +297,14 @@ impl<'a> ScenarioRunner<'a> {
                 if entry.key().0 >= end {
                     break;
                 }
-                let turn = entry.remove();
-                self.execute_task(turn);
+                let task = entry.remove();
+                self.execute_task(task);
             }
         }
     }
 
-    /// The faults of one rule are over, or those of all rules.
+    /// Reports to the checker that the fault of `rule` has ended, or that all link faults have ended if
+    /// `rule` is `None`.
     fn record_link_fault_ended(&mut self, rule: Option<RuleId>) {
         let now = self.sim.now;
         if let Some(checker) = &mut self.sim.checker {
@@ -297,18 +316,20 @@ impl<'a> ScenarioRunner<'a> {
         self.sim.checker.as_ref().is_none_or(|checker| checker.first_violation().is_none())
     }
 
-    /// Puts `turn` on the agenda. Without `after` it is not needed, since the end of the chaos does the same.
-    pub(super) fn schedule_after(&mut self, after: Option<Duration>, turn: ScheduledTask) -> Option<()> {
-        if let Some(after) = after {
-            let number = self.scenario.steps.len() + self.schedule.len();
-            let at = self.sim.now() + after;
-            let number = (number..).find(|number| !self.schedule.contains_key(&(at, *number)));
-            self.schedule.insert((at, number.unwrap_or_default()), turn);
+    /// Schedules `task` to run after `delay`. Does nothing if `delay` is `None`, because the end of the fault
+    /// phase lifts every fault anyway. Always returns `Some`, so that actions can return the result.
+    pub(super) fn schedule_after(&mut self, delay: Option<Duration>, task: ScheduledTask) -> Option<()> {
+        if let Some(delay) = delay {
+            let sequence = self.scenario.steps.len() + self.schedule.len();
+            let due_at = self.sim.now() + delay;
+            let sequence = (sequence..).find(|sequence| !self.schedule.contains_key(&(due_at, *sequence)));
+            self.schedule.insert((due_at, sequence.unwrap_or_default()), task);
         }
         Some(())
     }
 
-    /// Restarts the measurement of convergence after a step. The simulation itself records starts and crashes.
+    /// Restarts the measurement of convergence after `step`, or records that its fault is open-ended. The
+    /// simulation itself records starts and crashes.
     fn record_step(&mut self, step: &Step) {
         let action = &step.action;
         if matches!(action, Action::Request { .. }) {
@@ -322,37 +343,39 @@ impl<'a> ScenarioRunner<'a> {
         }
     }
 
-    fn execute_task(&mut self, turn: ScheduledTask) {
-        let ends_fault = turn.ends_fault();
-        match turn {
-            ScheduledTask::ExecuteStep(number) => {
-                let step = &self.scenario.steps[number];
-                if self.execute_step(number, step) {
+    fn execute_task(&mut self, task: ScheduledTask) {
+        let ends_fault = task.ends_fault();
+        match task {
+            ScheduledTask::ExecuteStep(step_index) => {
+                let step = &self.scenario.steps[step_index];
+                if self.execute_step(step_index, step) {
                     *self.action_counts.entry(step.action.name()).or_default() += 1;
-                    self.effective_steps.insert(number);
+                    self.effective_steps.insert(step_index);
                     self.record_step(step);
                 } else {
-                    self.no_op_steps.insert(number);
+                    self.no_op_steps.insert(step_index);
                 }
             }
             ScheduledTask::RemoveRule(rule) => {
                 self.sim.network.remove_rule(rule);
                 self.record_link_fault_ended(Some(rule));
             }
-            ScheduledTask::ResumeNode(place) => self.sim.resume(place),
-            ScheduledTask::EndSlowdown(place) => self.sim.set_processing_delay(place, Duration::ZERO),
+            ScheduledTask::ResumeNode(node_index) => self.sim.resume(node_index),
+            ScheduledTask::EndSlowdown(node_index) => {
+                self.sim.set_processing_delay(node_index, Duration::ZERO);
+            }
             ScheduledTask::EndOverload => self.end_overload(),
             ScheduledTask::EndBandwidthLimit => self.sim.network.bandwidth = None,
-            ScheduledTask::RepairDisk(place) => {
-                self.sim.break_disk(place, false);
-                self.sim.hang_disk(place, false);
+            ScheduledTask::RepairDisk(node_index) => {
+                self.sim.break_disk(node_index, false);
+                self.sim.hang_disk(node_index, false);
             }
-            ScheduledTask::CrashNode(place) => {
-                self.crash(place.0, true);
+            ScheduledTask::CrashNode(node_index) => {
+                self.crash(node_index.0, true);
             }
-            ScheduledTask::RestartNode(place, disk) => {
-                if !self.sim.is_up(place) {
-                    self.sim.restart(place, disk);
+            ScheduledTask::RestartNode(node_index, disk) => {
+                if !self.sim.is_up(node_index) {
+                    self.sim.restart(node_index, disk);
                 }
             }
         }
@@ -361,7 +384,8 @@ impl<'a> ScenarioRunner<'a> {
         }
     }
 
-    /// Ends all faults, sets clocks right, and starts the nodes that crashed.
+    /// Ends the fault phase: lifts all faults, corrects implausible clocks, and restarts the crashed nodes
+    /// that are not meant to stay down.
     fn end_all_faults(&mut self) {
         let mut ends_fault =
             self.has_open_ended_fault || self.schedule.values().any(ScheduledTask::ends_fault);
@@ -371,46 +395,48 @@ impl<'a> ScenarioRunner<'a> {
         self.sim.network.tail = Duration::ZERO;
         self.sim.network.bandwidth = None;
         self.equalize_limits();
-        for (stranger, place) in std::mem::take(&mut self.foreign_nodes) {
-            if self.sim.is_up(stranger) {
-                self.sim.crash(stranger);
+        for (foreign_node, node_index) in std::mem::take(&mut self.foreign_nodes) {
+            if self.sim.is_up(foreign_node) {
+                self.sim.crash(foreign_node);
             }
-            self.permanently_down.insert(stranger);
-            self.sim.reclaim_address(place);
+            self.permanently_down.insert(foreign_node);
+            self.sim.reclaim_address(node_index);
         }
-        let turns: Vec<_> = std::mem::take(&mut self.schedule).into_iter().collect();
-        for (at, turn) in turns {
-            if matches!(turn, ScheduledTask::ExecuteStep(_)) && at.0 >= self.scenario.chaos {
-                self.schedule.insert(at, turn);
+        let remaining_tasks: Vec<_> = std::mem::take(&mut self.schedule).into_iter().collect();
+        for (schedule_key, task) in remaining_tasks {
+            if matches!(task, ScheduledTask::ExecuteStep(_)) && schedule_key.0 >= self.scenario.chaos {
+                self.schedule.insert(schedule_key, task);
             }
         }
-        for place in self.sim.node_indices() {
-            self.sim.break_disk(place, false);
-            self.sim.hang_disk(place, false);
-            self.sim.set_processing_delay(place, Duration::ZERO);
-            self.sim.resume(place);
-            // A clock that is so wrong is set right, since other nodes would never believe its generations.
-            if self.sim.nodes[place.0].clock_skew_ms.unsigned_abs() > MAX_PLAUSIBLE_SKEW_MS {
-                self.sim.set_clock_skew(place, 0);
+        for node_index in self.sim.node_indices() {
+            self.sim.break_disk(node_index, false);
+            self.sim.hang_disk(node_index, false);
+            self.sim.set_processing_delay(node_index, Duration::ZERO);
+            self.sim.resume(node_index);
+            // Peers would never accept the generations of a node whose clock is this far off.
+            if self.sim.nodes[node_index.0].clock_skew_ms.unsigned_abs() > MAX_PLAUSIBLE_SKEW_MS {
+                self.sim.set_clock_skew(node_index, 0);
                 ends_fault = true;
             }
-            let lost = self.sim.nodes[place.0].has_yielded_name;
-            if !self.sim.is_up(place) && !self.permanently_down.contains(&place) && !lost {
-                let id = self.sim.id(place);
-                if self
-                    .sim
-                    .node_indices()
-                    .into_iter()
-                    .any(|other| self.sim.is_up(other) && self.sim.id(other) == id)
-                {
-                    // Two processes of one name must not begin in the same millisecond, or other nodes take them for
-                    // one.
+            let has_yielded_name = self.sim.nodes[node_index.0].has_yielded_name;
+            if !self.sim.is_up(node_index)
+                && !self.permanently_down.contains(&node_index)
+                && !has_yielded_name
+            {
+                let id = self.sim.id(node_index);
+                let is_name_in_use =
+                    self.sim.running_nodes().into_iter().any(|other| self.sim.id(other) == id);
+                if is_name_in_use {
+                    // Two processes with one name must not start in the same millisecond, or their peers could
+                    // not tell them apart.
                     self.sim.run(Duration::from_millis(1));
                 }
-                self.sim.restart(place, DiskAfterCrash::Kept);
+                self.sim.restart(node_index, DiskAfterCrash::Kept);
             }
         }
-        self.sim.node_indices().into_iter().for_each(|place| self.sim.refresh_seeds_and_neighbours(place));
+        for node_index in self.sim.node_indices() {
+            self.sim.refresh_seeds_and_neighbours(node_index);
+        }
         if ends_fault {
             self.sim.record_disturbance(Disturbance::FaultEnd);
         }
@@ -420,47 +446,52 @@ impl<'a> ScenarioRunner<'a> {
         }
     }
 
-    /// Stops the nodes that joined with another limit, so that they restart with the limit of the scenario.
+    /// Resets every node's `max_bytes` to the scenario's value, and crashes the nodes that had a different
+    /// limit so that they restart with the new one.
     fn equalize_limits(&mut self) {
-        for place in self.sim.node_indices() {
-            let config = &mut self.sim.nodes[place.0].config;
-            let limit = std::mem::replace(&mut config.max_bytes, self.scenario.max_bytes);
-            if limit != self.scenario.max_bytes && self.sim.is_up(place) {
-                self.sim.crash(place);
+        for node_index in self.sim.node_indices() {
+            let config = &mut self.sim.nodes[node_index.0].config;
+            let previous_max_bytes = std::mem::replace(&mut config.max_bytes, self.scenario.max_bytes);
+            if previous_max_bytes != self.scenario.max_bytes && self.sim.is_up(node_index) {
+                self.sim.crash(node_index);
             }
         }
     }
 
-    /// Lets nodes write while nothing goes wrong. The writes of nodes that write little must not wait for those of
-    /// others that write much.
+    /// Runs the load phase, in which nodes write without faults, and checks that heavy writers do not starve
+    /// light writers (L4).
     fn run_load_phase(&mut self) {
-        let settle = self.scenario.interval
+        let convergence_time = self.scenario.interval
             * max_convergence_rounds(self.sim.nodes.len())
             * topology_slowdown_factor(self.scenario);
-        let writes = std::mem::take(&mut self.schedule);
-        self.run_schedule_until(self.sim.now() + settle);
+        let load_tasks = std::mem::take(&mut self.schedule);
+        self.run_schedule_until(self.sim.now() + convergence_time);
         let offset = self.sim.now().saturating_sub(self.scenario.chaos);
-        self.schedule =
-            writes.into_iter().map(|((at, number), turn)| ((at + offset, number), turn)).collect();
-        let places: BTreeSet<_> =
-            self.sim.node_indices().into_iter().filter(|&place| self.sim.is_up(place)).collect();
-        // If a node still lacks earlier writes of an owner, later writes of that owner may wait for these.
-        let is_current = |place: &&NodeIndex| {
-            let id = self.sim.id(**place);
-            let at = |place: &NodeIndex| {
-                let replica = self.sim.core(*place).replica(id);
+        self.schedule = load_tasks
+            .into_iter()
+            .map(|((due_at, sequence), task)| ((due_at + offset, sequence), task))
+            .collect();
+        let running_nodes: BTreeSet<_> =
+            self.sim.node_indices().into_iter().filter(|&node_index| self.sim.is_up(node_index)).collect();
+        // An owner is exempt while some node still lacks its earlier writes, because its new writes may have
+        // to wait for those.
+        let is_current = |node_index: &&NodeIndex| {
+            let id = self.sim.id(**node_index);
+            let revision_at = |node_index: &NodeIndex| {
+                let replica = self.sim.core(*node_index).replica(id);
                 replica.map(|replica| (replica.generation(), replica.max_version()))
             };
-            places.iter().all(|other| at(other) == at(place))
+            running_nodes.iter().all(|peer| revision_at(peer) == revision_at(node_index))
         };
-        let light = places
+        let light_writers = running_nodes
             .iter()
-            .filter(|place| self.load_phase_bytes_written(**place) <= MAX_LIGHT_WRITER_BYTES)
+            .filter(|node_index| self.load_phase_bytes_written(**node_index) <= MAX_LIGHT_WRITER_BYTES)
             .filter(is_current);
-        let light = light.map(|&place| self.sim.id(place)).collect();
-        // By push or pull alone, half of the messages carry nothing, and the others fill up.
-        let span = if self.scenario.mode == Mode::PushPull { settle } else { 2 * settle };
-        let load = HeavyWriteLoad { max_propagation_time: span, receivers: places, light_writers: light };
+        let light_writers = light_writers.map(|&node_index| self.sim.id(node_index)).collect();
+        // In push-only or pull-only mode, half of the messages carry nothing and the rest fill up.
+        let max_propagation_time =
+            if self.scenario.mode == Mode::PushPull { convergence_time } else { 2 * convergence_time };
+        let load = HeavyWriteLoad { max_propagation_time, receivers: running_nodes, light_writers };
         if let Some(checker) = &mut self.sim.checker {
             checker.set_heavy_write_load(Some(load));
         }
@@ -470,129 +501,143 @@ impl<'a> ScenarioRunner<'a> {
         }
     }
 
-    /// How many bytes a node writes in the load.
-    fn load_phase_bytes_written(&self, place: NodeIndex) -> usize {
+    /// Returns the number of value bytes that a node's steps write during the load phase.
+    fn load_phase_bytes_written(&self, node_index: NodeIndex) -> usize {
         let steps = self.scenario.steps.iter().filter(|step| step.at >= self.scenario.chaos);
-        steps.map(|step| step.action.bytes_written_by(place)).sum()
+        steps.map(|step| step.action.bytes_written_by(node_index)).sum()
     }
 
-    /// The ids whose nodes do not run.
+    /// Returns the ids of the nodes for which no process is running.
     fn down_node_ids(&self) -> BTreeSet<NodeId> {
-        let (up, down): (Vec<_>, Vec<_>) =
-            self.sim.node_indices().into_iter().partition(|&place| self.sim.is_up(place));
-        let up: BTreeSet<_> = up.into_iter().map(|place| self.sim.id(place)).collect();
-        down.into_iter().map(|place| self.sim.id(place)).filter(|id| !up.contains(id)).collect()
+        let (running_nodes, down_nodes): (Vec<_>, Vec<_>) =
+            self.sim.node_indices().into_iter().partition(|&node_index| self.sim.is_up(node_index));
+        let running_ids: BTreeSet<_> =
+            running_nodes.into_iter().map(|node_index| self.sim.id(node_index)).collect();
+        down_nodes
+            .into_iter()
+            .map(|node_index| self.sim.id(node_index))
+            .filter(|id| !running_ids.contains(id))
+            .collect()
     }
 }
 
-/// How many bytes a node may write in the load and still count as one that writes little.
+/// The maximum number of bytes that a node may write during the load phase and still count as a light writer.
 const MAX_LIGHT_WRITER_BYTES: usize = 1_000;
 
-/// The only nodes that a node may gossip with. `None` if it may gossip with all.
-fn neighbours(scenario: &Scenario, number: usize) -> Option<Vec<NodeIndex>> {
-    let n = scenario.nodes;
-    let beside = [(number + n - 1) % n, (number + 1) % n];
-    let beside = beside.into_iter().filter(|&other| other != number);
+/// Returns the only peers that node `index` may gossip with in the scenario's topology, or `None` if it may
+/// gossip with all nodes.
+fn neighbours(scenario: &Scenario, index: usize) -> Option<Vec<NodeIndex>> {
+    let node_count = scenario.nodes;
+    let adjacent = [(index + node_count - 1) % node_count, (index + 1) % node_count];
+    let adjacent = adjacent.into_iter().filter(|&peer| peer != index);
     match scenario.shape {
         Topology::Full => None,
-        Topology::Ring => Some(beside.map(NodeIndex).collect()),
-        Topology::Line => Some(beside.filter(|other| other.abs_diff(number) == 1).map(NodeIndex).collect()),
-        Topology::Star if number == 0 => Some((1..n).map(NodeIndex).collect()),
+        Topology::Ring => Some(adjacent.map(NodeIndex).collect()),
+        Topology::Line => Some(adjacent.filter(|peer| peer.abs_diff(index) == 1).map(NodeIndex).collect()),
+        Topology::Star if index == 0 => Some((1..node_count).map(NodeIndex).collect()),
         Topology::Star => Some(vec![NodeIndex(0)]),
     }
 }
 
-/// How many times longer news takes than where all nodes gossip with all others. It grows with the diameter.
+/// Returns how many times longer updates take to spread in the scenario's topology than in a full mesh. The
+/// factor grows with the diameter.
 fn topology_slowdown_factor(scenario: &Scenario) -> u32 {
     let diameter = match scenario.shape {
         Topology::Full => 1,
         Topology::Ring => scenario.nodes / 2,
         Topology::Line => scenario.nodes.saturating_sub(1),
         Topology::Star if scenario.mode == Mode::PushPull => 2,
-        // By push alone, the hub turns to one leaf at a time, and shows it a part of all owners.
+        // In push-only mode, the hub contacts one leaf at a time, and sends it only some of the owners.
         Topology::Star if scenario.mode == Mode::Push => scenario.nodes + 1,
         Topology::Star => scenario.nodes / 2 + 1,
     };
     u32::try_from(diameter.max(1)).unwrap_or(u32::MAX)
 }
 
-/// Whether the only faults are slow links, narrow paths and unequal limits, and the last write or join leaves enough
-/// of the chaos for all state to arrive in spite of them.
+/// Returns whether the only faults are slow links, small path MTUs, stream faults and unequal limits, and the
+/// fault phase lasts long enough after the last write or join for all state to arrive despite them.
 fn has_only_transfer_faults(scenario: &Scenario) -> bool {
-    /// The time for convergence, apart from the time that the bytes take on a slow link.
+    /// The time allowed for convergence, excluding the time that the data needs on a slow link.
     const MIN_CONVERGENCE_TIME: Duration = Duration::from_secs(120);
-    let mut is_hindered = false;
+    let mut has_transfer_fault = false;
     let mut bandwidth = usize::MAX;
-    let mut written = 0;
-    let mut last_change = Duration::ZERO;
+    let mut written_bytes = 0;
+    let mut last_change_at = Duration::ZERO;
     for Step { at, every, action, .. } in &scenario.steps {
         if every.is_some() {
             return false;
         } else if action.is_write() || action.is_join() {
-            last_change = last_change.max(*at);
-            written += action
+            last_change_at = last_change_at.max(*at);
+            written_bytes += action
                 .referenced_nodes()
                 .into_iter()
                 .map(|node| action.bytes_written_by(NodeIndex(node)))
                 .sum::<usize>();
-            is_hindered |= matches!(action, Action::JoinWithLimit { .. });
+            has_transfer_fault |= matches!(action, Action::JoinWithLimit { .. });
         } else if let Action::Bandwidth { bytes } = action {
             bandwidth = bandwidth.min(bytes.get() as usize);
-            is_hindered = true;
+            has_transfer_fault = true;
         } else if let Action::Largest { bytes: 512.. } = action {
-            is_hindered = true;
+            has_transfer_fault = true;
         } else if !matches!(action, Action::Streams { .. }) {
             return false;
         }
     }
-    let needed = MIN_CONVERGENCE_TIME.max(120 * scenario.interval)
-        + Duration::from_secs(2 * (written / bandwidth) as u64);
-    let is_usual = scenario.shape == Topology::Full && scenario.mode == Mode::PushPull;
-    is_hindered && is_usual && bandwidth >= 4_000 && last_change + needed <= scenario.chaos
+    let required_time = MIN_CONVERGENCE_TIME.max(120 * scenario.interval)
+        + Duration::from_secs(2 * (written_bytes / bandwidth) as u64);
+    let has_default_gossip = scenario.shape == Topology::Full && scenario.mode == Mode::PushPull;
+    has_transfer_fault
+        && has_default_gossip
+        && bandwidth >= 4_000
+        && last_change_at + required_time <= scenario.chaos
 }
 
-/// What the checker may expect, given the faults of the scenario.
+/// Derives the assumptions that the checker may make from the faults in `scenario`.
 fn derive_assumptions(scenario: &Scenario) -> FaultAssumptions {
-    let short = scenario.interval / 5;
-    let is_calm = scenario.tail.is_zero() && scenario.latency.1 <= short && scenario.shape == Topology::Full;
+    let max_harmless_delay = scenario.interval / 5;
+    let is_network_benign = scenario.tail.is_zero()
+        && scenario.latency.1 <= max_harmless_delay
+        && scenario.shape == Topology::Full;
     let mut actions = scenario.steps.iter().map(|step| &step.action);
-    // Nodes whose clocks are too far apart do not believe each other. And of two processes with one name, one stops.
-    let is_wrong = |action: &Action| {
-        let is_beyond_belief =
+    // Nodes whose clocks are too far apart reject each other's generations, and of two processes with one
+    // name, one exits.
+    let breaks_identity = |action: &Action| {
+        let is_implausible_jump =
             matches!(action, Action::Clock { by, .. } if by.unsigned_abs() >= MAX_PLAUSIBLE_SKEW_MS / 1_000);
-        is_beyond_belief || matches!(action, Action::Namesake { .. })
+        is_implausible_jump || matches!(action, Action::Namesake { .. })
     };
     FaultAssumptions {
-        no_false_conviction: is_calm
-            && actions.clone().all(|action| action.cannot_cause_false_conviction(short)),
-        is_believed: !actions.clone().any(is_wrong),
-        is_heard: is_calm
+        no_false_conviction: is_network_benign
+            && actions.clone().all(|action| action.cannot_cause_false_conviction(max_harmless_delay)),
+        is_believed: !actions.clone().any(breaks_identity),
+        is_heard: is_network_benign
             && actions.clone().all(|action| {
-                action.cannot_cause_false_conviction(short) && !matches!(action, Action::Streams { .. })
+                action.cannot_cause_false_conviction(max_harmless_delay)
+                    && !matches!(action, Action::Streams { .. })
             }),
-        is_close: is_calm && scenario.mode != Mode::Push && !actions.clone().any(is_wrong),
-        is_prompt: is_calm && scenario.drift.is_empty() && actions.all(Action::adds_no_delay),
+        is_close: is_network_benign && scenario.mode != Mode::Push && !actions.clone().any(breaks_identity),
+        is_prompt: is_network_benign && scenario.drift.is_empty() && actions.all(Action::adds_no_delay),
     }
 }
 
-/// Runs `something` that may panic, and keeps the message of the panic off the terminal.
-fn with_panic_output_suppressed<T>(something: impl FnOnce() -> T) -> T {
+/// Calls `action`, and suppresses the messages of any panics on this thread while it runs.
+fn with_panic_output_suppressed<T>(action: impl FnOnce() -> T) -> T {
     use std::cell::Cell;
     use std::sync::Once;
     static INSTALL_PANIC_HOOK: Once = Once::new();
     thread_local! {
-        static QUIET: Cell<bool> = const { Cell::new(false) };
+        static SUPPRESS_PANIC_OUTPUT: Cell<bool> = const { Cell::new(false) };
     }
     INSTALL_PANIC_HOOK.call_once(|| {
-        let loud = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            if !QUIET.get() {
-                loud(panic);
+            if !SUPPRESS_PANIC_OUTPUT.get() {
+                previous_hook(panic);
             }
         }));
     });
-    QUIET.set(true);
-    let result = something();
-    QUIET.set(false);
+    SUPPRESS_PANIC_OUTPUT.set(true);
+    let result = action();
+    SUPPRESS_PANIC_OUTPUT.set(false);
     result
 }

@@ -1,64 +1,78 @@
-//! The steps of a scenario: what happens at a moment, or for a while.
+//! The steps of a scenario, and the actions that they perform: writes, node faults and network faults.
+//!
+//! These types define the `[[step]]` tables of a scenario file. The methods of [`Action`] classify actions
+//! for validation and for the checker's assumptions.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::span;
+use super::serde_duration;
 use crate::{DiskAfterCrash, NodeIndex};
 use crate::{LinkFault, Links, PerMille, Rule, StreamFault};
 
-/// Something that happens in a scenario.
+/// An action in a scenario, together with its start time, duration and repetition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// When it happens first.
-    #[serde(with = "span")]
+    /// When the action first happens, measured from the start of the simulation.
+    #[serde(with = "serde_duration")]
     pub at: Duration,
-    /// For how long it lasts each time, if it can last. By default, it lasts to the end of the chaos.
-    #[serde(default, rename = "for", with = "lasting", skip_serializing_if = "Option::is_none")]
+    /// How long each occurrence of a fault lasts. `None` means until the end of the fault phase.
+    /// Instantaneous actions have no duration.
+    #[serde(
+        default,
+        rename = "for",
+        with = "serde_optional_duration",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub lasts: Option<Duration>,
-    /// The time from one repetition to the next. A step of the chaos is repeated to the end of the chaos, and a write
-    /// of the load to the end of the load.
-    #[serde(default, with = "lasting", skip_serializing_if = "Option::is_none")]
+    /// The time between repetitions, or `None` if the action happens once. A step repeats until the end of
+    /// the phase in which it starts.
+    #[serde(default, with = "serde_optional_duration", skip_serializing_if = "Option::is_none")]
     pub every: Option<Duration>,
-    /// What happens.
+    /// The action to perform.
     #[serde(flatten)]
     pub action: Action,
 }
 
 impl Step {
-    /// All times at which it happens before `end`.
+    /// Returns the time of the step's first occurrence, followed by the times of its repetitions before
+    /// `end`.
     pub(super) fn occurrence_times(&self, end: Duration) -> impl Iterator<Item = Duration> + use<> {
-        let every = self.every.filter(|every| !every.is_zero());
-        let next = move |at: &Duration| Some(*at + every?).filter(|at| *at < end);
-        std::iter::successors(Some(self.at), next)
+        let period = self.every.filter(|period| !period.is_zero());
+        let next_time = move |time: &Duration| Some(*time + period?).filter(|time| *time < end);
+        std::iter::successors(Some(self.at), next_time)
     }
 }
 
-/// What happens in a step. Nodes are numbered from 0 in the order of their first start. If a node is down, or is up
-/// already, the step does nothing. The outcome of a run lists the steps that never did anything. Shares are from 0 to 1.
+/// A write, node fault or network fault that a scenario [`Step`] performs.
+///
+/// Nodes are numbered from 0 in the order in which they first start, and shares are fractions from 0 to 1. An
+/// action does nothing if its node is in the wrong state, for example down for a write or running for a
+/// restart. [`Outcome::idle`](super::Outcome::idle) lists the steps that never had an effect.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
-#[allow(missing_docs)] // A field is what its action says.
+#[allow(missing_docs)] // Each variant's comment describes its fields.
 pub enum Action {
-    /// A node sets a key, to `value` or to a value of `bytes` bytes.
+    /// A node sets a key to `value`, or to a generated value of `bytes` bytes.
     Set { node: usize, key: String, value: Option<String>, bytes: Option<usize> },
-    /// A node sets several keys in one version.
+    /// A node sets several keys atomically, under one version.
     SetMany { node: usize, keys: Vec<String>, bytes: Option<usize> },
-    /// A node sets a key until `ttl` is over, or, if the value is ephemeral, until the node's incarnation ends.
+    /// A node sets a key to a value that expires after `ttl`, or with the node's incarnation if it is
+    /// `ephemeral`.
     SetFor {
         node: usize,
         key: String,
-        #[serde(default, with = "lasting", skip_serializing_if = "Option::is_none")]
+        #[serde(default, with = "serde_optional_duration", skip_serializing_if = "Option::is_none")]
         ttl: Option<Duration>,
         #[serde(default)]
         ephemeral: bool,
     },
-    /// A node deletes a key.
+    /// A node deletes one of its keys.
     Delete { node: usize, key: String },
-    /// A node asks an owner to set a key, or to delete it. `expected` says which write the key has to show. The node
-    /// waits for the answer for `wait`.
+    /// A node asks `owner` to set or delete a key, and waits up to `wait` for the outcome. `expected` is the
+    /// precondition on the key's current write.
     Request {
         node: usize,
         owner: usize,
@@ -67,149 +81,156 @@ pub enum Action {
         delete: bool,
         #[serde(default)]
         expected: WritePrecondition,
-        #[serde(default, with = "lasting", skip_serializing_if = "Option::is_none")]
+        #[serde(default, with = "serde_optional_duration", skip_serializing_if = "Option::is_none")]
         ttl: Option<Duration>,
         #[serde(default)]
         ephemeral: bool,
-        #[serde(with = "span")]
+        #[serde(with = "serde_duration")]
         wait: Duration,
     },
-    /// A node publishes a message of `bytes` bytes on a topic.
+    /// A node publishes a message of `bytes` bytes to a topic.
     Publish { node: usize, topic: String, bytes: Option<usize> },
-    /// A reader at a node gets what is published on a topic from now on, and what was published in the last `since`. It is
-    /// gone when the node crashes, unless it moves.
+    /// A new subscriber at a node receives future messages of a topic, and those published within the last
+    /// `since`. The subscriber stops when its node crashes, unless it is moved.
     Subscribe {
         node: usize,
         topic: String,
-        #[serde(default, with = "lasting", skip_serializing_if = "Option::is_none")]
+        #[serde(default, with = "serde_optional_duration", skip_serializing_if = "Option::is_none")]
         since: Option<Duration>,
     },
-    /// All readers that are at a node, or were when it crashed, go on at another one.
+    /// All subscribers that are at `node`, or were when it crashed, resume at node `to`.
     MoveSubscribers { node: usize, to: usize },
-    /// A node leaves.
+    /// A node leaves the cluster gracefully.
     Leave { node: usize },
-    /// A node crashes. It starts again at the end of the chaos, unless it `stays` down.
+    /// A node crashes. It restarts at the end of the fault phase, unless `stays` is true.
     Crash {
         node: usize,
         #[serde(default)]
         stays: bool,
     },
-    /// A node that is down starts again.
+    /// A node that is down restarts, with its disk in the condition `disk`.
     Restart { node: usize, disk: DiskAfterCrash },
-    /// All nodes crash, and start again within a span.
+    /// All nodes crash at once, and restart in random order over the period `within`.
     MassRestart {
         disk: DiskAfterCrash,
-        #[serde(with = "span")]
+        #[serde(with = "serde_duration")]
         within: Duration,
     },
-    /// A node stands still as long as the step lasts. Datagrams for it wait, or are lost if `lossy` is true.
+    /// A node is paused for the duration of the step. Its incoming datagrams are queued, or dropped if
+    /// `lossy` is true.
     Pause { node: usize, lossy: bool },
-    /// A node takes `work` for each message.
+    /// A node needs the time `work` to handle each message.
     Slow {
         node: usize,
-        #[serde(with = "span")]
+        #[serde(with = "serde_duration")]
         work: Duration,
     },
-    /// Something else takes the processors, and leaves the nodes this share of them. All nodes run on one host, which has
-    /// four times what they need at rest.
+    /// Other processes take over the CPU, and leave the nodes only the fraction `left` of their usual
+    /// capacity. All nodes share one host, which usually provides four times what they need when idle.
     Overload { left: f64 },
-    /// The wall clock of a node jumps by `by` seconds.
+    /// A node's wall clock jumps by `by` seconds, backwards if the value is negative.
     Clock { node: usize, by: i64 },
-    /// All saves of a node fail.
+    /// A node's disk stops working: its saves fail if the step's index is even, and hang if it is odd.
     BreakDisk { node: usize },
-    /// A new node joins.
+    /// A new node joins the cluster.
     Join {},
-    /// A new node joins whose `max_bytes` is `bytes`. At the end of the chaos, it restarts with the limit of the others.
+    /// A new node joins with `bytes` as its `max_bytes` limit. At the end of the fault phase, it restarts
+    /// with the same limit as the other nodes.
     JoinWithLimit { bytes: NonZeroU32 },
-    /// The node `by` removes another one, which it takes for gone.
+    /// Node `by` removes `node` from the cluster, provided that it does not consider `node` live.
     Remove { node: usize, by: usize },
-    /// Another process starts elsewhere under the name of a node.
+    /// A second process starts at another address with the same name as `node`.
     Namesake { node: usize },
-    /// Two nodes start again at each other's addresses.
+    /// Two nodes crash, and restart at each other's addresses.
     Swap { one: usize, other: usize },
-    /// A node crashes, and a node of another cluster starts at its address. The seeds of that node are the nodes of
-    /// this cluster.
+    /// A node crashes, and a node of another cluster starts at its address, with this cluster's nodes as its
+    /// seeds.
     Stranger { node: usize },
-    /// A node crashes for good, and a new node of this cluster starts at its address under another name.
+    /// A node crashes permanently, and a new node of this cluster starts at its address under another name.
     Successor { node: usize },
-    /// `count` new nodes join, and crash for good after `lifetime`, like short-lived pods.
+    /// `count` new nodes join, and crash permanently after `lifetime`, like short-lived pods.
     Wave {
         count: usize,
-        #[serde(with = "span")]
+        #[serde(with = "serde_duration")]
         lifetime: Duration,
     },
-    /// A share of all datagrams is lost.
+    /// The fraction `share` of all datagrams is lost.
     Loss { share: f64 },
-    /// A share of the datagrams of some nodes is lost: those that they send, those that are sent to them, or both.
+    /// The fraction `share` of the datagrams of `nodes` is lost. `way` selects outgoing datagrams, incoming
+    /// ones, or both.
     LossAt {
         nodes: Vec<usize>,
         share: f64,
         #[serde(default)]
         way: LossDirection,
     },
-    /// Losses come in bursts.
+    /// Datagrams on all links are lost in bursts. See [`LinkFault::Bursts`] for the fields.
     Bursts { begins: f64, ends: f64, loss: f64 },
-    /// A share of all datagrams arrives twice.
+    /// The fraction `share` of all datagrams is delivered twice.
     Duplicates { share: f64 },
-    /// A share of all datagrams is held back.
+    /// The fraction `share` of all datagrams is delayed by a random time of up to `most`.
     Hold {
         share: f64,
-        #[serde(with = "span")]
+        #[serde(with = "serde_duration")]
         most: Duration,
     },
-    /// A share of all datagrams is damaged.
+    /// The fraction `share` of all datagrams is corrupted.
     Damage { share: f64 },
-    /// Datagrams of more bytes are lost.
+    /// Datagrams larger than `bytes` are lost, as on a path with a small MTU.
     Largest { bytes: usize },
-    /// Each link carries this many bytes per second.
+    /// Each link is limited to `bytes` bytes per second.
     Bandwidth { bytes: NonZeroU32 },
-    /// Nodes on different sides cannot reach each other. A node on no side is a bridge, which reaches all.
+    /// The network is partitioned, so that nodes on different `sides` cannot reach each other. A node that is
+    /// on no side is a bridge, and reaches all nodes.
     Split { sides: Vec<Vec<usize>> },
-    /// Nothing gets from the nodes in `from` to those in `to`. The way back is open.
+    /// The links from the nodes in `from` to the nodes in `to` are cut. The reverse direction keeps working.
     OneWay { from: Vec<usize>, to: Vec<usize> },
-    /// Each node reaches only the nodes that are at most `reach` places away on the ring of all nodes.
+    /// Each node can reach only the nodes that are at most `reach` positions away on the ring of initial
+    /// nodes.
     Ring { reach: usize },
-    /// Streams fail.
+    /// All streams suffer the given `fault`. Datagrams are unaffected.
     Streams { fault: StreamFaultKind },
 }
 
-/// Which write a key has to show before an owner grants a request.
+/// The compare-and-set precondition of a change request: the write that the key must hold for the owner to
+/// grant the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WritePrecondition {
-    /// Any write, or none.
+    /// There is no precondition.
     #[default]
     Any,
-    /// The write that the requester sees. If it sees none, any write.
+    /// The key must hold the write that the requester currently sees. If the requester sees none, there is no
+    /// precondition.
     Seen,
-    /// A write that never was.
+    /// The key must hold a write that never existed, so the request always conflicts.
     Never,
 }
 
-/// Which datagrams of a node are lost.
+/// The direction in which a node loses datagrams in [`Action::LossAt`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LossDirection {
-    /// Both those that it sends and those that are sent to it.
+    /// Both outgoing and incoming datagrams are lost.
     #[default]
     Both,
-    /// Those that it sends.
+    /// Only the datagrams that the node sends are lost.
     Out,
-    /// Those that are sent to it.
+    /// Only the datagrams that are sent to the node are lost.
     In,
 }
 
-/// What goes wrong with streams.
+/// A stream fault that a scenario can inject with [`Action::Streams`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StreamFaultKind {
-    /// No stream can be opened.
+    /// Every attempt to open a stream is refused.
     Refused,
-    /// Nothing comes through.
+    /// Streams open, but never deliver any data.
     Stalled,
-    /// They are slow.
+    /// Each message on a stream is delayed by 700 ms.
     Slow,
-    /// They break after the first message.
+    /// Streams break after their first message.
     Cut,
 }
 
@@ -225,7 +246,7 @@ impl StreamFaultKind {
 }
 
 impl Action {
-    /// All names that [`name`](Self::name) can return.
+    /// All names that [`name`](Self::name) can return, in alphabetical order.
     pub const NAMES: [&'static str; 46] = [
         "broken disks",
         "bursts of losses",
@@ -275,7 +296,7 @@ impl Action {
         "waves of short-lived nodes",
     ];
 
-    /// The name of the action in the coverage of a campaign.
+    /// Returns the name under which the action is counted in coverage reports.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -330,46 +351,52 @@ impl Action {
 }
 
 impl Action {
-    /// The rules that it brings to a cluster that begins with `nodes` nodes. There are none if it concerns nodes, not
-    /// links.
-    pub(super) fn link_rules(&self, nodes: usize) -> Vec<Rule> {
-        let on_all = |trouble| vec![Rule { links: Links::All, trouble }];
+    /// Returns the network rules that the action adds to a cluster of `node_count` initial nodes. The list is
+    /// empty for actions that affect nodes rather than links.
+    pub(super) fn link_rules(&self, node_count: usize) -> Vec<Rule> {
+        let on_all_links = |fault| vec![Rule { links: Links::All, trouble: fault }];
         let cut = |links| Rule { links, trouble: LinkFault::Cut };
-        let places = |nodes: &[usize]| nodes.iter().copied().map(NodeIndex).collect::<Vec<_>>();
+        let to_indices = |numbers: &[usize]| numbers.iter().copied().map(NodeIndex).collect::<Vec<_>>();
         match self {
-            Self::Loss { share: lost } => on_all(LinkFault::Loss(to_per_mille(*lost))),
-            Self::LossAt { nodes: lossy, share: lost, way } => {
-                let lossy = places(lossy);
-                let trouble = LinkFault::Loss(to_per_mille(*lost));
-                let out = Rule { links: Links::FromAny(lossy.iter().copied().collect()), trouble };
-                let back = Rule { links: Links::ToAny(lossy.into_iter().collect()), trouble };
-                match way {
-                    LossDirection::Both => vec![out, back],
-                    LossDirection::Out => vec![out],
-                    LossDirection::In => vec![back],
+            Self::Loss { share } => on_all_links(LinkFault::Loss(to_per_mille(*share))),
+            Self::LossAt { nodes: lossy_nodes, share, way: direction } => {
+                let lossy_nodes = to_indices(lossy_nodes);
+                let fault = LinkFault::Loss(to_per_mille(*share));
+                let outgoing =
+                    Rule { links: Links::FromAny(lossy_nodes.iter().copied().collect()), trouble: fault };
+                let incoming =
+                    Rule { links: Links::ToAny(lossy_nodes.into_iter().collect()), trouble: fault };
+                match direction {
+                    LossDirection::Both => vec![outgoing, incoming],
+                    LossDirection::Out => vec![outgoing],
+                    LossDirection::In => vec![incoming],
                 }
             }
             Self::Bursts { begins, ends, loss } => {
                 let begins = to_per_mille(*begins);
                 let ends = to_per_mille(*ends);
                 let loss = to_per_mille(*loss);
-                on_all(LinkFault::Bursts { begins, ends, loss })
+                on_all_links(LinkFault::Bursts { begins, ends, loss })
             }
-            Self::Duplicates { share: twice } => on_all(LinkFault::Duplicates(to_per_mille(*twice))),
-            Self::Hold { share: held, most } => {
-                on_all(LinkFault::Hold { share: to_per_mille(*held), most: *most })
+            Self::Duplicates { share } => on_all_links(LinkFault::Duplicates(to_per_mille(*share))),
+            Self::Hold { share, most: max_delay } => {
+                on_all_links(LinkFault::Hold { share: to_per_mille(*share), most: *max_delay })
             }
-            Self::Damage { share: damaged } => on_all(LinkFault::Damage(to_per_mille(*damaged))),
-            Self::Largest { bytes } => on_all(LinkFault::Largest(*bytes)),
-            // The network itself limits the bandwidth. This rule only tells the checker that all links are in trouble.
-            Self::Bandwidth { .. } => on_all(LinkFault::Loss(PerMille(0))),
-            Self::Streams { fault } => on_all(LinkFault::Streams(fault.to_stream_fault())),
-            Self::OneWay { from, to } => vec![cut(Links::from_to(places(from), places(to)))],
-            Self::Ring { reach } => vec![cut(Links::BeyondRing { reach: *reach, nodes })],
+            Self::Damage { share } => on_all_links(LinkFault::Damage(to_per_mille(*share))),
+            Self::Largest { bytes } => on_all_links(LinkFault::Largest(*bytes)),
+            // The network itself limits the bandwidth. This no-op rule only marks all links as faulty for the
+            // checker.
+            Self::Bandwidth { .. } => on_all_links(LinkFault::Loss(PerMille(0))),
+            Self::Streams { fault } => on_all_links(LinkFault::Streams(fault.to_stream_fault())),
+            Self::OneWay { from, to } => vec![cut(Links::from_to(to_indices(from), to_indices(to)))],
+            Self::Ring { reach } => vec![cut(Links::BeyondRing { reach: *reach, nodes: node_count })],
             Self::Split { sides } => {
-                let others = |one: usize| sides.iter().skip(one + 1).flat_map(|side| places(side));
-                let side = |(one, side): (usize, &Vec<usize>)| cut(Links::between(places(side), others(one)));
-                sides.iter().enumerate().map(side).collect()
+                let later_sides =
+                    |side_index: usize| sides.iter().skip(side_index + 1).flat_map(|side| to_indices(side));
+                let isolate_side = |(side_index, side): (usize, &Vec<usize>)| {
+                    cut(Links::between(to_indices(side), later_sides(side_index)))
+                };
+                sides.iter().enumerate().map(isolate_side).collect()
             }
             Self::Set { .. } | Self::SetMany { .. } | Self::SetFor { .. } => Vec::new(),
             Self::Delete { .. } | Self::Request { .. } | Self::Leave { .. } => Vec::new(),
@@ -388,59 +415,67 @@ impl Action {
 }
 
 impl Action {
-    /// How many bytes the node at `place` writes by it.
-    pub(super) fn bytes_written_by(&self, place: NodeIndex) -> usize {
+    /// Returns the number of value bytes that the action makes the node at `node_index` write. Only plain
+    /// sets and publications count.
+    pub(super) fn bytes_written_by(&self, node_index: NodeIndex) -> usize {
         if let Self::Set { node, bytes, .. } = self
-            && *node == place.0
+            && *node == node_index.0
         {
             return bytes.unwrap_or(8);
         }
         if let Self::Publish { node, bytes, .. } = self
-            && *node == place.0
+            && *node == node_index.0
         {
             return bytes.unwrap_or(8);
         }
         if let Self::SetMany { node, keys, bytes } = self
-            && *node == place.0
+            && *node == node_index.0
         {
             return keys.len() * bytes.unwrap_or(8);
         }
         0
     }
 
-    /// Whether it may leave nodes without a way to each other, if each of them has only a few neighbours.
+    /// Returns whether the action may permanently disconnect a topology in which nodes gossip only with their
+    /// neighbours.
     #[must_use]
     pub fn may_disconnect_topology(&self) -> bool {
-        let stays = if let Self::Crash { stays, .. } = self { *stays } else { false };
-        // Neighbours are known by their addresses.
-        let moves = matches!(self, Self::Swap { .. } | Self::Successor { .. });
-        let joins = self.is_join() || matches!(self, Self::Namesake { .. } | Self::Wave { .. });
-        stays || moves || joins || matches!(self, Self::Leave { .. })
+        let stays_down = if let Self::Crash { stays: stays_down, .. } = self { *stays_down } else { false };
+        // Neighbours are configured by address, so an address change breaks the link.
+        let changes_address = matches!(self, Self::Swap { .. } | Self::Successor { .. });
+        let adds_node = self.is_join() || matches!(self, Self::Namesake { .. } | Self::Wave { .. });
+        stays_down || changes_address || adds_node || matches!(self, Self::Leave { .. })
     }
 
     pub(super) fn is_join(&self) -> bool {
         matches!(self, Self::Join {} | Self::JoinWithLimit { .. })
     }
 
-    /// How many nodes the action adds to the simulation.
+    /// Returns the number of nodes that the action adds to the simulation.
     pub(super) fn added_nodes(&self) -> usize {
         if let Self::Wave { count, .. } = self {
             return *count;
         }
-        let replaces = matches!(self, Self::Namesake { .. } | Self::Stranger { .. } | Self::Successor { .. });
-        usize::from(self.is_join() || replaces)
+        let adds_replacement =
+            matches!(self, Self::Namesake { .. } | Self::Stranger { .. } | Self::Successor { .. });
+        usize::from(self.is_join() || adds_replacement)
     }
 
-    /// Whether it can last for a while.
+    /// Returns whether the action is a fault that lasts for some time, as opposed to an instantaneous event.
     pub(super) fn can_have_duration(&self) -> bool {
-        let ends =
+        let stops_node =
             matches!(self, Self::Leave { .. } | Self::Crash { .. } | Self::Swap { .. } | Self::Remove { .. });
-        let starts = matches!(self, Self::Restart { .. } | Self::MassRestart { .. } | Self::Clock { .. });
-        let reads = matches!(self, Self::Subscribe { .. } | Self::MoveSubscribers { .. });
-        !(self.is_write() || self.added_nodes() > 0 || ends || starts || reads)
+        let is_restart_or_clock_jump =
+            matches!(self, Self::Restart { .. } | Self::MassRestart { .. } | Self::Clock { .. });
+        let is_subscription = matches!(self, Self::Subscribe { .. } | Self::MoveSubscribers { .. });
+        !(self.is_write()
+            || self.added_nodes() > 0
+            || stops_node
+            || is_restart_or_clock_jump
+            || is_subscription)
     }
 
-    /// All nodes that it names.
+    /// Returns the numbers of all nodes that the action refers to.
     pub(super) fn referenced_nodes(&self) -> Vec<usize> {
         match self {
             Self::Set { node, .. } | Self::SetMany { node, .. } | Self::Delete { node, .. } => vec![*node],
@@ -448,7 +483,9 @@ impl Action {
             Self::Leave { node } | Self::Crash { node, .. } | Self::Restart { node, .. } => vec![*node],
             Self::Pause { node, .. } | Self::Slow { node, .. } | Self::Clock { node, .. } => vec![*node],
             Self::BreakDisk { node } | Self::Namesake { node } | Self::Stranger { node } => vec![*node],
-            Self::Swap { one, other } | Self::Remove { node: one, by: other } => vec![*one, *other],
+            Self::Swap { one: first, other: second } | Self::Remove { node: first, by: second } => {
+                vec![*first, *second]
+            }
             Self::Request { node, owner, .. } => vec![*node, *owner],
             Self::Publish { node, .. } | Self::Subscribe { node, .. } => vec![*node],
             Self::MoveSubscribers { node, to } => vec![*node, *to],
@@ -463,49 +500,64 @@ impl Action {
         }
     }
 
-    /// Whether it writes or publishes, or asks another node to write.
+    /// Returns whether the action sets or deletes a key, publishes a message, or requests a change from
+    /// another node.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        let sets = matches!(self, Self::Set { .. } | Self::SetMany { .. } | Self::SetFor { .. });
-        sets || matches!(self, Self::Delete { .. } | Self::Request { .. } | Self::Publish { .. })
+        let is_set = matches!(self, Self::Set { .. } | Self::SetMany { .. } | Self::SetFor { .. });
+        is_set || matches!(self, Self::Delete { .. } | Self::Request { .. } | Self::Publish { .. })
     }
 
-    /// Whether it gives no reason to convict a running node, if datagrams are held back for `short` at most.
-    pub(super) fn cannot_cause_false_conviction(&self, short: Duration) -> bool {
-        let loses = if let Self::Loss { share } = self { *share } else { 1.0 };
-        let holds = if let Self::Hold { most, .. } = self { *most } else { Duration::MAX };
-        let ends = matches!(self, Self::Leave { .. } | Self::Crash { .. } | Self::Restart { .. });
-        let is_beside = matches!(self, Self::Join {} | Self::Duplicates { .. } | Self::Streams { .. });
-        let reads = matches!(self, Self::Subscribe { .. } | Self::MoveSubscribers { .. });
-        let churns = matches!(self, Self::Successor { .. } | Self::Wave { .. });
-        self.is_write() || reads || ends || churns || is_beside || loses <= 0.1 || holds <= short
+    /// Returns whether the action is too mild to get a running node convicted. Losing up to 10% of datagrams,
+    /// or delaying them by up to `max_harmless_delay`, counts as mild.
+    pub(super) fn cannot_cause_false_conviction(&self, max_harmless_delay: Duration) -> bool {
+        let loss_share = if let Self::Loss { share } = self { *share } else { 1.0 };
+        let max_delay =
+            if let Self::Hold { most: max_delay, .. } = self { *max_delay } else { Duration::MAX };
+        let stops_node = matches!(self, Self::Leave { .. } | Self::Crash { .. } | Self::Restart { .. });
+        let is_harmless = matches!(self, Self::Join {} | Self::Duplicates { .. } | Self::Streams { .. });
+        let is_subscription = matches!(self, Self::Subscribe { .. } | Self::MoveSubscribers { .. });
+        let is_churn = matches!(self, Self::Successor { .. } | Self::Wave { .. });
+        self.is_write()
+            || is_subscription
+            || stops_node
+            || is_churn
+            || is_harmless
+            || loss_share <= 0.1
+            || max_delay <= max_harmless_delay
     }
 
-    /// Whether it delays no messages.
+    /// Returns whether the action delays neither messages nor nodes.
     pub(super) fn adds_no_delay(&self) -> bool {
         !matches!(self, Self::Hold { .. } | Self::Pause { .. } | Self::Slow { .. } | Self::Overload { .. })
             && !matches!(self, Self::Bandwidth { .. })
     }
 }
 
-/// A share in thousandths, as the network takes it.
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // It is cut to its range.
-fn to_per_mille(part: f64) -> PerMille {
-    PerMille((part.clamp(0.0, 1.0) * 1_000.0) as u16)
+/// Converts a fraction from 0 to 1 into thousandths, the unit that the network uses.
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The value is clamped to the range first.
+fn to_per_mille(fraction: f64) -> PerMille {
+    PerMille((fraction.clamp(0.0, 1.0) * 1_000.0) as u16)
 }
 
-mod lasting {
+/// Serde support for optional durations written as text. Fields must skip serialising `None`.
+mod serde_optional_duration {
     use std::time::Duration;
 
     use serde::{Deserializer, Serializer};
 
-    use super::span;
+    use super::serde_duration;
 
-    pub(super) fn serialize<S: Serializer>(lasts: &Option<Duration>, out: S) -> Result<S::Ok, S::Error> {
-        span::serialize(&lasts.unwrap_or_default(), out)
+    pub(super) fn serialize<S: Serializer>(
+        duration: &Option<Duration>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serde_duration::serialize(&duration.unwrap_or_default(), serializer)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
-        span::deserialize(input).map(Some)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Duration>, D::Error> {
+        serde_duration::deserialize(deserializer).map(Some)
     }
 }

@@ -1,4 +1,7 @@
-//! Refuses scenarios with values that are not allowed.
+//! Validates a scenario's settings and steps before it runs.
+//!
+//! Each error names the invalid field, its value and the allowed range. Generated scenarios can instead drop
+//! their invalid steps.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,44 +10,48 @@ use tidings_core::{Key, Topic};
 
 use super::{Action, Scenario, ScenarioError, Step, Topology};
 
-/// The longest time that a scenario may give.
+/// The maximum of any duration in a scenario.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3_600);
-/// The most bytes that a step writes under a key.
+/// The maximum size of a value that a step writes, in bytes.
 const MAX_VALUE_BYTES: usize = 8 << 20;
-/// The most seconds by which a clock jumps: a hundred years.
+/// The maximum size of a clock jump, in seconds, which is a hundred years.
 const MAX_CLOCK_JUMP_SECS: u64 = 100 * 365 * 24 * 3_600;
 
-/// What is wrong with a step: which value, what was given, and what is allowed.
+/// A validation failure: the field's name, the rejected value, and a description of the allowed values.
 type InvalidValue = (&'static str, String, String);
 
 fn invalid_value<T>(
-    what: &'static str,
+    field: &'static str,
     given: &dyn fmt::Display,
-    bound: impl Into<String>,
+    requirement: impl Into<String>,
 ) -> Result<T, InvalidValue> {
-    Err((what, given.to_string(), bound.into()))
+    Err((field, given.to_string(), requirement.into()))
 }
 
 impl Scenario {
     pub(super) fn validate(&self) -> Result<(), ScenarioError> {
-        let range = |(what, given, bound): InvalidValue| ScenarioError::Range { what, given, bound };
-        self.validate_settings().map_err(range)?;
+        let to_range_error = |(field, given, requirement): InvalidValue| ScenarioError::Range {
+            what: field,
+            given,
+            bound: requirement,
+        };
+        self.validate_settings().map_err(to_range_error)?;
         for (number, step) in (1..).zip(&self.steps) {
-            self.validate_step(step).map_err(|(what, given, bound)| {
+            self.validate_step(step).map_err(|(field, given, requirement)| {
                 let name = step.action.name();
                 let at = humantime::format_duration(step.at).to_string();
-                ScenarioError::Step { number, name, at, what, given, bound }
+                ScenarioError::Step { number, name, at, what: field, given, bound: requirement }
             })?;
         }
         self.node_config().check().map_err(|error| ScenarioError::Syntax(error.to_string()))
     }
 
-    /// Drops the steps that are not allowed.
+    /// Removes all steps that would fail validation.
     pub fn drop_invalid_steps(&mut self) {
         let mut steps = std::mem::take(&mut self.steps);
-        let places =
+        let node_count =
             steps.iter().map(|step| step.action.added_nodes()).fold(self.nodes, usize::saturating_add);
-        steps.retain(|step| self.validate_step_for_node_count(step, places).is_ok());
+        steps.retain(|step| self.validate_step_for_node_count(step, node_count).is_ok());
         self.steps = steps;
     }
 
@@ -55,8 +62,8 @@ impl Scenario {
         if !(1..=self.nodes).contains(&self.seeds) {
             return invalid_value("seeds", &self.seeds, "it must be from 1 to the number of nodes");
         }
-        for (what, span) in [("chaos", self.chaos), ("load", self.load), ("tail", self.tail)] {
-            validate_duration(what, span)?;
+        for (field, duration) in [("chaos", self.chaos), ("load", self.load), ("tail", self.tail)] {
+            validate_duration(field, duration)?;
         }
         if self.latency.0 > self.latency.1 || self.latency.1 > MAX_DURATION {
             let given = humantime::format_duration(self.latency.1);
@@ -73,47 +80,47 @@ impl Scenario {
     }
 
     fn validate_step(&self, step: &Step) -> Result<(), InvalidValue> {
-        let added = self.steps.iter().map(|step| step.action.added_nodes());
-        self.validate_step_for_node_count(step, added.fold(self.nodes, usize::saturating_add))
+        let added_nodes = self.steps.iter().map(|step| step.action.added_nodes());
+        self.validate_step_for_node_count(step, added_nodes.fold(self.nodes, usize::saturating_add))
     }
 
-    /// Checks a step of a scenario that has `places` nodes, including the nodes that join later.
-    fn validate_step_for_node_count(&self, step: &Step, places: usize) -> Result<(), InvalidValue> {
-        let Step { at, lasts, every, action } = step;
-        let when = humantime::format_duration(*at);
+    /// Validates one step of a scenario that has `node_count` nodes, including the nodes that join later.
+    fn validate_step_for_node_count(&self, step: &Step, node_count: usize) -> Result<(), InvalidValue> {
+        let Step { at, lasts: duration, every: period, action } = step;
+        let start_time = humantime::format_duration(*at);
         if *at >= self.chaos && !action.is_write() {
             return invalid_value(
                 "at",
-                &when,
+                &start_time,
                 "after the chaos nothing happens but writes: make the chaos longer",
             );
         }
         if *at >= self.chaos + self.load {
             return invalid_value(
                 "at",
-                &when,
+                &start_time,
                 "the chaos and the load are over by then: make one of them longer",
             );
         }
-        if let Some(lasts) = lasts {
-            validate_duration("for", *lasts)?;
+        if let Some(duration) = duration {
+            validate_duration("for", *duration)?;
             if !action.can_have_duration() {
                 return invalid_value(
                     "for",
-                    &humantime::format_duration(*lasts),
+                    &humantime::format_duration(*duration),
                     "it happens at once: leave it out",
                 );
             }
         }
-        if let Some(every) = every {
-            validate_repeat_interval(*every, *lasts, action)?;
+        if let Some(period) = period {
+            validate_repeat_interval(*period, *duration, action)?;
         }
         if self.shape != Topology::Full && action.may_disconnect_topology() {
-            let bound = "where nodes have neighbours, nobody joins, leaves, moves or stays down: others might lose their only way";
-            return invalid_value("shape", &"no full one", bound);
+            let requirement = "where nodes have neighbours, nobody joins, leaves, moves or stays down: others might lose their only way";
+            return invalid_value("shape", &"no full one", requirement);
         }
-        if let Some(node) = action.referenced_nodes().into_iter().find(|node| *node >= places) {
-            return invalid_value("node", &node, format!("there are {places}, numbered from 0"));
+        if let Some(node) = action.referenced_nodes().into_iter().find(|node| *node >= node_count) {
+            return invalid_value("node", &node, format!("there are {node_count}, numbered from 0"));
         }
         validate_wave(action)?;
         validate_probabilities(action)?;
@@ -122,33 +129,33 @@ impl Scenario {
     }
 }
 
-fn validate_duration(what: &'static str, span: Duration) -> Result<(), InvalidValue> {
-    if span > MAX_DURATION {
-        return invalid_value(what, &humantime::format_duration(span), "it must be a day at most");
+fn validate_duration(field: &'static str, duration: Duration) -> Result<(), InvalidValue> {
+    if duration > MAX_DURATION {
+        return invalid_value(field, &humantime::format_duration(duration), "it must be a day at most");
     }
     Ok(())
 }
 
 fn validate_repeat_interval(
-    every: Duration,
-    lasts: Option<Duration>,
+    period: Duration,
+    duration: Option<Duration>,
     action: &Action,
 ) -> Result<(), InvalidValue> {
-    let given = humantime::format_duration(every);
-    validate_duration("every", every)?;
-    if every < Duration::from_millis(1) {
+    let given = humantime::format_duration(period);
+    validate_duration("every", period)?;
+    if period < Duration::from_millis(1) {
         return invalid_value("every", &given, "it must be a millisecond at least");
     }
-    match lasts {
+    match duration {
         None if action.can_have_duration() => {
             invalid_value("every", &given, "say for how long it lasts each time, with `for`")
         }
-        Some(lasts) if lasts > every => {
-            let lasts = humantime::format_duration(lasts);
+        Some(duration) if duration > period => {
+            let duration_text = humantime::format_duration(duration);
             invalid_value(
                 "every",
                 &given,
-                format!("it must be as long as it lasts at least, which is {lasts}"),
+                format!("it must be as long as it lasts at least, which is {duration_text}"),
             )
         }
         Some(_) | None => Ok(()),
@@ -178,14 +185,14 @@ fn validate_probabilities(action: &Action) -> Result<(), InvalidValue> {
         Vec::new()
     };
     match shares.iter().find(|(_, share)| !(0.0..=1.0).contains(share)) {
-        Some((what, share)) => invalid_value(what, share, "a share must be from 0 to 1"),
+        Some((field, share)) => invalid_value(field, share, "a share must be from 0 to 1"),
         None => Ok(()),
     }
 }
 
 fn validate_action_durations(action: &Action) -> Result<(), InvalidValue> {
-    if let Action::Hold { most, .. } = action {
-        validate_duration("most", *most)?;
+    if let Action::Hold { most: max_delay, .. } = action {
+        validate_duration("most", *max_delay)?;
     }
     if let Action::SetFor { ttl: Some(ttl), .. } | Action::Request { ttl: Some(ttl), .. } = action {
         if ttl.is_zero() {
@@ -224,10 +231,12 @@ fn validate_write(action: &Action) -> Result<(), InvalidValue> {
     } else if let Action::SetMany { keys, bytes, .. } = action {
         (keys.as_slice(), None, *bytes)
     } else if let Action::Publish { bytes, .. } = action {
-        let most = bytes.filter(|bytes| *bytes > MAX_VALUE_BYTES);
-        return most.map_or(Ok(()), |most| {
-            invalid_value("bytes", &most, format!("it must be {MAX_VALUE_BYTES} at most"))
-        });
+        return match bytes {
+            Some(len) if *len > MAX_VALUE_BYTES => {
+                invalid_value("bytes", len, format!("it must be {MAX_VALUE_BYTES} at most"))
+            }
+            Some(_) | None => Ok(()),
+        };
     } else if let Action::Delete { key, .. } | Action::SetFor { key, .. } | Action::Request { key, .. } =
         action
     {
@@ -245,13 +254,13 @@ fn validate_write(action: &Action) -> Result<(), InvalidValue> {
     if keys.is_empty() {
         return invalid_value("keys", &"empty", "name one at least");
     }
-    for (place, text) in keys.iter().enumerate() {
-        let key = Key::new(text)
-            .or_else(|error| invalid_value("key", &format_args!("{text:?}"), error.to_string()))?;
+    for (position, key_text) in keys.iter().enumerate() {
+        let key = Key::new(key_text)
+            .or_else(|error| invalid_value("key", &format_args!("{key_text:?}"), error.to_string()))?;
         if key.as_str().starts_with(Key::RESERVED_PREFIX) {
             return invalid_value("key", &key, "it belongs to the protocol: take another one");
         }
-        if keys[..place].contains(text) {
+        if keys[..position].contains(key_text) {
             return invalid_value("key", &key, "it is there twice: name it once");
         }
     }

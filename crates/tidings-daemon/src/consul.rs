@@ -1,7 +1,9 @@
-//! Consul's API of services, for its clients. They see the same instances as those of Tidings.
+//! Serves the service discovery part of Consul's HTTP API. Consul clients see the same instances as Tidings
+//! clients.
 //!
-//! What a client registers becomes an instance of the [`ServiceRegistry`](crate::services::Registry), and the [`CatalogView`](view::CatalogView) has
-//! the instances of all nodes as Consul shows them. The crate `tidings-consul` knows the routes, fields and texts.
+//! A service that a client registers becomes an instance in the [`ServiceRegistry`], and the [`CatalogView`]
+//! presents the instances of all nodes in Consul's data model. The `tidings-consul` crate parses the requests
+//! and builds the responses; this module supplies the I/O.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +25,8 @@ mod routes;
 mod view;
 mod writes;
 
-/// Where Consul's clients come in. Nothing is served there yet.
+/// The listener for the Consul API, which is bound early and serves nothing until [`Self::serve`] is called.
+/// Holds `None` if the Consul API is disabled.
 pub(crate) struct ConsulListener(Option<BoundConsulListener>);
 
 struct BoundConsulListener {
@@ -34,7 +37,7 @@ struct BoundConsulListener {
     has_data_dir: bool,
 }
 
-/// What answers Consul's clients.
+/// The state that all Consul API requests and check tasks share.
 struct ConsulApi {
     state: Arc<AppState>,
     registry: Arc<ServiceRegistry>,
@@ -42,64 +45,62 @@ struct ConsulApi {
     datacenter: String,
     view: CatalogView,
     running_checks: RunningChecks,
-    /// One change of an instance at a time.
+    /// The lock that serialises changes to instances, such as registration and deregistration.
     change_lock: tokio::sync::Mutex<()>,
 }
 
 impl ConsulListener {
-    /// Listens where `config` says, if it does. There is room for as many connections as the agent's own `connections` have.
+    /// Binds the Consul API address in `config`, if there is one. The listener has the same connection limits
+    /// as `connections`, the tracker of the agent's own API.
     pub(crate) async fn bind(
         config: &AgentConfig,
         connections: &ConnectionTracker,
     ) -> Result<Self, CliError> {
         let Some(address) = config.consul_address else { return Ok(Self(None)) };
-        let opened = Listeners::bind(&ApiAddress { address: Some(address), unix_socket: None }).await;
-        let (listeners, served) = opened.map_err(|BindError { address: place, error }| {
+        let bind_result = Listeners::bind(&ApiAddress { address: Some(address), unix_socket: None }).await;
+        let (listeners, api_address) = bind_result.map_err(|BindError { address, error }| {
             let fix = "choose another address with --consul (port 0 takes a free one), or stop the process that uses this one, \
                        perhaps an agent of Consul";
-            CliError::new(ExitKind::Failed, format!("Consul's API can't be served on {place}: {error}"), fix)
+            CliError::new(ExitKind::Failed, format!("Consul's API can't be served on {address}: {error}"), fix)
         })?;
         let datacenter = config.consul_datacenter.clone();
-        let has_disk = config.data_dir.is_some();
+        let has_data_dir = config.data_dir.is_some();
         Ok(Self(Some(BoundConsulListener {
             listeners,
             connections: connections.with_shared_limits(),
-            api_address: served,
+            api_address,
             datacenter,
-            has_data_dir: has_disk,
+            has_data_dir,
         })))
     }
 
-    /// Where it listens, with the port that was free.
+    /// Returns the bound address, with the actual port if port 0 was configured, or `None` if the Consul API
+    /// is disabled.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.0.as_ref()?.api_address.address
     }
 
-    /// Answers Consul's clients from now on, until the node stops.
-    pub(crate) async fn serve(self, desk: &Arc<AppState>) {
-        let Some(BoundConsulListener {
-            listeners,
-            connections,
-            api_address: served,
-            datacenter,
-            has_data_dir: has_disk,
-        }) = self.0
+    /// Loads the catalog view, starts the checks of restored instances, and spawns a task that serves the
+    /// Consul API until the node stops.
+    pub(crate) async fn serve(self, state: &Arc<AppState>) {
+        let Some(BoundConsulListener { listeners, connections, api_address, datacenter, has_data_dir }) =
+            self.0
         else {
             return;
         };
-        if !has_disk {
+        if !has_data_dir {
             tracing::warn!(
                 "without a data directory, a restart forgets what Consul's clients registered. Those without heartbeats do not register \
                  again: set data_dir"
             );
         }
-        if desk.access().is_exposed_without_token(&served) {
+        if state.access().is_exposed_without_token(&api_address) {
             tracing::warn!(
-                "whoever reaches {served} can register services, and have this agent ask any address: ask for a token \
+                "whoever reaches {api_address} can register services, and have this agent ask any address: ask for a token \
                  (api_token_file), or serve on loopback alone (consul)"
             );
         }
-        let (node, registry, catalog) = desk.node_registry_and_catalog();
+        let (node, registry, catalog) = state.node_registry_and_catalog();
         let consul = Arc::new(ConsulApi {
             registry: Arc::clone(registry),
             catalog: Arc::clone(catalog),
@@ -107,18 +108,18 @@ impl ConsulListener {
             datacenter,
             running_checks: RunningChecks::default(),
             change_lock: tokio::sync::Mutex::default(),
-            state: Arc::clone(desk),
+            state: Arc::clone(state),
         });
-        let (ready, is_ready) = oneshot::channel();
-        tokio::spawn(view::run_sync_loop(Arc::clone(&consul), ready));
-        if is_ready.await.is_err() {
-            // The node has stopped, and the agent ends.
+        let (ready_sender, ready_receiver) = oneshot::channel();
+        tokio::spawn(view::run_sync_loop(Arc::clone(&consul), ready_sender));
+        if ready_receiver.await.is_err() {
+            // The node has stopped, so the agent is shutting down.
             return;
         }
         consul.start_restored_checks().await;
         let node = node.clone();
         let routes = routes::router(consul);
-        let stop = async move { node.stopped().await };
-        tokio::spawn(secondary_listener::serve(routes, listeners, connections, Arc::clone(desk), stop));
+        let shutdown = async move { node.stopped().await };
+        tokio::spawn(secondary_listener::serve(routes, listeners, connections, Arc::clone(state), shutdown));
     }
 }

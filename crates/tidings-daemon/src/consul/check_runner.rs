@@ -1,4 +1,8 @@
-//! Runs the checks of instances that came by Consul's API, and deregisters those that are critical for too long.
+//! Runs the health checks of instances that were registered through the Consul API.
+//!
+//! Each check has its own task, which either probes the instance periodically or waits for a TTL to expire.
+//! An instance whose check stays critical for too long is deregistered, as with Consul's
+//! `DeregisterCriticalServiceAfter`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -16,72 +20,80 @@ use output_throttle::OutputThrottle;
 
 mod output_throttle;
 
-/// The names under which Tidings has an instance.
-type ConsulInstanceKey = (Label, Label);
+/// The running checks that share one check ID, by instance key: the instance's service name and ID in
+/// Tidings.
+type ChecksByInstance = BTreeMap<(Label, Label), RunningCheck>;
 
-/// The checks that are kept, and the changes to them that are under way.
+/// The health checks that are running, and the tasks that apply the write requests of Consul clients.
 #[derive(Default)]
 pub(super) struct RunningChecks {
-    /// By check ID and instance, because clients may use one ID for several instances.
-    checks: Mutex<BTreeMap<String, BTreeMap<ConsulInstanceKey, RunningCheck>>>,
+    /// The running checks by check ID and then by instance, because clients may use one check ID for several
+    /// instances.
+    checks: Mutex<BTreeMap<String, ChecksByInstance>>,
     pub(super) detached_tasks: DetachedTasks,
 }
 
 struct RunningCheck {
     check: Check,
-    /// Since when it is critical.
+    /// The time at which the check became critical, or `None` if it is not critical.
     critical_since: Option<Instant>,
     output_throttle: OutputThrottle,
-    spawn_check_task: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
 impl Drop for RunningCheck {
     fn drop(&mut self) {
-        self.spawn_check_task.abort();
+        self.task.abort();
     }
 }
 
 impl RunningChecks {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, BTreeMap<ConsulInstanceKey, RunningCheck>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, ChecksByInstance>> {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn with_check<T>(
         &self,
-        names: &ConsulInstanceKey,
-        id: &str,
+        key: &(Label, Label),
+        check_id: &str,
         action: impl FnOnce(&mut RunningCheck) -> T,
     ) -> Option<T> {
-        self.lock().get_mut(id)?.get_mut(names).map(action)
+        self.lock().get_mut(check_id)?.get_mut(key).map(action)
     }
 
-    /// The instances that have a check with this ID, each with whether that is a TTL check.
-    pub(super) fn instances_with_check(&self, id: &str) -> Vec<(ConsulInstanceKey, bool)> {
-        let all = self.lock();
-        all.get(id).into_iter().flatten().map(|(names, kept)| (names.clone(), kept.check.is_ttl())).collect()
+    /// Returns the instances that have a check with this ID, each with a flag that is true for a TTL check.
+    pub(super) fn instances_with_check(&self, check_id: &str) -> Vec<((Label, Label), bool)> {
+        let checks = self.lock();
+        checks
+            .get(check_id)
+            .into_iter()
+            .flatten()
+            .map(|(key, running)| (key.clone(), running.check.is_ttl()))
+            .collect()
     }
 
-    pub(super) fn stop_check(&self, names: &ConsulInstanceKey, id: &str) {
-        self.stop_checks_where(names, |other| other == id);
+    pub(super) fn stop_check(&self, key: &(Label, Label), check_id: &str) {
+        self.stop_checks_where(key, |other_id| other_id == check_id);
     }
 
-    pub(super) fn stop_instance_checks(&self, names: &ConsulInstanceKey) {
-        self.stop_checks_where(names, |_| true);
+    pub(super) fn stop_instance_checks(&self, key: &(Label, Label)) {
+        self.stop_checks_where(key, |_| true);
     }
 
-    fn stop_checks_where(&self, names: &ConsulInstanceKey, is_dropped: impl Fn(&str) -> bool) {
-        self.lock().retain(|id, holders| {
-            if is_dropped(id) {
-                holders.remove(names);
+    fn stop_checks_where(&self, key: &(Label, Label), should_stop: impl Fn(&str) -> bool) {
+        self.lock().retain(|check_id, by_instance| {
+            if should_stop(check_id) {
+                by_instance.remove(key);
             }
-            !holders.is_empty()
+            !by_instance.is_empty()
         });
     }
 
-    /// For how much longer a check may stay critical. `None` if it is not critical, or may be so forever.
-    fn time_until_removal(&self, names: &ConsulInstanceKey, id: &str) -> Option<Duration> {
-        self.with_check(names, id, |kept| {
-            Some(kept.check.remove_after?.saturating_sub(kept.critical_since?.elapsed()))
+    /// Returns how much longer a check may stay critical before its instance is deregistered. Returns `None`
+    /// if the check is not critical or has no such limit.
+    fn time_until_removal(&self, key: &(Label, Label), check_id: &str) -> Option<Duration> {
+        self.with_check(key, check_id, |running| {
+            Some(running.check.remove_after?.saturating_sub(running.critical_since?.elapsed()))
         })?
     }
 }
@@ -109,145 +121,153 @@ impl RunningCheck {
 }
 
 impl ConsulApi {
-    /// Begins to check all instances that were there before this agent started, spread over time.
+    /// Starts the checks of all instances that were restored from before the agent started. The first probes
+    /// are staggered over time.
     pub(super) async fn start_restored_checks(self: &Arc<Self>) {
-        let all = self.registry.consul_instances().await;
-        let step = STARTUP_STAGGER_STEP
-            .min(STARTUP_STAGGER_WINDOW / u32::try_from(all.len()).unwrap_or(u32::MAX).max(1));
-        let mut ids = BTreeSet::new();
-        for (place, own) in (0..).zip(all) {
-            let Some(instance) = own.consul_instance else { continue };
-            let names = (own.service, own.id);
+        let instances = self.registry.consul_instances().await;
+        let stagger_step = STARTUP_STAGGER_STEP
+            .min(STARTUP_STAGGER_WINDOW / u32::try_from(instances.len()).unwrap_or(u32::MAX).max(1));
+        let mut seen_ids = BTreeSet::new();
+        for (index, local_instance) in (0..).zip(instances) {
+            let Some(instance) = local_instance.consul_instance else { continue };
+            let key = (local_instance.service, local_instance.id);
             // A crash while an ID moved to another service leaves both instances. Either is a valid result of that request.
-            let is_duplicate = !ids.insert(instance.id().to_owned());
-            if !is_duplicate || self.deregister(&names).await.is_err() {
-                self.start_checks(&names, &instance, step * place);
+            let is_duplicate = !seen_ids.insert(instance.id().to_owned());
+            if !is_duplicate || self.deregister(&key).await.is_err() {
+                self.start_checks(&key, &instance, stagger_step * index);
             }
         }
     }
 
-    /// Begins to check an instance, `after` a pause. A check that stays as it was goes on.
+    /// Starts the checks of an instance, with the first probes after `initial_delay`. Unchanged checks keep
+    /// running, and checks that the instance no longer has are stopped.
     pub(super) fn start_checks(
         self: &Arc<Self>,
-        names: &ConsulInstanceKey,
+        key: &(Label, Label),
         instance: &Instance,
-        after: Duration,
+        initial_delay: Duration,
     ) {
         self.running_checks
-            .stop_checks_where(names, |id| instance.checks().iter().all(|check| check.id != id));
-        let mut all = self.running_checks.lock();
+            .stop_checks_where(key, |check_id| instance.checks().iter().all(|check| check.id != check_id));
+        let mut running_checks = self.running_checks.lock();
         for check in instance.checks() {
-            let holders = all.entry(check.id.clone()).or_default();
-            let former = holders.get(names);
-            let is_unchanged = |kept: &RunningCheck| {
-                kept.check.has_same_definition(check) && (!check.is_ttl() || kept.check.heard == check.heard)
+            let by_instance = running_checks.entry(check.id.clone()).or_default();
+            let previous = by_instance.get(key);
+            let is_unchanged = |running: &RunningCheck| {
+                running.check.has_same_definition(check)
+                    && (!check.is_ttl() || running.check.heard == check.heard)
             };
-            if former.is_some_and(is_unchanged) {
+            if previous.is_some_and(is_unchanged) {
                 continue;
             }
-            let since = former.and_then(|kept| kept.critical_since).or_else(|| Some(Instant::now()));
-            let since = since.filter(|_| check.status == Status::Critical);
-            let delay = if check.is_ttl() { check.remaining_ttl(unix_time_ms()) } else { after };
-            let task = self.spawn_check_task(names, check, delay);
-            let outputs = OutputThrottle::new(if check.awaits_recheck() { "" } else { &check.output });
-            holders.insert(
-                names.clone(),
-                RunningCheck {
-                    check: check.clone(),
-                    critical_since: since,
-                    output_throttle: outputs,
-                    spawn_check_task: task,
-                },
+            let critical_since = if check.status == Status::Critical {
+                Some(previous.and_then(|running| running.critical_since).unwrap_or_else(Instant::now))
+            } else {
+                None
+            };
+            let delay = if check.is_ttl() { check.remaining_ttl(unix_time_ms()) } else { initial_delay };
+            let task = self.spawn_check_task(key, check, delay);
+            let output_throttle =
+                OutputThrottle::new(if check.awaits_recheck() { "" } else { &check.output });
+            by_instance.insert(
+                key.clone(),
+                RunningCheck { check: check.clone(), critical_since, output_throttle, task },
             );
         }
     }
 
-    /// Begins to wait for the next heartbeat.
-    pub(super) fn reset_ttl_timer(self: &Arc<Self>, names: &ConsulInstanceKey, check: &str) {
-        self.running_checks.with_check(names, check, |kept| {
-            let task = self.spawn_check_task(names, &kept.check, kept.check.every);
-            std::mem::replace(&mut kept.spawn_check_task, task).abort();
+    /// Restarts the timer of a TTL check, so that the next heartbeat has the full TTL to arrive.
+    pub(super) fn reset_ttl_timer(self: &Arc<Self>, key: &(Label, Label), check_id: &str) {
+        self.running_checks.with_check(key, check_id, |running| {
+            let task = self.spawn_check_task(key, &running.check, running.check.every);
+            std::mem::replace(&mut running.task, task).abort();
         });
     }
 
     /// Spawns the task of a check. Its first probe or heartbeat is due after `delay`.
     fn spawn_check_task(
         self: &Arc<Self>,
-        names: &ConsulInstanceKey,
+        key: &(Label, Label),
         check: &Check,
         delay: Duration,
     ) -> JoinHandle<()> {
         let consul = Arc::downgrade(self);
-        let names = names.clone();
+        let key = key.clone();
         let check = check.clone();
         if check.is_ttl() {
-            tokio::spawn(run_ttl_timer(consul, names, check, delay))
+            tokio::spawn(run_ttl_timer(consul, key, check, delay))
         } else {
-            tokio::spawn(run_check_loop(consul, names, check, delay))
+            tokio::spawn(run_check_loop(consul, key, check, delay))
         }
     }
 
-    /// Takes the result of a check. Returns what followed from it, or `None` if the instance has no such check.
+    /// Records the result of a check, and schedules the instance's deregistration if the check has been
+    /// critical for too long. Returns whether the result was saved or published, or `None` if the instance
+    /// has no such check.
     pub(super) async fn on_check_result(
         self: &Arc<Self>,
-        names: &ConsulInstanceKey,
-        check: &str,
+        key: &(Label, Label),
+        check_id: &str,
         status: Status,
         output: &str,
     ) -> Option<UpdateEffect> {
-        let heard = self.registry.update_consul_instance(names, |instance| {
+        let update = self.registry.update_consul_instance(key, |instance| {
             let now_ms = unix_time_ms();
-            let Some(has_changed) = instance.record_check_result(check, status, output, now_ms) else {
+            let Some(has_changed) = instance.record_check_result(check_id, status, output, now_ms) else {
                 return (UpdateEffect::MemoryOnly, None);
             };
             if has_changed {
-                let service = names.0.as_str();
-                let id = names.1.as_str();
+                let service = key.0.as_str();
+                let id = key.1.as_str();
                 let status = status.as_str();
                 tracing::info!(
                     service,
                     id,
-                    check,
+                    check = check_id,
                     status,
                     output,
                     "a check of an instance has another status"
                 );
             }
             // The instance keeps only the beginning of a long output.
-            let stored = instance.checks().iter().find(|one| one.id == check).map_or("", |one| &one.output);
-            let effect = self
-                .running_checks
-                .with_check(names, check, |kept| kept.record_result(status, stored, has_changed, now_ms));
+            let stored_output =
+                instance.checks().iter().find(|check| check.id == check_id).map_or("", |check| &check.output);
+            let effect = self.running_checks.with_check(key, check_id, |running| {
+                running.record_result(status, stored_output, has_changed, now_ms)
+            });
             let effect = effect.unwrap_or(UpdateEffect::SaveAndPublish);
             (effect, Some(effect))
         });
-        let Some(effect) = heard.await.flatten() else {
-            // Somebody has deregistered it by Tidings' own API.
-            self.running_checks.stop_check(names, check);
+        let Some(effect) = update.await.flatten() else {
+            // The instance was deregistered through Tidings' own API.
+            self.running_checks.stop_check(key, check_id);
             return None;
         };
-        if self.running_checks.time_until_removal(names, check) == Some(Duration::ZERO) {
-            // The task that checks the instance ends with it.
-            tokio::spawn(Arc::clone(self).deregister_if_still_critical(names.clone()));
+        if self.running_checks.time_until_removal(key, check_id) == Some(Duration::ZERO) {
+            // Deregistration aborts the check task that may be calling this function, so it needs a task of
+            // its own.
+            tokio::spawn(Arc::clone(self).deregister_if_still_critical(key.clone()));
         }
         Some(effect)
     }
 
-    async fn deregister_if_still_critical(self: Arc<Self>, names: ConsulInstanceKey) {
-        let _turn = self.change_lock.lock().await;
-        let known = self.registry.find_instance(&names.0, &names.1).await;
-        // An operator who took it out of service wants it back. And it may be well again by now.
+    async fn deregister_if_still_critical(self: Arc<Self>, key: (Label, Label)) {
+        let _change_guard = self.change_lock.lock().await;
+        let found = self.registry.find_instance(&key.0, &key.1).await;
+        // An instance in maintenance is kept, because the operator expects it back. The check may also have
+        // recovered in the meantime.
         let is_critical =
             |instance: &Instance| instance.checks().iter().any(|check| check.status == Status::Critical);
-        let is_over = |own: &LocalInstance| {
-            !own.is_in_maintenance() && own.consul_instance.as_deref().is_some_and(is_critical)
+        let should_deregister = |local_instance: &LocalInstance| {
+            !local_instance.is_in_maintenance()
+                && local_instance.consul_instance.as_deref().is_some_and(is_critical)
         };
-        if !known.is_some_and(|known| is_over(&known.instance)) {
+        if !found.is_some_and(|found| should_deregister(&found.instance)) {
             return;
         }
-        let service = names.0.as_str();
-        let id = names.1.as_str();
-        match self.deregister(&names).await {
+        let service = key.0.as_str();
+        let id = key.1.as_str();
+        match self.deregister(&key).await {
             Ok(()) => tracing::warn!(
                 service,
                 id,
@@ -258,43 +278,49 @@ impl ConsulApi {
     }
 }
 
-/// After a start, the first checks of instances are this far apart, and are all made within [`STARTUP_STAGGER_WINDOW`].
+/// The delay between the first probes of two restored instances. It is shortened if they would not all fit in
+/// [`STARTUP_STAGGER_WINDOW`].
 const STARTUP_STAGGER_STEP: Duration = Duration::from_millis(5);
 const STARTUP_STAGGER_WINDOW: Duration = Duration::from_secs(5);
-/// How long to wait before an instance in maintenance is looked at again.
+/// The delay before deregistration is tried again for an instance that is overdue, for example because it is
+/// in maintenance.
 const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Waits for a heartbeat that does not come. Each heartbeat replaces this task by a new one.
-async fn run_ttl_timer(consul: Weak<ConsulApi>, names: ConsulInstanceKey, check: Check, mut span: Duration) {
+/// Marks a TTL check as critical after `timeout`, and again when its instance is due for deregistration. Each
+/// heartbeat replaces this task with a new one.
+async fn run_ttl_timer(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, mut timeout: Duration) {
     loop {
-        sleep_restarting_on_pause(span).await;
+        sleep_restarting_on_pause(timeout).await;
         let Some(consul) = consul.upgrade() else { return };
-        if consul.on_check_result(&names, &check.id, Status::Critical, Check::TTL_EXPIRED).await.is_none() {
+        if consul.on_check_result(&key, &check.id, Status::Critical, Check::TTL_EXPIRED).await.is_none() {
             return;
         }
-        let Some(rest) = consul.running_checks.time_until_removal(&names, &check.id) else { return };
-        span = if rest.is_zero() { REMOVAL_RETRY_INTERVAL } else { rest };
+        let Some(remaining) = consul.running_checks.time_until_removal(&key, &check.id) else { return };
+        timeout = if remaining.is_zero() { REMOVAL_RETRY_INTERVAL } else { remaining };
     }
 }
 
-/// Asks the instance again and again.
-async fn run_check_loop(consul: Weak<ConsulApi>, names: ConsulInstanceKey, check: Check, after: Duration) {
-    let mut row = (check.status, u16::MAX);
+/// Probes the instance at the check's interval. A status is recorded once it has occurred as many times in a
+/// row as the check's threshold requires.
+async fn run_check_loop(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, initial_delay: Duration) {
+    let mut streak_status = check.status;
+    let mut streak_len = u16::MAX;
     // A check that passed before the agent restarted does not have to reach its threshold again.
     let mut is_recheck = check.awaits_recheck();
-    sleep(after).await;
+    sleep(initial_delay).await;
     loop {
         let result = probe::run_check(&check).await;
         let Some(consul) = consul.upgrade() else { return };
         if let Some((status, output)) = result {
-            row = if row.0 == status { (status, row.1.saturating_add(1)) } else { (status, 1) };
-            let needed = match status {
+            streak_len = if streak_status == status { streak_len.saturating_add(1) } else { 1 };
+            streak_status = status;
+            let threshold = match status {
                 Status::Passing => check.needed.0,
                 Status::Warning => 1,
                 Status::Critical => check.needed.1,
             };
-            let counts = std::mem::take(&mut is_recheck) || row.1 >= needed;
-            if counts && consul.on_check_result(&names, &check.id, status, &output).await.is_none() {
+            let is_threshold_met = std::mem::take(&mut is_recheck) || streak_len >= threshold;
+            if is_threshold_met && consul.on_check_result(&key, &check.id, status, &output).await.is_none() {
                 return;
             }
         }

@@ -1,4 +1,4 @@
-//! Consul's rules for health checks: what is requested, which redirects are followed, and what a status means.
+//! Runs one HTTP or TCP health check by Consul's rules for the request, redirects and status codes.
 //!
 //! The output of a check is gossiped, so it never repeats the user info, query, headers or body of the request.
 
@@ -13,30 +13,34 @@ use crate::services::{CheckError, http, tcp};
 
 const MAX_REDIRECTS: usize = 10;
 
-/// Makes a check once. `None` if this agent lacks what it needs for that, which says nothing of the instance.
+/// Runs a check once, and returns its status and output. Returns `None` for a TTL check, and if the check
+/// failed through a fault of the agent, which says nothing about the instance's health.
 pub(super) async fn run_check(check: &Check) -> Option<(Status, String)> {
     let result = match &check.kind {
         CheckKind::Ttl => return None,
-        CheckKind::Tcp(place) => {
-            let connected = tcp::check(place, check.limit).await;
-            connected.map(|()| (Status::Passing, format!("TCP connect {place}: Success")))
+        CheckKind::Tcp(address) => {
+            let connected = tcp::check(address, check.limit).await;
+            connected.map(|()| (Status::Passing, format!("TCP connect {address}: Success")))
         }
         CheckKind::Http(definition) => check_http(definition, check.limit).await,
     };
     match result {
         Ok(outcome) => Some(outcome),
-        Err(fault) if fault.is_agent_failure => {
-            tracing::debug!(check = check.id, %fault, "the agent could not make a check");
+        Err(error) if error.is_agent_failure => {
+            tracing::debug!(check = check.id, fault = %error, "the agent could not make a check");
             None
         }
-        Err(fault) => Some((Status::Critical, fault.to_string())),
+        Err(error) => Some((Status::Critical, error.to_string())),
     }
 }
 
-async fn check_http(definition: &HttpCheckRequest, limit: Duration) -> Result<(Status, String), CheckError> {
+async fn check_http(
+    definition: &HttpCheckRequest,
+    timeout: Duration,
+) -> Result<(Status, String), CheckError> {
     let url = parse_url(&definition.url).map_err(http::invalid_request_error)?;
     let request = build_request(definition, &url).map_err(http::invalid_request_error)?;
-    let response = http::check(request, limit).await?;
+    let response = http::check(request, timeout).await?;
     let status = match response.status {
         status if status.is_success() => Status::Passing,
         StatusCode::TOO_MANY_REQUESTS => Status::Warning,
@@ -47,7 +51,8 @@ async fn check_http(definition: &HttpCheckRequest, limit: Duration) -> Result<(S
     Ok((status, format!("HTTP {} {target}: {} Output: {}", definition.method, response.status, body.trim())))
 }
 
-/// As in Go, a URL with a port but no host, such as `http://:8080/`, means this machine.
+/// Parses the URL of a check. As in Go, a URL with a port but no host, such as `http://:8080/`, means
+/// localhost.
 fn parse_url(text: &str) -> Result<Url, ParseError> {
     match Url::parse(text) {
         Err(ParseError::EmptyHost) if text.contains("@:") => {

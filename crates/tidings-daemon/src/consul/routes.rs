@@ -1,4 +1,7 @@
-//! Answers the requests of Consul's clients.
+//! Handles the HTTP requests of Consul clients.
+//!
+//! One fallback handler passes every request to the parser in `tidings-consul`. Reads, including blocking
+//! queries, are answered here from the catalog view, and writes go to the `writes` module.
 
 use std::sync::Arc;
 
@@ -16,7 +19,7 @@ use tidings_consul::{ApiRequest, ReadRequest, RequestError, WatchScope};
 use crate::consul::ConsulApi;
 use crate::http::secondary_listener::plain_text_error_response;
 
-/// How many bytes of a body are read: more than all nodes could be told.
+/// The maximum size of a request body. It is larger than any registration that could be gossiped.
 const MAX_BODY_BYTES: usize = 256 << 10;
 
 pub(super) fn router(consul: Arc<ConsulApi>) -> Router {
@@ -24,39 +27,44 @@ pub(super) fn router(consul: Arc<ConsulApi>) -> Router {
 }
 
 async fn handle_request(State(consul): State<Arc<ConsulApi>>, request: Request) -> Response {
-    consul.dispatch_request(request).await.unwrap_or_else(|refused| refused)
+    consul.dispatch_request(request).await.unwrap_or_else(|error_response| error_response)
 }
 
-/// A refusal as plain text, as clients expect it.
+/// Converts a request error to a plain-text response, which is the format that Consul clients expect.
 fn refusal_response(RequestError { status, text }: RequestError) -> Response {
     (StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), text).into_response()
 }
 
 impl ConsulApi {
     async fn dispatch_request(self: Arc<Self>, request: Request) -> Result<Response, Response> {
-        let (head, body) = request.into_parts();
-        let bad = |why: &str| refusal_response(RequestError::bad_request(why));
-        let Some(path) = head.uri.path().strip_prefix("/v1/") else {
-            let why = "this is Consul's API of services, as an agent of Tidings serves it: ask below /v1/";
-            return Err(refusal_response(RequestError::new(404, why)));
+        let (parts, body) = request.into_parts();
+        let bad_request = |message: &str| refusal_response(RequestError::bad_request(message));
+        let Some(path) = parts.uri.path().strip_prefix("/v1/") else {
+            let message =
+                "this is Consul's API of services, as an agent of Tidings serves it: ask below /v1/";
+            return Err(refusal_response(RequestError::new(404, message)));
         };
-        let part = |part: &str| percent_decode_str(part).decode_utf8().map(String::from);
-        let path: Vec<_> =
-            path.split('/').map(part).collect::<Result<_, _>>().map_err(|_| bad("the path is not UTF-8"))?;
-        let query = Query::<Vec<(String, String)>>::try_from_uri(&head.uri)
-            .map_err(|error| bad(&error.body_text()))?
+        let decode_segment = |segment: &str| percent_decode_str(segment).decode_utf8().map(String::from);
+        let path: Vec<_> = path
+            .split('/')
+            .map(decode_segment)
+            .collect::<Result<_, _>>()
+            .map_err(|_| bad_request("the path is not UTF-8"))?;
+        let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
+            .map_err(|error| bad_request(&error.body_text()))?
             .0;
         let body = to_bytes(body, MAX_BODY_BYTES).await;
         let body = body.map_err(|_| {
             refusal_response(RequestError::new(413, format!("the body has more than {MAX_BODY_BYTES} bytes")))
         })?;
-        // The server leaves out the body where only the head is asked for.
-        let method = if head.method == Method::HEAD { Method::GET } else { head.method };
+        // HEAD is handled like GET, because the server strips the response body.
+        let method = if parts.method == Method::HEAD { Method::GET } else { parts.method };
         match ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
             .map_err(refusal_response)?
         {
-            ApiRequest::Question(question) => {
-                self.handle_query(&question, path.starts_with(&["agent", "checks"].map(String::from))).await
+            ApiRequest::Question(read_request) => {
+                self.handle_query(&read_request, path.starts_with(&["agent", "checks"].map(String::from)))
+                    .await
             }
             ApiRequest::Change(change) => self
                 .apply_change_detached(change, body)
@@ -68,35 +76,35 @@ impl ConsulApi {
 
     async fn handle_query(
         &self,
-        question: &ReadRequest,
-        is_for_own_checks: bool,
+        read_request: &ReadRequest,
+        is_agent_checks_request: bool,
     ) -> Result<Response, Response> {
         let mut is_complete = true;
-        if let Some(subject) = &question.subject {
-            if *subject != WatchScope::Nothing {
+        if let Some(scope) = &read_request.subject {
+            if *scope != WatchScope::Nothing {
                 is_complete = self.is_view_complete().await?;
             }
-            self.block_until_changed(subject, question).await?;
-        } else if question.is_leader_request() && self.catalog.ensure_ready().await.is_err() {
+            self.block_until_changed(scope, read_request).await?;
+        } else if read_request.is_leader_request() && self.catalog.ensure_ready().await.is_err() {
             return Ok(json_response(&Value::from(""), false));
         }
-        let (index, mut answer) = self.view.evaluate_query(question);
-        if let Some(checks) = answer.as_mut().filter(|_| is_for_own_checks) {
+        let (index, mut body) = self.view.evaluate_query(read_request);
+        if let Some(checks) = body.as_mut().filter(|_| is_agent_checks_request) {
             self.overlay_latest_outputs(checks).await;
         }
-        let is_empty = answer.as_ref().and_then(Value::as_array).is_some_and(Vec::is_empty);
+        let is_empty = body.as_ref().and_then(Value::as_array).is_some_and(Vec::is_empty);
         if !is_complete && is_empty {
-            // That there is none is known only to a node that has joined its cluster.
+            // Only a node that has joined its cluster can be sure that the result is really empty.
             return Err(no_leader_response());
         }
-        if is_empty && let Some(WatchScope::Service(name)) = &question.subject {
+        if is_empty && let Some(WatchScope::Service(name)) = &read_request.subject {
             self.refuse_if_pending(name).await?;
         }
-        let mut response = match answer {
-            Some(answer) => json_response(&answer, question.is_pretty),
+        let mut response = match body {
+            Some(body) => json_response(&body, read_request.is_pretty),
             None => StatusCode::NOT_FOUND.into_response(),
         };
-        if question.subject.is_some() {
+        if read_request.subject.is_some() {
             let headers = response.headers_mut();
             headers.insert("x-consul-index", index.into());
             headers.insert("x-consul-knownleader", HeaderValue::from_static("true"));
@@ -105,21 +113,27 @@ impl ConsulApi {
         Ok(response)
     }
 
-    /// Updates the answer to `agent/checks` with the outputs that have not been published.
+    /// Updates the response to `agent/checks` with the latest check outputs, which may not have been
+    /// published yet.
     async fn overlay_latest_outputs(&self, checks: &mut Value) {
-        for instance in
-            self.registry.consul_instances().await.into_iter().filter_map(|own| own.consul_instance)
+        for instance in self
+            .registry
+            .consul_instances()
+            .await
+            .into_iter()
+            .filter_map(|local_instance| local_instance.consul_instance)
         {
             for check in instance.checks() {
-                let Some(shown) = checks.get_mut(&check.id) else { continue };
-                if shown["ServiceID"] == instance.id() && shown["Status"] == check.status.as_str() {
-                    shown["Output"] = redact_url_credentials(&check.output).into();
+                let Some(check_json) = checks.get_mut(&check.id) else { continue };
+                if check_json["ServiceID"] == instance.id() && check_json["Status"] == check.status.as_str() {
+                    check_json["Output"] = redact_url_credentials(&check.output).into();
                 }
             }
         }
     }
 
-    /// Whether all instances of the cluster are known. It is an error if none but this node's may be.
+    /// Returns whether the view contains the instances of the whole cluster. Fails with Consul's "No cluster
+    /// leader" error if the node is not yet ready to answer lookups.
     async fn is_view_complete(&self) -> Result<bool, Response> {
         // Readiness comes first. The other way round, a node that joins between the two calls would count as ready alone,
         // and would answer from a view that has not caught up.
@@ -129,40 +143,42 @@ impl ConsulApi {
 
     /// Returns an error if a node is still finding out which instances the service has.
     async fn refuse_if_pending(&self, name: &str) -> Result<(), Response> {
-        let (Ok(service), Ok(known)) = (Label::new(name), self.catalog.current_directory().await) else {
+        let (Ok(service), Ok(directory)) = (Label::new(name), self.catalog.current_directory().await) else {
             return Ok(());
         };
-        if known.is_pending(&service) {
-            let why = format!("the instances of {service} are not known yet. See why with `tidings status`");
-            return Err(refusal_response(RequestError::new(500, why)));
+        if directory.is_pending(&service) {
+            let message =
+                format!("the instances of {service} are not known yet. See why with `tidings status`");
+            return Err(refusal_response(RequestError::new(500, message)));
         }
         Ok(())
     }
 
     async fn block_until_changed(
         &self,
-        subject: &WatchScope,
-        question: &ReadRequest,
+        scope: &WatchScope,
+        read_request: &ReadRequest,
     ) -> Result<(), Response> {
-        if question.index == 0 {
+        if read_request.index == 0 {
             return Ok(());
         }
-        let _seat = self.state.acquire_reader_permit().map_err(plain_text_error_response)?;
+        let _reader_permit = self.state.acquire_reader_permit().map_err(plain_text_error_response)?;
         tokio::select! {
             biased;
-            why = self.state.wait_for_shutdown() => Err(plain_text_error_response(why)),
-            () = self.view.wait_for_newer_index(subject, question.index, question.wait) => Ok(()),
+            problem = self.state.wait_for_shutdown() => Err(plain_text_error_response(problem)),
+            () = self.view.wait_for_newer_index(scope, read_request.index, read_request.wait) => Ok(()),
         }
     }
 }
 
-/// What Consul's clients know as: not yet.
+/// Builds the "No cluster leader" error, which Consul clients treat as a temporary failure.
 fn no_leader_response() -> Response {
-    let why = "No cluster leader: this node has not joined its cluster yet. See why with `tidings status`";
-    refusal_response(RequestError::new(500, why))
+    let message =
+        "No cluster leader: this node has not joined its cluster yet. See why with `tidings status`";
+    refusal_response(RequestError::new(500, message))
 }
 
-fn json_response(answer: &Value, is_pretty: bool) -> Response {
-    let text = if is_pretty { format!("{answer:#}\n") } else { answer.to_string() };
+fn json_response(body: &Value, is_pretty: bool) -> Response {
+    let text = if is_pretty { format!("{body:#}\n") } else { body.to_string() };
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }

@@ -1,5 +1,7 @@
-//! The instances of all nodes as Consul shows them, and the requests that wait for them to change. These cost nothing while
-//! nothing changes.
+//! Maintains the instances of all nodes in Consul's data model, and implements blocking queries on them.
+//!
+//! [`run_sync_loop`] applies the node's events to a [`Directory`], which gives each change an index. A
+//! blocking query sleeps until the index of its scope changes, so it costs nothing while nothing changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,29 +16,32 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 
 use crate::consul::ConsulApi;
 
+/// The cluster's service instances as Consul clients see them, kept current by [`run_sync_loop`].
 pub(super) struct CatalogView {
     node: Node,
     state: Mutex<CatalogViewState>,
-    /// Tells that something was heard, whether it changed anything or not.
+    /// Signals every update of the directory, including those that changed nothing.
     update_sender: watch::Sender<()>,
-    /// Is there once all is known that the cluster has.
+    /// A marker that is set once the view has been reloaded after the node joined its cluster.
     synced_after_join: OnceCell<()>,
-    /// How often [`run_sync_loop`] was asked to read all again, and which of these requests it has met. Nobody else reads beside it: an
-    /// older state could take the place of a newer one.
+    /// The sequence number of the latest request for a full reload. Only [`run_sync_loop`] reloads, because
+    /// with a second reader an older state could overwrite a newer one.
     resync_requested_seq: watch::Sender<u64>,
+    /// The sequence number of the latest reload request that [`run_sync_loop`] has completed.
     resync_completed_seq: watch::Sender<u64>,
 }
 
 struct CatalogViewState {
     directory: Directory,
-    /// Those who wait, by what they wait for.
+    /// The channels that wake blocking queries, by the scope that the queries watch.
     waiters: BTreeMap<WatchScope, watch::Sender<()>>,
 }
 
-/// One who waits. What it waits for is forgotten with the last one, also if its client has gone.
+/// The subscription of one blocking query. Dropping the last waiter of a scope removes the scope's channel,
+/// even if the query was cancelled because its client disconnected.
 struct BlockingQueryWaiter<'a> {
     view: &'a CatalogView,
-    subject: &'a WatchScope,
+    scope: &'a WatchScope,
     changes: Option<watch::Receiver<()>>,
 }
 
@@ -52,33 +57,34 @@ impl BlockingQueryWaiter<'_> {
 impl Drop for BlockingQueryWaiter<'_> {
     fn drop(&mut self) {
         self.changes = None;
-        let mut shared = self.view.lock();
-        if shared.waiters.get(self.subject).is_some_and(|waiting| waiting.receiver_count() == 0) {
-            shared.waiters.remove(self.subject);
+        let mut state = self.view.lock();
+        if state.waiters.get(self.scope).is_some_and(|sender| sender.receiver_count() == 0) {
+            state.waiters.remove(self.scope);
         }
     }
 }
 
-/// How often to look which live nodes do not answer. No event tells that.
+/// The interval for polling which live nodes are unresponsive, because no event reports that.
 const HOST_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a client waits whose index this agent never gave. Another agent may have given it, and the change be here already.
+/// The maximum wait of a blocking query whose index this agent never issued. The index may come from another
+/// agent, and the awaited change may already be here.
 const UNKNOWN_INDEX_MAX_WAIT: Duration = Duration::from_secs(1);
-/// How long a change of this agent may take until it shows here. It takes moments.
+/// The maximum time to wait for a local write to appear in the view. It normally appears almost at once.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl CatalogView {
     pub(super) fn new(node: Node, datacenter: &str) -> Self {
         let directory = Directory::new(node.name().as_str(), datacenter, unix_time_ms());
-        let shared = Mutex::new(CatalogViewState { directory, waiters: BTreeMap::new() });
-        let asked = watch::Sender::new(0);
-        let met = watch::Sender::new(0);
+        let state = Mutex::new(CatalogViewState { directory, waiters: BTreeMap::new() });
+        let resync_requested_seq = watch::Sender::new(0);
+        let resync_completed_seq = watch::Sender::new(0);
         Self {
             node,
-            state: shared,
+            state,
             update_sender: watch::Sender::new(()),
             synced_after_join: OnceCell::new(),
-            resync_requested_seq: asked,
-            resync_completed_seq: met,
+            resync_requested_seq,
+            resync_completed_seq,
         }
     }
 
@@ -86,143 +92,148 @@ impl CatalogView {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the directory, and wakes those who wait for what has changed.
-    fn update_directory(&self, change: impl FnOnce(&mut Directory, u64)) {
-        let mut shared = self.lock();
-        let before = shared.directory.index(&WatchScope::All);
-        change(&mut shared.directory, unix_time_ms());
-        if shared.directory.index(&WatchScope::All) != before {
-            let services = shared.directory.take_changes().into_iter().map(WatchScope::Service);
-            for subject in services.chain([WatchScope::All]) {
-                if let Some(waiting) = shared.waiters.get(&subject) {
-                    waiting.send_replace(());
+    /// Applies `update` to the directory, and wakes the blocking queries whose scope changed. `update` also
+    /// receives the Unix time in milliseconds.
+    fn update_directory(&self, update: impl FnOnce(&mut Directory, u64)) {
+        let mut state = self.lock();
+        let previous_index = state.directory.index(&WatchScope::All);
+        update(&mut state.directory, unix_time_ms());
+        if state.directory.index(&WatchScope::All) != previous_index {
+            let services = state.directory.take_changes().into_iter().map(WatchScope::Service);
+            for scope in services.chain([WatchScope::All]) {
+                if let Some(sender) = state.waiters.get(&scope) {
+                    sender.send_replace(());
                 }
             }
         }
-        drop(shared);
+        drop(state);
         self.update_sender.send_replace(());
     }
 
-    /// The answer to a question, and the index of the last change of what it is about.
-    pub(super) fn evaluate_query(&self, question: &ReadRequest) -> (u64, Option<Value>) {
-        let shared = self.lock();
-        let index = question.subject.as_ref().map_or(0, |subject| shared.directory.index(subject));
-        (index, shared.directory.answer(question))
+    /// Returns the index of the last change in the request's scope, and the response body (`None` means not
+    /// found).
+    pub(super) fn evaluate_query(&self, read_request: &ReadRequest) -> (u64, Option<Value>) {
+        let state = self.lock();
+        let index = read_request.subject.as_ref().map_or(0, |scope| state.directory.index(scope));
+        (index, state.directory.answer(read_request))
     }
 
-    /// Waits until `subject` has a later index than `index`, and no longer than `wait`.
-    pub(super) async fn wait_for_newer_index(&self, subject: &WatchScope, index: u64, wait: Duration) {
-        let mut until = Instant::now() + wait;
-        let mut changes = {
-            let mut shared = self.lock();
-            let now = shared.directory.index(subject);
-            if now > index {
+    /// Waits until the index of `scope` is greater than `index`, for at most `max_wait`.
+    pub(super) async fn wait_for_newer_index(&self, scope: &WatchScope, index: u64, max_wait: Duration) {
+        let mut deadline = Instant::now() + max_wait;
+        let mut waiter = {
+            let mut state = self.lock();
+            let current_index = state.directory.index(scope);
+            if current_index > index {
                 return;
             }
-            if now < index {
-                until = until.min(Instant::now() + UNKNOWN_INDEX_MAX_WAIT);
+            if current_index < index {
+                deadline = deadline.min(Instant::now() + UNKNOWN_INDEX_MAX_WAIT);
             }
-            let changes = shared.waiters.entry(subject.clone()).or_default().subscribe();
-            BlockingQueryWaiter { view: self, subject, changes: Some(changes) }
+            let changes = state.waiters.entry(scope.clone()).or_default().subscribe();
+            BlockingQueryWaiter { view: self, scope, changes: Some(changes) }
         };
-        while let Ok(Ok(())) = timeout_at(until, changes.wait_for_change()).await {
-            if self.lock().directory.index(subject) > index {
+        while let Ok(Ok(())) = timeout_at(deadline, waiter.wait_for_change()).await {
+            if self.lock().directory.index(scope) > index {
                 break;
             }
         }
     }
 
-    /// Returns once a change that this agent has made to an instance of its own shows here.
+    /// Waits until this agent's latest write to one of its own instances appears in the view, so that a
+    /// client can read its own writes.
     pub(super) async fn catch_up(&self, (service, id): &(Label, Label)) {
-        let me = self.node.name().as_str();
+        let local_name = self.node.name().as_str();
         let key = Registration::key(service, id);
-        let mut heard = self.update_sender.subscribe();
-        let Ok(found) = self.node.get(me, key.as_str()).await else { return };
-        let written = found.map(|found| found.version.0);
-        let shown = async {
+        let mut updates = self.update_sender.subscribe();
+        let Ok(entry) = self.node.get(local_name, key.as_str()).await else { return };
+        let written_version = entry.map(|entry| entry.version.0);
+        let caught_up = async {
             loop {
-                let version = self.lock().directory.key_version(me, key.as_str());
-                if version >= written && version.is_some() == written.is_some()
-                    || heard.changed().await.is_err()
-                {
+                let version = self.lock().directory.key_version(local_name, key.as_str());
+                let is_caught_up =
+                    version >= written_version && version.is_some() == written_version.is_some();
+                if is_caught_up || updates.changed().await.is_err() {
                     return;
                 }
             }
         };
-        // A change that follows at once may take its place.
-        let _ = timeout(CATCH_UP_TIMEOUT, shown).await;
+        // The wait needs a timeout, because another change may replace the write before the view shows it.
+        let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await;
     }
 
-    /// The names under which Tidings has the instance of this node that Consul's clients know by `id`.
+    /// Returns the Tidings service name and instance ID of the local instance whose Consul service ID is
+    /// `id`.
     pub(super) fn instance_key_for_id(&self, id: &str) -> Option<(Label, Label)> {
         Registration::parse_key(self.lock().directory.local_instance_key(id)?)
     }
 
-    /// Reads all that the node knows, and returns what will change.
+    /// Reloads all instances and hosts from the node, and returns a watch for later changes.
     async fn resync(&self) -> Result<Watch, tidings::Error> {
-        let mut all = self.node.watch(Registration::PREFIX).await?;
-        self.replace_state(all.take_state());
+        let mut watch = self.node.watch(Registration::PREFIX).await?;
+        self.replace_state(watch.take_state());
         self.refresh_hosts().await?;
-        Ok(all)
+        Ok(watch)
     }
 
-    /// Has all read that the cluster has, once the node has joined it. What it knew before was not all. Returns whether that is
-    /// done: not if the node has stopped.
+    /// Has the sync loop reload the view once after the node has joined, because the state before the join
+    /// may be incomplete. Returns `true` when the reload is done, and `false` if the node has stopped.
     pub(super) async fn sync_after_join(&self) -> bool {
-        let read = || async {
-            let mut number = 0;
-            self.resync_requested_seq.send_modify(|asked| {
-                *asked += 1;
-                number = *asked;
+        let request_resync = || async {
+            let mut request_seq = 0;
+            self.resync_requested_seq.send_modify(|requested_seq| {
+                *requested_seq += 1;
+                request_seq = *requested_seq;
             });
-            let mut met = self.resync_completed_seq.subscribe();
+            let mut completions = self.resync_completed_seq.subscribe();
             tokio::select! {
-                met = met.wait_for(|met| *met >= number) => met.map(drop).map_err(drop),
+                result = completions.wait_for(|seq| *seq >= request_seq) => result.map(drop).map_err(drop),
                 () = self.node.stopped() => Err(()),
             }
         };
-        self.synced_after_join.get_or_try_init(read).await.is_ok()
+        self.synced_after_join.get_or_try_init(request_resync).await.is_ok()
     }
 
     fn replace_state(&self, events: Vec<Event>) {
-        self.update_directory(|directory, now| {
-            let mut there = BTreeSet::new();
+        self.update_directory(|directory, now_ms| {
+            let mut present_keys = BTreeSet::new();
             for event in events {
                 if let EventKind::Set { key, .. } = &event.kind {
-                    there.insert((event.node.to_string(), key.to_string()));
+                    present_keys.insert((event.node.to_string(), key.to_string()));
                 }
-                apply_event(directory, &event, now);
+                apply_event(directory, &event, now_ms);
             }
-            directory.retain_keys(&there, now);
+            directory.retain_keys(&present_keys, now_ms);
         });
     }
 
-    /// Looks which nodes there are, and which of them answer.
+    /// Updates the directory's list of nodes, and whether each of them is up.
     async fn refresh_hosts(&self) -> Result<(), tidings::Error> {
         let members = self.node.members().await?;
-        let silence = self.node.unresponsive_nodes().await?;
-        let there = members.into_iter().filter(|member| member.standing != MemberState::Departed);
-        let host = |member: tidings::Member| {
-            let is_silent = !member.is_self && silence.excludes(&member.name);
-            let is_up = member.standing == MemberState::Live && !is_silent && !silence.is_stale(&member.name);
+        let unresponsive = self.node.unresponsive_nodes().await?;
+        let current_members = members.into_iter().filter(|member| member.standing != MemberState::Departed);
+        let to_host = |member: tidings::Member| {
+            let is_silent = !member.is_self && unresponsive.excludes(&member.name);
+            let is_up =
+                member.standing == MemberState::Live && !is_silent && !unresponsive.is_stale(&member.name);
             (member.name.to_string(), Host { address: member.address.ip(), is_up })
         };
-        let hosts = there.map(host).collect();
-        self.update_directory(|directory, now| directory.set_hosts(hosts, now));
+        let hosts = current_members.map(to_host).collect();
+        self.update_directory(|directory, now_ms| directory.set_hosts(hosts, now_ms));
         Ok(())
     }
 }
 
-fn apply_event(directory: &mut Directory, event: &Event, now: u64) {
+fn apply_event(directory: &mut Directory, event: &Event, now_ms: u64) {
     let node = event.node.as_str();
     match &event.kind {
         EventKind::Set { key, value, version } => {
-            directory.apply_key_update(node, key.as_str(), version.0, Some(value.as_bytes()), now);
+            directory.apply_key_update(node, key.as_str(), version.0, Some(value.as_bytes()), now_ms);
         }
         EventKind::Deleted { key, version } => {
-            directory.apply_key_update(node, key.as_str(), version.0, None, now);
+            directory.apply_key_update(node, key.as_str(), version.0, None, now_ms);
         }
-        EventKind::Forgotten { .. } => directory.forget_node(node, now),
+        EventKind::Forgotten { .. } => directory.forget_node(node, now_ms),
         EventKind::Joined
         | EventKind::Live
         | EventKind::Unreachable { .. }
@@ -232,35 +243,35 @@ fn apply_event(directory: &mut Directory, event: &Event, now: u64) {
     }
 }
 
-/// Reads all that the node knows, and tells `ready` that it is there. Then keeps the view current until the node stops.
+/// Loads the view and signals `ready`, then keeps the view current until the node stops.
 pub(super) async fn run_sync_loop(consul: Arc<ConsulApi>, ready: oneshot::Sender<()>) {
     let view = &consul.view;
     let mut ready = Some(ready);
-    let mut asked = consul.view.resync_requested_seq.subscribe();
-    let mut looks = interval(HOST_REFRESH_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut resync_requests = consul.view.resync_requested_seq.subscribe();
+    let mut host_refresh_timer = interval(HOST_REFRESH_INTERVAL);
+    host_refresh_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let number = *asked.borrow_and_update();
+        let request_seq = *resync_requests.borrow_and_update();
         let Ok(mut events) = view.resync().await else { return };
-        view.resync_completed_seq.send_replace(number);
+        view.resync_completed_seq.send_replace(request_seq);
         if let Some(ready) = ready.take() {
             let _ = ready.send(());
         }
         loop {
-            let is_about_node = tokio::select! {
+            let should_refresh_hosts = tokio::select! {
                 notice = events.next() => match notice {
                     None => return,
-                    // Some events were missed: all is read again.
+                    // Some events were missed, so the view must be reloaded.
                     Some(Notice::Gap { .. }) => break,
                     Some(Notice::Event(event)) => {
-                        view.update_directory(|directory, now| apply_event(directory, &event, now));
+                        view.update_directory(|directory, now_ms| apply_event(directory, &event, now_ms));
                         !matches!(event.kind, EventKind::Set { .. } | EventKind::Deleted { .. } | EventKind::StreamFailed { .. })
                     }
                 },
-                _ = looks.tick() => true,
-                Ok(()) = asked.changed() => break,
+                _ = host_refresh_timer.tick() => true,
+                Ok(()) = resync_requests.changed() => break,
             };
-            if is_about_node && view.refresh_hosts().await.is_err() {
+            if should_refresh_hosts && view.refresh_hosts().await.is_err() {
                 return;
             }
         }

@@ -1,4 +1,8 @@
-//! Registers, changes and deregisters instances for Consul's clients.
+//! Applies the write requests of Consul clients: registration, deregistration, maintenance, checks and TTL
+//! heartbeats.
+//!
+//! A write changes the service registry and the running checks. It then waits for the catalog view to catch
+//! up, so that the client can read its own write.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,71 +19,69 @@ use crate::consul::ConsulApi;
 use crate::http::problem::Problem;
 use crate::services::{LocalInstance, RegistrationSource, UpdateEffect};
 
-/// How long the look-up of a host may take.
+/// The timeout for resolving the hostname in a registration.
 const HOST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the node does not take a change.
+/// Converts a write error of the node to the status and message for a Consul client.
 fn refusal_from_error(error: Error) -> RequestError {
-    let (status, text) = Problem::from(error).into_status_and_message();
-    RequestError::new(status, text)
+    let (status, message) = Problem::from(error).into_status_and_message();
+    RequestError::new(status, message)
 }
 
 impl ConsulApi {
-    /// Makes a change. Once it has begun, it is completed even if the client disconnects.
+    /// Applies a write request in a detached task, so that the write completes even if the client
+    /// disconnects.
     pub(super) async fn apply_change_detached(
         self: &Arc<Self>,
-        change: WriteRequest,
+        request: WriteRequest,
         body: Bytes,
     ) -> Result<(), RequestError> {
         let consul = Arc::clone(self);
         self.running_checks
             .detached_tasks
-            .run_to_completion(async move { consul.apply_change(change, &body).await })
+            .run_to_completion(async move { consul.apply_change(request, &body).await })
             .await
     }
 
-    async fn apply_change(self: &Arc<Self>, change: WriteRequest, body: &[u8]) -> Result<(), RequestError> {
-        match change {
+    async fn apply_change(self: &Arc<Self>, request: WriteRequest, body: &[u8]) -> Result<(), RequestError> {
+        match request {
             WriteRequest::Register { replaces_checks } => self.register(body, replaces_checks).await,
             WriteRequest::Deregister(id) => {
-                let _turn = self.change_lock.lock().await;
-                let names = self.instance_key_for_id(&id)?;
-                self.deregister(&names).await
+                let _change_guard = self.change_lock.lock().await;
+                let key = self.instance_key_for_id(&id)?;
+                self.deregister(&key).await
             }
             WriteRequest::Maintain { id, is_on, reason } => {
-                let _turn = self.change_lock.lock().await;
-                let names = self.instance_key_for_id(&id)?;
+                let _change_guard = self.change_lock.lock().await;
+                let key = self.instance_key_for_id(&id)?;
                 self.registry
-                    .update_consul_instance(&names, |instance| {
+                    .update_consul_instance(&key, |instance| {
                         (UpdateEffect::MemoryOnly, instance.set_maintenance_reason(&reason))
                     })
                     .await;
-                let known = self
-                    .registry
-                    .set_maintenance(&names.0, &names.1, is_on)
-                    .await
-                    .map_err(refusal_from_error)?;
-                self.view.catch_up(&names).await;
-                known.map(drop).ok_or_else(|| RequestError::unknown_service(&id))
+                let updated =
+                    self.registry.set_maintenance(&key.0, &key.1, is_on).await.map_err(refusal_from_error)?;
+                self.view.catch_up(&key).await;
+                updated.map(drop).ok_or_else(|| RequestError::unknown_service(&id))
             }
             WriteRequest::RegisterCheck => {
                 let id = parse_check_service_id(body)?;
                 self.update_instance(&id, |instance| instance.add_check(body)).await
             }
-            WriteRequest::DeregisterCheck(check) => {
-                let mut was_there = false;
-                for (names, _) in self.running_checks.instances_with_check(&check) {
+            WriteRequest::DeregisterCheck(check_id) => {
+                let mut was_found = false;
+                for (key, _) in self.running_checks.instances_with_check(&check_id) {
                     let remove = |instance: &mut Instance| {
-                        (UpdateEffect::SaveAndPublish, instance.remove_check(&check))
+                        (UpdateEffect::SaveAndPublish, instance.remove_check(&check_id))
                     };
-                    was_there |= self.registry.update_consul_instance(&names, remove).await.is_some();
-                    self.running_checks.stop_check(&names, &check);
-                    self.view.catch_up(&names).await;
+                    was_found |= self.registry.update_consul_instance(&key, remove).await.is_some();
+                    self.running_checks.stop_check(&key, &check_id);
+                    self.view.catch_up(&key).await;
                 }
-                was_there.then_some(()).ok_or_else(|| RequestError::unknown_check(&check))
+                if was_found { Ok(()) } else { Err(RequestError::unknown_check(&check_id)) }
             }
-            WriteRequest::Hear { check, status, output } => {
-                self.on_ttl_heartbeat(&check, status, &output).await
+            WriteRequest::Hear { check: check_id, status, output } => {
+                self.on_ttl_heartbeat(&check_id, status, &output).await
             }
         }
     }
@@ -87,23 +89,27 @@ impl ConsulApi {
     async fn register(self: &Arc<Self>, body: &[u8], replaces_checks: bool) -> Result<(), RequestError> {
         let mut instance = Instance::from_register_body(body)?;
         let address = resolve_host(instance.host()).await;
-        let _turn = self.change_lock.lock().await;
-        let names = instance.labels();
-        let former = self.instance_key_for_id(instance.id()).ok();
-        let old = match &former {
-            Some((service, id)) => self.registry.find_instance(service, id).await.map(|known| known.instance),
+        let _change_guard = self.change_lock.lock().await;
+        let key = instance.labels();
+        let previous_key = self.instance_key_for_id(instance.id()).ok();
+        let previous = match &previous_key {
+            Some((service, id)) => {
+                self.registry.find_instance(service, id).await.map(|updated| updated.instance)
+            }
             None => None,
         };
-        if let Some(old) = old.as_ref().and_then(|old| old.consul_instance.as_ref()) {
-            instance.inherit_state_from(old, replaces_checks);
+        if let Some(previous_instance) =
+            previous.as_ref().and_then(|previous_instance| previous_instance.consul_instance.as_ref())
+        {
+            instance.inherit_state_from(previous_instance, replaces_checks);
         }
         instance.start_ttls(unix_time_ms());
         let mut registration = instance.build_registration(address);
         registration.zone = registration.zone.or_else(|| self.state.default_zone());
         registration.check().map_err(|error| RequestError::bad_request(error.to_string()))?;
-        let mut own = LocalInstance {
-            service: names.0.clone(),
-            id: names.1.clone(),
+        let mut local_instance = LocalInstance {
+            service: key.0.clone(),
+            id: key.1.clone(),
             registration,
             check_schedule: None,
             heartbeat: None,
@@ -111,90 +117,93 @@ impl ConsulApi {
             source: RegistrationSource::Api,
             consul_instance: Some(Box::new(instance.clone())),
         };
-        // The registry cannot carry this over if the service has another name now.
-        let is_renamed = former.as_ref().is_some_and(|former| *former != names);
-        own.set_maintenance(is_renamed && old.is_some_and(|old| old.is_in_maintenance()));
-        self.registry.register(own).await.map_err(refusal_from_error)?;
-        self.start_checks(&names, &instance, Duration::ZERO);
-        // The same ID at another service is the same instance.
-        if let Some(former) = former.filter(|_| is_renamed) {
-            self.deregister(&former).await?;
+        // The registry cannot carry the maintenance flag over if the service name has changed.
+        let is_renamed = previous_key.as_ref().is_some_and(|previous_key| *previous_key != key);
+        local_instance
+            .set_maintenance(is_renamed && previous.is_some_and(|previous| previous.is_in_maintenance()));
+        self.registry.register(local_instance).await.map_err(refusal_from_error)?;
+        self.start_checks(&key, &instance, Duration::ZERO);
+        // Consul identifies an instance by its ID alone, so the entry under the old service name must go.
+        if let Some(previous_key) = previous_key.filter(|_| is_renamed) {
+            self.deregister(&previous_key).await?;
         }
-        self.view.catch_up(&names).await;
+        self.view.catch_up(&key).await;
         Ok(())
     }
 
-    /// Changes an instance that came by Consul's API, and goes on with its checks.
+    /// Applies `change` to an instance that was registered through the Consul API, and starts any checks that
+    /// are new or changed.
     async fn update_instance(
         self: &Arc<Self>,
         id: &str,
         change: impl FnOnce(&mut Instance) -> Result<(), RequestError>,
     ) -> Result<(), RequestError> {
-        let _turn = self.change_lock.lock().await;
-        let names = self.instance_key_for_id(id)?;
-        let changed = self.registry.update_consul_instance(&names, |instance| {
-            if let Err(refusal) = change(instance) {
-                return (UpdateEffect::MemoryOnly, Err(refusal));
+        let _change_guard = self.change_lock.lock().await;
+        let key = self.instance_key_for_id(id)?;
+        let update = self.registry.update_consul_instance(&key, |instance| {
+            if let Err(error) = change(instance) {
+                return (UpdateEffect::MemoryOnly, Err(error));
             }
             instance.start_ttls(unix_time_ms());
             (UpdateEffect::SaveAndPublish, Ok(instance.clone()))
         });
-        let instance = changed.await.ok_or_else(|| RequestError::unknown_service(id))??;
-        self.start_checks(&names, &instance, Duration::ZERO);
-        self.view.catch_up(&names).await;
+        let instance = update.await.ok_or_else(|| RequestError::unknown_service(id))??;
+        self.start_checks(&key, &instance, Duration::ZERO);
+        self.view.catch_up(&key).await;
         Ok(())
     }
 
-    pub(super) async fn deregister(&self, names: &(Label, Label)) -> Result<(), RequestError> {
-        self.registry.deregister(&names.0, &names.1).await.map_err(refusal_from_error)?;
-        self.running_checks.stop_instance_checks(names);
-        self.view.catch_up(names).await;
+    pub(super) async fn deregister(&self, key: &(Label, Label)) -> Result<(), RequestError> {
+        self.registry.deregister(&key.0, &key.1).await.map_err(refusal_from_error)?;
+        self.running_checks.stop_instance_checks(key);
+        self.view.catch_up(key).await;
         Ok(())
     }
 
-    /// Takes a heartbeat. It counts for every instance that has a TTL check with this ID.
+    /// Records a heartbeat for every instance that has a TTL check with the ID `check_id`.
     async fn on_ttl_heartbeat(
         self: &Arc<Self>,
-        check: &str,
+        check_id: &str,
         status: Status,
         output: &str,
     ) -> Result<(), RequestError> {
-        let mut holders = self.running_checks.instances_with_check(check);
-        if !holders.is_empty() && holders.iter().all(|(_, is_ttl)| !is_ttl) {
-            return Err(RequestError::not_a_ttl_check(check));
+        let mut instances = self.running_checks.instances_with_check(check_id);
+        if !instances.is_empty() && instances.iter().all(|(_, is_ttl)| !is_ttl) {
+            return Err(RequestError::not_a_ttl_check(check_id));
         }
-        holders.retain(|(_, is_ttl)| *is_ttl);
-        let mut is_known = false;
-        for (names, _) in holders {
+        instances.retain(|(_, is_ttl)| *is_ttl);
+        let mut was_found = false;
+        for (key, _) in instances {
             // This comes first, so that the old timer cannot expire while the heartbeat is being saved.
-            self.reset_ttl_timer(&names, check);
-            let effect = self.on_check_result(&names, check, status, output).await;
-            is_known |= effect.is_some();
+            self.reset_ttl_timer(&key, check_id);
+            let effect = self.on_check_result(&key, check_id, status, output).await;
+            was_found |= effect.is_some();
             if effect == Some(UpdateEffect::SaveAndPublish) {
-                self.view.catch_up(&names).await;
+                self.view.catch_up(&key).await;
             }
         }
-        is_known.then_some(()).ok_or_else(|| RequestError::unknown_check(check))
+        if was_found { Ok(()) } else { Err(RequestError::unknown_check(check_id)) }
     }
 
-    /// The names under which Tidings has the instance with this ID, whoever registered it.
+    /// Returns the Tidings service name and instance ID for a Consul service ID, whichever API registered the
+    /// instance.
     fn instance_key_for_id(&self, id: &str) -> Result<(Label, Label), RequestError> {
         self.view.instance_key_for_id(id).ok_or_else(|| RequestError::unknown_service(id))
     }
 }
 
-/// The address of a host. Clients of Consul may give a name, which they find themselves.
+/// Resolves the host of a registration to an IP address, preferring IPv4. Consul clients may register a
+/// hostname, because they resolve it themselves. Returns `Ok(None)` for an empty host.
 async fn resolve_host(host: &str) -> Result<Option<IpAddr>, String> {
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
+    let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
     if host.is_empty() {
         return Ok(None);
-    } else if let Ok(ip) = bare.parse() {
+    } else if let Ok(ip) = unbracketed.parse() {
         return Ok(Some(ip));
     }
-    let found = timeout(HOST_LOOKUP_TIMEOUT, lookup_host((host, 0))).await;
-    let found = found
-        .ok()
-        .and_then(Result::ok)
-        .and_then(|found| found.map(|place| place.ip()).min_by_key(IpAddr::is_ipv6));
-    found.map(Some).ok_or_else(|| format!("its host {host} is not found"))
+    let ip = match timeout(HOST_LOOKUP_TIMEOUT, lookup_host((host, 0))).await {
+        Ok(Ok(addresses)) => addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6),
+        Ok(Err(_)) | Err(_) => None,
+    };
+    ip.map(Some).ok_or_else(|| format!("its host {host} is not found"))
 }

@@ -7,35 +7,42 @@ use std::time::Duration;
 use tidings_consul::Status;
 use tokio::time::Instant;
 
-/// How many new outputs of a failing check are published at once, and how often after that.
+/// The number of new outputs of a failing check that may be published in a burst. After that, one is
+/// published per [`REFILL_INTERVAL`].
 const MAX_BURST: u32 = 3;
 const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The rate limit for the outputs of one check.
+/// A token bucket that limits how often the output of one check is published.
 #[derive(Debug)]
 pub(super) struct OutputThrottle {
     last_published_output: String,
-    /// When the whole burst is available again.
+    /// The time at which the whole burst is available again.
     fully_refilled_at: Instant,
 }
 
 impl OutputThrottle {
-    pub(super) fn new(published: &str) -> Self {
-        Self { last_published_output: published.to_owned(), fully_refilled_at: Instant::now() }
+    pub(super) fn new(published_output: &str) -> Self {
+        Self { last_published_output: published_output.to_owned(), fully_refilled_at: Instant::now() }
     }
 
-    /// Whether to publish a result. A new status and a first output always are; later outputs only while the check does
-    /// not pass.
+    /// Decides whether to publish a check result, and remembers the output if so. A status change
+    /// (`has_changed`) and the first output are always published. Later outputs are published only while the
+    /// check is not passing, subject to the rate limit.
     pub(super) fn should_publish(&mut self, status: Status, has_changed: bool, output: &str) -> bool {
         let is_new = output != self.last_published_output && !output.is_empty();
-        let publishes = has_changed
-            || is_new
-                && (self.last_published_output.is_empty()
-                    || status != Status::Passing && self.try_acquire_token());
-        if publishes {
+        let should_publish = if has_changed {
+            true
+        } else if !is_new {
+            false
+        } else if self.last_published_output.is_empty() {
+            true
+        } else {
+            status != Status::Passing && self.try_acquire_token()
+        };
+        if should_publish {
             output.clone_into(&mut self.last_published_output);
         }
-        publishes
+        should_publish
     }
 
     fn try_acquire_token(&mut self) -> bool {
@@ -56,9 +63,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn changing_outputs_are_published_at_a_limited_rate() {
         let mut throttle = OutputThrottle::new("");
-        let failing = ["a", "a", "b", "c", "d", "e"]
+        let decisions = ["a", "a", "b", "c", "d", "e"]
             .map(|output| throttle.should_publish(Status::Critical, false, output));
-        assert_eq!(failing, [true, false, true, true, true, false]);
+        assert_eq!(decisions, [true, false, true, true, true, false]);
         tokio::time::advance(REFILL_INTERVAL).await;
         assert!(throttle.should_publish(Status::Critical, false, "e"), "the held-back output follows");
         assert!(throttle.should_publish(Status::Passing, true, "f"), "a new status is never held back");

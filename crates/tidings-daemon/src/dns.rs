@@ -1,4 +1,4 @@
-//! DNS answers about services and nodes, under the domain `tidings.`.
+//! A DNS server that resolves services and nodes under the domain `tidings.`, over UDP and TCP.
 //!
 //! | name | records |
 //! |---|---|
@@ -32,52 +32,55 @@ mod names;
 mod size_limits;
 mod udp_socket;
 
-/// The DNS server of an agent.
+/// The agent's DNS server, which answers from the service catalog and the node's member list.
 pub(crate) struct DnsServer {
     pub(crate) node: Node,
     pub(crate) catalog: Arc<ServiceCatalog>,
 }
 
-/// The sockets of the DNS server.
+/// The bound UDP and TCP sockets of the DNS server, which share one address.
 pub struct DnsSockets {
     udp: DnsUdpSocket,
     tcp: TcpListener,
     pub(crate) address: SocketAddr,
 }
 
-/// How long a connection may be idle, and how long to wait after one could not be accepted.
+/// How long a TCP connection may be idle before it is closed.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay before accepting again after `accept` has failed.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl DnsSockets {
     /// Opens a UDP and a TCP socket at `address`. Port 0 stands for any port that is free for both.
     pub fn bind(address: SocketAddr) -> Result<Self, CliError> {
-        let failed = |error: io::Error| {
+        let bind_error = |error: io::Error| {
             let fix = "choose another address with --dns, or stop the process that uses this one; ports below 1024 need rights";
             CliError::new(ExitKind::Failed, format!("DNS can't be served on {address}: {error}"), fix)
         };
-        let mut tries = 0;
+        let mut retries = 0;
         loop {
-            let udp = bind_udp(address).and_then(UdpSocket::from_std).map_err(failed)?;
-            let address = udp.local_addr().map_err(failed)?;
+            let udp = bind_udp(address).and_then(UdpSocket::from_std).map_err(bind_error)?;
+            let address = udp.local_addr().map_err(bind_error)?;
             match bind_tcp(address).and_then(TcpListener::from_std) {
-                Ok(tcp) => return Ok(Self { udp: DnsUdpSocket::new(udp).map_err(failed)?, tcp, address }),
-                Err(_) if tries < 32 && address.port() != 0 => tries += 1,
-                Err(error) => return Err(failed(error)),
+                Ok(tcp) => {
+                    return Ok(Self { udp: DnsUdpSocket::new(udp).map_err(bind_error)?, tcp, address });
+                }
+                Err(_) if retries < 32 && address.port() != 0 => retries += 1,
+                Err(error) => return Err(bind_error(error)),
             }
         }
     }
 }
 
 impl DnsServer {
-    /// Answers until the agent ends.
+    /// Answers queries over UDP and TCP until the agent exits.
     pub(crate) async fn serve(self, sockets: DnsSockets) {
         let DnsSockets { udp, tcp, address } = sockets;
         if !address.ip().is_loopback() {
             tracing::warn!(%address, "everybody who reaches this address can look up all services and nodes");
         }
         let dns = Arc::new(self);
-        // Neither waits for the other one.
+        // UDP and TCP are served concurrently, so that neither blocks the other.
         tokio::join!(dns.serve_udp(&udp), dns.serve_tcp(&tcp));
     }
 
@@ -85,57 +88,59 @@ impl DnsServer {
         let mut buffer = vec![0; usize::from(u16::MAX)];
         let mut networks = LocalNetworks::default();
         loop {
-            let asked = match udp.receive(&mut buffer).await {
-                Ok(asked) => asked,
+            let metadata = match udp.receive(&mut buffer).await {
+                Ok(metadata) => metadata,
                 Err(error) => {
-                    // The error is about an answer that was sent earlier. The socket still works.
+                    // The error refers to a response that was sent earlier. The socket still works.
                     tracing::debug!(%error, "a question over UDP was lost");
                     continue;
                 }
             };
-            let most = networks.max_response_bytes(asked.addr.ip());
-            for question in buffer[..asked.len].chunks(asked.stride.max(1)) {
-                self.answer_udp_query(question, &asked, most, udp).await;
+            let max_bytes = networks.max_response_bytes(metadata.addr.ip());
+            for query in buffer[..metadata.len].chunks(metadata.stride.max(1)) {
+                self.answer_udp_query(query, &metadata, max_bytes, udp).await;
             }
         }
     }
 
-    /// Answers with up to `most` bytes. If the system sends no datagram of that size, the answer is cut.
-    async fn answer_udp_query(&self, question: &[u8], asked: &RecvMeta, most: u16, udp: &DnsUdpSocket) {
-        for most in [most, size_limits::MAX_REMOTE_RESPONSE_BYTES] {
-            let Some(answer) =
-                self.build_response(question, DnsTransport::Udp { max_response_bytes: most }).await
+    /// Answers one UDP query with at most `max_bytes`. If the kernel refuses a datagram of that size, sends a
+    /// truncated response instead.
+    async fn answer_udp_query(&self, query: &[u8], metadata: &RecvMeta, max_bytes: u16, udp: &DnsUdpSocket) {
+        for max_bytes in [max_bytes, size_limits::MAX_REMOTE_RESPONSE_BYTES] {
+            let Some(response) =
+                self.build_response(query, DnsTransport::Udp { max_response_bytes: max_bytes }).await
             else {
                 return;
             };
-            // Whoever asked may be gone.
-            if udp.send_reply(&answer, asked).await.is_ok()
-                || answer.len() <= size_limits::MAX_REMOTE_RESPONSE_BYTES.into()
+            // A failure to send a small response is ignored, because the client may be gone.
+            if udp.send_reply(&response, metadata).await.is_ok()
+                || response.len() <= size_limits::MAX_REMOTE_RESPONSE_BYTES.into()
             {
                 return;
             }
         }
     }
 
-    /// Serves TCP. At the connection limit, the longest idle connection gives way (RFC 7766, 6.2.3).
+    /// Accepts and serves TCP connections. At the connection limit, the connection that has been idle longest
+    /// is closed (RFC 7766, 6.2.3).
     async fn serve_tcp(self: &Arc<Self>, tcp: &TcpListener) {
-        let room = ConnectionLimiter::new(limits::max_dns_connections());
+        let limiter = ConnectionLimiter::new(limits::max_dns_connections());
         loop {
             match tcp.accept().await {
                 Ok((stream, _)) => {
-                    room.wait_for_capacity().await;
-                    if room.is_saturated() {
+                    limiter.wait_for_capacity().await;
+                    if limiter.is_saturated() {
                         continue;
                     }
-                    let place = room.acquire_permit();
+                    let permit = limiter.acquire_permit();
                     let dns = Arc::clone(self);
                     tokio::spawn(async move {
                         tokio::select! {
-                            _ = dns.serve_tcp_connection(stream, &place) => {}
-                            () = place.wait_for_eviction() => {}
+                            _ = dns.serve_tcp_connection(stream, &permit) => {}
+                            () = permit.wait_for_eviction() => {}
                         }
                     });
-                    room.wait_for_evicted_to_close().await;
+                    limiter.wait_for_evicted_to_close().await;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a connection for DNS was lost");
@@ -145,22 +150,22 @@ impl DnsServer {
         }
     }
 
-    /// Answers on a connection, one question after the other.
+    /// Answers the queries on one TCP connection, one at a time.
     async fn serve_tcp_connection(
         &self,
         mut stream: TcpStream,
-        place: &Arc<ConnectionPermit>,
+        permit: &Arc<ConnectionPermit>,
     ) -> io::Result<()> {
         loop {
             let len = timeout(TCP_IDLE_TIMEOUT, stream.read_u16()).await??;
-            let mut question = vec![0; usize::from(len)];
-            timeout(TCP_IDLE_TIMEOUT, stream.read_exact(&mut question)).await??;
-            let busy = place.begin_request();
-            let Some(answer) = self.build_response(&question, DnsTransport::Tcp).await else { return Ok(()) };
-            // A client that does not read its answer counts as idle.
-            drop(busy);
-            let len = u16::try_from(answer.len()).map_err(io::Error::other)?;
-            timeout(TCP_IDLE_TIMEOUT, stream.write_all(&[&len.to_be_bytes(), answer.as_slice()].concat()))
+            let mut query = vec![0; usize::from(len)];
+            timeout(TCP_IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
+            let active_request = permit.begin_request();
+            let Some(response) = self.build_response(&query, DnsTransport::Tcp).await else { return Ok(()) };
+            // A client that does not read its response counts as idle.
+            drop(active_request);
+            let len = u16::try_from(response.len()).map_err(io::Error::other)?;
+            timeout(TCP_IDLE_TIMEOUT, stream.write_all(&[&len.to_be_bytes(), response.as_slice()].concat()))
                 .await??;
         }
     }

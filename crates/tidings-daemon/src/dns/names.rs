@@ -1,4 +1,5 @@
-//! Which names there are under `tidings.`, and their records.
+//! Resolves names under `tidings.` to DNS records, from the service catalog and the member list. The parent
+//! module lists the supported names.
 
 use std::net::IpAddr;
 
@@ -12,7 +13,7 @@ use super::DnsServer;
 /// The domain that the server answers for.
 pub(super) const DOMAIN: &str = "tidings";
 
-/// A record of an answer.
+/// A DNS record for the answer section, before it is encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DnsRecord {
     Address(IpAddr),
@@ -21,36 +22,37 @@ pub(super) enum DnsRecord {
         port: u16,
         ip: IpAddr,
     },
-    /// What the domain says of itself: who answers for it, and for how long a "no" holds.
+    /// The zone's SOA record, which names its server and says how long negative responses may be cached.
     Soa,
     Ns,
 }
 
-/// The result of a search for a name.
+/// The result of resolving a DNS name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DnsLookup {
     /// The name exists, and has these records.
     Records(Vec<DnsRecord>),
-    /// Records of which at least one may lead nowhere.
+    /// The name exists, but at least one of these records points to an instance or node that may be down.
     DoubtfulRecords(Vec<DnsRecord>),
     NoSuchName,
     OutsideZone,
-    /// This agent can't say whether there is such a name. Clients ask another one then, if they know one.
+    /// This agent cannot yet tell whether the name exists. The response is SERVFAIL, so that clients try
+    /// another server if they know one.
     NotReady,
 }
 
 impl DnsServer {
-    /// Looks for a name, given by its `labels`, and its records of a `kind`.
-    pub(super) async fn resolve_name(&self, labels: &[String], kind: Rtype) -> DnsLookup {
+    /// Resolves the name that consists of `labels` to its records of type `query_type`.
+    pub(super) async fn resolve_name(&self, labels: &[String], query_type: Rtype) -> DnsLookup {
         let labels: Vec<_> = labels.iter().map(String::as_str).collect();
-        let Some((&DOMAIN, rest)) = labels.split_last() else { return DnsLookup::OutsideZone };
-        let mut found = match rest {
+        let Some((&DOMAIN, subdomain)) = labels.split_last() else { return DnsLookup::OutsideZone };
+        let mut lookup = match subdomain {
             [] => DnsLookup::Records(vec![DnsRecord::Soa, DnsRecord::Ns]),
-            // These have no records, and names below them. "No such name" would deny those, too.
+            // These names have no records but do have subdomains, whose existence NXDOMAIN would also deny.
             ["service" | "node" | "addr"] | ["_tcp" | "_udp", "service"] => DnsLookup::Records(Vec::new()),
-            [name, "service"] => self.resolve_service(name, kind).await,
+            [name, "service"] => self.resolve_service(name, query_type).await,
             [name, "_tcp" | "_udp", "service"] if name.starts_with('_') => {
-                self.resolve_service(&name[1..], kind).await
+                self.resolve_service(&name[1..], query_type).await
             }
             [name @ .., "node"] => self.resolve_node(&name.join(".")).await.unwrap_or(DnsLookup::NotReady),
             [name, "addr"] => match parse_address_label(name) {
@@ -59,46 +61,47 @@ impl DnsServer {
             },
             _ => DnsLookup::NoSuchName,
         };
-        if let DnsLookup::Records(records) | DnsLookup::DoubtfulRecords(records) = &mut found {
-            records.retain(|record| kind == Rtype::ANY || kind == record.record_type());
+        if let DnsLookup::Records(records) | DnsLookup::DoubtfulRecords(records) = &mut lookup {
+            records.retain(|record| query_type == Rtype::ANY || query_type == record.record_type());
         }
-        found
+        lookup
     }
 
-    /// The instances of a service, in random order. Who asks for addresses sends requests there, and gets those of one zone.
-    /// Others take the answer for all that there is.
-    async fn resolve_service(&self, name: &str, kind: Rtype) -> DnsLookup {
+    /// Resolves a service to its instances, in random order. An address query gets the instances of one zone,
+    /// because such a client sends its requests straight to them. An SRV query gets all zones, because such a
+    /// client treats the response as the complete list.
+    async fn resolve_service(&self, name: &str, query_type: Rtype) -> DnsLookup {
         let Ok(name) = Label::new(name) else { return DnsLookup::NoSuchName };
-        let Ok(known) = self.catalog.ready_directory().await else { return DnsLookup::NotReady };
-        let named = if kind == Rtype::SRV {
-            known.lookup(ClientKind::Balancer, Some(&name), |_| true)
+        let Ok(directory) = self.catalog.ready_directory().await else { return DnsLookup::NotReady };
+        let lookup = if query_type == Rtype::SRV {
+            directory.lookup(ClientKind::Balancer, Some(&name), |_| true)
         } else {
-            // A client of one version of IP has no use for a zone that has only the other one.
-            let fits = |one: &Instance| match kind {
-                Rtype::A => one.address.is_ipv4(),
-                Rtype::AAAA => one.address.is_ipv6(),
+            // An IPv4 client has no use for a zone that has only IPv6 instances, and vice versa.
+            let has_queried_ip_version = |instance: &Instance| match query_type {
+                Rtype::A => instance.address.is_ipv4(),
+                Rtype::AAAA => instance.address.is_ipv6(),
                 _ => true,
             };
-            let portions = known.traffic_shares(&name, &ZonePreference::Near, fits);
-            portions.map(|all| {
-                TrafficShare::choose_weighted(&all, random_u64())
-                    .map(|one| one.instances.clone())
+            let shares = directory.traffic_shares(&name, &ZonePreference::Near, has_queried_ip_version);
+            shares.map(|shares| {
+                TrafficShare::choose_weighted(&shares, random_u64())
+                    .map(|share| share.instances.clone())
                     .unwrap_or_default()
             })
         };
-        let mut named = match named {
+        let mut instances = match lookup {
             Ok(named) => named,
             Err(LookupError::Unknown) => return DnsLookup::NotReady,
             Err(LookupError::NoSuchService) => return DnsLookup::NoSuchName,
             Err(_) => return DnsLookup::Records(Vec::new()),
         };
-        shuffle(&mut named);
-        let is_doubtful = named.iter().any(|instance| instance.is_doubtful);
+        shuffle(&mut instances);
+        let is_doubtful = instances.iter().any(|instance| instance.is_doubtful);
         let mut records: Vec<DnsRecord> = Vec::new();
-        for instance in named {
+        for instance in instances {
             let ip = instance.address.ip();
             let port = instance.address.port();
-            let record = if kind == Rtype::SRV {
+            let record = if query_type == Rtype::SRV {
                 DnsRecord::Srv { weight: instance.weight, port, ip }
             } else {
                 DnsRecord::Address(ip)
@@ -111,16 +114,17 @@ impl DnsServer {
         if is_doubtful { DnsLookup::DoubtfulRecords(records) } else { DnsLookup::Records(records) }
     }
 
-    /// The address of a node, unless it has left or another node has taken that address.
+    /// Resolves a node name to the node's address. The name has no records if the node has left, or if
+    /// another node has taken over its address.
     async fn resolve_node(&self, name: &str) -> Result<DnsLookup, Error> {
-        // Asked first, because a member list from before the node joined may be incomplete.
+        // This is checked first, because a member list from before the node joined may be incomplete.
         let has_joined = self.catalog.ensure_joined().await.is_ok();
         let members = self.node.members().await?;
         let found = members.iter().find(|member| member.name.as_str().eq_ignore_ascii_case(name));
         let Some(member) = found else {
-            let below = format!(".{name}");
-            let is_above = |name: &str| name.to_ascii_lowercase().ends_with(&below);
-            return Ok(if members.iter().any(|member| is_above(member.name.as_str())) {
+            let suffix = format!(".{name}");
+            let is_subdomain = |name: &str| name.to_ascii_lowercase().ends_with(&suffix);
+            return Ok(if members.iter().any(|member| is_subdomain(member.name.as_str())) {
                 DnsLookup::Records(Vec::new())
             } else if has_joined {
                 DnsLookup::NoSuchName
@@ -129,15 +133,15 @@ impl DnsServer {
             });
         };
         let address = vec![DnsRecord::Address(member.address.ip())];
-        let silence = self.node.unresponsive_nodes().await?;
-        if displaced_nodes(members.iter(), &silence).contains(&member.name) {
+        let unresponsive = self.node.unresponsive_nodes().await?;
+        if displaced_nodes(members.iter(), &unresponsive).contains(&member.name) {
             return Ok(DnsLookup::Records(Vec::new()));
         }
-        let is_silent = silence.excludes(&member.name);
+        let is_silent = unresponsive.excludes(&member.name);
         Ok(match member.standing {
             MemberState::Departed => DnsLookup::Records(Vec::new()),
             MemberState::Live if !is_silent => DnsLookup::Records(address),
-            // It may run. Its name has no other address.
+            // The node may still be running, and there is no other address to offer for its name.
             MemberState::Live | MemberState::Unreachable => DnsLookup::DoubtfulRecords(address),
         })
     }
@@ -154,7 +158,7 @@ impl DnsRecord {
         }
     }
 
-    /// The name that an SRV record points to, and its address. `None` for other records.
+    /// Returns the target name of an SRV record and the target's address, or `None` for other records.
     pub(super) fn srv_target(&self) -> Option<(Name<Vec<u8>>, IpAddr)> {
         let Self::Srv { ip, .. } = self else { return None };
         let name = Name::vec_from_str(&format!("{}.addr.{DOMAIN}.", encode_address_label(*ip)));
@@ -162,7 +166,7 @@ impl DnsRecord {
     }
 }
 
-/// An address as a label: its bytes in hex.
+/// Encodes an IP address as a DNS label of hexadecimal digits, for example `0a000007` for 10.0.0.7.
 fn encode_address_label(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => format!("{:08x}", ip.to_bits()),
@@ -178,19 +182,19 @@ fn parse_address_label(label: &str) -> Option<IpAddr> {
     }
 }
 
-/// Random bits.
+/// Returns a random number, derived from the standard library's random hash keys.
 fn random_u64() -> u64 {
     use std::hash::{BuildHasher as _, RandomState};
     RandomState::new().hash_one(0)
 }
 
-/// Puts `items` in random order, since many clients take the first one.
+/// Puts `items` in random order, because many clients use only the first record.
 fn shuffle<T>(items: &mut [T]) {
     use std::hash::{BuildHasher as _, RandomState};
     let random = RandomState::new();
     for last in (1..items.len()).rev() {
-        let other = random.hash_one(last) % (last as u64 + 1);
-        items.swap(last, usize::try_from(other).unwrap_or(last));
+        let swap_index = random.hash_one(last) % (last as u64 + 1);
+        items.swap(last, usize::try_from(swap_index).unwrap_or(last));
     }
 }
 
@@ -199,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_labels() {
+    fn address_labels_round_trip() {
         for (ip, label) in [("10.0.0.7", "0a000007"), ("::1", "00000000000000000000000000000001")] {
             let ip: IpAddr = ip.parse().expect("an address");
             assert_eq!(encode_address_label(ip), label);
@@ -210,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn each_order_comes_up() {
+    fn shuffle_produces_every_permutation() {
         let orders: std::collections::BTreeSet<_> = (0..500)
             .map(|_| {
                 let mut items = [1, 2, 3];

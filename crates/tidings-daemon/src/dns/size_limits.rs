@@ -1,22 +1,26 @@
-//! How long an answer over UDP may be, by where its client is. Anybody can ask in the name of another machine,
-//! which then gets the answer. So only clients that are near get long ones.
+//! Limits the size of a DNS response over UDP according to the client's network.
+//!
+//! The source address of a UDP query can be forged, so large responses could be used to flood a third party
+//! (DNS amplification). Only clients on this machine or in one of its private subnets get large responses.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use if_addrs::{IfAddr, Interface};
 
-/// The most bytes for a client on this machine.
+/// The maximum response size for a client on this machine.
 const MAX_SAME_HOST_RESPONSE_BYTES: u16 = 65_000;
-/// The most bytes for a client in a private network of this machine. HAProxy accepts no more.
+/// The maximum response size for a client in a private subnet of this machine. HAProxy accepts nothing
+/// larger.
 const MAX_LAN_RESPONSE_BYTES: u16 = 8_192;
-/// The most bytes for all others. Nearly all networks pass datagrams of this size without fragmenting them.
+/// The maximum response size for all other clients. Nearly all networks carry datagrams of this size without
+/// fragmenting them.
 pub(super) const MAX_REMOTE_RESPONSE_BYTES: u16 = 1_232;
 
-/// For how long the addresses of this machine are taken for the present ones.
+/// How long the list of this machine's network interfaces is cached.
 const INTERFACE_CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// The networks of this machine.
+/// A cached list of this machine's network interfaces, used to tell how close a client is.
 #[derive(Default)]
 pub(super) struct LocalNetworks {
     interfaces: Vec<Interface>,
@@ -24,14 +28,14 @@ pub(super) struct LocalNetworks {
 }
 
 impl LocalNetworks {
-    /// The most bytes for the client at `ip`.
+    /// Returns the maximum UDP response size for the client at `ip`.
     pub(super) fn max_response_bytes(&mut self, ip: IpAddr) -> u16 {
         let ip = ip.to_canonical();
         if ip.is_loopback() {
             return MAX_SAME_HOST_RESPONSE_BYTES;
         }
-        if self.refreshed_at.is_none_or(|read| read.elapsed() > INTERFACE_CACHE_TTL) {
-            // If they can't be read, no client is near.
+        if self.refreshed_at.is_none_or(|refreshed_at| refreshed_at.elapsed() > INTERFACE_CACHE_TTL) {
+            // If the interfaces cannot be read, every client but loopback counts as remote.
             self.interfaces = if_addrs::get_if_addrs().unwrap_or_default();
             self.refreshed_at = Some(Instant::now());
         }
@@ -49,10 +53,11 @@ fn max_response_bytes_for_interfaces(interfaces: &[Interface], ip: IpAddr) -> u1
     }
 }
 
-/// Whether `ip` is in the private network of an interface. Over IPv6, long datagrams are not fragmented.
+/// Returns whether `ip` is a private IPv4 address in the subnet of `interface`. IPv6 never qualifies, because
+/// large IPv6 datagrams are not fragmented.
 fn is_in_private_subnet(interface: &IfAddr, ip: IpAddr) -> bool {
-    let (IfAddr::V4(own), IpAddr::V4(ip)) = (interface, ip) else { return false };
-    ip.is_private() && own.prefixlen > 0 && own.ip & own.netmask == ip & own.netmask
+    let (IfAddr::V4(subnet), IpAddr::V4(ip)) = (interface, ip) else { return false };
+    ip.is_private() && subnet.prefixlen > 0 && subnet.ip & subnet.netmask == ip & subnet.netmask
 }
 
 #[cfg(test)]
@@ -66,30 +71,30 @@ mod tests {
         Interface { name, addr, index: None, oper_status: IfOperStatus::Up, is_p2p: false, mac_addr: None }
     }
 
-    fn v4(ip: [u8; 4]) -> Interface {
+    fn ipv4_interface(ip: [u8; 4]) -> Interface {
         let netmask = [255, 255, 255, 0].into();
         interface(IfAddr::V4(Ifv4Addr { ip: ip.into(), netmask, prefixlen: 24, broadcast: None }))
     }
 
     #[test]
-    fn only_clients_that_are_near_get_long_answers() {
+    fn allows_large_responses_only_for_local_and_lan_clients() {
         let ip = "fd09::1".parse().expect("an address");
         let netmask = "ffff:ffff:ffff:ffff::".parse().expect("a mask");
-        let v6 = interface(IfAddr::V6(Ifv6Addr { ip, netmask, prefixlen: 64, broadcast: None }));
-        let all = [v4([10, 0, 0, 7]), v4([203, 0, 113, 7]), v6];
-        for (client, longest) in [
+        let ipv6_interface = interface(IfAddr::V6(Ifv6Addr { ip, netmask, prefixlen: 64, broadcast: None }));
+        let interfaces = [ipv4_interface([10, 0, 0, 7]), ipv4_interface([203, 0, 113, 7]), ipv6_interface];
+        for (client, expected_max_bytes) in [
             ("10.0.0.7", MAX_SAME_HOST_RESPONSE_BYTES),
             ("203.0.113.7", MAX_SAME_HOST_RESPONSE_BYTES),
             ("fd09::1", MAX_SAME_HOST_RESPONSE_BYTES),
             ("10.0.0.8", MAX_LAN_RESPONSE_BYTES),
             ("10.0.1.8", MAX_REMOTE_RESPONSE_BYTES),
-            // Its neighbours are strangers.
+            // Other hosts in a public subnet are not trusted.
             ("203.0.113.8", MAX_REMOTE_RESPONSE_BYTES),
             ("fd09::2", MAX_REMOTE_RESPONSE_BYTES),
         ] {
             assert_eq!(
-                max_response_bytes_for_interfaces(&all, client.parse().expect("an address")),
-                longest,
+                max_response_bytes_for_interfaces(&interfaces, client.parse().expect("an address")),
+                expected_max_bytes,
                 "{client}"
             );
         }

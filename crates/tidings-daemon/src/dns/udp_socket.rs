@@ -1,5 +1,7 @@
-//! A UDP socket whose answers leave from the address that was asked. Where a machine has several, the system
-//! would choose one by the way back, and clients drop what comes from another address than they asked.
+//! A UDP socket that sends each response from the address at which the query arrived.
+//!
+//! On a machine with several addresses, the kernel would choose the source address by the return route, and
+//! DNS clients drop a response that comes from a different address than the one they queried.
 
 use std::io::{self, IoSliceMut};
 
@@ -17,31 +19,32 @@ pub(super) struct DnsUdpSocket {
 
 impl DnsUdpSocket {
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
-        let state = UdpSocketState::new((&socket).into())?;
-        // Long answers go in fragments over IPv4. Over IPv6, those that are too long for the link are refused.
+        let socket_state = UdpSocketState::new((&socket).into())?;
+        // Large responses are fragmented over IPv4. Over IPv6, sending fails if a response exceeds the link's
+        // MTU.
         #[cfg(target_os = "linux")]
         set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::OMIT)?;
-        Ok(Self { socket, socket_state: state })
+        Ok(Self { socket, socket_state })
     }
 
-    /// Waits for datagrams, and says whose they are. There may be several of one client, each of `stride`
-    /// bytes.
+    /// Receives datagrams into `buffer`, and returns their sender and length. The buffer may hold several
+    /// datagrams from one client, each of `stride` bytes.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<RecvMeta> {
-        let mut about = [RecvMeta::default()];
+        let mut metadata = [RecvMeta::default()];
         let receive =
-            || self.socket_state.recv((&self.socket).into(), &mut [IoSliceMut::new(buffer)], &mut about);
+            || self.socket_state.recv((&self.socket).into(), &mut [IoSliceMut::new(buffer)], &mut metadata);
         self.socket.async_io(Interest::READABLE, receive).await?;
-        Ok(about[0])
+        Ok(metadata[0])
     }
 
-    /// Sends an answer to whoever `asked`.
-    pub(super) async fn send_reply(&self, answer: &[u8], asked: &RecvMeta) -> io::Result<()> {
+    /// Sends `response` to the sender of a query, from the address at which the query arrived.
+    pub(super) async fn send_reply(&self, response: &[u8], query_metadata: &RecvMeta) -> io::Result<()> {
         let datagram = Transmit {
-            destination: asked.addr,
+            destination: query_metadata.addr,
             ecn: None,
-            contents: answer,
+            contents: response,
             segment_size: None,
-            src_ip: asked.dst_ip,
+            src_ip: query_metadata.dst_ip,
         };
         let send = || self.socket_state.try_send((&self.socket).into(), &datagram);
         self.socket.async_io(Interest::WRITABLE, send).await

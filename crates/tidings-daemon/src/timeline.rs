@@ -1,6 +1,9 @@
-//! Keeps what changed lately: nodes with what spoke for it, the health of instances, and how many writes there were. All that
-//! tells of a change asks here: the log, the counters, `tidings why` and the page. It is told by the events of the node, and looks
-//! only for suspected nodes itself.
+//! Records the recent history of the cluster: node state changes with their evidence, instance health
+//! changes, and write counts.
+//!
+//! The timeline is the single source for the change log, the metrics, `tidings why` and the web UI. It is fed
+//! by the node's events, and polls only for suspected nodes, which no event reports. It distinguishes real
+//! changes from states that already held when this agent first learned of them.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -26,18 +29,19 @@ mod suspicion;
 
 pub(crate) use changes::SubjectState;
 
-/// The longest time that is kept.
+/// How long changes are retained.
 pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3_600);
-/// For how long after a node is met its instances count as registered before, if the node is older than this agent.
+/// How long after a node is discovered its instances count as existing rather than newly registered, if the
+/// node started before this agent.
 const DISCOVERY_WINDOW_MS: u64 = 5_000;
 
-/// What an agent keeps of what changed lately.
+/// The agent's record of recent node and instance changes, and of write counts.
 #[derive(Debug)]
 pub(crate) struct Timeline {
     inner: Mutex<TimelineState>,
-    /// Tells that a node has changed, so that this is saved.
+    /// Signals that a node has changed, so that the history is saved.
     node_changed: watch::Sender<()>,
-    /// Ends once the last change is saved.
+    /// A channel that closes once the last change has been saved.
     saver_done: watch::Receiver<()>,
 }
 
@@ -48,44 +52,52 @@ struct TimelineState {
     node_changes: ChangeHistory,
     instance_changes: ChangeHistory,
     counts: ActivityCounts,
-    /// Whether the state that there was at the start is taken in. All of it was so before.
+    /// Whether the initial snapshot is being loaded. Nothing in that snapshot counts as a change.
     is_loading_initial_state: bool,
-    /// When the node had all that another one had. What it learned until then was so before.
+    /// The time at which the node joined its cluster, or `None` until then. States learned up to that time
+    /// count as existing rather than as changes.
     joined_at: Option<WallClock>,
-    /// Nodes that this agent met just now, and that were there before.
+    /// The nodes that this agent discovered recently, and that started before it.
     recently_discovered: HashMap<NodeName, DiscoveredNode>,
-    /// How often nodes changed, by kind.
+    /// The number of node changes of each kind, for the metrics.
     change_counts: ChangeCounts,
-    /// The log.
+    /// The channel to the task that logs node changes.
     log_sender: mpsc::UnboundedSender<NodeChangeRecord>,
 }
 
-/// A node that this agent met just now.
+/// A node that this agent discovered recently.
 #[derive(Debug)]
 struct DiscoveredNode {
     discovered_at: WallClock,
-    /// Whether it was known before, from an earlier run of the agent. Then it is known what has changed since.
+    /// Whether the timeline already knew the node, from an earlier run of the agent. If so, it can tell what
+    /// has changed since.
     was_known_before: bool,
 }
 
 impl Timeline {
-    /// A timeline that begins now, with this state of all nodes, and with the changes of nodes that an earlier run has saved in
-    /// `data_dir`.
-    pub(crate) async fn start(node: &Node, state: &[Event], data_dir: Option<&Path>) -> Arc<Self> {
+    /// Creates a timeline from a `snapshot` of all nodes and from any node history that an earlier run saved
+    /// in `data_dir`. Spawns the tasks that log changes, monitor suspected nodes and save the history.
+    pub(crate) async fn start(node: &Node, snapshot: &[Event], data_dir: Option<&Path>) -> Arc<Self> {
         let file = data_dir.map(|dir| dir.join("history"));
-        let mut nodes = ChangeHistory::default();
-        file.as_deref().map(store::load).unwrap_or_default().iter().for_each(|(name, changes)| {
-            let name = NodeName::new(name).ok();
-            name.iter()
-                .for_each(|name| changes.iter().for_each(|change| nodes.restore_saved_change(name, change)));
-        });
+        let mut node_changes = ChangeHistory::default();
+        let saved_history = file.as_deref().map(store::load).unwrap_or_default();
+        for (name, changes) in &saved_history {
+            let Ok(name) = NodeName::new(name) else { continue };
+            for change in changes {
+                node_changes.restore_saved_change(&name, change);
+            }
+        }
         // A node always knows itself.
-        let me = ChangeSubject { node: node.name().clone(), instance_key: None };
-        nodes.set_baseline_state(me, SubjectState::Live, Some(WallClock(tidings_api::time::unix_time_ms())));
+        let local_subject = ChangeSubject { node: node.name().clone(), instance_key: None };
+        node_changes.set_baseline_state(
+            local_subject,
+            SubjectState::Live,
+            Some(WallClock(tidings_api::time::unix_time_ms())),
+        );
         let inner = TimelineState {
             local_name: node.name().clone(),
             started_at: WallClock(tidings_api::time::unix_time_ms()),
-            node_changes: nodes,
+            node_changes,
             instance_changes: ChangeHistory::default(),
             counts: ActivityCounts::new(),
             is_loading_initial_state: true,
@@ -94,24 +106,31 @@ impl Timeline {
             change_counts: ChangeCounts::default(),
             log_sender: logger::spawn_change_logger(),
         };
-        let (changed, unsaved) = watch::channel(());
-        let (done, saved) = watch::channel(());
-        let timeline = Arc::new(Self { inner: Mutex::new(inner), node_changed: changed, saver_done: saved });
-        timeline.apply_snapshot(node, state).await;
+        let (node_changed, change_receiver) = watch::channel(());
+        let (done_sender, saver_done) = watch::channel(());
+        let timeline = Arc::new(Self { inner: Mutex::new(inner), node_changed, saver_done });
+        timeline.apply_snapshot(node, snapshot).await;
         timeline.lock().is_loading_initial_state = false;
         tokio::spawn(Arc::clone(&timeline).monitor_suspected_nodes(node.clone()));
         if let Some(file) = file {
-            tokio::spawn(store::save_on_change(file, node.clone(), Arc::clone(&timeline), unsaved, done));
+            tokio::spawn(store::save_on_change(
+                file,
+                node.clone(),
+                Arc::clone(&timeline),
+                change_receiver,
+                done_sender,
+            ));
         }
         timeline
     }
 
-    /// The node has all that another one had. What it learns from now on is new.
+    /// Records that the node has joined its cluster. Anything that it learns from now on counts as a change.
     pub(crate) fn mark_joined(&self) {
         self.lock().joined_at.get_or_insert(WallClock(tidings_api::time::unix_time_ms()));
     }
 
-    /// Takes an event of the `node`. If another node has changed, this asks what speaks for that.
+    /// Records an event of `node`. If the event changes another node's state, also fetches the evidence for
+    /// the change.
     pub(crate) async fn on_event(&self, node: &Node, event: &Event) {
         if matches!(event.kind, EventKind::Set { .. } | EventKind::Deleted { .. }) {
             self.lock().counts.record_write();
@@ -127,20 +146,21 @@ impl Timeline {
         self.node_changed.send_replace(());
     }
 
-    /// Takes the whole state: at the start, or after events were missed.
-    pub(crate) async fn apply_snapshot(&self, node: &Node, state: &[Event]) {
-        self.lock().remove_absent_subjects(state);
-        for event in state {
+    /// Reconciles the timeline with a full snapshot of the state, at startup or after events were missed.
+    pub(crate) async fn apply_snapshot(&self, node: &Node, snapshot: &[Event]) {
+        self.lock().remove_absent_subjects(snapshot);
+        for event in snapshot {
             self.apply_event(node, event).await;
         }
     }
 
-    /// How often nodes changed, by kind.
+    /// Returns the number of node changes of each kind.
     pub(crate) fn change_counts(&self) -> ChangeCounts {
         self.lock().change_counts.clone()
     }
 
-    /// Since when `instance` has its present health. `None` if that was so before this agent saw it.
+    /// Returns the time since which `instance` has had its current health, or `None` if that began before
+    /// this agent saw the instance.
     pub(crate) fn instance_health_since(&self, instance: &Instance) -> Option<String> {
         let key = Some(Registration::key(&instance.service, &instance.id));
         self.lock()
@@ -149,45 +169,48 @@ impl Timeline {
             .map(format_timestamp)
     }
 
-    /// Since when `node` is in its state, as far as this agent knows.
+    /// Returns the time since which `node` has been in its current state, as far as this agent knows.
     pub(crate) fn node_state_since(&self, node: &NodeName) -> Option<WallClock> {
         self.lock().node_changes.state_since(&ChangeSubject { node: node.clone(), instance_key: None })
     }
 
-    /// The changes of a node in the last day, the oldest first.
+    /// Returns the changes of the node `name` in the last day, oldest first.
     pub(crate) fn node_history(&self, name: &str) -> Vec<NodeChangeBody> {
         let Ok(node) = NodeName::new(name) else { return Vec::new() };
         let inner = self.lock();
-        let from = retention_cutoff();
-        let all = inner.node_changes.changes_for(&ChangeSubject { node, instance_key: None });
-        all.filter(|change| change.changed_at >= from).map(TimelineChange::to_node_change_body).collect()
+        let cutoff = retention_cutoff();
+        let changes = inner.node_changes.changes_for(&ChangeSubject { node, instance_key: None });
+        changes
+            .filter(|change| change.changed_at >= cutoff)
+            .map(TimelineChange::to_node_change_body)
+            .collect()
     }
 
-    /// What a later run of the agent has to know.
+    /// Returns the node history that a later run of the agent needs to restore.
     pub(crate) fn history_to_save(&self) -> SavedHistory {
         self.lock().node_changes.history_to_save(retention_cutoff())
     }
 
-    /// Returns once the last change of a node is saved, after the node has stopped.
+    /// Waits until the last node change has been saved, after the node has stopped.
     pub(crate) async fn wait_until_saved(&self) {
-        let mut saved = self.saver_done.clone();
-        while saved.changed().await.is_ok() {}
+        let mut saver_done = self.saver_done.clone();
+        while saver_done.changed().await.is_ok() {}
     }
 
-    /// What happened in the last `span`.
-    pub(crate) fn to_body(&self, span: Duration) -> TimelineBody {
+    /// Builds the JSON body with the changes and counts of the last `period`.
+    pub(crate) fn to_body(&self, period: Duration) -> TimelineBody {
         let mut inner = self.lock();
         let at = timestamp_now();
-        let now = tidings_api::time::unix_time_ms();
-        let from = WallClock(now.saturating_sub(tidings_api::time::saturating_millis(span)));
+        let now_ms = tidings_api::time::unix_time_ms();
+        let cutoff = WallClock(now_ms.saturating_sub(tidings_api::time::saturating_millis(period)));
         let mut changes: Vec<_> = inner
             .node_changes
-            .changes_since(from)
-            .chain(inner.instance_changes.changes_since(from))
+            .changes_since(cutoff)
+            .chain(inner.instance_changes.changes_since(cutoff))
             .collect();
         changes.sort_by_key(|change| change.changed_at);
         let changes = changes.into_iter().map(TimelineChange::to_timeline_change_body).collect();
-        let (counts, omitted) = inner.counts.report_recent_counts(span, now);
+        let (counts, omitted) = inner.counts.report_recent_counts(period, now_ms);
         TimelineBody { at, began: format_timestamp(inner.started_at), changes, omitted, counts }
     }
 
@@ -197,70 +220,80 @@ impl Timeline {
 }
 
 impl TimelineState {
-    /// Takes an event. Returns the change of another node that it tells of, if there is one.
+    /// Records an event. If the event changes another node's state, returns that change for the caller to
+    /// record with its evidence.
     fn record_event(&mut self, event: &Event) -> Option<TimelineChange> {
         let (EventKind::Set { key, .. } | EventKind::Deleted { key, .. }) = &event.kind else {
             return if event.node == self.local_name { None } else { self.record_node_event(event) };
         };
-        // Most writes are about no instance.
+        // Most writes do not concern an instance.
         if key.as_str().starts_with(Registration::PREFIX) {
-            let registered = if let EventKind::Set { value, .. } = &event.kind {
+            let registration = if let EventKind::Set { value, .. } = &event.kind {
                 parse_instance_health(key, value)
             } else {
                 None
             };
-            // The key may have been a registration before.
-            let (state, detail) = registered
-                .map_or((SubjectState::Deregistered, None), |(state, detail)| (state, Some(detail)));
+            // A value that is not a registration may have replaced one, so it counts as a deregistration.
+            let (state, detail) = match registration {
+                Some((state, detail)) => (state, Some(detail)),
+                None => (SubjectState::Deregistered, None),
+            };
             self.record_instance_event(event, key, state, detail);
         }
         None
     }
 
-    /// Decides what an event says of a node: something new, or what was so before this agent met it.
+    /// Classifies a membership event. Returns the change if the event is one. If it only shows a state that
+    /// held before this agent discovered the node, records that state as the baseline and returns `None`.
     fn record_node_event(&mut self, event: &Event) -> Option<TimelineChange> {
         let Event { at, node, kind, generation } = event;
         let state = node_state_after_event(kind)?;
         let subject = ChangeSubject { node: node.clone(), instance_key: None };
-        let before = self.node_changes.state(&subject);
-        let is_saved = self.node_changes.is_from_previous_run(&subject);
-        let is_known = before.is_some_and(|before| !before.is_removed());
-        let was_live = before.is_some_and(SubjectState::is_live);
-        // It may also have restarted while this agent was away.
+        let previous_state = self.node_changes.state(&subject);
+        let is_from_previous_run = self.node_changes.is_from_previous_run(&subject);
+        let is_known = previous_state.is_some_and(|previous_state| !previous_state.is_removed());
+        let was_live = previous_state.is_some_and(SubjectState::is_live);
+        // The node may also have restarted while this agent was down.
         let has_restarted = state == SubjectState::Live
-            && (is_saved || !was_live)
-            && self.node_changes.generation(&subject).is_some_and(|old| old != *generation);
+            && (is_from_previous_run || !was_live)
+            && self
+                .node_changes
+                .generation(&subject)
+                .is_some_and(|old_generation| old_generation != *generation);
         let state = if has_restarted { SubjectState::Restarted } else { state };
-        let change = |state| {
+        let change_to = |state| {
             Some(TimelineChange {
-                previous_state: before,
+                previous_state,
                 generation: *generation,
                 ..TimelineChange::new(*at, subject.clone(), state)
             })
         };
         if state == SubjectState::Joined {
-            let was_there = self.node_predates_agent(event);
-            if was_there {
-                self.recently_discovered
-                    .retain(|_, met| at.0.saturating_sub(met.discovered_at.0) < DISCOVERY_WINDOW_MS);
+            let predates_agent = self.node_predates_agent(event);
+            if predates_agent {
+                self.recently_discovered.retain(|_, discovered| {
+                    at.0.saturating_sub(discovered.discovered_at.0) < DISCOVERY_WINDOW_MS
+                });
                 self.recently_discovered
                     .insert(node.clone(), DiscoveredNode { discovered_at: *at, was_known_before: is_known });
             }
             if is_known {
-                return None; // The next event says how it is now.
+                return None; // The next event gives the node's current state.
             }
-            // A node can have joined a moment before it has met all others.
-            let is_meeting =
-                self.joined_at.is_none_or(|settled| at.0.saturating_sub(settled.0) < DISCOVERY_WINDOW_MS);
-            if !was_there || !is_meeting {
-                return change(state);
+            // The local node can finish joining shortly before it has discovered all other nodes.
+            let is_still_joining =
+                self.joined_at.is_none_or(|joined_at| at.0.saturating_sub(joined_at.0) < DISCOVERY_WINDOW_MS);
+            if !predates_agent || !is_still_joining {
+                return change_to(state);
             }
         } else if *kind == EventKind::Restarted && is_known && !was_live {
-            return None; // If it is live again, the next event says so.
-        } else if state.is_change_from(before) && !self.is_state_at_discovery(event, state) {
-            return change(state);
+            return None; // If the node is live again, the next event says so.
+        } else if state.is_change_from(previous_state) && !self.is_state_at_discovery(event, state) {
+            return change_to(state);
         }
-        if state == SubjectState::Live && (is_saved || before == Some(SubjectState::Joined)) {
+        if state == SubjectState::Live
+            && (is_from_previous_run || previous_state == Some(SubjectState::Joined))
+        {
             self.count_and_log_change(NodeChangeRecord {
                 node: node.clone(),
                 state,
@@ -273,48 +306,50 @@ impl TimelineState {
         None
     }
 
-    /// Whether a node was as `event` says when this agent met it.
+    /// Returns whether the node of `event` was already in `state` when this agent discovered it.
     fn is_state_at_discovery(&self, event: &Event, state: SubjectState) -> bool {
-        let is_now = |met: &&DiscoveredNode| {
-            !met.was_known_before && event.at.0.saturating_sub(met.discovered_at.0) < DISCOVERY_WINDOW_MS
+        let is_newly_discovered = |discovered: &&DiscoveredNode| {
+            !discovered.was_known_before
+                && event.at.0.saturating_sub(discovered.discovered_at.0) < DISCOVERY_WINDOW_MS
         };
-        self.recently_discovered.get(&event.node).filter(is_now).is_some_and(|met| {
-            // Some of what a node left behind comes later.
+        self.recently_discovered.get(&event.node).filter(is_newly_discovered).is_some_and(|discovered| {
+            // Part of a departed node's state can arrive later.
             state == SubjectState::Departed
-                || event.at == met.discovered_at
-                || self.joined_at.is_none_or(|settled| event.at <= settled)
+                || event.at == discovered.discovered_at
+                || self.joined_at.is_none_or(|joined_at| event.at <= joined_at)
         })
     }
 
-    /// Keeps a change of a node, and has it logged.
+    /// Stores a node change, and updates the log and the counts.
     fn record_node_change(&mut self, change: TimelineChange) {
-        let TimelineChange { changed_at: at, subject, state, previous_state: was, evidence, .. } = &change;
+        let TimelineChange { changed_at, subject, state, previous_state, evidence, .. } = &change;
         let node = subject.node.clone();
-        let is_back = *was == Some(SubjectState::Unreachable) && state.is_live();
-        let gone_since = self.node_changes.state_since(subject).filter(|_| is_back);
-        let away = gone_since.map(|since| Duration::from_millis(at.0.saturating_sub(since.0)));
-        // The log does not tell of suspected nodes, nor of the end of that.
-        if *was != Some(SubjectState::Suspected) || !state.is_live() {
+        let has_recovered = *previous_state == Some(SubjectState::Unreachable) && state.is_live();
+        let unreachable_since = self.node_changes.state_since(subject).filter(|_| has_recovered);
+        let unreachable_for =
+            unreachable_since.map(|since| Duration::from_millis(changed_at.0.saturating_sub(since.0)));
+        // The end of a suspicion is not logged, because its start is not logged either.
+        if *previous_state != Some(SubjectState::Suspected) || !state.is_live() {
             self.count_and_log_change(NodeChangeRecord {
                 node: node.clone(),
                 state: *state,
-                unreachable_for: away,
+                unreachable_for,
                 evidence: evidence.clone(),
             });
         }
         if *state == SubjectState::Forgotten {
             self.instance_changes.forget_node_instances(&node);
         }
-        for at in self.node_changes.record_change(change) {
-            self.counts.record_evicted_change(at);
+        for evicted_change_at in self.node_changes.record_change(change) {
+            self.counts.record_evicted_change(evicted_change_at);
         }
         self.record_node_counts();
     }
 
-    fn count_and_log_change(&mut self, told: NodeChangeRecord) {
-        self.change_counts.record_change(&told);
-        // It ends with the runtime.
-        let _ = self.log_sender.send(told);
+    fn count_and_log_change(&mut self, record: NodeChangeRecord) {
+        self.change_counts.record_change(&record);
+        // Sending fails only while the runtime is shutting down.
+        let _ = self.log_sender.send(record);
     }
 
     fn record_instance_event(
@@ -325,13 +360,16 @@ impl TimelineState {
         detail: Option<Box<InstanceDetail>>,
     ) {
         let subject = ChangeSubject { node: event.node.clone(), instance_key: Some(key.clone()) };
-        let is_known =
-            self.instance_changes.state(&subject).is_some_and(|known| known != SubjectState::Deregistered);
+        let is_known = self
+            .instance_changes
+            .state(&subject)
+            .is_some_and(|known_state| known_state != SubjectState::Deregistered);
         if !is_known && state == SubjectState::Deregistered {
             return;
         }
         if !is_known && self.is_preexisting_state(event) {
-            return self.instance_changes.set_baseline_state(subject, state, None);
+            self.instance_changes.set_baseline_state(subject, state, None);
+            return;
         }
         self.record_instance_change(TimelineChange {
             instance_detail: detail,
@@ -340,25 +378,26 @@ impl TimelineState {
     }
 
     fn record_instance_change(&mut self, change: TimelineChange) {
-        for at in self.instance_changes.record_change(change) {
-            self.counts.record_evicted_change(at);
+        for evicted_change_at in self.instance_changes.record_change(change) {
+            self.counts.record_evicted_change(evicted_change_at);
         }
     }
 
-    /// Whether the node of `event` started before this agent.
+    /// Returns whether the node of `event` started before this agent.
     fn node_predates_agent(&self, event: &Event) -> bool {
         self.is_loading_initial_state
             || event.node != self.local_name && event.generation.0 < self.started_at.0
     }
 
-    /// Whether this agent learned of `event` while it joined its cluster, or when it met the node later, so that it was most
-    /// likely so before.
+    /// Returns whether `event` most likely shows an existing state rather than a change, because it arrived
+    /// while this agent was joining or just after the agent discovered the node.
     fn is_preexisting_state(&self, event: &Event) -> bool {
-        let is_met_now =
-            |met: &DiscoveredNode| event.at.0.saturating_sub(met.discovered_at.0) < DISCOVERY_WINDOW_MS;
+        let is_recently_discovered = |discovered: &DiscoveredNode| {
+            event.at.0.saturating_sub(discovered.discovered_at.0) < DISCOVERY_WINDOW_MS
+        };
         self.node_predates_agent(event)
-            && (self.joined_at.is_none_or(|settled| event.at <= settled)
-                || self.recently_discovered.get(&event.node).is_some_and(is_met_now))
+            && (self.joined_at.is_none_or(|joined_at| event.at <= joined_at)
+                || self.recently_discovered.get(&event.node).is_some_and(is_recently_discovered))
     }
 
     fn record_node_counts(&mut self) {
@@ -366,34 +405,34 @@ impl TimelineState {
         self.counts.record_node_counts(NodeCounts { live, suspected, unreachable });
     }
 
-    /// Forgets the nodes and deregisters the instances that `state` no longer has.
-    fn remove_absent_subjects(&mut self, state: &[Event]) {
-        let at = WallClock(tidings_api::time::unix_time_ms());
-        let key_of = |event: &Event| {
+    /// Records nodes that are missing from `snapshot` as forgotten, and missing instances as deregistered.
+    fn remove_absent_subjects(&mut self, snapshot: &[Event]) {
+        let now = WallClock(tidings_api::time::unix_time_ms());
+        let event_key = |event: &Event| {
             if let EventKind::Set { key, .. } = &event.kind { Some(key.clone()) } else { None }
         };
-        let there: HashSet<_> = state
+        let present: HashSet<_> = snapshot
             .iter()
-            .map(|event| ChangeSubject { node: event.node.clone(), instance_key: key_of(event) })
+            .map(|event| ChangeSubject { node: event.node.clone(), instance_key: event_key(event) })
             .collect();
-        for subject in self.instance_changes.present_subjects().filter(|subject| !there.contains(subject)) {
-            self.record_instance_change(TimelineChange::new(at, subject, SubjectState::Deregistered));
+        for subject in self.instance_changes.present_subjects().filter(|subject| !present.contains(subject)) {
+            self.record_instance_change(TimelineChange::new(now, subject, SubjectState::Deregistered));
         }
-        for subject in self.node_changes.present_subjects().filter(|subject| !there.contains(subject)) {
-            self.record_node_change(TimelineChange::new(at, subject, SubjectState::Forgotten));
+        for subject in self.node_changes.present_subjects().filter(|subject| !present.contains(subject)) {
+            self.record_node_change(TimelineChange::new(now, subject, SubjectState::Forgotten));
         }
     }
 }
 
-/// The time from which on changes are kept.
+/// Returns the time of the oldest changes that are still within [`RETENTION`].
 fn retention_cutoff() -> WallClock {
     WallClock(
         tidings_api::time::unix_time_ms().saturating_sub(tidings_api::time::saturating_millis(RETENTION)),
     )
 }
 
-/// The health of the instance whose registration is `value`, and what else a change shows of it. `None` if it is no
-/// registration.
+/// Parses an instance's health, and the details that a change shows, from its registration. Returns `None` if
+/// the key and value are not a registration.
 fn parse_instance_health(key: &Key, value: &Value) -> Option<(SubjectState, Box<InstanceDetail>)> {
     Registration::parse_key(key.as_str())?;
     let Registration { health, reason, zone, tags, checked, .. } = Registration::from_value(value)?;
@@ -403,7 +442,7 @@ fn parse_instance_health(key: &Key, value: &Value) -> Option<(SubjectState, Box<
     ))
 }
 
-/// What an event about a node says that it is now.
+/// Returns the state of a node after an event, or `None` if the event is not about membership.
 fn node_state_after_event(kind: &EventKind) -> Option<SubjectState> {
     Some(match kind {
         EventKind::Joined => SubjectState::Joined,

@@ -1,4 +1,7 @@
-//! The last changes of nodes, or of instances, and what each is now. Both are bounded.
+//! A bounded history of state changes, together with the current state of each subject.
+//!
+//! A subject is a node or a service instance. The timeline has one [`ChangeHistory`] for nodes and one for
+//! instances. When a limit is exceeded, the oldest changes are evicted.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -6,21 +9,24 @@ use tidings::{Generation, Health, Key, NodeName, Registration, WallClock};
 use tidings_api::time::{format_timestamp, parse_timestamp};
 use tidings_api::timeline::{EvidenceBody, NodeChangeBody, TimelineChangeBody};
 
-/// How many changes are kept of a node or an instance, how many of all, and how many bytes these may take.
+/// The maximum number of changes that are stored for one node or instance.
 const MAX_CHANGES_PER_SUBJECT: usize = 16;
+/// The maximum number of changes in one history.
 const MAX_TOTAL_CHANGES: usize = 4_096;
+/// The maximum estimated size of all changes in one history.
 const MAX_TOTAL_BYTES: usize = 1 << 20;
-/// How many instances are followed at most. Of others, no change is kept.
+/// The maximum number of instances that are tracked. Changes of further instances are not stored.
 const MAX_TRACKED_INSTANCES: usize = 16_384;
 
-/// What changed: a node, or the instance at a key of it.
+/// The subject of a change: a node or, if `instance_key` is set, the instance that the node registered under
+/// that key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct ChangeSubject {
     pub(super) node: NodeName,
     pub(super) instance_key: Option<Key>,
 }
 
-/// What a node or an instance is.
+/// The state of a node (`Joined` to `Forgotten`) or of an instance (`Passing` to `Deregistered`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubjectState {
     Joined,
@@ -36,18 +42,19 @@ pub(crate) enum SubjectState {
     Deregistered,
 }
 
-/// A change.
+/// One state change of a node or an instance.
 #[derive(Debug, Clone)]
 pub(super) struct TimelineChange {
     pub(super) changed_at: WallClock,
     pub(super) subject: ChangeSubject,
-    /// The incarnation of the node.
+    /// The generation of the node's incarnation, or 0 if it is not known.
     pub(super) generation: Generation,
     pub(super) state: SubjectState,
     pub(super) previous_state: Option<SubjectState>,
-    /// What spoke for the change of a node.
+    /// The evidence for a node's change, for example the failed probes that made it unreachable.
     pub(super) evidence: Option<Box<EvidenceBody>>,
-    /// What its registration says of an instance.
+    /// The details from an instance's registration at the time of the change. `None` for nodes and
+    /// deregistrations.
     pub(super) instance_detail: Option<Box<InstanceDetail>>,
 }
 
@@ -59,19 +66,20 @@ pub(super) struct InstanceDetail {
     pub(super) has_check: Option<bool>,
 }
 
-/// What is known of a node or an instance.
+/// The current state of a node or an instance, and the IDs of its stored changes.
 #[derive(Debug)]
 struct TrackedSubject {
     state: SubjectState,
-    /// Since when, if that is known.
+    /// The time at which the current state began, or `None` if that is not known.
     state_since: Option<WallClock>,
-    /// Whether it is known from an earlier run of the agent alone. Then it is not counted.
+    /// Whether the subject is known only from the history of an earlier run. If so, it is not in the node
+    /// counts.
     is_from_previous_run: bool,
-    /// The numbers of its changes, the oldest first.
+    /// The IDs of the subject's stored changes, oldest first.
     change_ids: VecDeque<u64>,
 }
 
-/// The changes that are kept, by their numbers, and what is known now.
+/// The recent changes of either nodes or instances, and the current state of each of them.
 #[derive(Debug, Default)]
 pub(super) struct ChangeHistory {
     changes_by_id: BTreeMap<u64, TimelineChange>,
@@ -79,31 +87,33 @@ pub(super) struct ChangeHistory {
     total_bytes: usize,
     subjects: HashMap<ChangeSubject, TrackedSubject>,
     instance_count: usize,
-    /// How many nodes are live, suspected and unreachable. The suspected ones are live, too.
+    /// The numbers of live, suspected and unreachable nodes, in that order. Suspected nodes also count as
+    /// live.
     node_counts: [u32; 3],
 }
 
 impl SubjectState {
-    /// Whether it is the state of a node that runs.
+    /// Returns whether this is the state of a node that counts as live.
     pub(super) fn is_live(self) -> bool {
         matches!(self, Self::Joined | Self::Live | Self::Suspected | Self::Restarted)
     }
 
-    /// Whether nothing is left of the node or the instance.
+    /// Returns whether the node is forgotten or the instance is deregistered.
     pub(super) fn is_removed(self) -> bool {
         matches!(self, Self::Forgotten | Self::Deregistered)
     }
 
-    /// Whether what began with this state goes on in the `next` one. A suspected node is live all the time.
+    /// Returns whether moving to `next` continues this state, so that `state_since` is kept. A node stays
+    /// live throughout a suspicion.
     fn is_continued_by(self, next: Self) -> bool {
         self == next || self.is_live() && matches!(next, Self::Live | Self::Suspected)
     }
 
-    /// The state of a node that has this name.
+    /// Parses the name of a node state. Returns `None` for instance states and unknown names.
     fn parse_node_state(name: &str) -> Option<Self> {
         use SubjectState::{Departed, Forgotten, Joined, Live, Restarted, Suspected, Unreachable};
-        let all = [Joined, Live, Suspected, Unreachable, Departed, Restarted, Forgotten];
-        all.into_iter().find(|state| state.as_str() == name)
+        let node_states = [Joined, Live, Suspected, Unreachable, Departed, Restarted, Forgotten];
+        node_states.into_iter().find(|state| state.as_str() == name)
     }
 
     pub(super) fn as_str(self) -> &'static str {
@@ -122,13 +132,14 @@ impl SubjectState {
         }
     }
 
-    /// Whether a node that is `before` now changes by this. That it is live is told of one that has just joined, too.
-    pub(super) fn is_change_from(self, before: Option<Self>) -> bool {
-        let was_live = before.is_some_and(Self::is_live);
+    /// Returns whether moving from `previous` to this state is a change. `Live` after `Joined` is not,
+    /// because a node that has just joined is also reported as live.
+    pub(super) fn is_change_from(self, previous: Option<Self>) -> bool {
+        let was_live = previous.is_some_and(Self::is_live);
         if matches!(self, Self::Joined | Self::Live) {
-            !was_live || before == Some(Self::Suspected)
+            !was_live || previous == Some(Self::Suspected)
         } else {
-            self == Self::Restarted || before != Some(self)
+            self == Self::Restarted || previous != Some(self)
         }
     }
 }
@@ -144,7 +155,8 @@ impl From<Health> for SubjectState {
 }
 
 impl ChangeHistory {
-    /// Takes over a state that began before this agent saw it. `since` is there if it counts as the beginning all the same.
+    /// Sets a state that began before this agent saw it, without recording a change. `since` is the time to
+    /// report as the state's start, if any.
     pub(super) fn set_baseline_state(
         &mut self,
         subject: ChangeSubject,
@@ -152,13 +164,15 @@ impl ChangeHistory {
         since: Option<WallClock>,
     ) {
         self.set_state(&subject, state, since);
-        if state.is_removed() && self.subjects.get(&subject).is_some_and(|known| known.change_ids.is_empty())
+        if state.is_removed()
+            && self.subjects.get(&subject).is_some_and(|tracked| tracked.change_ids.is_empty())
         {
             self.forget_subject(&subject);
         }
     }
 
-    /// Adds a change, unless it is none. Returns when those happened that there is no more room for.
+    /// Records `change`, unless the subject is already in that state. Returns the times of the changes that
+    /// were dropped to stay within the limits.
     pub(super) fn record_change(&mut self, mut change: TimelineChange) -> Vec<WallClock> {
         change.previous_state = self.state(&change.subject);
         if change.generation == Generation(0) {
@@ -173,110 +187,120 @@ impl ChangeHistory {
         self.store_and_evict(change)
     }
 
-    /// Adds a change of a node that an earlier run of the agent has saved. What that run kept is kept whole.
-    pub(super) fn restore_saved_change(&mut self, node: &NodeName, saved: &NodeChangeBody) {
+    /// Restores a node change that an earlier run of the agent saved. Unlike `record_change`, this also
+    /// stores changes that repeat a state.
+    pub(super) fn restore_saved_change(&mut self, node: &NodeName, saved_change: &NodeChangeBody) {
         let subject = ChangeSubject { node: node.clone(), instance_key: None };
-        // A later release may know more states.
-        let (Some(state), Some(at)) =
-            (SubjectState::parse_node_state(&saved.state), parse_timestamp(&saved.at))
+        // The file may come from a later release that has more states.
+        let (Some(state), Some(changed_at)) =
+            (SubjectState::parse_node_state(&saved_change.state), parse_timestamp(&saved_change.at))
         else {
             return;
         };
-        let before = self.subjects.get(&subject);
-        let generation = Generation(saved.generation.unwrap_or_default());
-        let was =
-            saved.was.as_deref().and_then(SubjectState::parse_node_state).or(before.map(|known| known.state));
-        let since = before
-            .filter(|known| known.state.is_continued_by(state))
-            .map_or(Some(at), |known| known.state_since);
-        let kept = self.subjects.remove(&subject).map(|known| known.change_ids).unwrap_or_default();
+        let existing = self.subjects.get(&subject);
+        let generation = Generation(saved_change.generation.unwrap_or_default());
+        let previous_state = saved_change
+            .was
+            .as_deref()
+            .and_then(SubjectState::parse_node_state)
+            .or(existing.map(|tracked| tracked.state));
+        let state_since = match existing {
+            Some(tracked) if tracked.state.is_continued_by(state) => tracked.state_since,
+            _ => Some(changed_at),
+        };
+        let change_ids = self.subjects.remove(&subject).map(|tracked| tracked.change_ids).unwrap_or_default();
         self.subjects.insert(
             subject.clone(),
-            TrackedSubject { state, state_since: since, is_from_previous_run: true, change_ids: kept },
+            TrackedSubject { state, state_since, is_from_previous_run: true, change_ids },
         );
-        let evidence = Some(Box::new(saved.evidence.clone()));
+        let evidence = Some(Box::new(saved_change.evidence.clone()));
         self.store_and_evict(TimelineChange {
             generation,
-            previous_state: was,
+            previous_state,
             evidence,
-            ..TimelineChange::new(at, subject, state)
+            ..TimelineChange::new(changed_at, subject, state)
         });
     }
 
-    /// Keeps a change of a node or an instance that is known. Returns when those happened that there is no more room for.
+    /// Stores a change of a subject that is already tracked. Returns the times of the changes that were
+    /// evicted to stay within the limits.
     fn store_and_evict(&mut self, change: TimelineChange) -> Vec<WallClock> {
-        let mut dropped = Vec::new();
-        let number = self.next_change_id;
+        let mut evicted = Vec::new();
+        let change_id = self.next_change_id;
         self.next_change_id += 1;
-        let known = self.subjects.get_mut(&change.subject).expect("it was set just now");
-        known.change_ids.push_back(number);
-        let surplus = if known.change_ids.len() > MAX_CHANGES_PER_SUBJECT {
-            known.change_ids.front().copied()
+        let tracked = self.subjects.get_mut(&change.subject).expect("it was set just now");
+        tracked.change_ids.push_back(change_id);
+        let surplus_id = if tracked.change_ids.len() > MAX_CHANGES_PER_SUBJECT {
+            tracked.change_ids.front().copied()
         } else {
             None
         };
         self.total_bytes += change.estimated_size();
-        self.changes_by_id.insert(number, change);
-        dropped.extend(surplus.and_then(|number| self.evict_change(number)));
+        self.changes_by_id.insert(change_id, change);
+        evicted.extend(surplus_id.and_then(|change_id| self.evict_change(change_id)));
         while self.changes_by_id.len() > MAX_TOTAL_CHANGES || self.total_bytes > MAX_TOTAL_BYTES {
-            let Some((&oldest, _)) = self.changes_by_id.first_key_value() else { break };
-            dropped.extend(self.evict_change(oldest));
+            let Some((&oldest_id, _)) = self.changes_by_id.first_key_value() else { break };
+            evicted.extend(self.evict_change(oldest_id));
         }
-        dropped
+        evicted
     }
 
-    /// Drops the oldest change of a node or an instance. Returns when it happened.
-    fn evict_change(&mut self, number: u64) -> Option<WallClock> {
-        let change = self.changes_by_id.remove(&number)?;
+    /// Removes the change `change_id`, which must be the oldest of its subject. Returns the time of that
+    /// change.
+    fn evict_change(&mut self, change_id: u64) -> Option<WallClock> {
+        let change = self.changes_by_id.remove(&change_id)?;
         self.total_bytes -= change.estimated_size();
-        if let Some(known) = self.subjects.get_mut(&change.subject) {
-            known.change_ids.pop_front();
-            if known.change_ids.is_empty() && (known.state.is_removed() || known.is_from_previous_run) {
+        if let Some(tracked) = self.subjects.get_mut(&change.subject) {
+            tracked.change_ids.pop_front();
+            if tracked.change_ids.is_empty() && (tracked.state.is_removed() || tracked.is_from_previous_run) {
                 self.forget_subject(&change.subject);
             }
         }
         Some(change.changed_at)
     }
 
-    /// Sets what a node or an instance is. Returns whether there is room for it.
+    /// Sets the current state of a subject. Returns `false` if the subject is a new instance and the limit on
+    /// tracked instances is reached.
     fn set_state(&mut self, subject: &ChangeSubject, state: SubjectState, since: Option<WallClock>) -> bool {
-        let known = self.subjects.get(subject);
-        let counted = known.filter(|known| !known.is_from_previous_run).map(|known| known.state);
-        if known.is_none() && subject.instance_key.is_some() {
+        let tracked = self.subjects.get(subject);
+        let counted_state =
+            tracked.filter(|tracked| !tracked.is_from_previous_run).map(|tracked| tracked.state);
+        if tracked.is_none() && subject.instance_key.is_some() {
             if self.instance_count >= MAX_TRACKED_INSTANCES {
                 return false;
             }
             self.instance_count += 1;
         }
-        self.update_node_counts(counted, state);
+        self.update_node_counts(counted_state, state);
         match self.subjects.get_mut(subject) {
-            Some(known) => {
-                let since = if known.state.is_continued_by(state) { known.state_since } else { since };
-                known.state = state;
-                known.state_since = since;
-                known.is_from_previous_run = false;
+            Some(tracked) => {
+                let since = if tracked.state.is_continued_by(state) { tracked.state_since } else { since };
+                tracked.state = state;
+                tracked.state_since = since;
+                tracked.is_from_previous_run = false;
             }
             None => {
-                let known = TrackedSubject {
+                let tracked = TrackedSubject {
                     state,
                     state_since: since,
                     is_from_previous_run: false,
                     change_ids: VecDeque::new(),
                 };
-                self.subjects.insert(subject.clone(), known);
+                self.subjects.insert(subject.clone(), tracked);
             }
         }
         true
     }
 
-    /// Counts a node in its new state.
-    fn update_node_counts(&mut self, before: Option<SubjectState>, state: SubjectState) {
-        let is = |state: SubjectState| {
+    /// Moves a node from the counts of its `previous` state to those of `state`.
+    fn update_node_counts(&mut self, previous: Option<SubjectState>, state: SubjectState) {
+        let count_flags = |state: SubjectState| {
             [state.is_live(), state == SubjectState::Suspected, state == SubjectState::Unreachable]
         };
-        let before = before.map_or([false; 3], is);
-        for ((count, was), is) in self.node_counts.iter_mut().zip(before).zip(is(state)) {
-            *count = *count + u32::from(is) - u32::from(was);
+        let old_flags = previous.map_or([false; 3], count_flags);
+        let new_flags = count_flags(state);
+        for ((count, was_counted), is_counted) in self.node_counts.iter_mut().zip(old_flags).zip(new_flags) {
+            *count = *count + u32::from(is_counted) - u32::from(was_counted);
         }
     }
 
@@ -286,10 +310,11 @@ impl ChangeHistory {
         }
     }
 
-    /// Forgets the instances of a node that is forgotten. Their changes stay.
+    /// Marks the instances of a forgotten node as removed. Their stored changes are kept.
     pub(super) fn forget_node_instances(&mut self, node: &NodeName) {
         for subject in self.present_subjects().filter(|subject| subject.node == *node) {
-            let has_changes = self.subjects.get(&subject).is_some_and(|known| !known.change_ids.is_empty());
+            let has_changes =
+                self.subjects.get(&subject).is_some_and(|tracked| !tracked.change_ids.is_empty());
             if has_changes {
                 self.set_state(&subject, SubjectState::Deregistered, None);
             } else {
@@ -299,88 +324,92 @@ impl ChangeHistory {
     }
 
     pub(super) fn state(&self, subject: &ChangeSubject) -> Option<SubjectState> {
-        self.subjects.get(subject).map(|known| known.state)
+        self.subjects.get(subject).map(|tracked| tracked.state)
     }
 
     pub(super) fn state_since(&self, subject: &ChangeSubject) -> Option<WallClock> {
         self.subjects.get(subject)?.state_since
     }
 
-    /// Whether only an earlier run of the agent has seen it so far.
+    /// Returns whether `subject` is known only from the history of an earlier run of the agent.
     pub(super) fn is_from_previous_run(&self, subject: &ChangeSubject) -> bool {
-        self.subjects.get(subject).is_some_and(|known| known.is_from_previous_run)
+        self.subjects.get(subject).is_some_and(|tracked| tracked.is_from_previous_run)
     }
 
-    /// How many nodes are live, suspected and unreachable.
+    /// Returns the numbers of live, suspected and unreachable nodes, in that order.
     pub(super) fn node_counts(&self) -> [u32; 3] {
         self.node_counts
     }
 
-    /// The nodes that were suspected the last time.
+    /// Returns the nodes whose last recorded state is `Suspected`.
     pub(super) fn suspected_nodes(&self) -> Vec<NodeName> {
         let [_, suspected, _] = self.node_counts;
         if suspected == 0 {
             return Vec::new();
         }
-        let is_suspected =
-            |known: &TrackedSubject| known.state == SubjectState::Suspected && !known.is_from_previous_run;
-        let all = self.subjects.iter().filter(|(_, known)| is_suspected(known));
-        all.map(|(subject, _)| subject.node.clone()).collect()
+        let is_suspected = |tracked: &TrackedSubject| {
+            tracked.state == SubjectState::Suspected && !tracked.is_from_previous_run
+        };
+        let matching = self.subjects.iter().filter(|(_, tracked)| is_suspected(tracked));
+        matching.map(|(subject, _)| subject.node.clone()).collect()
     }
 
-    /// The nodes that are known, or the instances that are registered.
+    /// Returns the subjects that this run of the agent has seen, and that are not forgotten or deregistered.
     pub(super) fn present_subjects(&self) -> impl Iterator<Item = ChangeSubject> + use<> {
-        let is_there = |known: &TrackedSubject| !known.state.is_removed() && !known.is_from_previous_run;
-        let all = self.subjects.iter().filter(|(_, known)| is_there(known));
-        all.map(|(subject, _)| subject.clone()).collect::<Vec<_>>().into_iter()
+        let is_present =
+            |tracked: &TrackedSubject| !tracked.state.is_removed() && !tracked.is_from_previous_run;
+        let matching = self.subjects.iter().filter(|(_, tracked)| is_present(tracked));
+        matching.map(|(subject, _)| subject.clone()).collect::<Vec<_>>().into_iter()
     }
 
-    /// The incarnation in which a node changed last, if that is known.
+    /// Returns the node's generation at its last stored change, if that is known.
     pub(super) fn generation(&self, subject: &ChangeSubject) -> Option<Generation> {
         self.changes_for(subject).last().map(|change| change.generation).filter(|generation| generation.0 > 0)
     }
 
-    /// The changes of a node or an instance, the oldest first.
+    /// Returns the stored changes of a node or an instance, oldest first.
     pub(super) fn changes_for<'a>(
         &'a self,
         subject: &ChangeSubject,
     ) -> impl Iterator<Item = &'a TimelineChange> + use<'a> {
-        let kept = self.subjects.get(subject).into_iter().flat_map(|known| &known.change_ids);
-        kept.filter_map(|number| self.changes_by_id.get(number))
+        let change_ids = self.subjects.get(subject).into_iter().flat_map(|tracked| &tracked.change_ids);
+        change_ids.filter_map(|change_id| self.changes_by_id.get(change_id))
     }
 
-    /// What a later run of the agent has to know: the changes of each node from this time on, and the last one of nodes that are
-    /// not forgotten. It says since when these are in their state.
-    pub(super) fn history_to_save(&self, from: WallClock) -> BTreeMap<String, Vec<NodeChangeBody>> {
-        let rows = |(subject, known): (&ChangeSubject, &TrackedSubject)| {
-            let last = known.change_ids.back().filter(|_| !known.state.is_removed());
-            let is_wanted = |change: &&TimelineChange| change.changed_at >= from;
-            let mut rows: Vec<_> = self
+    /// Returns each node's changes since `cutoff`, for a later run of the agent. If a node has none and is
+    /// not forgotten, its last change is included anyway, because that shows since when the node has been in
+    /// its state.
+    pub(super) fn history_to_save(&self, cutoff: WallClock) -> BTreeMap<String, Vec<NodeChangeBody>> {
+        let subject_history = |(subject, tracked): (&ChangeSubject, &TrackedSubject)| {
+            let last_change_id = tracked.change_ids.back().filter(|_| !tracked.state.is_removed());
+            let is_recent = |change: &&TimelineChange| change.changed_at >= cutoff;
+            let mut bodies: Vec<_> = self
                 .changes_for(subject)
-                .filter(is_wanted)
+                .filter(is_recent)
                 .map(TimelineChange::to_node_change_body)
                 .collect();
-            if rows.is_empty() {
-                rows.extend(
-                    last.and_then(|number| self.changes_by_id.get(number))
+            if bodies.is_empty() {
+                bodies.extend(
+                    last_change_id
+                        .and_then(|change_id| self.changes_by_id.get(change_id))
                         .map(TimelineChange::to_node_change_body),
                 );
             }
-            (!rows.is_empty()).then(|| (subject.node.to_string(), rows))
+            (!bodies.is_empty()).then(|| (subject.node.to_string(), bodies))
         };
-        self.subjects.iter().filter_map(rows).collect()
+        self.subjects.iter().filter_map(subject_history).collect()
     }
 
-    /// The changes from this time on.
-    pub(super) fn changes_since(&self, from: WallClock) -> impl Iterator<Item = &TimelineChange> {
-        self.changes_by_id.values().filter(move |change| change.changed_at >= from)
+    /// Returns the stored changes that happened at or after `cutoff`.
+    pub(super) fn changes_since(&self, cutoff: WallClock) -> impl Iterator<Item = &TimelineChange> {
+        self.changes_by_id.values().filter(move |change| change.changed_at >= cutoff)
     }
 }
 
 impl TimelineChange {
-    pub(super) fn new(at: WallClock, subject: ChangeSubject, state: SubjectState) -> Self {
+    pub(super) fn new(changed_at: WallClock, subject: ChangeSubject, state: SubjectState) -> Self {
         Self {
-            changed_at: at,
+            changed_at,
             subject,
             generation: Generation(0),
             state,
@@ -390,27 +419,27 @@ impl TimelineChange {
         }
     }
 
-    /// How much memory it takes, about. Names and keys are shared with the node's state, but may outlive it there.
+    /// Estimates the bytes of memory that the change uses. Names and keys count, because the change may keep
+    /// them alive after the node's state has dropped them.
     fn estimated_size(&self) -> usize {
         let ChangeSubject { node, instance_key: key } = &self.subject;
-        let names = node.as_str().len() + key.as_ref().map_or(0, |key| key.as_str().len());
-        let detail = self.instance_detail.as_ref().map_or(0, |detail| {
-            let texts = detail.failure_reason.iter().chain(&detail.zone).map(String::len).sum::<usize>();
-            let pair = |(key, value): (&String, &String)| key.len() + value.len() + 2 * size_of::<String>();
-            size_of::<InstanceDetail>() + texts + detail.tags.iter().map(pair).sum::<usize>()
+        let name_bytes = node.as_str().len() + key.as_ref().map_or(0, |key| key.as_str().len());
+        let detail_bytes = self.instance_detail.as_ref().map_or(0, |detail| {
+            let text_bytes = detail.failure_reason.iter().chain(&detail.zone).map(String::len).sum::<usize>();
+            let tag_bytes =
+                |(key, value): (&String, &String)| key.len() + value.len() + 2 * size_of::<String>();
+            size_of::<InstanceDetail>() + text_bytes + detail.tags.iter().map(tag_bytes).sum::<usize>()
         });
-        size_of::<Self>()
-            + names
-            + detail
-            + self.evidence.as_ref().map_or(0, |evidence| evidence.estimated_size())
+        let evidence_bytes = self.evidence.as_ref().map_or(0, |evidence| evidence.estimated_size());
+        size_of::<Self>() + name_bytes + detail_bytes + evidence_bytes
     }
 
-    /// The change of a node as its history has it.
+    /// Converts a node change to the JSON form that the history route and the history file use.
     pub(super) fn to_node_change_body(&self) -> NodeChangeBody {
         NodeChangeBody {
             at: format_timestamp(self.changed_at),
             state: self.state.as_str().to_owned(),
-            was: self.previous_state.map(|was| was.as_str().to_owned()),
+            was: self.previous_state.map(|previous_state| previous_state.as_str().to_owned()),
             generation: Some(self.generation.0).filter(|generation| *generation > 0),
             evidence: self.evidence.as_deref().cloned().unwrap_or_default(),
         }
@@ -419,16 +448,16 @@ impl TimelineChange {
     pub(super) fn to_timeline_change_body(&self) -> TimelineChangeBody {
         let at = format_timestamp(self.changed_at);
         let node = self.subject.node.to_string();
-        let now = Some(self.state.as_str().to_owned());
-        let was = self.previous_state.map(|was| was.as_str().to_owned());
+        let state = Some(self.state.as_str().to_owned());
+        let previous_state = self.previous_state.map(|previous_state| previous_state.as_str().to_owned());
         let labels = self.subject.instance_key.as_ref().and_then(|key| Registration::parse_key(key.as_str()));
         let Some((service, id)) = labels else {
             let evidence = self.evidence.as_deref().cloned().unwrap_or_default();
             return TimelineChangeBody {
                 at,
                 node,
-                state: now,
-                was,
+                state,
+                was: previous_state,
                 evidence,
                 ..TimelineChangeBody::default()
             };
@@ -440,8 +469,8 @@ impl TimelineChange {
             state: None,
             service: Some(service.to_string()),
             id: Some(id.to_string()),
-            health: now,
-            was,
+            health: state,
+            was: previous_state,
             checked: detail.and_then(|detail| detail.has_check),
             reason: detail.and_then(|detail| detail.failure_reason.clone()),
             zone: detail.and_then(|detail| detail.zone.clone()),
@@ -455,92 +484,108 @@ impl TimelineChange {
 mod tests {
     use super::*;
 
-    fn node(name: &str) -> ChangeSubject {
+    fn node_subject(name: &str) -> ChangeSubject {
         ChangeSubject { node: NodeName::new(name).expect("a name"), instance_key: None }
     }
 
-    fn instance(id: usize) -> ChangeSubject {
+    fn instance_subject(id: usize) -> ChangeSubject {
         let key = Key::new(&format!("service/web/{id}")).expect("a key");
-        ChangeSubject { instance_key: Some(key), ..node("ann") }
+        ChangeSubject { instance_key: Some(key), ..node_subject("ann") }
     }
 
-    /// Changes the health of an instance `times` times, a millisecond apart. Returns how many changes were dropped.
-    fn flap(changes: &mut ChangeHistory, subject: &ChangeSubject, times: u64, tag: usize) -> usize {
-        let change = |at| {
-            let state = if at % 2 == 0 { SubjectState::Failing } else { SubjectState::Passing };
-            let tags = BTreeMap::from([("tag".to_owned(), "x".repeat(tag))]);
+    /// Toggles the health of an instance `count` times, a millisecond apart. Returns how many changes were
+    /// evicted.
+    fn flap_health(
+        history: &mut ChangeHistory,
+        subject: &ChangeSubject,
+        count: u64,
+        tag_len: usize,
+    ) -> usize {
+        let change_at = |time_ms| {
+            let state = if time_ms % 2 == 0 { SubjectState::Failing } else { SubjectState::Passing };
+            let tags = BTreeMap::from([("tag".to_owned(), "x".repeat(tag_len))]);
             let detail = InstanceDetail { failure_reason: None, zone: None, tags, has_check: None };
             TimelineChange {
                 instance_detail: Some(Box::new(detail)),
-                ..TimelineChange::new(WallClock(at), subject.clone(), state)
+                ..TimelineChange::new(WallClock(time_ms), subject.clone(), state)
             }
         };
-        (0..times).map(|at| changes.record_change(change(at)).len()).sum()
+        (0..count).map(|time_ms| history.record_change(change_at(time_ms)).len()).sum()
     }
 
     #[test]
-    fn what_is_kept_is_bounded_in_changes_and_bytes() {
-        let mut changes = ChangeHistory::default();
-        assert_eq!(flap(&mut changes, &instance(0), 20, 0), 4);
+    fn history_is_bounded_by_change_count_and_bytes() {
+        let mut history = ChangeHistory::default();
+        assert_eq!(flap_health(&mut history, &instance_subject(0), 20, 0), 4);
         assert_eq!(
-            changes.changes_since(WallClock(0)).map(|change| change.changed_at.0).collect::<Vec<_>>(),
+            history.changes_since(WallClock(0)).map(|change| change.changed_at.0).collect::<Vec<_>>(),
             (4..20).collect::<Vec<_>>()
         );
-        let dropped: usize = (1..=300).map(|id| flap(&mut changes, &instance(id), 16, 0)).sum();
-        assert!(changes.changes_by_id.len() <= MAX_TOTAL_CHANGES && changes.total_bytes <= MAX_TOTAL_BYTES);
-        assert_eq!(dropped + changes.changes_by_id.len(), 301 * 16);
-        assert!((1..=300).map(|id| flap(&mut changes, &instance(id), 16, 4_096)).sum::<usize>() > 4_000);
+        let evicted: usize =
+            (1..=300).map(|id| flap_health(&mut history, &instance_subject(id), 16, 0)).sum();
+        assert!(history.changes_by_id.len() <= MAX_TOTAL_CHANGES && history.total_bytes <= MAX_TOTAL_BYTES);
+        assert_eq!(evicted + history.changes_by_id.len(), 301 * 16);
         assert!(
-            (200..260).contains(&changes.changes_by_id.len()) && changes.total_bytes <= MAX_TOTAL_BYTES,
+            (1..=300).map(|id| flap_health(&mut history, &instance_subject(id), 16, 4_096)).sum::<usize>()
+                > 4_000
+        );
+        assert!(
+            (200..260).contains(&history.changes_by_id.len()) && history.total_bytes <= MAX_TOTAL_BYTES,
             "{}",
-            changes.changes_by_id.len()
+            history.changes_by_id.len()
         );
         assert_eq!(
-            changes.total_bytes,
-            changes.changes_by_id.values().map(TimelineChange::estimated_size).sum::<usize>()
+            history.total_bytes,
+            history.changes_by_id.values().map(TimelineChange::estimated_size).sum::<usize>()
         );
-        let numbers: usize = changes.subjects.values().map(|known| known.change_ids.len()).sum();
-        assert_eq!(numbers, changes.changes_by_id.len(), "each change has its number");
+        let change_id_count: usize = history.subjects.values().map(|tracked| tracked.change_ids.len()).sum();
+        assert_eq!(change_id_count, history.changes_by_id.len(), "each change has its number");
     }
 
     #[test]
-    fn no_peer_can_have_more_instances_followed_than_there_is_room_for() {
-        let mut changes = ChangeHistory::default();
-        (0..MAX_TRACKED_INSTANCES + 9)
-            .for_each(|id| changes.set_baseline_state(instance(id), SubjectState::Passing, None));
+    fn tracks_at_most_the_maximum_number_of_instances() {
+        let mut history = ChangeHistory::default();
+        for id in 0..MAX_TRACKED_INSTANCES + 9 {
+            history.set_baseline_state(instance_subject(id), SubjectState::Passing, None);
+        }
         assert_eq!(
-            (changes.subjects.len(), changes.instance_count),
+            (history.subjects.len(), history.instance_count),
             (MAX_TRACKED_INSTANCES, MAX_TRACKED_INSTANCES)
         );
-        let last = instance(MAX_TRACKED_INSTANCES + 1);
-        assert_eq!(flap(&mut changes, &last, 1, 0), 1, "it counts as dropped");
-        changes.forget_node_instances(&last.node);
-        assert_eq!((changes.subjects.len(), changes.instance_count), (0, 0));
+        let untracked = instance_subject(MAX_TRACKED_INSTANCES + 1);
+        assert_eq!(flap_health(&mut history, &untracked, 1, 0), 1, "it counts as dropped");
+        history.forget_node_instances(&untracked.node);
+        assert_eq!((history.subjects.len(), history.instance_count), (0, 0));
     }
 
     #[test]
-    fn only_what_is_new_is_a_change() {
-        let mut changes = ChangeHistory::default();
-        let mut after = |state| {
-            changes.record_change(TimelineChange::new(WallClock(changes.next_change_id), node("ann"), state));
-            (changes.changes_by_id.len(), changes.node_counts())
+    fn records_a_change_only_if_the_state_differs() {
+        let mut history = ChangeHistory::default();
+        let mut record = |state| {
+            history.record_change(TimelineChange::new(
+                WallClock(history.next_change_id),
+                node_subject("ann"),
+                state,
+            ));
+            (history.changes_by_id.len(), history.node_counts())
         };
-        assert_eq!(after(SubjectState::Joined), (1, [1, 0, 0]));
-        assert_eq!(after(SubjectState::Live), (1, [1, 0, 0]), "who joins is live");
-        assert_eq!(after(SubjectState::Suspected), (2, [1, 1, 0]));
-        assert_eq!(after(SubjectState::Unreachable), (3, [0, 0, 1]));
-        assert_eq!(after(SubjectState::Unreachable), (3, [0, 0, 1]));
-        assert_eq!(after(SubjectState::Live), (4, [1, 0, 0]));
-        assert_eq!(after(SubjectState::Departed), (5, [0, 0, 0]));
-        let was: Vec<_> = changes.changes_by_id.values().map(|change| change.previous_state).collect();
-        let before =
+        assert_eq!(record(SubjectState::Joined), (1, [1, 0, 0]));
+        assert_eq!(record(SubjectState::Live), (1, [1, 0, 0]), "who joins is live");
+        assert_eq!(record(SubjectState::Suspected), (2, [1, 1, 0]));
+        assert_eq!(record(SubjectState::Unreachable), (3, [0, 0, 1]));
+        assert_eq!(record(SubjectState::Unreachable), (3, [0, 0, 1]));
+        assert_eq!(record(SubjectState::Live), (4, [1, 0, 0]));
+        assert_eq!(record(SubjectState::Departed), (5, [0, 0, 0]));
+        let previous_states: Vec<_> =
+            history.changes_by_id.values().map(|change| change.previous_state).collect();
+        let expected_states =
             [SubjectState::Joined, SubjectState::Suspected, SubjectState::Unreachable, SubjectState::Live]
                 .map(Some);
-        assert_eq!(was, [vec![None], before.to_vec()].concat());
+        assert_eq!(previous_states, [vec![None], expected_states.to_vec()].concat());
     }
 
-    /// What commit 23e323f, the first release, wrote into the file `history`.
-    const RELEASED: &str = r#"{
+    /// The contents of a `history` file as the first release (commit 23e323f) wrote it.
+    const FIRST_RELEASE_HISTORY: &str = r#"{
         "ann": [{"at": "2026-01-01T00:00:00.000Z", "state": "departed"}],
         "bob": [
             {"at": "2026-01-01T00:00:01.000Z", "state": "joined"},
@@ -551,26 +596,32 @@ mod tests {
     }"#;
 
     #[test]
-    fn what_the_first_release_has_saved_is_kept_whole() {
+    fn restores_the_history_of_the_first_release_without_loss() {
         let released: BTreeMap<String, Vec<NodeChangeBody>> =
-            serde_json::from_str(RELEASED).expect("our format");
-        let mut changes = ChangeHistory::default();
-        for (name, rows) in &released {
-            rows.iter().for_each(|row| changes.restore_saved_change(&node(name).node, row));
+            serde_json::from_str(FIRST_RELEASE_HISTORY).expect("our format");
+        let mut history = ChangeHistory::default();
+        for (name, saved_changes) in &released {
+            for saved_change in saved_changes {
+                history.restore_saved_change(&node_subject(name).node, saved_change);
+            }
         }
-        assert_eq!(changes.node_counts(), [0; 3], "nobody was met yet");
+        assert_eq!(history.node_counts(), [0; 3], "nobody was met yet");
         assert_eq!(
-            changes.state_since(&node("bob")).map(format_timestamp).as_ref(),
+            history.state_since(&node_subject("bob")).map(format_timestamp).as_ref(),
             Some(&released["bob"][2].at)
         );
-        let mut kept = changes.history_to_save(WallClock(0));
-        let was: Vec<_> = kept["bob"].iter().map(|row| row.was.clone()).collect();
-        assert_eq!(was, [None, Some("joined".to_owned()), Some("live".to_owned())]);
-        kept.values_mut().flatten().for_each(|row| row.was = None);
-        assert_eq!(kept, released);
-        let late = changes.history_to_save(parse_timestamp("2026-02-01T00:00:00.000Z").expect("a time"));
+        let mut saved = history.history_to_save(WallClock(0));
+        let previous_states: Vec<_> =
+            saved["bob"].iter().map(|saved_change| saved_change.was.clone()).collect();
+        assert_eq!(previous_states, [None, Some("joined".to_owned()), Some("live".to_owned())]);
+        for saved_change in saved.values_mut().flatten() {
+            saved_change.was = None;
+        }
+        assert_eq!(saved, released);
+        let saved_later =
+            history.history_to_save(parse_timestamp("2026-02-01T00:00:00.000Z").expect("a time"));
         assert_eq!(
-            late["bob"],
+            saved_later["bob"],
             [NodeChangeBody { was: Some("live".to_owned()), ..released["bob"][2].clone() }],
             "it says since when"
         );

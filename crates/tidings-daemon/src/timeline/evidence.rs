@@ -1,4 +1,4 @@
-//! What speaks for a change of a node: the answer to "why".
+//! Collects the evidence for a node's state change, which `tidings why` shows.
 
 use tidings::{EventKind, Node, NodeName};
 use tidings_api::body::{AccuserBody, round_phi};
@@ -7,37 +7,39 @@ use tidings_api::timeline::EvidenceBody;
 
 use crate::timeline::changes::SubjectState;
 
-/// What `node` knows now of the event `kind` about the node `name`, which was `before` that.
+/// Asks the local `node` for the evidence behind an event about the node `name`. Only a node that became
+/// unreachable, or recovered from that, has evidence.
 pub(super) async fn gather_for_event(
     node: &Node,
     name: &NodeName,
     kind: &EventKind,
-    before: Option<SubjectState>,
+    previous_state: Option<SubjectState>,
 ) -> Option<Box<EvidenceBody>> {
     if let EventKind::Unreachable { phi, cause } = kind {
-        let against = fetch_evidence_against(node, name).await;
+        let evidence = fetch_evidence_against(node, name).await;
         let cause = Some(cause.to_string());
         let phi = Some(round_phi(*phi));
-        return Some(Box::new(EvidenceBody { cause, phi, ..against }));
+        return Some(Box::new(EvidenceBody { cause, phi, ..evidence }));
     }
-    // Of a node that was not gone, the node need not be asked who had contact with it.
-    if *kind != EventKind::Live || before != Some(SubjectState::Unreachable) {
+    // The node that reported the contact only matters for a recovery.
+    if *kind != EventKind::Live || previous_state != Some(SubjectState::Unreachable) {
         return None;
     }
-    let through = node.recovery_reporter(name.as_str()).await.ok().flatten();
-    through.map(|name| {
-        Box::new(EvidenceBody { heard_through: Some(name.to_string()), ..EvidenceBody::default() })
+    let reporter = node.recovery_reporter(name.as_str()).await.ok().flatten();
+    reporter.map(|reporter_name| {
+        Box::new(EvidenceBody { heard_through: Some(reporter_name.to_string()), ..EvidenceBody::default() })
     })
 }
 
-/// What speaks against the node `name` now. It stays until that answers.
+/// Returns the current evidence against the node `name`: the failed probes per reporting node, and the time
+/// since the last contact. The local node keeps this evidence until `name` responds.
 pub(super) async fn fetch_evidence_against(node: &Node, name: &NodeName) -> EvidenceBody {
     let state = node.state(name.as_str()).await.ok().flatten();
-    let Some(suspected) = state.and_then(|state| state.suspected) else { return EvidenceBody::default() };
-    let accuser = |(name, failed): (String, u32)| AccuserBody { name, failed };
-    let quiet_ms = Some(saturating_millis(suspected.quiet));
+    let Some(suspicion) = state.and_then(|state| state.suspected) else { return EvidenceBody::default() };
+    let to_accuser_body = |(name, failed_probes): (String, u32)| AccuserBody { name, failed: failed_probes };
+    let quiet_ms = Some(saturating_millis(suspicion.quiet));
     EvidenceBody {
-        accusers: suspected.accusers.into_iter().map(accuser).collect(),
+        accusers: suspicion.accusers.into_iter().map(to_accuser_body).collect(),
         quiet_ms,
         ..EvidenceBody::default()
     }

@@ -1,4 +1,4 @@
-//! Logs the changes of other nodes, and counts them by kind.
+//! Logs the state changes of other nodes at a limited rate, and counts them by kind for the metrics.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,16 +9,16 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::timeline::SubjectState;
 
-/// How many changes get a line in the log in each second. The others are only counted.
+/// The maximum number of changes that are logged per [`RATE_LIMIT_WINDOW`]. Further changes are only counted.
 const MAX_LINES_PER_WINDOW: u32 = 10;
 const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(1);
 
-/// How often each kind of change happened to other nodes, by its cause.
+/// The number of state changes of other nodes, by kind and cause.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ChangeCounts(BTreeMap<(&'static str, String), u64>);
 
 impl ChangeCounts {
-    /// Counts a change, if it is of a kind that is counted.
+    /// Counts `change` if the node became unreachable, departed, or recovered from being unreachable.
     pub(crate) fn record_change(&mut self, change: &NodeChangeRecord) {
         if change.state == SubjectState::Unreachable {
             let cause = change.evidence.as_ref().and_then(|evidence| evidence.cause.clone());
@@ -34,36 +34,36 @@ impl ChangeCounts {
         *self.0.entry((kind, cause)).or_default() += 1;
     }
 
-    /// How often a kind happened, by its cause.
+    /// Returns the number of changes of one `kind` (`unreachable`, `departed` or `returned`) for each cause.
     pub(crate) fn counts_by_cause(&self, kind: &str) -> BTreeMap<String, u64> {
-        let of_kind = self.0.iter().filter(|((one, _), _)| *one == kind);
-        of_kind.map(|((_, cause), n)| (cause.clone(), *n)).collect()
+        let matching = self.0.iter().filter(|((entry_kind, _), _)| *entry_kind == kind);
+        matching.map(|((_, cause), count)| (cause.clone(), *count)).collect()
     }
 }
 
-/// A change of another node, to be logged.
+/// A state change of another node, to be logged and counted.
 #[derive(Debug)]
 pub(crate) struct NodeChangeRecord {
     pub(crate) node: NodeName,
     pub(crate) state: SubjectState,
-    /// How long it was unreachable, if it is back.
+    /// How long the node was unreachable, if this change is its recovery.
     pub(crate) unreachable_for: Option<Duration>,
     pub(crate) evidence: Option<Box<EvidenceBody>>,
 }
 
-/// Logs the changes that are sent, until the sender is dropped.
+/// Spawns a task that logs the changes sent to the returned channel, until the sender is dropped.
 pub(crate) fn spawn_change_logger() -> UnboundedSender<NodeChangeRecord> {
     let (sender, mut changes) = unbounded_channel();
     tokio::spawn(async move {
-        let mut chronicle = ChangeLogger::default();
+        let mut logger = ChangeLogger::default();
         loop {
-            // The timer only runs while there are changes without a line. So it does not wake an idle agent.
-            let wait = if chronicle.suppressed_changes > 0 { RATE_LIMIT_WINDOW } else { Duration::MAX };
-            let next = tokio::time::timeout(wait, changes.recv()).await;
-            chronicle.log_suppressed_count();
-            match next {
+            // The timer runs only while there are suppressed changes, so that it does not wake an idle agent.
+            let max_wait = if logger.suppressed_changes > 0 { RATE_LIMIT_WINDOW } else { Duration::MAX };
+            let received = tokio::time::timeout(max_wait, changes.recv()).await;
+            logger.log_suppressed_count();
+            match received {
                 Ok(None) => return,
-                Ok(Some(change)) => chronicle.log_change(&change),
+                Ok(Some(change)) => logger.log_change(&change),
                 Err(_) => {}
             }
         }
@@ -71,18 +71,19 @@ pub(crate) fn spawn_change_logger() -> UnboundedSender<NodeChangeRecord> {
     sender
 }
 
-/// Decides which changes get a line in the log.
+/// Writes node changes to the log, and suppresses those that exceed the rate limit.
 #[derive(Default)]
 struct ChangeLogger {
-    /// When the present second began, and how many changes there were in it. `untold` counts those that got no line.
+    /// The start of the current rate limit window, or `None` before the first change.
     window_started_at: Option<Instant>,
     changes_in_window: u32,
+    /// The number of changes that were not logged and have not been reported in a summary line yet.
     suppressed_changes: u32,
 }
 
 impl ChangeLogger {
     fn log_change(&mut self, change: &NodeChangeRecord) {
-        let NodeChangeRecord { node, state, unreachable_for: away, evidence } = change;
+        let NodeChangeRecord { node, state, unreachable_for, evidence } = change;
         let EvidenceBody { phi, cause, .. } = evidence.as_deref().cloned().unwrap_or_default();
         let cause = cause.unwrap_or_default();
         match state {
@@ -91,7 +92,8 @@ impl ChangeLogger {
             | SubjectState::Live
             | SubjectState::Restarted
             | SubjectState::Forgotten => {}
-            // It is told next that a node that joined is live. The status tells of suspected ones.
+            // A node that joins is logged as live right afterwards. Suspected nodes appear in the status
+            // instead.
             SubjectState::Joined | SubjectState::Suspected => return,
             SubjectState::Passing
             | SubjectState::Failing
@@ -101,8 +103,8 @@ impl ChangeLogger {
         if !self.try_reserve_line(Instant::now()) {
             return;
         }
-        let away = away.map(|away| away.as_secs());
-        match (state, away) {
+        let unreachable_secs = unreachable_for.map(|duration| duration.as_secs());
+        match (state, unreachable_secs) {
             (_, Some(away_s)) => tracing::info!(%node, away_s, "a node is live again"),
             (SubjectState::Unreachable, _) => {
                 let cause = describe_cause(&cause);
@@ -115,22 +117,23 @@ impl ChangeLogger {
         }
     }
 
-    /// Whether the log takes another line in this second. If not, the change is counted.
+    /// Returns whether the rate limit allows another log line at `now`. If not, counts the change as
+    /// suppressed.
     fn try_reserve_line(&mut self, now: Instant) -> bool {
-        if self.window_started_at.is_none_or(|begun| now - begun >= RATE_LIMIT_WINDOW) {
+        if self.window_started_at.is_none_or(|started_at| now - started_at >= RATE_LIMIT_WINDOW) {
             self.window_started_at = Some(now);
             self.changes_in_window = 0;
         }
         self.changes_in_window += 1;
-        let has_room = self.changes_in_window <= MAX_LINES_PER_WINDOW;
-        self.suppressed_changes += u32::from(!has_room);
-        has_room
+        let is_within_limit = self.changes_in_window <= MAX_LINES_PER_WINDOW;
+        self.suppressed_changes += u32::from(!is_within_limit);
+        is_within_limit
     }
 
-    /// Logs how many changes got no line, once the second is over.
+    /// Logs the number of suppressed changes, once the rate limit window has ended.
     fn log_suppressed_count(&mut self) {
         if self.suppressed_changes > 0
-            && self.window_started_at.is_none_or(|begun| begun.elapsed() >= RATE_LIMIT_WINDOW)
+            && self.window_started_at.is_none_or(|started_at| started_at.elapsed() >= RATE_LIMIT_WINDOW)
         {
             tracing::info!(changes = self.suppressed_changes, "more nodes changed: see `tidings members`");
             self.suppressed_changes = 0;
@@ -143,14 +146,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_changes_a_second_have_a_line_and_the_others_are_counted() {
-        let mut chronicle = ChangeLogger::default();
-        let begun = Instant::now();
-        let mut lines = |at: Duration| (0..25).filter(|_| chronicle.try_reserve_line(begun + at)).count();
+    fn logs_ten_changes_per_second_and_counts_the_rest() {
+        let mut logger = ChangeLogger::default();
+        let started_at = Instant::now();
+        let mut count_lines =
+            |offset: Duration| (0..25).filter(|_| logger.try_reserve_line(started_at + offset)).count();
         assert_eq!(
-            [lines(Duration::ZERO), lines(RATE_LIMIT_WINDOW / 2), lines(RATE_LIMIT_WINDOW)],
+            [count_lines(Duration::ZERO), count_lines(RATE_LIMIT_WINDOW / 2), count_lines(RATE_LIMIT_WINDOW)],
             [10, 0, 10]
         );
-        assert_eq!(chronicle.suppressed_changes, 55);
+        assert_eq!(logger.suppressed_changes, 55);
     }
 }

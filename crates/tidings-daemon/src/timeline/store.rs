@@ -1,4 +1,4 @@
-//! The changes of nodes in the data directory, so that they outlast a restart of the agent.
+//! Saves the history of node changes in the data directory, so that it survives a restart of the agent.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,52 +15,57 @@ use tokio::time::timeout;
 use crate::disk::replace_atomically;
 use crate::timeline::Timeline;
 
-/// The changes of each node, the oldest first: the content of the file.
+/// The contents of the history file: the changes of each node by name, oldest first.
 pub(crate) type SavedHistory = BTreeMap<String, Vec<NodeChangeBody>>;
 
-/// How long after a change it is saved, with all others until then.
+/// The delay between a change and saving it, which batches it with the changes that follow.
 const SAVE_DELAY: Duration = Duration::from_secs(1);
-/// How long after a failure the disk is tried again.
+/// The delay before saving is retried after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// What an earlier run saved in `file`. If that is not understood, it is no loss worth a word: it is replaced.
+/// Loads the history that an earlier run saved in `file`. A missing or unreadable file silently yields an
+/// empty history, because the loss is minor and the next save replaces the file.
 pub(crate) fn load(file: &Path) -> SavedHistory {
     fs::read(file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-/// Saves what `timeline` keeps of nodes whenever that has changed, until `node` stops. Whoever notes changes does not wait for
-/// the disk. `done` is dropped at the end.
+/// Saves the timeline's node history after each change, until `node` stops. This runs as its own task, so
+/// that recording a change never waits for the disk. `done_sender` is dropped when the task ends.
 pub(crate) async fn save_on_change(
     file: PathBuf,
     node: Node,
     timeline: Arc<Timeline>,
-    mut changed: watch::Receiver<()>,
-    done: watch::Sender<()>,
+    mut change_receiver: watch::Receiver<()>,
+    done_sender: watch::Sender<()>,
 ) {
     let mut is_failing = false;
-    while tokio::select! {
-        biased;
-        changed = changed.changed() => changed.is_ok(),
-        () = node.stopped() => false,
-    } {
-        let wait = if is_failing { RETRY_DELAY } else { SAVE_DELAY };
-        let is_over = timeout(wait, node.stopped()).await.is_ok();
-        changed.mark_unchanged();
-        let saved = save(timeline.history_to_save(), file.clone()).await;
-        let was_failing = std::mem::replace(&mut is_failing, saved.is_err());
-        let Err(error) = saved else { continue };
+    loop {
+        let has_changed = tokio::select! {
+            biased;
+            result = change_receiver.changed() => result.is_ok(),
+            () = node.stopped() => false,
+        };
+        if !has_changed {
+            break;
+        }
+        let delay = if is_failing { RETRY_DELAY } else { SAVE_DELAY };
+        let has_stopped = timeout(delay, node.stopped()).await.is_ok();
+        change_receiver.mark_unchanged();
+        let save_result = save(timeline.history_to_save(), file.clone()).await;
+        let was_failing = std::mem::replace(&mut is_failing, save_result.is_err());
+        let Err(error) = save_result else { continue };
         if !was_failing {
             tracing::warn!(%error, "the history of nodes can't be saved");
         }
-        if is_over {
+        if has_stopped {
             break;
         }
-        changed.mark_changed();
+        change_receiver.mark_changed();
     }
-    drop(done);
+    drop(done_sender);
 }
 
 async fn save(history: SavedHistory, file: PathBuf) -> io::Result<()> {
-    let saving = spawn_blocking(move || replace_atomically(&file, &serde_json::to_vec(&history)?));
-    saving.await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    let save_task = spawn_blocking(move || replace_atomically(&file, &serde_json::to_vec(&history)?));
+    save_task.await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }

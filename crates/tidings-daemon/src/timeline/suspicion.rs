@@ -1,4 +1,6 @@
-//! Notes which nodes are suspected, and which no longer are.
+//! Records in the timeline when nodes become suspected, and when they stop being suspected.
+//!
+//! The node emits no event for either, so a task polls its failure detector.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +14,11 @@ use super::evidence;
 use super::{SubjectState, Timeline, TimelineState};
 
 impl Timeline {
-    /// Looks for suspected nodes from time to time, since no event tells of them. This ends with the node.
+    /// Polls for suspected nodes and records the changes, until the node stops.
     pub(super) async fn monitor_suspected_nodes(self: Arc<Self>, node: Node) {
         loop {
-            // While none is suspected, no timer of its own wakes the agent.
-            let silence = if self.lock().node_changes.suspected_nodes().is_empty() {
+            // While no node is suspected, this task sets no timer, so that it does not wake an idle agent.
+            let unresponsive = if self.lock().node_changes.suspected_nodes().is_empty() {
                 node.wait_for_silent(FINE_BUCKET_WIDTH).await
             } else {
                 tokio::select! {
@@ -24,23 +26,24 @@ impl Timeline {
                     () = node.stopped() => return,
                 }
             };
-            let Ok(silence) = silence else { return };
-            let suspected = if silence.nodes.is_empty() {
+            let Ok(unresponsive) = unresponsive else { return };
+            let suspected = if unresponsive.nodes.is_empty() {
                 Vec::new()
             } else {
                 let Ok(contacts) = node.contacts().await else { return };
-                let since =
+                let with_suspicion_duration =
                     |(name, contact): (NodeName, tidings::Contact)| Some((name, contact.suspected_for?));
-                contacts.into_iter().filter_map(since).collect()
+                contacts.into_iter().filter_map(with_suspicion_duration).collect()
             };
             let changes = self.lock().diff_suspected_nodes(&suspected);
             for mut change in changes {
                 if change.state == SubjectState::Suspected {
-                    let against = evidence::fetch_evidence_against(&node, &change.subject.node).await;
-                    change.evidence = Some(Box::new(against));
+                    let evidence_against =
+                        evidence::fetch_evidence_against(&node, &change.subject.node).await;
+                    change.evidence = Some(Box::new(evidence_against));
                 }
                 let mut inner = self.lock();
-                // An event may have come meanwhile.
+                // An event may have changed the node's state in the meantime.
                 if inner.node_changes.state(&change.subject) == change.previous_state {
                     inner.record_node_change(change);
                     self.node_changed.send_replace(());
@@ -51,29 +54,38 @@ impl Timeline {
 }
 
 impl TimelineState {
-    /// Takes the nodes that are suspected now, and for how long they have been. The others no longer are. Returns what has changed.
+    /// Compares the recorded states with `suspected`, which lists each currently suspected node and how long
+    /// it has been suspected. Returns a change for each suspicion that has started or ended.
     fn diff_suspected_nodes(&self, suspected: &[(NodeName, Duration)]) -> Vec<TimelineChange> {
-        let now = tidings_api::time::unix_time_ms();
+        let now_ms = tidings_api::time::unix_time_ms();
         let mut changes = Vec::new();
         for node in self.node_changes.suspected_nodes() {
             if !suspected.iter().any(|(name, _)| *name == node) {
                 let subject = ChangeSubject { node, instance_key: None };
-                let was = Some(SubjectState::Suspected);
+                let previous_state = Some(SubjectState::Suspected);
                 changes.push(TimelineChange {
-                    previous_state: was,
-                    ..TimelineChange::new(WallClock(now), subject, SubjectState::Live)
+                    previous_state,
+                    ..TimelineChange::new(WallClock(now_ms), subject, SubjectState::Live)
                 });
             }
         }
-        for (name, span) in suspected {
+        for (name, suspected_for) in suspected {
             let subject = ChangeSubject { node: name.clone(), instance_key: None };
-            let Some(was) = self.node_changes.state(&subject).filter(|was| was.is_live()) else { continue };
-            if was != SubjectState::Suspected {
-                let at = WallClock(now.saturating_sub(tidings_api::time::saturating_millis(*span)));
-                let at = self.node_changes.state_since(&subject).map_or(at, |since| at.max(since));
+            let Some(previous_state) =
+                self.node_changes.state(&subject).filter(|previous_state| previous_state.is_live())
+            else {
+                continue;
+            };
+            if previous_state != SubjectState::Suspected {
+                let suspected_at =
+                    WallClock(now_ms.saturating_sub(tidings_api::time::saturating_millis(*suspected_for)));
+                let suspected_at = self
+                    .node_changes
+                    .state_since(&subject)
+                    .map_or(suspected_at, |since| suspected_at.max(since));
                 changes.push(TimelineChange {
-                    previous_state: Some(was),
-                    ..TimelineChange::new(at, subject, SubjectState::Suspected)
+                    previous_state: Some(previous_state),
+                    ..TimelineChange::new(suspected_at, subject, SubjectState::Suspected)
                 });
             }
         }
@@ -91,12 +103,13 @@ mod tests {
 
     use super::*;
 
-    /// A node that is cut off is suspected for some intervals before it is unreachable. With this one, that spans several checks.
-    const INTERVAL: Duration = Duration::from_secs(30);
+    /// The gossip interval. A node that is cut off is suspected for several intervals before it becomes
+    /// unreachable, and with this value that spans several polls.
+    const GOSSIP_INTERVAL: Duration = Duration::from_secs(30);
 
-    /// A node, its timeline, and another node.
-    async fn cluster(network: &Network) -> (Node, Arc<Timeline>, Node) {
-        let builder = |name| Node::builder(name).network(network).interval(INTERVAL).patience(100);
+    /// Starts two nodes, and returns the first node, its timeline and the second node.
+    async fn two_node_cluster(network: &Network) -> (Node, Arc<Timeline>, Node) {
+        let builder = |name| Node::builder(name).network(network).interval(GOSSIP_INTERVAL).patience(100);
         let ann = builder("ann").start().await.unwrap();
         let bob = builder("bob").seeds(["ann"]).start().await.unwrap();
         ann.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
@@ -106,34 +119,34 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_is_suspected_while_it_does_not_answer() {
+    async fn node_is_suspected_while_it_does_not_respond() {
         let network = Network::new();
-        let (_ann, timeline, bob) = cluster(&network).await;
-        let mut changed = timeline.node_changed.subscribe();
-        let mut next = async || {
-            timeout(20 * INTERVAL, changed.changed()).await.unwrap().unwrap();
+        let (_ann, timeline, bob) = two_node_cluster(&network).await;
+        let mut node_changed = timeline.node_changed.subscribe();
+        let mut next_state = async || {
+            timeout(20 * GOSSIP_INTERVAL, node_changed.changed()).await.unwrap().unwrap();
             timeline
                 .lock()
                 .node_changes
                 .state(&ChangeSubject { node: bob.name().clone(), instance_key: None })
         };
         network.cut(["ann"], ["bob"]);
-        assert_eq!(next().await, Some(SubjectState::Suspected));
+        assert_eq!(next_state().await, Some(SubjectState::Suspected));
         network.heal();
-        assert_eq!(next().await, Some(SubjectState::Live));
+        assert_eq!(next_state().await, Some(SubjectState::Live));
     }
 
-    /// Waking is most of what an idle agent costs.
+    /// Wake-ups are most of the cost of an idle agent.
     #[tokio::test(start_paused = true)]
-    async fn nothing_wakes_the_search_while_all_answer() {
-        let (ann, timeline, _bob) = cluster(&Network::new()).await;
-        let mut search = pin!(timeline.monitor_suspected_nodes(ann));
-        let mut polls = 0;
-        let counted = poll_fn(|context| {
-            polls += 1;
-            search.as_mut().poll(context)
+    async fn monitor_is_not_woken_while_all_nodes_respond() {
+        let (ann, timeline, _bob) = two_node_cluster(&Network::new()).await;
+        let mut monitor = pin!(timeline.monitor_suspected_nodes(ann));
+        let mut poll_count = 0;
+        let counting_monitor = poll_fn(|context| {
+            poll_count += 1;
+            monitor.as_mut().poll(context)
         });
-        assert!(timeout(30 * FINE_BUCKET_WIDTH, counted).await.is_err());
-        assert_eq!(polls, 2, "at the start, and when the time is up");
+        assert!(timeout(30 * FINE_BUCKET_WIDTH, counting_monitor).await.is_err());
+        assert_eq!(poll_count, 2, "at the start, and when the time is up");
     }
 }

@@ -1,4 +1,8 @@
-//! The HTTP API: assembles the router, and serves it.
+//! The agent's HTTP API.
+//!
+//! This module assembles the router and serves it. `routes` is the table of all routes, `state` holds what
+//! the handlers share, and `server` accepts connections. `guard` authorises each request before it reaches
+//! its handler.
 
 use std::sync::Arc;
 
@@ -55,24 +59,25 @@ mod ui;
 mod unanswered_exchanges;
 mod views_cache;
 
-/// Serves `routes` until `stop`, then finishes the answers that are under way, also on the `connections` that were open before.
+/// Serves `routes` until `shutdown` completes, then finishes the responses in progress, including those on
+/// earlier connections that `connections` tracks.
 pub async fn serve(
     routes: Router,
     listeners: Listeners,
     connections: ConnectionTracker,
-    desk: Arc<AppState>,
-    stop: impl Future<Output = ()> + Send + 'static,
+    state: Arc<AppState>,
+    shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
-    let routes = (routes, Router::new().fallback(reject_plain_http));
-    server::serve(listeners, connections, routes, move || desk.access().tls_config(), stop).await;
+    let routers = (routes, Router::new().fallback(reject_plain_http));
+    server::serve(listeners, connections, routers, move || state.access().tls_config(), shutdown).await;
 }
 
-/// The interface of an agent, and `more` routes. They need the same rights.
-pub fn router(more: Router<Arc<AppState>>, desk: Arc<AppState>) -> Router {
-    routes::router(desk.is_ui_enabled)
-        .merge(more)
+/// Builds the router of the agent's API, merged with `extra_routes`. The same access control applies to both.
+pub fn router(extra_routes: Router<Arc<AppState>>, state: Arc<AppState>) -> Router {
+    routes::router(state.is_ui_enabled)
+        .merge(extra_routes)
         .fallback(route_not_found)
         .method_not_allowed_fallback(method_not_allowed)
-        .layer(middleware::from_fn_with_state(Arc::clone(&desk), guard::authorize_request))
-        .with_state(desk)
+        .layer(middleware::from_fn_with_state(Arc::clone(&state), guard::authorize_request))
+        .with_state(state)
 }

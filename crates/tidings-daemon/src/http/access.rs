@@ -1,5 +1,7 @@
-//! Who may ask: the tokens that requests need, and the certificate of HTTPS. Both are in files, which are read again on
-//! SIGHUP.
+//! Access control for the HTTP API: bearer tokens (RFC 6750) and the TLS certificate.
+//!
+//! Both are read from files at startup and again on SIGHUP. The `guard` middleware calls
+//! `AccessControl::authorize` for each request.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -22,41 +24,43 @@ use crate::config::token_scope::TokenScope;
 use crate::http::paths;
 use crate::http::problem::{Problem, ProblemKind};
 
-/// How a request came here. Each request has it as an extension.
+/// The kind of connection on which a request arrived. The server attaches it to each request as an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionKind {
-    /// Over plain HTTP, from this machine.
+    /// Plain HTTP from this machine.
     PlainLoopback,
-    /// Over plain HTTP, from another machine.
+    /// Plain HTTP from another machine.
     PlainRemote,
-    /// Over HTTPS.
+    /// HTTPS, from any machine.
     Tls,
-    /// Over the Unix socket, which only the agent's user can open.
+    /// The Unix socket, which only the agent's user can open.
     UnixSocket,
 }
 
-/// What the agent has read from the files with its tokens, its certificate and its key.
+/// The API's tokens and TLS identity, as loaded from their files.
 pub struct AccessControl {
-    /// The SHA-256 of each token. Since all of these have one length, comparing them tells nothing of the token's.
-    /// Empty if no request needs a token.
+    /// The SHA-256 hash of each token, or empty if no request needs a token. Hashes all have the same length,
+    /// so comparing them does not reveal a token's length.
     token_hashes: Vec<Digest>,
     token_scope: TokenScope,
-    /// The certificate of HTTPS, and its file. `None` if the agent speaks plain HTTP.
+    /// The path of the certificate file and the TLS identity loaded from it. `None` if the agent serves plain
+    /// HTTP.
     certificate: Option<(PathBuf, TlsIdentity)>,
 }
 
-/// Routes that need no token. Supervisors have none, and learn nothing but whether the agent is well.
+/// The liveness and readiness probes. They need no token, because supervisors have none and the probes reveal
+/// only whether the agent is healthy.
 const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 
 impl ConnectionKind {
-    /// The way of a connection without TLS from `peer`.
+    /// Classifies a connection without TLS by the address of its `peer`.
     pub(super) fn from_plaintext_peer(peer: SocketAddr) -> Self {
         if is_loopback(peer.ip()) { Self::PlainLoopback } else { Self::PlainRemote }
     }
 }
 
 impl AccessControl {
-    /// Reads the files that `config` names.
+    /// Loads the token file, certificate and private key that `config` names.
     pub fn load(config: &AgentConfig) -> Result<Self, CliError> {
         let tokens = match &config.api_token_file {
             Some(file) => tokens::read_token_file(file)?,
@@ -66,27 +70,27 @@ impl AccessControl {
             (Some(file), Some(key)) => Some((file.clone(), certificates::load_identity(file, key)?)),
             _ => None,
         };
-        [&config.api_token_file, &config.api_key]
-            .into_iter()
-            .flatten()
-            .for_each(|file| warn_if_readable_by_others(file));
-        let tokens = tokens.iter().map(|token| digest(&SHA256, token.secret().as_bytes())).collect();
-        Ok(Self { token_hashes: tokens, token_scope: config.api_token_scope, certificate })
+        for file in [&config.api_token_file, &config.api_key].into_iter().flatten() {
+            warn_if_readable_by_others(file);
+        }
+        let token_hashes = tokens.iter().map(|token| digest(&SHA256, token.secret().as_bytes())).collect();
+        Ok(Self { token_hashes, token_scope: config.api_token_scope, certificate })
     }
 
-    /// Lets a request pass, or says that it needs a token.
+    /// Checks that a request has a valid token if it needs one. Requests over the Unix socket never need a
+    /// token.
     pub(super) fn authorize(
         &self,
-        way: ConnectionKind,
+        connection_kind: ConnectionKind,
         method: &Method,
         path: &str,
         headers: &HeaderMap,
     ) -> Result<(), Problem> {
-        let is_guarded = match self.token_scope {
+        let needs_token = match self.token_scope {
             TokenScope::Writes => !method.is_safe(),
             TokenScope::All => !is_token_exempt(path),
         };
-        if self.token_hashes.is_empty() || way == ConnectionKind::UnixSocket || !is_guarded {
+        if self.token_hashes.is_empty() || connection_kind == ConnectionKind::UnixSocket || !needs_token {
             return Ok(());
         }
         let fix = "send a token of this agent in the header Authorization: Bearer TOKEN; for the commands of `tidings`, name a file with \
@@ -94,83 +98,88 @@ impl AccessControl {
         match bearer_token(headers) {
             Some(token) if self.is_valid_token(token) => Ok(()),
             Some(_) => {
-                Err(Problem::new(ProblemKind::WrongToken, "the token is not valid for this agent", fix))
+                Err(Problem::new(ProblemKind::InvalidToken, "the token is not valid for this agent", fix))
             }
-            None => Err(Problem::new(ProblemKind::NoToken, "this agent requires a token", fix)),
+            None => Err(Problem::new(ProblemKind::MissingToken, "this agent requires a token", fix)),
         }
     }
 
-    /// Whether `token` is one of the agent's.
+    /// Returns whether `token` is one of the configured tokens, comparing in constant time.
     fn is_valid_token(&self, token: &str) -> bool {
-        let given = digest(&SHA256, token.as_bytes());
-        let is_given = |own: &Digest| verify_slices_are_equal(own.as_ref(), given.as_ref()).is_ok();
-        // All are compared, so that the time does not tell which one it is.
-        self.token_hashes.iter().fold(false, |is_known, own| is_known | is_given(own))
+        let token_hash = digest(&SHA256, token.as_bytes());
+        let matches_token =
+            |known_hash: &Digest| verify_slices_are_equal(known_hash.as_ref(), token_hash.as_ref()).is_ok();
+        // All hashes are compared, so that the timing does not reveal which one matched.
+        self.token_hashes.iter().fold(false, |is_known, known_hash| is_known | matches_token(known_hash))
     }
 
-    /// What connections need to speak TLS. `None` if they speak plain HTTP.
+    /// Returns the TLS configuration for new connections, or `None` if the agent serves plain HTTP.
     pub(super) fn tls_config(&self) -> Option<Arc<ServerConfig>> {
         self.certificate.as_ref().map(|(_, identity)| Arc::clone(&identity.server_config))
     }
 
-    /// The settings whose files have other contents than in `former`.
-    pub(crate) fn changed_settings(&self, former: &Self) -> Vec<&'static str> {
-        let tokens =
-            |access: &Self| access.token_hashes.iter().map(|own| own.as_ref().to_vec()).collect::<Vec<_>>();
+    /// Returns the names of the settings whose file contents differ from those in `previous`.
+    pub(crate) fn changed_settings(&self, previous: &Self) -> Vec<&'static str> {
+        let token_hashes = |access: &Self| {
+            access.token_hashes.iter().map(|known_hash| known_hash.as_ref().to_vec()).collect::<Vec<_>>()
+        };
         let chain = |access: &Self| access.certificate.as_ref().map(|(_, identity)| identity.chain.clone());
-        let mut keys = Vec::new();
-        if tokens(self) != tokens(former) {
-            keys.push("api_token_file");
+        let mut changed = Vec::new();
+        if token_hashes(self) != token_hashes(previous) {
+            changed.push("api_token_file");
         }
-        if chain(self) != chain(former) {
-            keys.push("api_cert");
+        if chain(self) != chain(previous) {
+            changed.push("api_cert");
         }
-        keys
+        changed
     }
 
-    /// Whether other machines can use an API that is served at `api` without a token.
-    pub(crate) fn is_exposed_without_token(&self, api: &ApiAddress) -> bool {
-        self.token_hashes.is_empty() && api.address.is_some_and(|address| !is_loopback(address.ip()))
+    /// Returns whether other machines can use an API that is served at `api_address` without a token.
+    pub(crate) fn is_exposed_without_token(&self, api_address: &ApiAddress) -> bool {
+        self.token_hashes.is_empty() && api_address.address.is_some_and(|address| !is_loopback(address.ip()))
     }
 
-    /// What the user should know about an API that is served at `api`, although the agent is well.
-    pub(crate) fn warnings(&self, api: &ApiAddress) -> Vec<String> {
-        let open = api.address.filter(|_| self.is_exposed_without_token(api)).map(|address| {
+    /// Returns warnings for the operator if the API at `api_address` is exposed without a token, or the
+    /// certificate has expired.
+    pub(crate) fn warnings(&self, api_address: &ApiAddress) -> Vec<String> {
+        let exposure_warning = api_address.address.filter(|_| self.is_exposed_without_token(api_address)).map(|address| {
             format!(
                 "whoever reaches {address} can read and write: ask for a token (api_token_file), or serve on loopback alone (api)"
             )
         });
-        let expired = self.certificate.as_ref().and_then(|(file, identity)| {
-            let end = identity.expires_at.filter(|end| *end <= SystemTime::now())?;
-            let end = humantime::format_rfc3339_seconds(end);
+        let expiry_warning = self.certificate.as_ref().and_then(|(file, identity)| {
+            let expired_at = identity.expires_at.filter(|expired_at| *expired_at <= SystemTime::now())?;
+            let expired_at = humantime::format_rfc3339_seconds(expired_at);
             Some(format!(
-                "the certificate {} has expired at {end}: renew the file, and send the agent SIGHUP",
+                "the certificate {} has expired at {expired_at}: renew the file, and send the agent SIGHUP",
                 file.display()
             ))
         });
-        open.into_iter().chain(expired).collect()
+        exposure_warning.into_iter().chain(expiry_warning).collect()
     }
 }
 
-/// Whether a path never needs a token to be read: the probes, the page, which holds no data and asks for the token, and the
-/// description of the routes, which is the same at all agents.
+/// Returns whether `path` can always be read without a token. That applies to the health probes, the web UI
+/// (which holds no data and prompts for the token) and the OpenAPI document (which is the same on all
+/// agents).
 pub(crate) fn is_token_exempt(path: &str) -> bool {
     HEALTH_PROBE_PATHS.contains(&path) || paths::is_ui_path(path) || path == paths::OPENAPI_PATH
 }
 
-/// The token in a request.
+/// Returns the bearer token from the `Authorization` header, if there is one.
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    let mut all = headers.get_all(header::AUTHORIZATION).iter().filter_map(|line| line.to_str().ok());
-    all.find_map(|line| {
-        let (scheme, token) = line.split_once(' ')?;
+    let mut values =
+        headers.get_all(header::AUTHORIZATION).iter().filter_map(|header_value| header_value.to_str().ok());
+    values.find_map(|header_value| {
+        let (scheme, token) = header_value.split_once(' ')?;
         scheme.eq_ignore_ascii_case("Bearer").then(|| token.trim())
     })
 }
 
-/// Warns if others than the owner of a file with a secret may read it.
+/// Logs a warning if a file that holds a secret is accessible to users other than its owner.
 fn warn_if_readable_by_others(file: &Path) {
-    let Ok(found) = fs::metadata(file) else { return };
-    if found.is_file() && found.permissions().mode() & 0o077 != 0 {
+    let Ok(metadata) = fs::metadata(file) else { return };
+    if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
         let file = file.display();
         tracing::warn!("other users of this machine may read {file}: forbid it by chmod 600 {file}");
     }
@@ -180,51 +189,52 @@ fn warn_if_readable_by_others(file: &Path) {
 mod tests {
     use super::*;
 
-    const OLD: &str = "the token of old";
-    const NEW: &str = "the token of new";
+    const OLD_TOKEN: &str = "the token of old";
+    const NEW_TOKEN: &str = "the token of new";
 
-    fn access(token_for: TokenScope) -> AccessControl {
-        let tokens = [NEW, OLD].map(|token| digest(&SHA256, token.as_bytes())).to_vec();
-        AccessControl { token_hashes: tokens, token_scope: token_for, certificate: None }
+    fn access_with_scope(token_scope: TokenScope) -> AccessControl {
+        let token_hashes = [NEW_TOKEN, OLD_TOKEN].map(|token| digest(&SHA256, token.as_bytes())).to_vec();
+        AccessControl { token_hashes, token_scope, certificate: None }
     }
 
-    fn ask(
+    fn rejection_kind(
         access: &AccessControl,
-        way: ConnectionKind,
+        connection_kind: ConnectionKind,
         method: &Method,
         path: &str,
         authorization: Option<&str>,
     ) -> Option<ProblemKind> {
         let headers = authorization
-            .map(|line| (header::AUTHORIZATION, line.parse().expect("a header")))
+            .map(|header_value| (header::AUTHORIZATION, header_value.parse().expect("a header")))
             .into_iter()
             .collect();
-        access.authorize(way, method, path, &headers).err().map(|problem| problem.kind())
+        access.authorize(connection_kind, method, path, &headers).err().map(|problem| problem.kind())
     }
 
     #[test]
-    fn a_request_needs_one_of_the_tokens() {
-        let access = access(TokenScope::Writes);
-        let put =
-            |line: Option<&str>| ask(&access, ConnectionKind::Tls, &Method::PUT, "/v1/kv/@self/k", line);
-        for token in [OLD, NEW] {
+    fn write_requires_one_of_the_configured_bearer_tokens() {
+        let access = access_with_scope(TokenScope::Writes);
+        let put = |header_value: Option<&str>| {
+            rejection_kind(&access, ConnectionKind::Tls, &Method::PUT, "/v1/kv/@self/k", header_value)
+        };
+        for token in [OLD_TOKEN, NEW_TOKEN] {
             assert_eq!(put(Some(&format!("Bearer {token}"))), None);
             assert_eq!(put(Some(&format!("bearer  {token}"))), None);
-            assert_eq!(put(Some(&format!("Bearer {token}x"))), Some(ProblemKind::WrongToken));
-            assert_eq!(put(Some(&format!("Basic {token}"))), Some(ProblemKind::NoToken));
+            assert_eq!(put(Some(&format!("Bearer {token}x"))), Some(ProblemKind::InvalidToken));
+            assert_eq!(put(Some(&format!("Basic {token}"))), Some(ProblemKind::MissingToken));
         }
-        assert_eq!(put(Some("Bearer ")), Some(ProblemKind::WrongToken));
-        assert_eq!(put(Some("Bearer")), Some(ProblemKind::NoToken));
-        assert_eq!(put(None), Some(ProblemKind::NoToken));
+        assert_eq!(put(Some("Bearer ")), Some(ProblemKind::InvalidToken));
+        assert_eq!(put(Some("Bearer")), Some(ProblemKind::MissingToken));
+        assert_eq!(put(None), Some(ProblemKind::MissingToken));
     }
 
     #[test]
-    fn reads_need_a_token_only_if_all_do() {
-        let writes = access(TokenScope::Writes);
-        let all = access(TokenScope::All);
-        for (path, for_all) in [
-            ("/v1/status", Some(ProblemKind::NoToken)),
-            ("/metrics", Some(ProblemKind::NoToken)),
+    fn reads_require_a_token_only_if_the_scope_is_all() {
+        let writes_protected = access_with_scope(TokenScope::Writes);
+        let all_protected = access_with_scope(TokenScope::All);
+        for (path, expected_rejection) in [
+            ("/v1/status", Some(ProblemKind::MissingToken)),
+            ("/metrics", Some(ProblemKind::MissingToken)),
             ("/livez", None),
             ("/readyz", None),
             ("/", None),
@@ -232,23 +242,49 @@ mod tests {
             ("/openapi.json", None),
         ] {
             assert_eq!(
-                ask(&writes, ConnectionKind::PlainRemote, &Method::GET, path, Some("Bearer wrong")),
+                rejection_kind(
+                    &writes_protected,
+                    ConnectionKind::PlainRemote,
+                    &Method::GET,
+                    path,
+                    Some("Bearer wrong")
+                ),
                 None,
                 "{path}"
             );
-            assert_eq!(ask(&all, ConnectionKind::PlainRemote, &Method::GET, path, None), for_all, "{path}");
+            assert_eq!(
+                rejection_kind(&all_protected, ConnectionKind::PlainRemote, &Method::GET, path, None),
+                expected_rejection,
+                "{path}"
+            );
         }
-        let open = AccessControl { token_hashes: Vec::new(), ..access(TokenScope::All) };
-        assert_eq!(ask(&open, ConnectionKind::PlainRemote, &Method::PUT, "/v1/kv/@self/k", None), None);
-        assert_eq!(ask(&all, ConnectionKind::UnixSocket, &Method::PUT, "/v1/kv/@self/k", None), None);
+        let without_tokens = AccessControl { token_hashes: Vec::new(), ..access_with_scope(TokenScope::All) };
+        assert_eq!(
+            rejection_kind(
+                &without_tokens,
+                ConnectionKind::PlainRemote,
+                &Method::PUT,
+                "/v1/kv/@self/k",
+                None
+            ),
+            None
+        );
+        assert_eq!(
+            rejection_kind(&all_protected, ConnectionKind::UnixSocket, &Method::PUT, "/v1/kv/@self/k", None),
+            None
+        );
     }
 
     #[test]
-    fn an_api_that_others_can_use_without_a_token_is_noted() {
-        let at = |address: &str| ApiAddress { address: address.parse().ok(), unix_socket: None };
-        let open = AccessControl { token_hashes: Vec::new(), ..access(TokenScope::Writes) };
-        assert!(open.warnings(&at("0.0.0.0:8435"))[0].starts_with("whoever reaches 0.0.0.0:8435 can"));
-        assert_eq!(open.warnings(&at("127.0.0.1:8435")), [""; 0]);
-        assert_eq!(access(TokenScope::Writes).warnings(&at("0.0.0.0:8435")), [""; 0]);
+    fn warns_if_the_api_is_exposed_without_a_token() {
+        let api_address = |address: &str| ApiAddress { address: address.parse().ok(), unix_socket: None };
+        let without_tokens =
+            AccessControl { token_hashes: Vec::new(), ..access_with_scope(TokenScope::Writes) };
+        assert!(
+            without_tokens.warnings(&api_address("0.0.0.0:8435"))[0]
+                .starts_with("whoever reaches 0.0.0.0:8435 can")
+        );
+        assert_eq!(without_tokens.warnings(&api_address("127.0.0.1:8435")), [""; 0]);
+        assert_eq!(access_with_scope(TokenScope::Writes).warnings(&api_address("0.0.0.0:8435")), [""; 0]);
     }
 }

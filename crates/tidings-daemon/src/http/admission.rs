@@ -1,4 +1,7 @@
-//! Runs a request within the server's limits on time and memory. This covers every route of every port.
+//! Runs each request within the server's limits on time and memory.
+//!
+//! The server calls [`respond_within_limits`] for every route on every port. It applies the request body
+//! timeout from `deadline`, and charges the response to the [`MemoryBudget`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,29 +29,31 @@ const MAX_SMALL_RESPONSE_BYTES: usize = 128 << 10;
 /// The query parameters that make a request block, in our API and in Consul's.
 const BLOCKING_PARAMS: [&str; 2] = ["wait", "index"];
 
-/// Answers `request`. The response counts against the memory budget until it has been written to the socket.
+/// Routes `request` and returns its response, which counts against the memory budget until it has been
+/// written to the socket.
 ///
-/// The size of a response is only known once it is built. If a large one does not fit, it is discarded, and the request
-/// runs again once there is room. Only `GET` can be repeated; the responses to other methods are always sent.
+/// The size of a response is only known once it is built. If a large one does not fit in the budget, it is
+/// discarded, and the request runs again once memory is available. Only `GET` can be repeated; the responses
+/// to other methods are always sent.
 pub(super) async fn respond_within_limits(
     routes: &TowerToHyperService<Router>,
     request: Request,
-    resources: &SharedLimits,
+    limits: &SharedLimits,
 ) -> Response {
-    let budget = &resources.memory_budget;
-    let (mut head, body) = request.into_parts();
-    head.extensions.insert(Arc::clone(budget));
-    let repeatable = (head.method == Method::GET).then(|| head.clone());
+    let budget = &limits.memory_budget;
+    let (mut parts, body) = request.into_parts();
+    parts.extensions.insert(Arc::clone(budget));
+    let retry_parts = (parts.method == Method::GET).then(|| parts.clone());
     let timed_out = Arc::new(AtomicBool::new(false));
-    let body = Body::new(ReadTimeoutBody::new(body, resources.clone(), Arc::clone(&timed_out)));
-    let Ok(response) = routes.call(Request::from_parts(head, body)).await;
+    let body = Body::new(ReadTimeoutBody::new(body, limits.clone(), Arc::clone(&timed_out)));
+    let Ok(response) = routes.call(Request::from_parts(parts, body)).await;
     if timed_out.load(Relaxed) {
         let detail = "the body of the request did not arrive in time";
-        return Problem::new(ProblemKind::TooSlow, detail, "send the whole body without pausing")
+        return Problem::new(ProblemKind::RequestTimeout, detail, "send the whole body without pausing")
             .into_response();
     }
     let size = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-    let Some(head) = repeatable.filter(|_| size > MAX_SMALL_RESPONSE_BYTES) else {
+    let Some(parts) = retry_parts.filter(|_| size > MAX_SMALL_RESPONSE_BYTES) else {
         return charge_response_to_budget(response, budget, None);
     };
     if let Some(reservation) = budget.try_reserve(size) {
@@ -57,25 +62,25 @@ pub(super) async fn respond_within_limits(
     drop(response);
     match budget.reserve(size).await {
         Ok(reservation) => {
-            let Ok(response) = routes.call(strip_blocking_params(head)).await;
+            let Ok(response) = routes.call(strip_blocking_params(parts)).await;
             charge_response_to_budget(response, budget, Some(reservation))
         }
         Err(problem) => problem.into_response(),
     }
 }
 
-/// The same request for an immediate answer. A blocking query has already waited, and must not do so again while it
-/// holds a reservation.
-fn strip_blocking_params(mut head: Parts) -> Request {
-    let is_kept = |pair: &&str| {
+/// Rebuilds a request without its blocking parameters, so that it is answered at once. A blocking query has
+/// already waited, and must not wait again while it holds a memory reservation.
+fn strip_blocking_params(mut parts: Parts) -> Request {
+    let is_non_blocking = |pair: &&str| {
         let name = pair.split_once('=').map_or(*pair, |(name, _)| name);
         !BLOCKING_PARAMS.contains(&percent_decode_str(name).decode_utf8_lossy().as_ref())
     };
-    let query: Vec<_> = head.uri.query().unwrap_or_default().split('&').filter(is_kept).collect();
-    let mut parts = head.uri.clone().into_parts();
-    parts.path_and_query = format!("{}?{}", head.uri.path(), query.join("&")).parse().ok();
-    head.uri = Uri::from_parts(parts).unwrap_or(head.uri);
-    Request::from_parts(head, Body::empty())
+    let query: Vec<_> = parts.uri.query().unwrap_or_default().split('&').filter(is_non_blocking).collect();
+    let mut uri_parts = parts.uri.clone().into_parts();
+    uri_parts.path_and_query = format!("{}?{}", parts.uri.path(), query.join("&")).parse().ok();
+    parts.uri = Uri::from_parts(uri_parts).unwrap_or(parts.uri);
+    Request::from_parts(parts, Body::empty())
 }
 
 fn charge_response_to_budget(
@@ -91,7 +96,7 @@ fn charge_response_to_budget(
 struct ChargedBody {
     body: Body,
     budget: Arc<MemoryBudget>,
-    /// Stands in for the charge of the first frame until that is taken.
+    /// The memory reserved for the response, which is released once the first frame has its own charge.
     reservation: Option<MemoryCharge>,
 }
 
@@ -144,37 +149,42 @@ mod tests {
     use super::*;
     use crate::http::connection_limit::ConnectionLimiter;
 
-    const LARGE: usize = 2 * MAX_SMALL_RESPONSE_BYTES;
+    const LARGE_RESPONSE_BYTES: usize = 2 * MAX_SMALL_RESPONSE_BYTES;
 
-    /// `/large` returns its query, padded with spaces.
-    async fn ask(uri: &str, resources: &SharedLimits) -> Response {
-        let large = async |uri: Uri| uri.query().unwrap_or_default().to_owned() + &" ".repeat(LARGE);
-        let routes = Router::new().route("/large", get(large)).route("/small", get(async || "ok"));
+    /// Sends a `GET` request to a test router, in which `/large` returns its query string padded with spaces.
+    async fn send_get(uri: &str, limits: &SharedLimits) -> Response {
+        let large_handler =
+            async |uri: Uri| uri.query().unwrap_or_default().to_owned() + &" ".repeat(LARGE_RESPONSE_BYTES);
+        let routes = Router::new().route("/large", get(large_handler)).route("/small", get(async || "ok"));
         let request = Request::get(uri).body(Body::empty()).expect("a request");
-        respond_within_limits(&TowerToHyperService::new(routes), request, resources).await
+        respond_within_limits(&TowerToHyperService::new(routes), request, limits).await
     }
 
-    /// The data of a response, as hyper holds it for a client that does not read.
-    async fn unsent(response: Response) -> Bytes {
+    /// Collects the body of a response and keeps it in memory, as hyper does for a client that does not read.
+    async fn hold_unsent_body(response: Response) -> Bytes {
         to_bytes(response.into_body(), usize::MAX).await.expect("a body")
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_large_responses_wait_for_memory_and_they_do_not_block_twice() {
-        let resources = SharedLimits {
+    async fn only_large_responses_wait_for_memory_and_are_retried_without_blocking() {
+        let limits = SharedLimits {
             connection_limiter: ConnectionLimiter::new(8),
             memory_budget: MemoryBudget::new(100),
         };
-        let first = unsent(ask("/large", &resources).await).await;
-        let _second = unsent(ask("/large", &resources).await).await;
-        assert_eq!(resources.memory_budget.used_bytes(), 2 * LARGE);
-        assert_eq!(ask("/small", &resources).await.status(), StatusCode::OK);
-        assert_eq!(ask("/large", &resources).await.status(), StatusCode::SERVICE_UNAVAILABLE);
+        let first_body = hold_unsent_body(send_get("/large", &limits).await).await;
+        let _second_body = hold_unsent_body(send_get("/large", &limits).await).await;
+        assert_eq!(limits.memory_budget.used_bytes(), 2 * LARGE_RESPONSE_BYTES);
+        assert_eq!(send_get("/small", &limits).await.status(), StatusCode::OK);
+        assert_eq!(send_get("/large", &limits).await.status(), StatusCode::SERVICE_UNAVAILABLE);
 
-        let mut waiting = pin!(ask("/large?index=7&tag=a&%77ait=5m", &resources));
-        assert!(waiting.as_mut().now_or_never().is_none());
-        assert_eq!(resources.memory_budget.used_bytes(), 2 * LARGE, "a waiting request holds nothing");
-        drop(first);
-        assert_eq!(unsent(waiting.await).await.trim_ascii_end(), b"tag=a");
+        let mut waiting_request = pin!(send_get("/large?index=7&tag=a&%77ait=5m", &limits));
+        assert!(waiting_request.as_mut().now_or_never().is_none());
+        assert_eq!(
+            limits.memory_budget.used_bytes(),
+            2 * LARGE_RESPONSE_BYTES,
+            "a waiting request holds nothing"
+        );
+        drop(first_body);
+        assert_eq!(hold_unsent_body(waiting_request.await).await.trim_ascii_end(), b"tag=a");
     }
 }

@@ -1,4 +1,8 @@
-//! How many connections a server has open, and which one gives way when there are too many.
+//! Limits the number of open connections of the HTTP and DNS servers.
+//!
+//! A connection is busy while a request is being answered, and idle otherwise. At the limit, the connection
+//! that has been idle longest is evicted to admit a new one. A few connections are reserved for monitoring,
+//! so that health probes still work on an overloaded agent.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -13,58 +17,60 @@ use hyper::body::{Frame, SizeHint};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The connections that are open.
+/// Counts a server's open connections, and evicts idle ones at the limit.
 pub(crate) struct ConnectionLimiter {
     max_connections: usize,
     usage: Mutex<ConnectionUsage>,
-    /// Tells that a connection was closed.
+    /// Notified whenever a connection closes.
     connection_closed: Notify,
 }
 
 #[derive(Default)]
 struct ConnectionUsage {
-    /// How many connections are open, also those that are about to end.
+    /// The number of open connections, including evicted ones that have not closed yet.
     open_count: usize,
-    /// How many of them answer a request.
+    /// The number of connections on which a request is being answered.
     busy_count: usize,
-    /// Those that wait for one, and since when. The one that waits longest comes first.
+    /// The idle connections by idle ID, longest idle first. Each has the time at which it became idle, and
+    /// its eviction signal.
     idle_connections: BTreeMap<u64, (Instant, Arc<Notify>)>,
-    /// The next number for an idle connection.
+    /// The idle ID that was assigned most recently.
     last_idle_id: u64,
 }
 
-/// The place of a connection. It is free again when this is dropped.
+/// One connection's slot in the [`ConnectionLimiter`]. Dropping the permit frees the slot.
 pub(crate) struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
-    /// The number that it has, or had last, among the idle connections.
+    /// The connection's key in `idle_connections`, from the last time that it became idle.
     idle_id: AtomicU64,
     eviction: Arc<Notify>,
 }
 
-/// How many connections may be closing while others are taken, and how long to wait for them.
+/// The number of evicted connections that may still be closing while new ones are accepted.
 const MAX_CLOSING_CONNECTIONS: usize = 4;
+/// The maximum time to wait for evicted connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
-/// How many connections are left to supervisors while all others are busy.
+/// The number of connections that are reserved for monitoring while all others are busy.
 const RESERVED_MONITORING_CONNECTIONS: usize = 8;
-/// How long a new connection has at least to send its request before it gives way to another one.
+/// The minimum time that a connection has to send a request before it may be evicted.
 const EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 impl ConnectionLimiter {
-    /// Room for so many connections.
-    pub(crate) fn new(most: usize) -> Arc<Self> {
-        Arc::new(Self { max_connections: most, usage: Mutex::default(), connection_closed: Notify::new() })
+    /// Creates a limiter that allows `max_connections` connections.
+    pub(crate) fn new(max_connections: usize) -> Arc<Self> {
+        Arc::new(Self { max_connections, usage: Mutex::default(), connection_closed: Notify::new() })
     }
 
     fn lock(&self) -> MutexGuard<'_, ConnectionUsage> {
         self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether so many connections are busy that only the spare ones for supervisors are left.
+    /// Returns whether so many connections are busy that only those reserved for monitoring are left.
     pub(super) fn has_only_reserved_capacity(&self) -> bool {
         self.lock().busy_count >= self.max_unreserved()
     }
 
-    /// Whether all connections are busy, so that none can give way to a new one.
+    /// Returns whether all connections are busy, so that none can be evicted for a new one.
     pub(crate) fn is_saturated(&self) -> bool {
         self.lock().busy_count >= self.max_connections
     }
@@ -73,51 +79,54 @@ impl ConnectionLimiter {
         self.max_connections - RESERVED_MONITORING_CONNECTIONS.min(self.max_connections / 8)
     }
 
-    /// Ends the connection that waits longest for a request, if there is one.
+    /// Evicts the connection that has been idle longest, if there is one.
     pub(super) fn evict_longest_idle(&self) {
         self.lock().evict_longest_idle();
     }
 
-    /// Waits until there is a place, or a connection that may give way.
+    /// Waits until a slot is free, or the longest idle connection has had its grace period. Returns at once
+    /// if no connection is idle.
     pub(crate) async fn wait_for_capacity(&self) {
         loop {
-            let wait = {
-                let taken = self.lock();
-                let longest = taken
+            let remaining_grace = {
+                let usage = self.lock();
+                let longest_idle = usage
                     .idle_connections
                     .first_key_value()
-                    .filter(|_| taken.occupied_count() >= self.max_connections);
-                longest.and_then(|(_, (since, _))| EVICTION_GRACE_PERIOD.checked_sub(since.elapsed()))
+                    .filter(|_| usage.occupied_count() >= self.max_connections);
+                longest_idle
+                    .and_then(|(_, (idle_since, _))| EVICTION_GRACE_PERIOD.checked_sub(idle_since.elapsed()))
             };
-            let Some(wait) = wait else { return };
+            let Some(remaining_grace) = remaining_grace else { return };
             tokio::select! {
                 () = self.connection_closed.notified() => {}
-                () = sleep(wait) => {}
+                () = sleep(remaining_grace) => {}
             }
         }
     }
 
-    /// Takes a place. If there is none, the connection that waits longest for a request ends.
+    /// Takes a slot for a new connection. If none is free, evicts the connection that has been idle longest.
     pub(crate) fn acquire_permit(self: &Arc<Self>) -> Arc<ConnectionPermit> {
-        let mut taken = self.lock();
-        let ended = Arc::new(Notify::new());
-        if taken.occupied_count() >= self.max_connections {
-            taken.evict_longest_idle();
+        let mut usage = self.lock();
+        let eviction = Arc::new(Notify::new());
+        if usage.occupied_count() >= self.max_connections {
+            usage.evict_longest_idle();
         }
-        taken.open_count += 1;
-        let number = AtomicU64::new(taken.add_idle(&ended));
-        drop(taken);
-        Arc::new(ConnectionPermit { limiter: Arc::clone(self), idle_id: number, eviction: ended })
+        usage.open_count += 1;
+        let idle_id = AtomicU64::new(usage.add_idle(&eviction));
+        drop(usage);
+        Arc::new(ConnectionPermit { limiter: Arc::clone(self), idle_id, eviction })
     }
 
-    /// Waits until connections that gave way are closed, so that there are descriptors for the next ones.
+    /// Waits briefly for evicted connections to close, so that there are file descriptors for the next
+    /// connections.
     pub(crate) async fn wait_for_evicted_to_close(&self) {
-        let settled = async {
+        let evicted_closed = async {
             while self.lock().open_count > self.max_connections + MAX_CLOSING_CONNECTIONS {
                 self.connection_closed.notified().await;
             }
         };
-        let _ = timeout(CLOSE_TIMEOUT, settled).await;
+        let _ = timeout(CLOSE_TIMEOUT, evicted_closed).await;
     }
 }
 
@@ -127,53 +136,54 @@ impl ConnectionUsage {
     }
 
     fn evict_longest_idle(&mut self) {
-        if let Some((_, (_, ended))) = self.idle_connections.pop_first() {
-            ended.notify_one();
+        if let Some((_, (_, eviction))) = self.idle_connections.pop_first() {
+            eviction.notify_one();
         }
     }
 
-    fn add_idle(&mut self, ended: &Arc<Notify>) -> u64 {
+    fn add_idle(&mut self, eviction: &Arc<Notify>) -> u64 {
         self.last_idle_id += 1;
-        self.idle_connections.insert(self.last_idle_id, (Instant::now(), Arc::clone(ended)));
+        self.idle_connections.insert(self.last_idle_id, (Instant::now(), Arc::clone(eviction)));
         self.last_idle_id
     }
 }
 
 impl ConnectionPermit {
-    /// Returns once the connection has to give way to another one.
+    /// Waits until the connection is evicted, after which the caller must close it.
     pub(crate) async fn wait_for_eviction(&self) {
         self.eviction.notified().await;
     }
 
-    /// The connection is busy until what this returns is dropped.
+    /// Marks the connection as busy until the returned guard is dropped.
     pub(crate) fn begin_request(self: &Arc<Self>) -> RequestGuard {
-        let mut taken = self.limiter.lock();
-        taken.idle_connections.remove(&self.idle_id.load(Relaxed));
-        let is_spare = taken.busy_count >= self.limiter.max_unreserved();
-        taken.busy_count += 1;
-        RequestGuard { permit: Arc::clone(self), uses_reserved_capacity: is_spare }
+        let mut usage = self.limiter.lock();
+        usage.idle_connections.remove(&self.idle_id.load(Relaxed));
+        let uses_reserved_capacity = usage.busy_count >= self.limiter.max_unreserved();
+        usage.busy_count += 1;
+        RequestGuard { permit: Arc::clone(self), uses_reserved_capacity }
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        // It is idle, since a request that is answered keeps the place.
-        let mut taken = self.limiter.lock();
-        taken.idle_connections.remove(&self.idle_id.load(Relaxed));
-        taken.open_count -= 1;
+        // The connection cannot be busy, because a request in progress keeps the permit alive.
+        let mut usage = self.limiter.lock();
+        usage.idle_connections.remove(&self.idle_id.load(Relaxed));
+        usage.open_count -= 1;
         self.limiter.connection_closed.notify_one();
     }
 }
 
-/// A request that is being answered.
+/// A guard that keeps a connection marked as busy while a request is being answered.
 pub(crate) struct RequestGuard {
     permit: Arc<ConnectionPermit>,
-    /// Whether all other connections are busy. Then only supervisors get an answer.
+    /// Whether the request uses the capacity reserved for monitoring. If so, only monitoring requests are
+    /// served.
     pub(super) uses_reserved_capacity: bool,
 }
 
 impl RequestGuard {
-    /// An answer with this `body`. The connection is busy until all of it is sent.
+    /// Moves the guard into a response body, so that the connection stays busy until the whole body is sent.
     pub(super) fn attach_to_body(self, body: Body) -> Body {
         Body::new(GuardedBody { body, _request_guard: self })
     }
@@ -181,10 +191,10 @@ impl RequestGuard {
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        let mut taken = self.permit.limiter.lock();
-        taken.busy_count -= 1;
-        let number = taken.add_idle(&self.permit.eviction);
-        self.permit.idle_id.store(number, Relaxed);
+        let mut usage = self.permit.limiter.lock();
+        usage.busy_count -= 1;
+        let idle_id = usage.add_idle(&self.permit.eviction);
+        self.permit.idle_id.store(idle_id, Relaxed);
     }
 }
 
@@ -217,45 +227,45 @@ impl HttpBody for GuardedBody {
 mod tests {
     use super::*;
 
-    fn has_ended(place: &ConnectionPermit) -> bool {
-        let mut ended = std::pin::pin!(place.wait_for_eviction());
-        ended.as_mut().poll(&mut Context::from_waker(std::task::Waker::noop())).is_ready()
+    fn is_evicted(permit: &ConnectionPermit) -> bool {
+        let mut eviction = std::pin::pin!(permit.wait_for_eviction());
+        eviction.as_mut().poll(&mut Context::from_waker(std::task::Waker::noop())).is_ready()
     }
 
     #[test]
-    fn the_longest_idle_connection_gives_way() {
-        let room = ConnectionLimiter::new(2);
-        let first = room.acquire_permit();
-        let second = room.acquire_permit();
+    fn evicts_the_longest_idle_connection() {
+        let limiter = ConnectionLimiter::new(2);
+        let first = limiter.acquire_permit();
+        let second = limiter.acquire_permit();
         drop(first.begin_request());
-        let _third = room.acquire_permit();
-        assert!(has_ended(&second) && !has_ended(&first), "the first one had a request since");
+        let _third = limiter.acquire_permit();
+        assert!(is_evicted(&second) && !is_evicted(&first), "the first one had a request since");
     }
 
     #[test]
-    fn while_all_are_busy_there_is_a_place_for_supervisors() {
-        let room = ConnectionLimiter::new(2);
-        let both = [room.acquire_permit(), room.acquire_permit()];
-        let busy = both.each_ref().map(ConnectionPermit::begin_request);
-        assert!(busy.iter().all(|busy| !busy.uses_reserved_capacity));
-        let silent = room.acquire_permit();
+    fn admits_a_monitoring_connection_while_all_others_are_busy() {
+        let limiter = ConnectionLimiter::new(2);
+        let permits = [limiter.acquire_permit(), limiter.acquire_permit()];
+        let requests = permits.each_ref().map(ConnectionPermit::begin_request);
+        assert!(requests.iter().all(|request| !request.uses_reserved_capacity));
+        let idle_permit = limiter.acquire_permit();
         assert!(
-            room.acquire_permit().begin_request().uses_reserved_capacity && has_ended(&silent),
+            limiter.acquire_permit().begin_request().uses_reserved_capacity && is_evicted(&idle_permit),
             "a silent one gives way as well"
         );
-        assert!(both.iter().all(|place| !has_ended(place)));
-        drop((silent, busy));
-        assert!(!both[0].begin_request().uses_reserved_capacity);
+        assert!(permits.iter().all(|permit| !is_evicted(permit)));
+        drop((idle_permit, requests));
+        assert!(!permits[0].begin_request().uses_reserved_capacity);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_newcomer_has_time_to_speak() {
-        let room = ConnectionLimiter::new(1);
-        let first = room.acquire_permit();
-        assert!(timeout(Duration::ZERO, room.wait_for_capacity()).await.is_err());
-        let busy = first.begin_request();
-        timeout(Duration::ZERO, room.wait_for_capacity()).await.expect("nobody who is busy gives way");
-        drop((first, busy));
-        timeout(Duration::ZERO, room.wait_for_capacity()).await.expect("there is a place");
+    async fn new_connection_is_not_evicted_during_the_grace_period() {
+        let limiter = ConnectionLimiter::new(1);
+        let first = limiter.acquire_permit();
+        assert!(timeout(Duration::ZERO, limiter.wait_for_capacity()).await.is_err());
+        let request = first.begin_request();
+        timeout(Duration::ZERO, limiter.wait_for_capacity()).await.expect("nobody who is busy gives way");
+        drop((first, request));
+        timeout(Duration::ZERO, limiter.wait_for_capacity()).await.expect("there is a place");
     }
 }

@@ -19,14 +19,14 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::http::connection_limit::ConnectionLimiter;
 use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
 
-/// How long a client may accept no data at all.
+/// How long a write may make no progress before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a whole request body may take.
+/// How long a client may take to send the whole request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Replaces both timeouts while the server is short of memory or connections.
+/// The timeout that replaces the write and body timeouts while the server is short of memory or connections.
 const TIMEOUT_UNDER_PRESSURE: Duration = Duration::from_secs(2);
 
-/// What all clients compete for.
+/// The connection limit and the memory budget that all clients share.
 #[derive(Clone)]
 pub(super) struct SharedLimits {
     pub(super) connection_limiter: Arc<ConnectionLimiter>,
@@ -52,20 +52,20 @@ struct StallTimer {
 }
 
 impl StallDeadline {
-    fn new(timeout: Duration, resources: SharedLimits) -> Self {
-        Self { timeout, limits: resources, timer: None }
+    fn new(timeout: Duration, limits: SharedLimits) -> Self {
+        Self { timeout, limits, timer: None }
     }
 
     fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let start =
+        let start_timer =
             || StallTimer { started_at: Instant::now(), next_check: Box::pin(sleep(TIMEOUT_UNDER_PRESSURE)) };
-        let running = self.timer.get_or_insert_with(start);
+        let timer = self.timer.get_or_insert_with(start_timer);
         loop {
-            ready!(running.next_check.as_mut().poll(context));
-            if running.started_at.elapsed() >= self.timeout || self.limits.is_under_pressure() {
+            ready!(timer.next_check.as_mut().poll(context));
+            if timer.started_at.elapsed() >= self.timeout || self.limits.is_under_pressure() {
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the client has stalled"));
             }
-            running.next_check.as_mut().reset(Instant::now() + TIMEOUT_UNDER_PRESSURE);
+            timer.next_check.as_mut().reset(Instant::now() + TIMEOUT_UNDER_PRESSURE);
         }
     }
 }
@@ -77,8 +77,8 @@ pub(super) struct WriteTimeoutStream<S> {
 }
 
 impl<S: Unpin> WriteTimeoutStream<S> {
-    pub(super) fn new(stream: S, resources: SharedLimits) -> Self {
-        Self { stream, deadline: StallDeadline::new(WRITE_TIMEOUT, resources) }
+    pub(super) fn new(stream: S, limits: SharedLimits) -> Self {
+        Self { stream, deadline: StallDeadline::new(WRITE_TIMEOUT, limits) }
     }
 
     fn poll_with_timeout<T>(
@@ -86,12 +86,12 @@ impl<S: Unpin> WriteTimeoutStream<S> {
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let written = write(Pin::new(&mut self.stream), context);
-        if written.is_pending() {
+        let result = write(Pin::new(&mut self.stream), context);
+        if result.is_pending() {
             return self.deadline.poll_expired(context).map(Err);
         }
         self.deadline.timer = None;
-        written
+        result
     }
 }
 
@@ -144,15 +144,11 @@ pub(super) struct ReadTimeoutBody {
 }
 
 impl ReadTimeoutBody {
-    /// Sets `timed_out` on a timeout, because handlers do not distinguish the errors of a body.
-    pub(super) fn new(body: Body, resources: SharedLimits, timed_out: Arc<AtomicBool>) -> Self {
-        let received = resources.memory_budget.charge(0);
-        Self {
-            body,
-            deadline: StallDeadline::new(BODY_TIMEOUT, resources),
-            received_charge: received,
-            timed_out,
-        }
+    /// Wraps `body` in a timeout. On a timeout, `timed_out` is set, because handlers do not distinguish one
+    /// body error from another.
+    pub(super) fn new(body: Body, limits: SharedLimits, timed_out: Arc<AtomicBool>) -> Self {
+        let received_charge = limits.memory_budget.charge(0);
+        Self { body, deadline: StallDeadline::new(BODY_TIMEOUT, limits), received_charge, timed_out }
     }
 }
 
@@ -192,55 +188,55 @@ mod tests {
 
     use super::*;
 
-    fn limits() -> SharedLimits {
+    fn test_limits() -> SharedLimits {
         SharedLimits {
             connection_limiter: ConnectionLimiter::new(8),
             memory_budget: MemoryBudget::new(1_000),
         }
     }
 
-    /// How many seconds a write to a client that never reads takes to fail.
-    async fn seconds_until_write_fails(resources: &SharedLimits) -> u64 {
+    /// Returns how many seconds it takes for a write to fail if the client never reads.
+    async fn seconds_until_write_fails(limits: &SharedLimits) -> u64 {
         let (server, _client) = duplex(1);
-        let start = Instant::now();
-        let error = WriteTimeoutStream::new(server, resources.clone()).write_all(b"ab").await.unwrap_err();
+        let started_at = Instant::now();
+        let error = WriteTimeoutStream::new(server, limits.clone()).write_all(b"ab").await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        start.elapsed().as_secs()
+        started_at.elapsed().as_secs()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_never_reads_is_dropped_sooner_if_memory_is_scarce() {
-        let resources = limits();
-        assert_eq!(seconds_until_write_fails(&resources).await, WRITE_TIMEOUT.as_secs());
-        let _others = resources.memory_budget.charge(1_001);
-        assert_eq!(seconds_until_write_fails(&resources).await, TIMEOUT_UNDER_PRESSURE.as_secs());
+    async fn stalled_write_times_out_sooner_under_memory_pressure() {
+        let limits = test_limits();
+        assert_eq!(seconds_until_write_fails(&limits).await, WRITE_TIMEOUT.as_secs());
+        let _other_clients_charge = limits.memory_budget.charge(1_001);
+        assert_eq!(seconds_until_write_fails(&limits).await, TIMEOUT_UNDER_PRESSURE.as_secs());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_reads_slowly_is_kept() {
+    async fn write_to_a_slow_reader_does_not_time_out() {
         let (server, mut client) = duplex(1);
         tokio::spawn(async move {
             while client.read_u8().await.is_ok() {
                 sleep(WRITE_TIMEOUT / 2).await;
             }
         });
-        WriteTimeoutStream::new(server, limits()).write_all(&[0; 10]).await.expect("it makes progress");
+        WriteTimeoutStream::new(server, test_limits()).write_all(&[0; 10]).await.expect("it makes progress");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_trickles_in_times_out() {
-        let trickle = stream::unfold((), |()| async {
+    async fn slow_request_body_times_out() {
+        let slow_stream = stream::unfold((), |()| async {
             sleep(Duration::from_millis(700)).await;
             Some((Ok::<_, io::Error>("x"), ()))
         });
-        let resources = limits();
+        let limits = test_limits();
         let timed_out = Arc::new(AtomicBool::new(false));
         let body =
-            ReadTimeoutBody::new(Body::from_stream(trickle), resources.clone(), Arc::clone(&timed_out));
-        let start = Instant::now();
+            ReadTimeoutBody::new(Body::from_stream(slow_stream), limits.clone(), Arc::clone(&timed_out));
+        let started_at = Instant::now();
         assert!(to_bytes(Body::new(body), 1_000).await.is_err());
         assert!(timed_out.load(Relaxed));
-        assert_eq!(start.elapsed().as_secs(), BODY_TIMEOUT.as_secs());
-        assert_eq!(resources.memory_budget.used_bytes(), 0);
+        assert_eq!(started_at.elapsed().as_secs(), BODY_TIMEOUT.as_secs());
+        assert_eq!(limits.memory_budget.used_bytes(), 0);
     }
 }

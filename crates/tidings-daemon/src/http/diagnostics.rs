@@ -1,4 +1,5 @@
-//! Answers to "why" and "who sees what": the history of a node, and the views of all nodes.
+//! Handlers for two diagnostic routes: the history of one node's state changes, and each node's view of the
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::extract::State;
-use tidings::{ClusterViews, MemberState, NodeName, NodeView};
+use tidings::{ClusterViews, NodeName, NodeView};
 use tidings_api::body;
 use tidings_api::time::timestamp_now;
 use tidings_api::timeline::NodeChangeBody;
@@ -17,71 +18,71 @@ use crate::http::problem::Problem;
 use crate::http::state::AppState;
 use crate::http::views_cache::CachedViews;
 
-/// How long nodes have to answer.
+/// How long to wait for other nodes to report their views.
 const VIEWS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Whoever asks within this time gets the same answer, so that many who look cost as much as one.
+/// How long collected views are reused, so that many clients cost the cluster no more than one.
 const VIEWS_CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// `GET /v1/views`.
-pub(super) async fn get_views(State(desk): State<Arc<AppState>>) -> Result<Json<ClusterViewsBody>, Problem> {
-    // Others who ask meanwhile wait for this answer.
-    let mut last = desk.views_cache.0.lock().await;
-    let known = desk.node.members().await?.into_iter();
-    let known: Vec<_> = known.map(|one| (one.name, one.generation, one.standing)).collect();
-    // Views from before a change would contradict what this agent has already told of it.
-    if let Some(last) = &*last
-        && last.collected_at.elapsed() < VIEWS_CACHE_TTL
-        && last.member_states == known
+/// Handles `GET /v1/views`: asks all nodes for their view of the cluster, or returns a recent result from the
+/// cache.
+pub(super) async fn get_views(State(state): State<Arc<AppState>>) -> Result<Json<ClusterViewsBody>, Problem> {
+    // Concurrent requests wait on this lock and then share the result.
+    let mut cache = state.views_cache.0.lock().await;
+    let members = state.node.members().await?.into_iter();
+    let member_states: Vec<_> =
+        members.map(|member| (member.name, member.generation, member.standing)).collect();
+    // Views from before a membership change would contradict what this agent has already reported.
+    if let Some(cached) = &*cache
+        && cached.collected_at.elapsed() < VIEWS_CACHE_TTL
+        && cached.member_states == member_states
     {
-        return Ok(Json(ClusterViewsBody::clone(&last.views)));
+        return Ok(Json(ClusterViewsBody::clone(&cached.views)));
     }
-    let views = Arc::new(collect_views(&desk).await?);
-    *last =
-        Some(CachedViews { collected_at: Instant::now(), member_states: known, views: Arc::clone(&views) });
+    let views = Arc::new(collect_views(&state).await?);
+    *cache = Some(CachedViews { collected_at: Instant::now(), member_states, views: Arc::clone(&views) });
     Ok(Json(ClusterViewsBody::clone(&views)))
 }
 
-async fn collect_views(desk: &AppState) -> Result<ClusterViewsBody, tidings::Error> {
-    let ClusterViews { views, silent, older, .. } = desk.node.query_views(VIEWS_TIMEOUT).await?;
-    let unasked = |state: &str| {
-        let state = state.to_owned();
+async fn collect_views(state: &AppState) -> Result<ClusterViewsBody, tidings::Error> {
+    let ClusterViews { views, silent, older, .. } = state.node.query_views(VIEWS_TIMEOUT).await?;
+    let unanswered_view = |view_state: &str| {
+        let view_state = view_state.to_owned();
         move |name: NodeName| NodeViewBody {
             name: name.to_string(),
-            state: state.clone(),
+            state: view_state.clone(),
             ..NodeViewBody::default()
         }
     };
     let mut nodes: Vec<_> = views.iter().map(to_node_view).collect();
-    nodes.extend(silent.into_iter().map(unasked("silent")));
-    nodes.extend(older.into_iter().map(unasked("older")));
+    nodes.extend(silent.into_iter().map(unanswered_view("silent")));
+    nodes.extend(older.into_iter().map(unanswered_view("older")));
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(ClusterViewsBody { at: timestamp_now(), asker: desk.node.name().to_string(), nodes })
+    Ok(ClusterViewsBody { at: timestamp_now(), asker: state.node.name().to_string(), nodes })
 }
 
 fn to_node_view(view: &NodeView) -> NodeViewBody {
-    let state = |state: MemberState| body::MemberStateBody::from(state);
     NodeViewBody {
         name: view.node.to_string(),
         state: "answered".to_owned(),
         agrees: Some(view.agrees),
-        behind: view.behind.iter().map(|(owner, by)| (owner.to_string(), *by)).collect(),
+        behind: view.behind.iter().map(|(owner, lag)| (owner.to_string(), *lag)).collect(),
         not_live: view
             .not_live
             .iter()
-            .map(|(node, of)| (node.to_string(), state(*of)))
+            .map(|(node, member_state)| (node.to_string(), body::MemberStateBody::from(*member_state)))
             .collect::<BTreeMap<_, _>>(),
     }
 }
 
-/// `GET /v1/members/{name}/history`.
+/// Handles `GET /v1/members/{name}/history`: returns the recorded state changes of one node.
 pub(super) async fn get_member_history(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     PathParams(name): PathParams<String>,
 ) -> Result<Json<Vec<NodeChangeBody>>, Problem> {
-    let name = if name == extract::SELF_ALIAS { desk.node.name().to_string() } else { name };
-    let changes = desk.event_log.timeline().await.node_history(&name);
-    if changes.is_empty() && desk.node.state(&name).await?.is_none() {
-        return Err(desk.node_not_found(&name).await);
+    let name = if name == extract::SELF_ALIAS { state.node.name().to_string() } else { name };
+    let changes = state.event_log.timeline().await.node_history(&name);
+    if changes.is_empty() && state.node.state(&name).await?.is_none() {
+        return Err(state.node_not_found(&name).await);
     }
     Ok(Json(changes))
 }

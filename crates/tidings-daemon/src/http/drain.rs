@@ -1,4 +1,5 @@
-//! `POST /v1/services/{name}/{id}/drain`: takes an instance of this node out of service, and says who knows it.
+//! Handles `POST /v1/services/{name}/{id}/drain`, which takes a local instance out of service and reports
+//! which nodes have confirmed that.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,46 +20,48 @@ use crate::http::problem::{Problem, ProblemKind};
 use crate::http::services::{instance_not_found, parse_label};
 use crate::http::state::AppState;
 
-/// How long nodes have to answer by default.
+/// The default time to wait for other nodes to confirm the drain.
 const DEFAULT_WAIT: Duration = Duration::from_secs(10);
 
-/// `?wait=10s`.
+/// The query parameters of a drain request, for example `?wait=10s`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DrainParams {
-    /// How long nodes have to answer, as `500ms` or `1m`: `10s` by default, and an hour at most.
+    /// How long to wait for other nodes to confirm the drain, for example `500ms` or `1m`. The default is
+    /// `10s`, and the maximum is one hour.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
 }
 
 pub(super) async fn drain_instance(
-    State(desk): State<Arc<AppState>>,
-    PathParams((name, id)): PathParams<(String, String)>,
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Json<DrainResultBody>, Problem> {
-    let bad = |detail| Problem::new(ProblemKind::BadRequest, detail, "say it as ?wait=10s: an hour at most");
-    let Query(DrainParams { wait }) =
-        Query::<DrainParams>::try_from_uri(&normalize_flags(&uri)).map_err(|error| bad(error.body_text()))?;
+    let bad_request =
+        |detail| Problem::new(ProblemKind::BadRequest, detail, "say it as ?wait=10s: an hour at most");
+    let Query(DrainParams { wait }) = Query::<DrainParams>::try_from_uri(&normalize_flags(&uri))
+        .map_err(|error| bad_request(error.body_text()))?;
     let wait = wait.unwrap_or(DEFAULT_WAIT);
     if wait > MAX_WAIT {
-        return Err(bad("answers are waited for no longer than an hour".to_owned()));
+        return Err(bad_request("answers are waited for no longer than an hour".to_owned()));
     }
-    let name = parse_label(&name)?;
+    let service = parse_label(&service)?;
     let id = parse_label(&id)?;
-    let begun = Instant::now();
-    let Some(drained) = desk.registry.drain(&name, &id, wait).await? else {
-        return Err(instance_not_found(&desk, &name, &id).await);
+    let started_at = Instant::now();
+    let Some(report) = state.registry.drain(&service, &id, wait).await? else {
+        return Err(instance_not_found(&state, &service, &id).await);
     };
-    let DrainReport { known_by, silent, older, .. } = drained;
-    let names = |nodes: Vec<NodeName>| nodes.iter().map(ToString::to_string).collect();
+    let DrainReport { known_by, silent, older, .. } = report;
+    let to_strings = |nodes: Vec<NodeName>| nodes.iter().map(ToString::to_string).collect();
     Ok(Json(DrainResultBody {
-        service: name.to_string(),
+        service: service.to_string(),
         id: id.to_string(),
-        node: desk.node.name().to_string(),
+        node: state.node.name().to_string(),
         known_by: known_by.len(),
-        silent: names(silent),
-        older: names(older),
-        took_ms: saturating_millis(begun.elapsed()),
+        silent: to_strings(silent),
+        older: to_strings(older),
+        took_ms: saturating_millis(started_at.elapsed()),
     }))
 }

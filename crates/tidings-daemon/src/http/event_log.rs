@@ -1,4 +1,8 @@
-//! The changes that the node has noticed, kept for the readers of `/v1/events`.
+//! Records the node's events for the HTTP API.
+//!
+//! One task reads the node's event stream. It serialises each event into a ring buffer for the readers of
+//! `/v1/events`, updates the timeline, and notes when each key was last written. New readers, and readers
+//! that have fallen behind, get a snapshot of the state first.
 
 pub(super) mod frame;
 mod last_writes;
@@ -25,25 +29,27 @@ use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem::Problem;
 use crate::timeline::Timeline;
 
-/// The changes that a node notices, kept for readers. A task takes them in, so they can lag behind the node. Whatever
-/// answers from them has to call `catch_up` first.
+/// The node's recent events, and the data derived from them. A background task ingests the events, so the log
+/// can lag behind the node. Code that answers a request from the log must call `catch_up` first.
 pub struct EventLog {
     pub(super) node: Node,
-    /// The beginning of all ids of this run of the agent. The ids of other runs begin differently.
+    /// The prefix of all event IDs in this run of the agent. It differs between runs, so that IDs from
+    /// another run are recognised.
     id_prefix: String,
     ring: Mutex<EventRing>,
-    /// The number of the last change in the ring. The channel ends with the node.
+    /// The sequence number of the last event in the ring. The channel closes when the node stops.
     pub(super) last_seq: watch::Receiver<u64>,
-    /// What the snapshots of all readers share. The lock also ensures that only one full copy of the state is in transit.
+    /// The chunks that the snapshots of all readers share. The lock also ensures that only one full copy of
+    /// the state is in transit.
     snapshot_chunks: tokio::sync::Mutex<SharedChunks>,
-    /// The last write of each key.
+    /// The last write of each key, used to detect renewals and to report when a write arrived.
     last_writes: Mutex<LastWrites>,
     pub(super) timeline: Arc<Timeline>,
 }
 
-/// The state at one moment.
+/// The state of all nodes at one moment, as a list of events.
 pub(crate) struct StateSnapshot {
-    /// The number of the last change in it.
+    /// The sequence number of the last event that the snapshot includes.
     pub(super) seq: u64,
     taken_at: WallClock,
     generation: u64,
@@ -51,62 +57,64 @@ pub(crate) struct StateSnapshot {
 }
 
 impl EventLog {
-    /// Starts a task that gathers the changes that `node` notices, until it stops.
+    /// Creates the log, and spawns a task that ingests the events of `node` until the node stops.
     ///
-    /// An earlier run of the agent may have saved changes of nodes in `data_dir`.
+    /// The timeline restores any membership changes that an earlier run of the agent saved in `data_dir`.
     pub async fn spawn(node: &Node, data_dir: Option<&Path>) -> Result<Arc<Self>, tidings::Error> {
-        let (news, fill) = Self::new(node, data_dir).await?;
+        let (event_log, ingest_task) = Self::new(node, data_dir).await?;
         // This task ends when the node stops, so nothing else has to end it.
-        tokio::spawn(fill);
-        Ok(news)
+        tokio::spawn(ingest_task);
+        Ok(event_log)
     }
 
-    /// The present state of `node`, and the future that takes in its changes.
+    /// Creates the log from the current state of `node`. Also returns the future that ingests later events,
+    /// which the caller must run.
     pub(super) async fn new(
         node: &Node,
         data_dir: Option<&Path>,
     ) -> Result<(Arc<Self>, impl Future<Output = ()> + use<>), tidings::Error> {
         let mut watch = node.watch("").await?;
         let state = watch.take_state();
-        let values = Mutex::new(LastWrites::from_state(&state));
+        let last_writes = Mutex::new(LastWrites::from_state(&state));
         let timeline = Timeline::start(node, &state, data_dir).await;
-        let (told, last) = watch::channel(watch.position());
-        let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-        let news = Arc::new(Self {
+        let (last_seq_sender, last_seq) = watch::channel(watch.position());
+        let start_nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let event_log = Arc::new(Self {
             node: node.clone(),
-            id_prefix: format!("{nanos:x}"),
+            id_prefix: format!("{start_nanos:x}"),
             ring: Mutex::new(EventRing::new(watch.position())),
-            last_seq: last,
+            last_seq,
             snapshot_chunks: tokio::sync::Mutex::default(),
-            last_writes: values,
+            last_writes,
             timeline,
         });
-        Ok((Arc::clone(&news), news.ingest_events(watch, told)))
+        Ok((Arc::clone(&event_log), event_log.ingest_events(watch, last_seq_sender)))
     }
 
-    async fn ingest_events(self: Arc<Self>, mut watch: Watch, told: watch::Sender<u64>) {
+    async fn ingest_events(self: Arc<Self>, mut watch: Watch, last_seq_sender: watch::Sender<u64>) {
         while let Some(notice) = watch.next().await {
             match notice {
                 Notice::Event(event) => {
-                    let last = self.lock_ring().last_seq();
+                    let previous_seq = self.lock_ring().last_seq();
                     let seq = watch.position();
                     let is_renewal = lock(&self.last_writes).apply_event(&event);
-                    if seq == last + 1 {
-                        // Whoever gets the event finds the change in the timeline.
+                    if seq == previous_seq + 1 {
+                        // The timeline is updated first, so that a client that receives the event also finds
+                        // it in the timeline.
                         self.timeline.on_event(&self.node, &event).await;
                         let mut body = EventBody::new(seq, &event);
                         body.changed = is_renewal.then_some(false);
                         let frame = SseFrame::event(&self.event_id(seq), &body);
                         self.lock_ring().push(RingEntry { key: body.key, frame });
                     } else {
-                        // Changes were missed, and the state came anew. So the ring begins anew, too, and readers that
-                        // are behind get the state.
+                        // Events were missed, and the watch has restarted with a full state. The ring is
+                        // reset, so that readers that are behind get a snapshot.
                         let state = [vec![event], watch.take_state()].concat();
                         *lock(&self.last_writes) = LastWrites::from_state(&state);
                         self.timeline.apply_snapshot(&self.node, &state).await;
                         self.lock_ring().reset_after(seq);
                     }
-                    told.send_replace(seq);
+                    last_seq_sender.send_replace(seq);
                 }
                 Notice::Gap { missed } => {
                     tracing::warn!(missed, "events were missed: the agent is overloaded");
@@ -115,54 +123,57 @@ impl EventLog {
         }
     }
 
-    /// Waits until all changes are taken in that the node has had so far, for [`CATCH_UP_TIMEOUT`] at most.
+    /// Waits until the log has ingested all events that the node has emitted so far, for at most
+    /// [`CATCH_UP_TIMEOUT`].
     pub(super) async fn catch_up(&self) {
         let caught_up = async {
             let position = self.node.event_position().await.ok()?;
-            self.last_seq.clone().wait_for(|last| *last >= position).await.ok().map(drop)
+            self.last_seq.clone().wait_for(|last_seq| *last_seq >= position).await.ok().map(drop)
         };
-        // If the node is overloaded or has stopped, what is known so far is the answer.
+        // If the node is overloaded or has stopped, the request is answered from what the log has so far.
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await;
     }
 
-    /// Adds to keys when this agent learned of them.
+    /// Sets the `at` field of each entry to the time at which this agent received the write, if that is
+    /// known.
     pub(crate) async fn add_receive_times<'a>(
         &self,
         entries: impl IntoIterator<Item = &'a mut KeyEntryBody>,
     ) {
         self.catch_up().await;
-        let values = lock(&self.last_writes);
+        let last_writes = lock(&self.last_writes);
         for entry in entries {
-            entry.at = values.received_at(&entry.owner, &entry.key, entry.version).map(format_timestamp);
+            entry.at = last_writes.received_at(&entry.owner, &entry.key, entry.version).map(format_timestamp);
         }
     }
 
-    /// What changed lately, with all that earlier answers of the node showed.
+    /// Returns the timeline after catching up, so that it includes every change that earlier responses have
+    /// shown.
     pub(crate) async fn timeline(&self) -> &Timeline {
         self.catch_up().await;
         &self.timeline
     }
 
-    /// Tells the timeline that the node has joined its cluster.
+    /// Records in the timeline that the node has joined its cluster.
     pub fn mark_joined(&self) {
         self.timeline.mark_joined();
     }
 
-    /// Returns once the timeline is saved, after the node has stopped.
+    /// Waits until the timeline has been saved after the node has stopped.
     pub(crate) async fn wait_until_saved(&self) {
         self.timeline.wait_until_saved().await;
     }
 
-    /// The present state.
+    /// Takes a snapshot of the current state of all nodes.
     pub(super) async fn state_snapshot(&self) -> Result<StateSnapshot, tidings::Error> {
         let mut watch = self.node.watch("").await?;
         let events = watch.take_state();
-        let at = events.first().map_or(WallClock::default(), |event| event.at);
+        let taken_at = events.first().map_or(WallClock::default(), |event| event.at);
         let generation = self.node.generation().await?.0;
-        Ok(StateSnapshot { seq: watch.position(), taken_at: at, generation, events })
+        Ok(StateSnapshot { seq: watch.position(), taken_at, generation, events })
     }
 
-    /// The present state for a reader of the keys under `prefix`. Waits while `budget` is exceeded.
+    /// Builds the initial state for a reader of the keys under `prefix`. Waits while `budget` is exceeded.
     pub(super) async fn initial_state(
         &self,
         prefix: &str,
@@ -176,12 +187,12 @@ impl EventLog {
                 break chunks;
             }
         };
-        let StateSnapshot { seq, taken_at: at, generation, mut events } = self.state_snapshot().await?;
+        let StateSnapshot { seq, taken_at, generation, mut events } = self.state_snapshot().await?;
         events.retain(|event| event_key(event).is_none_or(|key| key.as_str().starts_with(prefix)));
         Ok(InitialState {
             gap_frame: None,
             seq,
-            taken_at: at,
+            taken_at,
             generation,
             snapshot: chunks.build_snapshot(&events, budget),
         })
@@ -191,17 +202,18 @@ impl EventLog {
         format!("{}-{seq}", self.id_prefix)
     }
 
-    /// The id of all events of the state. A reader that connects again with it gets the whole state.
+    /// Returns the ID that all snapshot events carry. A reader that reconnects with this ID gets the whole
+    /// snapshot again.
     pub(super) fn snapshot_event_id(&self) -> String {
         format!("{}-begun", self.id_prefix)
     }
 
-    /// The number in an id, if this run of the agent gave it.
+    /// Returns the sequence number in an event ID, or `None` if this run of the agent did not issue the ID.
     pub(super) async fn parse_event_id(&self, id: &str) -> Option<u64> {
-        let (start, seq) = id.rsplit_once('-')?;
+        let (id_prefix, seq) = id.rsplit_once('-')?;
         let seq = seq.parse().ok()?;
         self.catch_up().await;
-        (start == self.id_prefix && seq <= *self.last_seq.borrow()).then_some(seq)
+        (id_prefix == self.id_prefix && seq <= *self.last_seq.borrow()).then_some(seq)
     }
 
     pub(super) fn lock_ring(&self) -> MutexGuard<'_, EventRing> {
@@ -213,13 +225,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nobody panics while holding it")
 }
 
-/// How long an answer waits for changes that the node has had, and that are not taken in yet.
+/// The maximum time that a request waits for the log to ingest the node's pending events.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The state, for a reader that does not have it yet.
+/// The snapshot that a reader is sent before it follows the ring, with the data for the closing `synced`
+/// event.
 pub(super) struct InitialState {
     pub(super) gap_frame: Option<SseFrame>,
-    /// The number of the last change in the state.
+    /// The sequence number of the last event that the snapshot includes.
     pub(super) seq: u64,
     pub(super) taken_at: WallClock,
     pub(super) generation: u64,

@@ -1,8 +1,9 @@
-//! `GET /v1/events`: the state of all nodes and then each change, as server-sent events (SSE).
+//! Handles `GET /v1/events`, which streams the state of all nodes and then each change as server-sent events
+//! (SSE).
 //!
-//! One task writes out each change once, and puts it into a ring that all readers share. A reader keeps only its place
-//! in the ring, so no other reader waits for a slow one. The state that comes first is shared as well (see `snapshot`),
-//! and is serialized event by event, as fast as the reader takes it.
+//! One task serialises each change once, into a ring buffer that all readers share. A reader keeps only its
+//! position in the ring, so a slow reader delays no other. The initial state is shared as well (see
+//! `event_log::snapshot`), and is serialised event by event, as fast as the reader consumes it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,17 +26,18 @@ use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
-/// Which events to read.
+/// The query parameters that filter an event stream.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct EventFilter {
-    /// Leaves out keys that begin otherwise. Changes of nodes are always sent.
+    /// A key prefix. Events for keys that do not start with it are omitted; membership events are always
+    /// sent.
     #[serde(default)]
     prefix: String,
 }
 
-/// Answers the route.
+/// Handles `GET /v1/events`. A client resumes an earlier stream by sending the `Last-Event-ID` header.
 pub(crate) async fn stream_events(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     Extension(budget): Extension<Arc<MemoryBudget>>,
     uri: Uri,
     headers: HeaderMap,
@@ -43,105 +45,109 @@ pub(crate) async fn stream_events(
     let Query(EventFilter { prefix }) = Query::try_from_uri(&uri).map_err(|error| {
         Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?prefix=TEXT, or without")
     })?;
-    let seat = Arc::clone(&desk.reader_permits)
+    let permit = Arc::clone(&state.reader_permits)
         .try_acquire_owned()
-        .map_err(|_| Problem::too_many_readers(desk.max_readers))?;
+        .map_err(|_| Problem::too_many_readers(state.max_readers))?;
     Ok(frame::sse_response(
-        EventStreamReader::new(desk, budget, seat, prefix, headers.get("last-event-id")).await?,
+        EventStreamReader::new(state, budget, permit, prefix, headers.get("last-event-id")).await?,
     ))
 }
 
-/// A reader of events.
+/// The state of one client's event stream.
 struct EventStreamReader {
     state: Arc<AppState>,
     event_log: Arc<EventLog>,
     budget: Arc<MemoryBudget>,
     _reader_permit: OwnedSemaphorePermit,
     key_prefix: String,
-    /// The number of the last change that it was sent, or that was left out for it.
+    /// The sequence number of the last event that was sent to the client or skipped by its prefix filter.
     cursor_seq: u64,
-    /// The number in the last id that it was sent.
+    /// The sequence number in the last event ID that was sent to the client.
     last_sent_seq: u64,
-    /// What it is sent before it goes on with the ring.
+    /// The snapshot that must be sent before events from the ring, or `None` if there is nothing left of it
+    /// to send.
     initial_state: Option<InitialState>,
-    /// Whether it has the state from another agent, or from before this one started anew, and this one has not come to
-    /// its cluster yet. Until then it keeps what it has, which is more than this agent knows.
+    /// Whether the stream is held back until this node is ready. This applies to a client that got its state
+    /// from another agent or an earlier run of this one: until this node has joined, the client knows more
+    /// than the node does.
     is_waiting_for_join: bool,
 }
 
 impl EventStreamReader {
-    /// A reader that goes on after the id `after`, if there is one.
+    /// Creates a reader that resumes after `last_event_id`, or starts with a snapshot if there is no usable
+    /// ID.
     async fn new(
-        desk: Arc<AppState>,
+        state: Arc<AppState>,
         budget: Arc<MemoryBudget>,
-        seat: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
         prefix: String,
-        after: Option<&axum::http::HeaderValue>,
+        last_event_id: Option<&axum::http::HeaderValue>,
     ) -> Result<Self, Problem> {
-        let news = Arc::clone(&desk.event_log);
-        let seq = match after.and_then(|id| id.to_str().ok()) {
-            Some(id) => news.parse_event_id(id).await,
+        let event_log = Arc::clone(&state.event_log);
+        let seq = match last_event_id.and_then(|id| id.to_str().ok()) {
+            Some(id) => event_log.parse_event_id(id).await,
             None => None,
         };
-        let is_ahead = after.is_some() && seq.is_none() && !desk.is_ready().await?;
-        let from = seq.unwrap_or_default();
+        let is_waiting_for_join = last_event_id.is_some() && seq.is_none() && !state.is_ready().await?;
+        let start_seq = seq.unwrap_or_default();
         let mut reader = Self {
-            state: desk,
-            event_log: news,
+            state,
+            event_log,
             budget,
-            _reader_permit: seat,
+            _reader_permit: permit,
             key_prefix: prefix,
-            cursor_seq: from,
-            last_sent_seq: from,
+            cursor_seq: start_seq,
+            last_sent_seq: start_seq,
             initial_state: None,
-            is_waiting_for_join: is_ahead,
+            is_waiting_for_join,
         };
-        match (after, seq) {
+        match (last_event_id, seq) {
             (None, _) => reader.restart_from_snapshot(None).await?,
-            (Some(_), None) if !is_ahead => reader.restart_from_snapshot(Some(None)).await?,
-            // If the next change is no longer in the ring, the first read shows that.
+            (Some(_), None) if !is_waiting_for_join => reader.restart_from_snapshot(Some(None)).await?,
+            // If the next event is no longer in the ring, the first read detects that.
             (Some(_), _) => {}
         }
         Ok(reader)
     }
 
-    /// Begins with the present state. `gap` is there if the reader missed changes. It has the number of the last change
-    /// that the reader knows, if that is known.
+    /// Restarts the stream from a snapshot of the current state. `gap` is `Some` if the client missed events,
+    /// and then holds the sequence number of the client's last event, if that is known.
     async fn restart_from_snapshot(&mut self, gap: Option<Option<u64>>) -> Result<(), Problem> {
-        let prelude = self.event_log.initial_state(&self.key_prefix, &self.budget).await?;
-        let InitialState { seq, taken_at: at, generation, .. } = prelude;
-        let gap = gap.map(|from| {
-            let missed = from.map(|from| seq.saturating_sub(from));
+        let initial_state = self.event_log.initial_state(&self.key_prefix, &self.budget).await?;
+        let InitialState { seq, taken_at, generation, .. } = initial_state;
+        let gap_frame = gap.map(|last_known_seq| {
+            let missed = last_known_seq.map(|last_known_seq| seq.saturating_sub(last_known_seq));
             let node = self.event_log.node.name().as_str();
             SseFrame::event(
                 &self.event_log.snapshot_event_id(),
-                &EventBody::gap(seq, at, node, generation, missed),
+                &EventBody::gap(seq, taken_at, node, generation, missed),
             )
         });
-        self.initial_state = Some(InitialState { gap_frame: gap, ..prelude });
+        self.initial_state = Some(InitialState { gap_frame, ..initial_state });
         Ok(())
     }
 
     fn next_initial_frame(&mut self) -> Option<SseFrame> {
-        let prelude = self.initial_state.as_mut()?;
-        let InitialState { seq, taken_at: at, generation, .. } = *prelude;
-        if let Some(gap) = prelude.gap_frame.take() {
-            Some(gap)
-        } else if let Some(event) = prelude.snapshot.next() {
+        let initial_state = self.initial_state.as_mut()?;
+        let InitialState { seq, taken_at, generation, .. } = *initial_state;
+        if let Some(gap_frame) = initial_state.gap_frame.take() {
+            Some(gap_frame)
+        } else if let Some(event) = initial_state.snapshot.next() {
             Some(SseFrame::event(
                 &self.event_log.snapshot_event_id(),
-                &EventBody::new(seq, &Event { at, ..event }),
+                &EventBody::new(seq, &Event { at: taken_at, ..event }),
             ))
         } else {
             self.cursor_seq = seq;
             self.last_sent_seq = seq;
             self.initial_state = None;
-            let synced = EventBody::synced(seq, at, self.event_log.node.name().as_str(), generation);
+            let synced = EventBody::synced(seq, taken_at, self.event_log.node.name().as_str(), generation);
             Some(SseFrame::event(&self.event_log.event_id(seq), &synced))
         }
     }
 
-    /// What is sent while there is no event. The reader is told its place if changes were left out for it.
+    /// Returns the frame to send while there are no events. If the filter has skipped events, the frame
+    /// carries the client's new position.
     fn keep_alive_frame(&mut self) -> SseFrame {
         if self.last_sent_seq == self.cursor_seq {
             return SseFrame::keep_alive_comment();
@@ -155,7 +161,7 @@ impl FrameSource for EventStreamReader {
     async fn next_frame(&mut self) -> Option<SseFrame> {
         if self.is_waiting_for_join {
             if tokio::time::timeout(JOIN_KEEP_ALIVE_INTERVAL, self.state.wait_until_ready()).await.is_err() {
-                // Without an id, so that the client still asks with the one that it has.
+                // The frame has no ID, so that the client still reconnects with the ID that it has.
                 return Some(SseFrame::keep_alive_comment());
             }
             self.is_waiting_for_join = false;
@@ -165,8 +171,8 @@ impl FrameSource for EventStreamReader {
             if let Some(frame) = self.next_initial_frame() {
                 return Some(frame);
             }
-            let read = self.event_log.lock_ring().read_next(&mut self.cursor_seq, &self.key_prefix);
-            match read {
+            let ring_read = self.event_log.lock_ring().read_next(&mut self.cursor_seq, &self.key_prefix);
+            match ring_read {
                 RingRead::Frame(frame) => {
                     self.last_sent_seq = self.cursor_seq;
                     return Some(frame);
@@ -174,10 +180,10 @@ impl FrameSource for EventStreamReader {
                 RingRead::Lagged => self.restart_from_snapshot(Some(Some(self.cursor_seq))).await.ok()?,
                 RingRead::UpToDate => {
                     let seq = self.cursor_seq;
-                    let mut last = self.event_log.last_seq.clone();
-                    let more = last.wait_for(|last| *last > seq);
-                    match tokio::time::timeout(KEEP_ALIVE_INTERVAL, more).await {
-                        Ok(more) => drop(more.ok()?),
+                    let mut last_seq = self.event_log.last_seq.clone();
+                    let next_event = last_seq.wait_for(|last_seq| *last_seq > seq);
+                    match tokio::time::timeout(KEEP_ALIVE_INTERVAL, next_event).await {
+                        Ok(result) => drop(result.ok()?),
                         Err(_) => return Some(self.keep_alive_frame()),
                     }
                 }
@@ -186,5 +192,5 @@ impl FrameSource for EventStreamReader {
     }
 }
 
-/// How long a reader that is ahead waits for a sign that the agent is there.
+/// The interval between keep-alive frames while a stream waits for this node to join.
 const JOIN_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! `GET /v1/exchanges`: with whom this node talked lately. It is noted only while somebody asks.
+//! Handles `GET /v1/exchanges`, which lists this node's recent gossip exchanges. The node records them only
+//! while clients keep requesting the list.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,11 +15,11 @@ use tidings_api::time::format_timestamp;
 use crate::http::problem::Problem;
 use crate::http::state::AppState;
 
-/// An exchange that a node began.
+/// A gossip exchange that a node initiated.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct ExchangeBody {
     from: String,
-    /// The node that it was begun with, if one is known at the address.
+    /// The name of the peer. Absent if no known node has the peer's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     to: Option<String>,
     address: SocketAddr,
@@ -27,11 +28,15 @@ pub struct ExchangeBody {
 }
 
 impl ExchangeBody {
-    /// The body for an exchange of the node `from`. `names` has the nodes at their addresses.
-    pub fn new(from: &str, exchange: &Exchange, names: &BTreeMap<SocketAddr, String>) -> Self {
+    /// Builds the JSON body for an exchange that the node named `initiator` started.
+    pub fn new(
+        initiator: &str,
+        exchange: &Exchange,
+        names_by_address: &BTreeMap<SocketAddr, String>,
+    ) -> Self {
         Self {
-            from: from.to_owned(),
-            to: names.get(&exchange.address).cloned(),
+            from: initiator.to_owned(),
+            to: names_by_address.get(&exchange.address).cloned(),
             address: exchange.address,
             at: format_timestamp(exchange.at),
             answered: exchange.is_answered,
@@ -39,13 +44,16 @@ impl ExchangeBody {
     }
 }
 
-/// Answers the route.
+/// Handles `GET /v1/exchanges`.
 pub(super) async fn list_recent_exchanges(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
 ) -> Result<Json<Vec<ExchangeBody>>, Problem> {
-    let exchanges = desk.node.exchanges().await?;
-    let members = desk.node.members().await?;
-    let names = members.into_iter().map(|member| (member.address, member.name.to_string())).collect();
-    let name = desk.node.name().as_str();
-    Ok(Json(exchanges.iter().map(|exchange| ExchangeBody::new(name, exchange, &names)).collect()))
+    let exchanges = state.node.exchanges().await?;
+    let members = state.node.members().await?;
+    let names_by_address =
+        members.into_iter().map(|member| (member.address, member.name.to_string())).collect();
+    let local_name = state.node.name().as_str();
+    Ok(Json(
+        exchanges.iter().map(|exchange| ExchangeBody::new(local_name, exchange, &names_by_address)).collect(),
+    ))
 }

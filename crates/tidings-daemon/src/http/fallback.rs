@@ -1,4 +1,5 @@
-//! The answers to requests that match no route.
+//! Error responses for requests that reach no handler: an unknown path, an unsupported method, or plain HTTP
+//! on an HTTPS port.
 
 use axum::http::{Method, Uri};
 
@@ -20,5 +21,9 @@ pub(super) async fn route_not_found(uri: Uri) -> Problem {
 
 pub(super) async fn method_not_allowed(method: Method, uri: Uri) -> Problem {
     let fix = "use one of the methods in the header Allow";
-    Problem::new(ProblemKind::NoSuchMethod, format!("{} can't be asked for with {method}", uri.path()), fix)
+    Problem::new(
+        ProblemKind::MethodNotAllowed,
+        format!("{} can't be asked for with {method}", uri.path()),
+        fix,
+    )
 }

@@ -1,4 +1,4 @@
-//! The settings that decide how fast a write should spread.
+//! The gossip settings from which the API estimates how fast a write should spread.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use tidings::RumorSpread;
 
 use crate::config::AgentConfig;
 
-/// How the nodes of the cluster spread news, as far as this one knows: as it does.
+/// The settings that determine how fast updates spread. These are this node's settings; the other nodes are
+/// assumed to use the same.
 #[derive(Debug, Clone, Copy)]
 pub struct GossipTiming {
     pub gossip_interval: Duration,
@@ -17,13 +18,7 @@ pub struct GossipTiming {
 
 impl From<&AgentConfig> for GossipTiming {
     fn from(config: &AgentConfig) -> Self {
-        let &AgentConfig {
-            gossip_interval: interval,
-            fanout,
-            write_batch_delay: hold,
-            rumor_spread: rumors,
-            ..
-        } = config;
-        Self { gossip_interval: interval, fanout, write_batch_delay: hold, rumor_spread: rumors }
+        let &AgentConfig { gossip_interval, fanout, write_batch_delay, rumor_spread, .. } = config;
+        Self { gossip_interval, fanout, write_batch_delay, rumor_spread }
     }
 }

@@ -1,4 +1,5 @@
-//! Routes for the keys that encrypt what goes between nodes.
+//! Handlers for `/v1/keyring`, which list, install, activate and remove the keys that encrypt traffic between
+//! nodes.
 
 use std::sync::Arc;
 
@@ -16,102 +17,103 @@ use crate::http::extract::{PathParams, normalize_flags};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
-/// How many bytes of a key file are read.
+/// The maximum size of a key file in a request body.
 const MAX_KEY_FILE_BYTES: usize = 64 << 10;
 
-/// How to change a key.
+/// The query parameters for activating or removing an encryption key.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct ForceParams {
-    /// Whether to do it even if that locks nodes out.
+    /// Whether to make the change even if it would lock nodes out of the cluster.
     #[serde(default)]
     force: bool,
 }
 
 impl ForceParams {
     fn parse_force_flag(uri: &Uri) -> Result<bool, Problem> {
-        let asked = Query::<Self>::try_from_uri(&normalize_flags(uri)).map(|Query(Self { force })| force);
-        asked.map_err(|error| {
+        let parsed = Query::<Self>::try_from_uri(&normalize_flags(uri)).map(|Query(Self { force })| force);
+        parsed.map_err(|error| {
             Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?force=true, or without")
         })
     }
 }
 
-/// `GET /v1/keyring`.
+/// Handles `GET /v1/keyring`: lists the encryption keys of each node.
 pub(super) async fn list_keyrings(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    member_keyrings(&desk).await.map(Json)
+    member_keyrings(&state).await.map(Json)
 }
 
-/// `PUT /v1/keyring`, with the text of a key file.
+/// Handles `PUT /v1/keyring`: installs the keys from the key file in the body on all nodes.
 pub(super) async fn install_keys(
-    State(desk): State<Arc<AppState>>,
-    Extension(way): Extension<ConnectionKind>,
+    State(state): State<Arc<AppState>>,
+    Extension(connection_kind): Extension<ConnectionKind>,
     body: Body,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    desk.authorize_key_change(way)?;
+    state.authorize_key_change(connection_kind)?;
     let bytes = to_bytes(body, MAX_KEY_FILE_BYTES).await.map_err(|_| {
         let detail = format!("the keys did not arrive whole, or have more than {MAX_KEY_FILE_BYTES} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "send the text of a key file")
     })?;
-    desk.node.install_keys(String::from_utf8_lossy(&bytes)).await?;
-    member_keyrings(&desk).await.map(Json)
+    state.node.install_keys(String::from_utf8_lossy(&bytes)).await?;
+    member_keyrings(&state).await.map(Json)
 }
 
-/// `PUT /v1/keyring/{key}`: all nodes encrypt with this key.
+/// Handles `PUT /v1/keyring/{key}`: makes all nodes encrypt with this key.
 pub(super) async fn use_key(
-    State(desk): State<Arc<AppState>>,
-    Extension(way): Extension<ConnectionKind>,
-    PathParams(key): PathParams<String>,
+    State(state): State<Arc<AppState>>,
+    Extension(connection_kind): Extension<ConnectionKind>,
+    PathParams(fingerprint): PathParams<String>,
     uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    desk.authorize_key_change(way)?;
-    desk.node.use_key(key, ForceParams::parse_force_flag(&uri)?).await?;
-    member_keyrings(&desk).await.map(Json)
+    state.authorize_key_change(connection_kind)?;
+    state.node.use_key(fingerprint, ForceParams::parse_force_flag(&uri)?).await?;
+    member_keyrings(&state).await.map(Json)
 }
 
-/// `DELETE /v1/keyring/{key}`.
+/// Handles `DELETE /v1/keyring/{key}`: removes this key from all nodes.
 pub(super) async fn remove_key(
-    State(desk): State<Arc<AppState>>,
-    Extension(way): Extension<ConnectionKind>,
-    PathParams(key): PathParams<String>,
+    State(state): State<Arc<AppState>>,
+    Extension(connection_kind): Extension<ConnectionKind>,
+    PathParams(fingerprint): PathParams<String>,
     uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    desk.authorize_key_change(way)?;
-    desk.node.remove_key(key, ForceParams::parse_force_flag(&uri)?).await?;
-    member_keyrings(&desk).await.map(Json)
+    state.authorize_key_change(connection_kind)?;
+    state.node.remove_key(fingerprint, ForceParams::parse_force_flag(&uri)?).await?;
+    member_keyrings(&state).await.map(Json)
 }
 
-async fn member_keyrings(desk: &AppState) -> Result<Vec<KeyringBody>, Problem> {
-    let members = desk.node.members().await?;
-    let mut about = desk.node.descriptions().await?;
-    let since = about.get(desk.node.name()).map(|own| own.keys_since);
-    let holder = |Member { name, standing, .. }: Member| {
-        let about = about.remove(&name).unwrap_or_default();
+async fn member_keyrings(state: &AppState) -> Result<Vec<KeyringBody>, Problem> {
+    let members = state.node.members().await?;
+    let mut descriptions = state.node.descriptions().await?;
+    let own_keys_since = descriptions.get(state.node.name()).map(|description| description.keys_since);
+    let to_body = |Member { name, standing: member_state, .. }: Member| {
+        let description = descriptions.remove(&name).unwrap_or_default();
         KeyringBody {
             node: name.to_string(),
-            state: body::MemberStateBody::from(standing),
-            saved: !about.keys_unsaved,
-            // What it says of an earlier change is no news of this one.
-            save_failed: about.keys_save_failed && Some(about.keys_since) == since,
-            keys: about.keys,
+            state: body::MemberStateBody::from(member_state),
+            saved: !description.keys_unsaved,
+            // A failure to save an earlier keyring change says nothing about the latest one.
+            save_failed: description.keys_save_failed && Some(description.keys_since) == own_keys_since,
+            keys: description.keys,
         }
     };
-    Ok(members.into_iter().map(holder).collect())
+    Ok(members.into_iter().map(to_body).collect())
 }
 
 impl AppState {
-    /// Refuses to change keys for a request that others could have sent or read.
-    fn authorize_key_change(&self, way: ConnectionKind) -> Result<(), Problem> {
+    /// Refuses a keyring change if a third party could have sent or read the request.
+    fn authorize_key_change(&self, connection_kind: ConnectionKind) -> Result<(), Problem> {
         let access = self.access();
-        if way == ConnectionKind::PlainRemote {
+        if connection_kind == ConnectionKind::PlainRemote {
             let fix = "ask on the agent's own machine, over HTTPS, or over the Unix socket";
-            return Err(Problem::new(ProblemKind::Refused, "keys don't travel over plain HTTP", fix));
+            return Err(Problem::new(ProblemKind::WriteRefused, "keys don't travel over plain HTTP", fix));
         }
-        if way != ConnectionKind::UnixSocket && access.is_exposed_without_token(&self.api_address) {
+        if connection_kind != ConnectionKind::UnixSocket && access.is_exposed_without_token(&self.api_address)
+        {
             let fix = "ask for a token (api_token_file), or use the Unix socket";
             let detail = "other machines can use this API without a token, so it changes no keys";
-            return Err(Problem::new(ProblemKind::Refused, detail, fix));
+            return Err(Problem::new(ProblemKind::WriteRefused, detail, fix));
         }
         Ok(())
     }

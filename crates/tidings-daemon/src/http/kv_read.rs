@@ -1,4 +1,5 @@
-//! `GET /v1/kv/{owner}/{key}`: what a key shows, now or once that changes.
+//! Handles `GET /v1/kv/{owner}/{key}`, which returns a key's value, either at once or, as a blocking query,
+//! once it changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,95 +22,99 @@ use crate::http::preconditions::Preconditions;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
-/// `?wait=30s&raw=true`, or one of them.
+/// The query parameters for reading a key, for example `?wait=30s&raw=true`.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct ReadParams {
-    /// How long to wait for another write than that in `If-None-Match`, or, without one, for the key to be there: as
-    /// `30s`, and an hour at most.
+    /// How long to wait for the key to differ from the `ETag` in `If-None-Match` or, without that header, for
+    /// the key to exist. For example `30s`; the maximum is one hour.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
-    /// Whether to answer with the value alone, byte by byte.
+    /// Whether to return only the raw bytes of the value instead of JSON.
     #[serde(default)]
     raw: bool,
 }
 
-/// Answers the route.
+/// Handles `GET /v1/kv/{owner}/{key}`.
 pub(super) async fn get_key(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     headers: HeaderMap,
     uri: Uri,
-    target: KeyPath,
+    key_path: KeyPath,
 ) -> Result<Response, Problem> {
-    let asked = Query::<ReadParams>::try_from_uri(&normalize_flags(&uri));
-    let Query(asked) = asked.map_err(|error| {
+    let params = Query::<ReadParams>::try_from_uri(&normalize_flags(&uri));
+    let Query(params) = params.map_err(|error| {
         let fix = "ask with ?wait=30s (500ms, 1m), ?raw=true, both with & between them, or neither";
         Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
     })?;
-    let wait = asked.wait.unwrap_or_default();
+    let wait = params.wait.unwrap_or_default();
     if wait > MAX_WAIT {
-        let fact = "a change is waited for no longer than an hour";
-        return Err(Problem::new(ProblemKind::BadRequest, fact, "ask with ?wait=1h or less"));
+        let detail = "a change is waited for no longer than an hour";
+        return Err(Problem::new(ProblemKind::BadRequest, detail, "ask with ?wait=1h or less"));
     }
-    let owner = if target.is_owned_by(desk.node.name()) { desk.node.name().as_str() } else { &target.owner };
-    let conditions = Preconditions::from_headers(&headers)?;
-    let Some(found) = wait_for_key_change(&desk, owner, &target.key, &conditions, wait).await? else {
-        return Err(match desk.node.state(owner).await? {
-            Some(_) => desk.key_not_found(owner, &target.key).await,
-            None => desk.node_not_found(owner).await,
+    let owner =
+        if key_path.is_owned_by(state.node.name()) { state.node.name().as_str() } else { &key_path.owner };
+    let preconditions = Preconditions::from_headers(&headers)?;
+    let Some(record) = wait_for_key_change(&state, owner, &key_path.key, &preconditions, wait).await? else {
+        return Err(match state.node.state(owner).await? {
+            Some(_) => state.key_not_found(owner, &key_path.key).await,
+            None => state.node_not_found(owner).await,
         });
     };
-    let tag = [(header::ETAG, ETag(found.stamp()).to_header_value())];
-    // With a time to live, the answer is another one each time, since it says how much of the time is left. Who waits
-    // asks for another write.
-    let is_same = found.lifetime.ttl.is_none() || !wait.is_zero();
-    Ok(if is_same && conditions.is_not_modified(found.stamp()) {
-        (StatusCode::NOT_MODIFIED, tag).into_response()
-    } else if asked.raw {
-        // No browser takes this for a page of the agent.
-        let kind =
+    let etag_header = [(header::ETAG, ETag(record.stamp()).to_header_value())];
+    // The response for a key with a TTL differs every time, because it includes the remaining time. A
+    // blocking query, however, only asks for a newer write.
+    let may_be_not_modified = record.lifetime.ttl.is_none() || !wait.is_zero();
+    Ok(if may_be_not_modified && preconditions.is_not_modified(record.stamp()) {
+        (StatusCode::NOT_MODIFIED, etag_header).into_response()
+    } else if params.raw {
+        // These headers keep a browser from rendering the value as a page of the agent.
+        let content_headers =
             [(header::CONTENT_TYPE, "application/octet-stream"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
-        (tag, kind, found.value.as_bytes().to_vec()).into_response()
+        (etag_header, content_headers, record.value.as_bytes().to_vec()).into_response()
     } else {
-        let mut entry = KeyEntryBody::new(owner, &target.key, &found);
-        desk.event_log.add_receive_times([&mut entry]).await;
-        (tag, Json(entry)).into_response()
+        let mut entry = KeyEntryBody::new(owner, &key_path.key, &record);
+        state.event_log.add_receive_times([&mut entry]).await;
+        (etag_header, Json(entry)).into_response()
     })
 }
 
-/// What a key shows, once the client does not know it, or after `wait`. A client that names no write knows that there is
-/// no key.
+/// Returns the key's record as soon as it differs from what the client has, or after `wait`. A client that
+/// sends no `If-None-Match` is waiting for the key to exist.
 async fn wait_for_key_change(
-    desk: &AppState,
+    state: &AppState,
     owner: &str,
     key: &str,
-    conditions: &Preconditions,
+    preconditions: &Preconditions,
     wait: Duration,
 ) -> Result<Option<KeyRecord>, Problem> {
-    let until = Instant::now() + wait;
-    let mut waiting = None;
+    let deadline = Instant::now() + wait;
+    let mut subscription = None;
     loop {
-        let found = desk.node.get(owner, key).await?;
-        let is_known = found
-            .as_ref()
-            .map_or(conditions.lacks_if_none_match(), |found| conditions.is_not_modified(found.stamp()));
-        if !is_known || Instant::now() >= until {
-            return Ok(found);
+        let record = state.node.get(owner, key).await?;
+        let is_unchanged = match &record {
+            Some(record) => preconditions.is_not_modified(record.stamp()),
+            None => preconditions.lacks_if_none_match(),
+        };
+        if !is_unchanged || Instant::now() >= deadline {
+            return Ok(record);
         }
-        let Some((_, changes)) = &mut waiting else {
-            let seat =
-                desk.reader_permits.try_acquire().map_err(|_| Problem::too_many_readers(desk.max_readers))?;
-            let mut changes = desk.node.watch(key).await?;
+        let Some((_, changes)) = &mut subscription else {
+            let permit = state
+                .reader_permits
+                .try_acquire()
+                .map_err(|_| Problem::too_many_readers(state.max_readers))?;
+            let mut changes = state.node.watch(key).await?;
             changes.take_state();
-            waiting = Some((seat, changes));
-            // The key may have changed before that, so it is read once more.
+            subscription = Some((permit, changes));
+            // The key may have changed before the watch started, so it is read once more.
             continue;
         };
         tokio::select! {
             biased;
-            why = desk.wait_for_shutdown() => return Err(why),
+            problem = state.wait_for_shutdown() => return Err(problem),
             // After a change, and when the time is up, the key is read again.
-            _ = timeout_at(until, changes.next()) => {}
+            _ = timeout_at(deadline, changes.next()) => {}
         }
     }
 }

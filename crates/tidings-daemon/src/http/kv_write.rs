@@ -1,4 +1,7 @@
-//! Writes over HTTP: to the agent's own node, or by asking the owner.
+//! Handles `PUT` and `DELETE` of `/v1/kv/{owner}/{key}`.
+//!
+//! Only its owner can change a key, so a write to another node's key is sent to that node as a request.
+//! `If-Match` and `If-None-Match` make a write a compare-and-set.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,60 +26,63 @@ use crate::http::preconditions::Preconditions;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
-/// The conditions and the options of a write.
+/// The preconditions and options of a write, extracted from the request's headers and query.
 pub(super) struct WriteOptions {
-    /// Which write the key has to show before.
+    /// The conditions that the key's current revision must meet.
     preconditions: Preconditions,
-    /// How long an owner has to answer.
+    /// How long to wait for the key's owner to reply.
     owner_timeout: Duration,
-    /// How long the value stays.
+    /// The value's TTL, and whether the value is ephemeral.
     lifetime: Lifetime,
 }
 
-/// `?wait=10s&ttl=30s&ephemeral=true`, or some of it.
+/// The query parameters for writing a key, for example `?wait=10s&ttl=30s&ephemeral=true`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WriteParams {
-    /// How long another owner has to answer, as `500ms` or `1m`: `10s` by default, and an hour at most.
+    /// How long to wait for the owner's reply if the key belongs to another node, for example `500ms` or
+    /// `1m`. The default is `10s`, and the maximum is one hour.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
-    /// After how long the key expires everywhere, as `30s`: never by default.
+    /// The time after which the key expires on all nodes, for example `30s`. By default the key never
+    /// expires.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     ttl: Option<Duration>,
-    /// Whether the key ends when its owner restarts or leaves.
+    /// Whether the key is deleted when its owner restarts or leaves.
     #[serde(default)]
     ephemeral: bool,
 }
 
-/// How often a write is tried if others write the key at the same time.
+/// The maximum number of attempts at a conditional write while other clients write the same key.
 const MAX_CAS_ATTEMPTS: usize = 5;
 
-/// A full event queue of values up to this size takes 16 MiB.
+/// The value size above which a write waits for the event log to catch up. A full event queue of values up to
+/// this size takes 16 MiB.
 const LARGE_VALUE_BYTES: usize = 4 << 10;
 
-/// How long to wait for the answer of an owner by default.
+/// The default time to wait for the reply of a key's owner.
 const DEFAULT_WAIT: Duration = Duration::from_secs(10);
 
-/// `PUT /v1/kv/{owner}/{key}`.
+/// Handles `PUT /v1/kv/{owner}/{key}`: sets the key to the request body.
 pub(super) async fn put_key(
-    State(desk): State<Arc<AppState>>,
-    target: KeyPath,
-    terms: WriteOptions,
+    State(state): State<Arc<AppState>>,
+    key_path: KeyPath,
+    options: WriteOptions,
     body: Body,
 ) -> Result<WriteResponse, Problem> {
     let value = read_body(body).await?;
     let is_large = value.len() > LARGE_VALUE_BYTES;
-    let written = desk.write_key(target, Some(Value::from(value)), terms).await?;
+    let response = state.write_key(key_path, Some(Value::from(value)), options).await?;
     if is_large {
         // Backpressure: the node queues events by count, so a fast writer could otherwise pile up thousands of values.
-        desk.event_log.catch_up().await;
+        state.event_log.catch_up().await;
     }
-    Ok(written)
+    Ok(response)
 }
 
-/// All of `body`, unless it is too long for any value.
+/// Reads the whole request body. Fails if it is incomplete or exceeds [`MAX_BODY_BYTES`].
 pub(super) async fn read_body(body: Body) -> Result<Bytes, Problem> {
     to_bytes(body, MAX_BODY_BYTES).await.map_err(|_| {
         Problem::new(
@@ -87,13 +93,13 @@ pub(super) async fn read_body(body: Body) -> Result<Bytes, Problem> {
     })
 }
 
-/// `DELETE /v1/kv/{owner}/{key}`.
+/// Handles `DELETE /v1/kv/{owner}/{key}`.
 pub(super) async fn delete_key(
-    State(desk): State<Arc<AppState>>,
-    target: KeyPath,
-    terms: WriteOptions,
+    State(state): State<Arc<AppState>>,
+    key_path: KeyPath,
+    options: WriteOptions,
 ) -> Result<WriteResponse, Problem> {
-    if terms.lifetime != Lifetime::default() {
+    if options.lifetime != Lifetime::default() {
         let fix = "leave ttl and ephemeral out: they are for values";
         return Err(Problem::new(
             ProblemKind::BadRequest,
@@ -101,39 +107,39 @@ pub(super) async fn delete_key(
             fix,
         ));
     }
-    desk.write_key(target, None, terms).await
+    state.write_key(key_path, None, options).await
 }
 
-/// What was written, with the entity tag that it has now.
+/// The response to a successful write: the key's new `ETag` header, and a receipt.
 type WriteResponse = ([(HeaderName, String); 1], Json<WriteReceiptBody>);
 
 impl AppState {
     async fn write_key(
         &self,
-        target: KeyPath,
+        key_path: KeyPath,
         value: Option<Value>,
-        WriteOptions { preconditions: conditions, owner_timeout: wait, lifetime }: WriteOptions,
+        WriteOptions { preconditions, owner_timeout, lifetime }: WriteOptions,
     ) -> Result<WriteResponse, Problem> {
-        let me = self.node.name();
-        let owner = if target.is_owned_by(me) { me.to_string() } else { target.owner };
-        let key = target.key;
-        let asked = match Key::new(&key) {
+        let local_name = self.node.name();
+        let owner = if key_path.is_owned_by(local_name) { local_name.to_string() } else { key_path.owner };
+        let key = key_path.key;
+        let outcome = match Key::new(&key) {
             Ok(key) => {
                 let request = Request { lifetime, ..Request::new(key, value) };
-                self.write_with_preconditions(&conditions, wait, &owner, request).await
+                self.write_with_preconditions(&preconditions, owner_timeout, &owner, request).await
             }
             Err(error) => Err(WriteError::Key(error).into()),
         };
-        match asked {
-            Ok(RequestOutcome::Applied(stamp)) => {
-                let (Generation(generation), Version(version)) = stamp;
+        match outcome {
+            Ok(RequestOutcome::Applied(revision)) => {
+                let (Generation(generation), Version(version)) = revision;
                 Ok((
-                    [(header::ETAG, ETag(stamp).to_header_value())],
+                    [(header::ETAG, ETag(revision).to_header_value())],
                     Json(WriteReceiptBody { owner, key, version, generation }),
                 ))
             }
             Ok(RequestOutcome::NotAllowed) => Err(Problem::new(
-                ProblemKind::Refused,
+                ProblemKind::WriteRefused,
                 format!("{owner} does not allow other nodes to change {key:?}"),
                 format!(
                     "start the agent of {owner} with --allow-requests {key}, or write the key on its machine"
@@ -142,26 +148,28 @@ impl AppState {
             Ok(RequestOutcome::Absent) | Err(Error::Write(WriteError::Absent { .. })) => {
                 Err(self.key_not_found(&owner, &key).await)
             }
-            Ok(RequestOutcome::Refused(why)) => Err(Problem::new(
-                ProblemKind::Refused,
-                format!("{owner} refused the write: {why}"),
+            Ok(RequestOutcome::Refused(reason)) => Err(Problem::new(
+                ProblemKind::WriteRefused,
+                format!("{owner} refused the write: {reason}"),
                 format!("see its health with `tidings status` on the machine of {owner}"),
             )),
             Ok(RequestOutcome::Conflict(current)) => {
-                let fact = match current {
+                let detail = match current {
                     None => format!("{owner} has no {key:?}, and another version was expected"),
-                    Some(stamp) if conditions.single_expected_revision() == Some(Some(ABSENT_REVISION)) => {
-                        format!("{owner} has {key:?} already, at {}", ETag(stamp))
+                    Some(revision)
+                        if preconditions.single_expected_revision() == Some(Some(ABSENT_REVISION)) =>
+                    {
+                        format!("{owner} has {key:?} already, at {}", ETag(revision))
                     }
-                    Some(stamp) => {
+                    Some(revision) => {
                         format!(
                             "{key:?} of {owner} is at {}, and not at the version that was expected",
-                            ETag(stamp)
+                            ETag(revision)
                         )
                     }
                 };
                 let fix = format!("see its present version with `tidings get {owner} {key} -o json`");
-                Err(Problem::new(ProblemKind::Conflict, fact, fix))
+                Err(Problem::new(ProblemKind::RevisionConflict, detail, fix))
             }
             Err(Error::Name(_) | Error::Request(RequestError::UnknownOwner { .. })) => {
                 Err(self.node_not_found(&owner).await)
@@ -172,28 +180,29 @@ impl AppState {
 }
 
 impl AppState {
-    /// Changes a key of `owner` if the conditions hold. If they allow several writes, this reads which one the key
-    /// shows, and asks the owner to change exactly that one. If the key was written meanwhile, it tries again.
+    /// Writes a key of `owner` if the preconditions hold. If they allow more than one revision, reads the
+    /// current revision and asks the owner for a compare-and-set against it, retrying if the key was written
+    /// in between.
     async fn write_with_preconditions(
         &self,
-        conditions: &Preconditions,
-        wait: Duration,
+        preconditions: &Preconditions,
+        owner_timeout: Duration,
         owner: &str,
         request: Request,
     ) -> Result<RequestOutcome, Error> {
-        if let Some(expected) = conditions.single_expected_revision() {
-            return self.node.request_within(wait, owner, Request { expected, ..request }).await;
+        if let Some(expected) = preconditions.single_expected_revision() {
+            return self.node.request_within(owner_timeout, owner, Request { expected, ..request }).await;
         }
-        let found = self.node.get(owner, request.key.as_str()).await?;
-        let mut current = found.map_or(ABSENT_REVISION, |found| found.stamp());
+        let record = self.node.get(owner, request.key.as_str()).await?;
+        let mut current = record.map_or(ABSENT_REVISION, |record| record.stamp());
         for _ in 0..MAX_CAS_ATTEMPTS {
-            if !conditions.are_satisfied_by(current) {
+            if !preconditions.are_satisfied_by(current) {
                 break;
             }
             let request = Request { expected: Some(current), ..request.clone() };
-            let outcome = self.node.request_within(wait, owner, request).await?;
-            let RequestOutcome::Conflict(now) = outcome else { return Ok(outcome) };
-            current = now.unwrap_or(ABSENT_REVISION);
+            let outcome = self.node.request_within(owner_timeout, owner, request).await?;
+            let RequestOutcome::Conflict(actual) = outcome else { return Ok(outcome) };
+            current = actual.unwrap_or(ABSENT_REVISION);
         }
         Ok(RequestOutcome::Conflict(Some(current).filter(|current| *current != ABSENT_REVISION)))
     }
@@ -203,37 +212,39 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let bad = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
+        let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
         let Query(WriteParams { wait, ttl, ephemeral }) = Query::try_from_uri(&normalize_flags(&parts.uri))
             .map_err(|error| {
             let fix = "say it as ?wait=10s, ?ttl=30s (500ms, 1h) or ?ephemeral=true, with & between several";
-            bad(error.body_text(), fix)
+            bad_request(error.body_text(), fix)
         })?;
         if wait.is_some_and(|wait| wait > MAX_WAIT) {
-            return Err(bad(
+            return Err(bad_request(
                 "an answer is waited for no longer than an hour".to_owned(),
                 "ask with ?wait=1h or less",
             ));
         }
-        let conditions = Preconditions::from_headers(&parts.headers)?;
+        let preconditions = Preconditions::from_headers(&parts.headers)?;
         let lifetime = Lifetime { ttl, is_ephemeral: ephemeral };
-        Ok(Self { preconditions: conditions, owner_timeout: wait.unwrap_or(DEFAULT_WAIT), lifetime })
+        Ok(Self { preconditions, owner_timeout: wait.unwrap_or(DEFAULT_WAIT), lifetime })
     }
 }
 
-/// How much of a body is read. Above the limit for values, so that a value a little too large is refused with an answer
-/// and not with a broken connection.
+/// The maximum size of a request body. It is above the limit for values, so that a slightly oversized value
+/// gets an error response instead of a broken connection.
 const MAX_BODY_BYTES: usize = 4 * Value::MAX_LEN;
 
-/// A duration as `10s`.
+/// Deserialises an optional duration from text such as `10s`.
 pub(super) mod humantime_text {
     use std::time::Duration;
 
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer};
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(text: D) -> Result<Option<Duration>, D::Error> {
-        let text = String::deserialize(text)?;
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Duration>, D::Error> {
+        let text = String::deserialize(deserializer)?;
         humantime::parse_duration(&text).map(Some).map_err(D::Error::custom)
     }
 }

@@ -1,4 +1,7 @@
-//! Where the API takes connections: at an address, on a Unix socket, or on both.
+//! Binds the listening sockets of the HTTP API: a TCP address, a Unix socket, or both.
+//!
+//! The Unix socket is accessible only to the agent's user, and its file is removed when the listener is
+//! dropped.
 
 use std::fs::{self, File, Permissions};
 use std::future::pending;
@@ -13,83 +16,86 @@ use tidings::net::bind_tcp;
 use tidings_api::address::{ApiAddress, socket_url};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-/// Where the API takes connections.
+/// The TCP and Unix listeners of an HTTP API, either of which may be absent.
 pub struct Listeners {
     tcp: Option<TcpListener>,
     unix: Option<UnixSocketListener>,
 }
 
-/// A connection that was accepted.
+/// A newly accepted connection, with the peer's address in the case of TCP.
 pub(super) enum AcceptedConnection {
     Tcp(TcpStream, SocketAddr),
     Unix(UnixStream),
 }
 
-/// A Unix socket, whose file goes with it.
+/// A Unix socket listener that removes its socket file when dropped.
 struct UnixSocketListener {
     listener: UnixListener,
     path: PathBuf,
     file_id: FileId,
 }
 
-/// What tells a file from others that had its path: its device and its inode.
+/// The device and inode of a file, which distinguish it from other files that had the same path.
 type FileId = (u64, u64);
 
-/// A place where the API can't be served, and why.
+/// The failure to bind one of the API's addresses.
 pub struct BindError {
     pub address: String,
     pub error: io::Error,
 }
 
 impl Listeners {
-    /// Listens at all places of `served`. Returns these places, too, with the port that was free if port 0 was asked for.
-    pub async fn bind(served: &ApiAddress) -> Result<(Self, ApiAddress), BindError> {
-        let mut served = served.clone();
+    /// Binds the TCP address and Unix socket in `api_address`. Also returns the bound addresses, with the
+    /// actual port if port 0 was requested.
+    pub async fn bind(api_address: &ApiAddress) -> Result<(Self, ApiAddress), BindError> {
+        let mut bound_address = api_address.clone();
         let mut listeners = Self { tcp: None, unix: None };
-        if let Some(address) = &mut served.address {
-            let refused = |error| BindError { address: address.to_string(), error };
-            let listener = bind_tcp(*address).and_then(TcpListener::from_std).map_err(refused)?;
-            *address = listener.local_addr().map_err(refused)?;
+        if let Some(address) = &mut bound_address.address {
+            let bind_error = |error| BindError { address: address.to_string(), error };
+            let listener = bind_tcp(*address).and_then(TcpListener::from_std).map_err(bind_error)?;
+            *address = listener.local_addr().map_err(bind_error)?;
             listeners.tcp = Some(listener);
         }
-        if let Some(path) = &served.unix_socket {
+        if let Some(path) = &bound_address.unix_socket {
             let socket = UnixSocketListener::bind(path)
                 .map_err(|error| BindError { address: socket_url(path), error })?;
             listeners.unix = Some(socket);
         }
-        Ok((listeners, served))
+        Ok((listeners, bound_address))
     }
 
-    /// Waits for the next connection.
+    /// Waits for the next connection on either listener.
     pub(super) async fn accept(&self) -> io::Result<AcceptedConnection> {
-        let network = async {
+        let accept_tcp = async {
             let Some(listener) = &self.tcp else { return pending().await };
             listener.accept().await.map(|(stream, peer)| AcceptedConnection::Tcp(stream, peer))
         };
-        let socket = async {
+        let accept_unix = async {
             let Some(socket) = &self.unix else { return pending().await };
             socket.listener.accept().await.map(|(stream, _)| AcceptedConnection::Unix(stream))
         };
         tokio::select! {
-            accepted = network => accepted,
-            accepted = socket => accepted,
+            accepted = accept_tcp => accepted,
+            accepted = accept_unix => accepted,
         }
     }
 }
 
 impl UnixSocketListener {
-    /// Listens on a Unix socket at `path`, which only this user can open. It replaces the file of an agent that is gone,
-    /// and no other file.
+    /// Listens on a Unix socket at `path` that only the current user can open. Replaces a stale socket file
+    /// from an earlier agent, but no other file.
     fn bind(path: &Path) -> io::Result<Self> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        // Of two agents that start at once, one waits here until the other one listens. Where the folder can't be
-        // locked, this is left to luck.
-        let _lock = File::open(folder).and_then(|folder| folder.lock().map(|()| folder));
+        let directory =
+            path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        // If two agents start at once, one waits here until the other is listening. If the directory cannot
+        // be locked, they race.
+        let _lock = File::open(directory).and_then(|directory| directory.lock().map(|()| directory));
         remove_stale_socket(path)?;
-        // From the beginning, the file is for nobody else, so that nobody connects before its mode is set.
-        let usual = umask(Mode::RWXG | Mode::RWXO);
+        // The umask makes the file private from its creation, so that no other user can connect before its
+        // mode is set.
+        let previous_umask = umask(Mode::RWXG | Mode::RWXO);
         let listener = UnixListener::bind(path);
-        umask(usual);
+        umask(previous_umask);
         let listener = listener?;
         fs::set_permissions(path, Permissions::from_mode(0o600))?;
         Ok(Self { listener, path: path.to_owned(), file_id: read_file_id(path)? })
@@ -99,21 +105,22 @@ impl UnixSocketListener {
 impl Drop for UnixSocketListener {
     fn drop(&mut self) {
         // Another agent may have replaced the file.
-        if read_file_id(&self.path).is_ok_and(|file| file == self.file_id) {
-            // If this fails, the next agent takes the file away.
+        if read_file_id(&self.path).is_ok_and(|file_id| file_id == self.file_id) {
+            // If this fails, the next agent removes the stale file.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// Removes the Unix socket at `path` if nobody listens on it any more.
+/// Removes the Unix socket at `path` if no process listens on it. Fails if one does, or if the file is not a
+/// socket.
 fn remove_stale_socket(path: &Path) -> io::Result<()> {
-    let found = match fs::symlink_metadata(path) {
-        Ok(found) => found,
+    let metadata = match fs::symlink_metadata(path) {
+        Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
-    if !found.file_type().is_socket() {
+    if !metadata.file_type().is_socket() {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "another file has this path"));
     }
     match std::os::unix::net::UnixStream::connect(path) {
@@ -124,7 +131,7 @@ fn remove_stale_socket(path: &Path) -> io::Result<()> {
 }
 
 fn read_file_id(path: &Path) -> io::Result<FileId> {
-    fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
+    fs::symlink_metadata(path).map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 #[cfg(test)]
@@ -133,16 +140,16 @@ mod tests {
 
     use super::*;
 
-    fn mode(path: &Path) -> u32 {
+    fn permission_bits(path: &Path) -> u32 {
         fs::metadata(path).expect("there is a file").permissions().mode() & 0o777
     }
 
     #[tokio::test]
-    async fn a_socket_is_for_its_user_and_goes_with_the_agent() {
+    async fn socket_file_is_private_exclusive_and_removed_on_drop() {
         let dir = TempDir::new().expect("a directory");
         let path = dir.path().join("t.sock");
         let socket = UnixSocketListener::bind(&path).expect("it is free");
-        assert_eq!(mode(&path), 0o600);
+        assert_eq!(permission_bits(&path), 0o600);
         assert_eq!(
             UnixSocketListener::bind(&path).err().map(|error| error.kind()),
             Some(io::ErrorKind::AddrInUse)
@@ -152,18 +159,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_an_agent_left_is_replaced_and_other_files_are_not() {
+    async fn replaces_a_stale_socket_but_no_other_file() {
         let dir = TempDir::new().expect("a directory");
         let path = dir.path().join("t.sock");
-        // The file stays when a listener of the system is dropped.
+        // The standard library's listener leaves its file behind when dropped.
         drop(std::os::unix::net::UnixListener::bind(&path).expect("it is free"));
         drop(UnixSocketListener::bind(&path).expect("nobody listens"));
-        for make in [
+        for create_file in [
             |path: &Path| fs::write(path, "mine"),
             |path: &Path| std::os::unix::fs::symlink("nowhere", path),
             |path: &Path| fs::create_dir(path),
         ] {
-            make(&path).expect("the directory takes it");
+            create_file(&path).expect("the directory takes it");
             assert_eq!(
                 UnixSocketListener::bind(&path).err().map(|error| error.kind()),
                 Some(io::ErrorKind::AlreadyExists)
@@ -174,13 +181,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_that_was_replaced_stays() {
+    async fn drop_keeps_a_socket_file_that_another_listener_created() {
         let dir = TempDir::new().expect("a directory");
         let path = dir.path().join("t.sock");
-        let former = UnixSocketListener::bind(&path).expect("it is free");
+        let old_socket = UnixSocketListener::bind(&path).expect("it is free");
         fs::rename(&path, dir.path().join("away")).expect("it can be moved");
-        let _present = UnixSocketListener::bind(&path).expect("it is free again");
-        drop(former);
+        let _new_socket = UnixSocketListener::bind(&path).expect("it is free again");
+        drop(old_socket);
         assert!(path.exists());
     }
 }

@@ -15,10 +15,10 @@ use tokio::time::timeout;
 
 use crate::http::problem::{Problem, ProblemKind};
 
-/// How long a request waits for memory before it is refused.
+/// How long a request waits for memory before it is rejected.
 pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Counts the bytes held for all clients.
+/// Counts the bytes of memory that the agent holds for all HTTP clients.
 ///
 /// The limit is a fixed base plus the size of the largest response so far. A single client that slowly downloads a
 /// large state therefore never blocks the others.
@@ -30,7 +30,7 @@ pub(crate) struct MemoryBudget {
     memory_released: Notify,
 }
 
-/// Bytes that count against a [`MemoryBudget`] until this is dropped.
+/// A number of bytes that count against a [`MemoryBudget`] until the charge is dropped.
 #[derive(Debug)]
 pub(super) struct MemoryCharge {
     budget: Arc<MemoryBudget>,
@@ -38,9 +38,9 @@ pub(super) struct MemoryCharge {
 }
 
 impl MemoryBudget {
-    pub(super) fn new(base: usize) -> Arc<Self> {
+    pub(super) fn new(base_limit_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
-            base_limit_bytes: base,
+            base_limit_bytes,
             largest_response_bytes: AtomicUsize::new(0),
             used_bytes: AtomicUsize::new(0),
             memory_released: Notify::new(),
@@ -73,17 +73,17 @@ impl MemoryBudget {
     /// Reserves memory for one response, unless the budget is already exceeded.
     pub(super) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<MemoryCharge> {
         self.record_response_size(bytes);
-        let add = |used| (used <= self.limit_bytes()).then_some(used + bytes);
-        self.used_bytes.fetch_update(SeqCst, SeqCst, add).ok()?;
+        let add_if_within_limit = |used| (used <= self.limit_bytes()).then_some(used + bytes);
+        self.used_bytes.fetch_update(SeqCst, SeqCst, add_if_within_limit).ok()?;
         Some(MemoryCharge { budget: Arc::clone(self), bytes })
     }
 
     /// Waits until the budget is no longer exceeded, and reserves memory for one response.
     ///
     /// # Errors
-    /// No memory became free within [`RESERVE_TIMEOUT`].
+    /// Fails if no memory becomes free within [`RESERVE_TIMEOUT`].
     pub(super) async fn reserve(self: &Arc<Self>, bytes: usize) -> Result<MemoryCharge, Problem> {
-        let reserved = async {
+        let reservation = async {
             loop {
                 let mut released = pin!(self.memory_released.notified());
                 released.as_mut().enable();
@@ -94,9 +94,13 @@ impl MemoryBudget {
                 released.await;
             }
         };
-        timeout(RESERVE_TIMEOUT, reserved).await.map_err(|_| {
+        timeout(RESERVE_TIMEOUT, reservation).await.map_err(|_| {
             let detail = "the memory for large responses is in use by clients that read slowly";
-            Problem::new(ProblemKind::Crowded, detail, "try again, request less data, or ask another agent")
+            Problem::new(
+                ProblemKind::Overloaded,
+                detail,
+                "try again, request less data, or ask another agent",
+            )
         })
     }
 
@@ -131,24 +135,26 @@ mod tests {
     #[test]
     fn one_response_larger_than_the_budget_does_not_block_others() {
         let budget = MemoryBudget::new(100);
-        let huge = budget.try_reserve(1_000).expect("nothing is in use");
-        let _small = budget.try_reserve(101).expect("the largest response does not count");
+        let huge_charge = budget.try_reserve(1_000).expect("nothing is in use");
+        let _small_charge = budget.try_reserve(101).expect("the largest response does not count");
         assert!(budget.try_reserve(1).is_none());
-        drop(huge);
+        drop(huge_charge);
         assert_eq!(budget.used_bytes(), 101);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_newest_waiter_is_served_first_and_the_others_time_out() {
         let budget = MemoryBudget::new(0);
-        let _slow = budget.try_reserve(10);
-        let stalled = budget.try_reserve(10);
-        let mut older = pin!(budget.reserve(10));
-        let mut newer = pin!(budget.reserve(10));
-        assert!(older.as_mut().now_or_never().is_none() && newer.as_mut().now_or_never().is_none());
-        drop(stalled);
-        let (older, newer) = tokio::join!(older, newer);
-        assert_eq!(older.expect_err("the newer one has the memory").kind(), ProblemKind::Crowded);
-        assert!(newer.is_ok());
+        let _slow_charge = budget.try_reserve(10);
+        let stalled_charge = budget.try_reserve(10);
+        let mut older_waiter = pin!(budget.reserve(10));
+        let mut newer_waiter = pin!(budget.reserve(10));
+        assert!(
+            older_waiter.as_mut().now_or_never().is_none() && newer_waiter.as_mut().now_or_never().is_none()
+        );
+        drop(stalled_charge);
+        let (older_waiter, newer_waiter) = tokio::join!(older_waiter, newer_waiter);
+        assert_eq!(older_waiter.expect_err("the newer one has the memory").kind(), ProblemKind::Overloaded);
+        assert!(newer_waiter.is_ok());
     }
 }

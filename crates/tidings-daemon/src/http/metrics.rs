@@ -1,4 +1,6 @@
-//! `GET /metrics`: figures for Prometheus, in its text format or as OpenMetrics.
+//! Handles `GET /metrics`, which exports the agent's metrics in the Prometheus text format or as OpenMetrics.
+//!
+//! The text is built from the node's status on each scrape; there is no metrics registry.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,42 +17,42 @@ use crate::http::problem::Problem;
 use crate::http::state::AppState;
 use crate::timeline::logger::ChangeCounts;
 
-/// The answer to a scrape.
+/// Builds the text of the response to a Prometheus scrape.
 struct MetricsWriter {
     text: String,
-    /// Whether it is OpenMetrics.
+    /// Whether the format is OpenMetrics rather than the Prometheus text format.
     is_openmetrics: bool,
 }
 
-/// The kind of a figure.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy)]
 enum MetricType {
-    /// It rises and falls.
+    /// A value that can rise and fall.
     Gauge,
-    /// It only grows, and begins anew with the agent.
+    /// A value that only grows, and is reset when the agent restarts.
     Counter,
 }
 
 impl MetricsWriter {
-    /// Adds a figure: a value for each set of labels.
+    /// Appends a metric family. Each sample consists of its formatted labels and its value.
     fn add_family(
         &mut self,
         name: &str,
-        kind: MetricType,
+        metric_type: MetricType,
         help: &str,
-        values: impl IntoIterator<Item = (String, f64)>,
+        samples: impl IntoIterator<Item = (String, f64)>,
     ) {
-        let (word, end) = match kind {
+        let (type_name, suffix) = match metric_type {
             MetricType::Gauge => ("gauge", ""),
             MetricType::Counter => ("counter", "_total"),
         };
         // The name of a family of counters ends in `_total` in the text format, and not in OpenMetrics.
-        let family = if self.is_openmetrics { name.to_owned() } else { format!("{name}{end}") };
+        let family_name = if self.is_openmetrics { name.to_owned() } else { format!("{name}{suffix}") };
         let text = &mut self.text;
-        let _ = writeln!(text, "# HELP {family} {help}\n# TYPE {family} {word}");
-        for (labels, value) in values {
+        let _ = writeln!(text, "# HELP {family_name} {help}\n# TYPE {family_name} {type_name}");
+        for (labels, value) in samples {
             let labels = if labels.is_empty() { labels } else { format!("{{{labels}}}") };
-            let _ = writeln!(text, "{name}{end}{labels} {value}");
+            let _ = writeln!(text, "{name}{suffix}{labels} {value}");
         }
     }
 
@@ -63,194 +65,213 @@ impl MetricsWriter {
     }
 }
 
-/// The reasons for refused datagrams that an operator should look into. They are there from the start, with 0.
-/// Otherwise the first refusal would not count as a rise.
+/// The reasons for dropping a datagram that an operator should investigate. Their counters are exported from
+/// the start with the value 0, because Prometheus would otherwise not see the first drop as an increase.
 const PREDECLARED_DROP_REASONS: [&str; 8] =
     ["checksum", "cluster", "flood", "malformed", "own_name", "too_large", "unbelievable", "version"];
 
-/// A label, with its value as the format wants it.
+/// Formats a label as `name="value"`, escaping the value.
 fn format_label(name: &str, value: &str) -> String {
     let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     format!("{name}=\"{value}\"")
 }
 
-#[allow(clippy::cast_precision_loss)] // Figures of that size are shown rounded.
+#[allow(clippy::cast_precision_loss)] // Values that are large enough to lose precision may be rounded.
 fn to_f64(value: u64) -> f64 {
     value as f64
 }
 
-/// Answers the route.
+/// Handles `GET /metrics`, choosing the format by the `Accept` header.
 pub(super) async fn get_metrics(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     headers: HeaderMap,
 ) -> Result<impl IntoResponse, Problem> {
-    let accept = headers.get_all(header::ACCEPT).iter().filter_map(|accept| accept.to_str().ok());
-    let is_open = accept.into_iter().any(|accept| accept.contains("application/openmetrics-text"));
-    let mut page = MetricsWriter { text: String::new(), is_openmetrics: is_open };
-    let mut status = desk.node.status().await?;
-    status.disk = desk.registry.disk_health(status.disk);
-    let keys = desk.node.members().await?.iter().map(|member| member.keys as u64).sum();
-    add_membership_metrics(&mut page, &status, &desk.event_log.timeline().await.change_counts(), keys);
-    add_activity_metrics(&mut page, &status, &desk);
-    add_service_metrics(&mut page, desk.registry.instance_healths().await);
+    let accept_values =
+        headers.get_all(header::ACCEPT).iter().filter_map(|accept_values| accept_values.to_str().ok());
+    let is_openmetrics =
+        accept_values.into_iter().any(|accept| accept.contains("application/openmetrics-text"));
+    let mut writer = MetricsWriter { text: String::new(), is_openmetrics };
+    let mut status = state.node.status().await?;
+    status.disk = state.registry.disk_health(status.disk);
+    let key_count = state.node.members().await?.iter().map(|member| member.keys as u64).sum();
+    add_membership_metrics(
+        &mut writer,
+        &status,
+        &state.event_log.timeline().await.change_counts(),
+        key_count,
+    );
+    add_activity_metrics(&mut writer, &status, &state);
+    add_service_metrics(&mut writer, state.registry.instance_healths().await);
     #[cfg(feature = "cassandra")]
-    add_cassandra_metrics(&mut page);
-    add_process_metrics(&mut page);
-    if is_open {
-        page.text.push_str("# EOF\n");
+    add_cassandra_metrics(&mut writer);
+    add_process_metrics(&mut writer);
+    if is_openmetrics {
+        writer.text.push_str("# EOF\n");
     }
-    let kind = if is_open {
+    let content_type = if is_openmetrics {
         "application/openmetrics-text; version=1.0.0; charset=utf-8"
     } else {
         "text/plain; version=0.0.4; charset=utf-8"
     };
-    Ok(([(header::CONTENT_TYPE, kind)], page.text))
+    Ok(([(header::CONTENT_TYPE, content_type)], writer.text))
 }
 
-fn add_membership_metrics(page: &mut MetricsWriter, status: &Status, tally: &ChangeCounts, keys: u64) {
-    let flag = |is_so: bool| f64::from(u8::from(is_so));
-    let about = [
+fn add_membership_metrics(
+    writer: &mut MetricsWriter,
+    status: &Status,
+    change_counts: &ChangeCounts,
+    key_count: u64,
+) {
+    let bool_to_f64 = |flag: bool| f64::from(u8::from(flag));
+    let info_labels = [
         format_label("node", status.name.as_str()),
         format_label("cluster", &status.cluster),
         format_label("version", env!("CARGO_PKG_VERSION")),
     ];
-    page.add_family("tidings_info", MetricType::Gauge, "The agent's node.", [(about.join(","), 1.0)]);
+    writer.add_family("tidings_info", MetricType::Gauge, "The agent's node.", [(info_labels.join(","), 1.0)]);
     let members = [("live", status.live), ("unreachable", status.unreachable), ("departed", status.departed)];
-    page.add_family(
+    writer.add_family(
         "tidings_members",
         MetricType::Gauge,
         "Nodes by their state, this one included.",
         members.map(|(state, count)| (format_label("state", state), to_f64(count as u64))),
     );
-    page.add_gauge(
+    writer.add_gauge(
         "tidings_members_silent",
         "Suspected nodes: they are live, and answer no node.",
         to_f64(status.silent as u64),
     );
-    page.add_gauge("tidings_joined", "Whether the node has joined its cluster.", flag(status.joined));
-    page.add_gauge(
+    writer.add_gauge(
+        "tidings_joined",
+        "Whether the node has joined its cluster.",
+        bool_to_f64(status.joined),
+    );
+    writer.add_gauge(
         "tidings_converged",
         "Whether the last exchanges found no missing updates.",
-        flag(status.converged),
+        bool_to_f64(status.converged),
     );
-    page.add_gauge(
+    writer.add_gauge(
         "tidings_lag_seconds",
         "For how long the node may lack updates that others have: some seconds are usual.",
         status.lag.as_secs_f64(),
     );
-    let reasons = tidings_api::body::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
-    page.add_gauge(
+    let reason_count = tidings_api::body::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
+    writer.add_gauge(
         "tidings_reasons",
         "How many things are wrong, according to the status.",
-        to_f64(reasons as u64),
+        to_f64(reason_count as u64),
     );
-    page.add_gauge("tidings_keys", "Keys of all nodes.", to_f64(keys));
-    let convicted = tally.counts_by_cause("unreachable");
-    let times = |cause: UnreachableCause| convicted.get(&cause.to_string()).copied().unwrap_or_default();
-    let convicted = [UnreachableCause::Silence, UnreachableCause::Attempts]
-        .map(|cause| (format_label("cause", &cause.to_string()), to_f64(times(cause))));
-    page.add_family(
+    writer.add_gauge("tidings_keys", "Keys of all nodes.", to_f64(key_count));
+    let unreachable_counts = change_counts.counts_by_cause("unreachable");
+    let count_for_cause =
+        |cause: UnreachableCause| unreachable_counts.get(&cause.to_string()).copied().unwrap_or_default();
+    let conviction_samples = [UnreachableCause::Silence, UnreachableCause::Attempts]
+        .map(|cause| (format_label("cause", &cause.to_string()), to_f64(count_for_cause(cause))));
+    writer.add_family(
         "tidings_convictions",
         MetricType::Counter,
         "Nodes that were declared unreachable.",
-        convicted,
+        conviction_samples,
     );
-    for (name, kind, help) in [
+    for (name, change_kind, help) in [
         ("tidings_returns", "returned", "Nodes that were live again after that."),
         ("tidings_departures", "departed", "Nodes that left."),
     ] {
-        page.add_counter(name, help, to_f64(tally.counts_by_cause(kind).values().sum()));
+        writer.add_counter(name, help, to_f64(change_counts.counts_by_cause(change_kind).values().sum()));
     }
 }
 
-/// Adds the instances of this node. Each agent has only its own.
-fn add_service_metrics(page: &mut MetricsWriter, healths: Vec<(Label, Label, Health)>) {
-    let figure = |(service, id, health): (Label, Label, Health)| {
+/// Adds the health of this node's service instances. Each agent exports only its own.
+fn add_service_metrics(writer: &mut MetricsWriter, healths: Vec<(Label, Label, Health)>) {
+    let to_sample = |(service, id, health): (Label, Label, Health)| {
         let labels = [format_label("service", service.as_str()), format_label("id", id.as_str())];
         (labels.join(","), f64::from(u8::from(health == Health::Failing)))
     };
     let help = "Whether an instance of this node fails.";
-    page.add_family("tidings_service_failing", MetricType::Gauge, help, healths.into_iter().map(figure));
+    writer.add_family("tidings_service_failing", MetricType::Gauge, help, healths.into_iter().map(to_sample));
 }
 
-/// Adds the nodes of the Cassandra cluster that the agent observes, if there is one.
+/// Adds the gauges of the Cassandra cluster that the agent observes, if there is one.
 #[cfg(feature = "cassandra")]
-fn add_cassandra_metrics(page: &mut MetricsWriter) {
+fn add_cassandra_metrics(writer: &mut MetricsWriter) {
     for gauge in crate::cassandra::metrics::current_gauges() {
-        let labels = |labels: Vec<(&str, String)>| {
+        let format_labels = |labels: Vec<(&str, String)>| {
             labels.iter().map(|(name, value)| format_label(name, value)).collect::<Vec<_>>().join(",")
         };
-        let values = gauge.samples.into_iter().map(|(all, value)| (labels(all), value));
-        page.add_family(gauge.name, MetricType::Gauge, gauge.help, values);
+        let samples = gauge.samples.into_iter().map(|(labels, value)| (format_labels(labels), value));
+        writer.add_family(gauge.name, MetricType::Gauge, gauge.help, samples);
     }
 }
 
-fn add_activity_metrics(page: &mut MetricsWriter, status: &Status, desk: &AppState) {
-    page.add_counter("tidings_rounds", "Rounds of gossip since the agent started.", to_f64(status.rounds));
-    page.add_counter(
+fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &AppState) {
+    writer.add_counter("tidings_rounds", "Rounds of gossip since the agent started.", to_f64(status.rounds));
+    writer.add_counter(
         "tidings_repairs",
         "How often missing updates were fetched between the rounds.",
         to_f64(status.repairs),
     );
-    type Part = fn(&Traffic) -> u64;
-    let parts: [(&str, &str, Part); 4] = [
+    type TrafficField = fn(&Traffic) -> u64;
+    let traffic_metrics: [(&str, &str, TrafficField); 4] = [
         ("tidings_datagrams", "Datagrams of gossip.", |traffic| traffic.datagrams),
         ("tidings_datagram_bytes", "Bytes in these datagrams.", |traffic| traffic.datagram_bytes),
         ("tidings_streams", "Streams of gossip, over TCP.", |traffic| traffic.streams),
         ("tidings_stream_bytes", "Bytes in these streams.", |traffic| traffic.stream_bytes),
     ];
-    for (name, help, part) in parts {
-        let ways = [("sent", &status.sent), ("received", &status.received)];
-        let values = ways.map(|(way, traffic)| (format_label("direction", way), to_f64(part(traffic))));
-        page.add_family(name, MetricType::Counter, help, values);
+    for (name, help, read_field) in traffic_metrics {
+        let directions = [("sent", &status.sent), ("received", &status.received)];
+        let samples = directions
+            .map(|(direction, traffic)| (format_label("direction", direction), to_f64(read_field(traffic))));
+        writer.add_family(name, MetricType::Counter, help, samples);
     }
     let mut dropped: BTreeMap<_, _> =
         PREDECLARED_DROP_REASONS.into_iter().map(|reason| (reason, 0)).collect();
     dropped.extend(&status.dropped);
-    let dropped = dropped.into_iter().map(|(reason, times)| (format_label("reason", reason), to_f64(times)));
-    page.add_family(
+    let dropped = dropped.into_iter().map(|(reason, count)| (format_label("reason", reason), to_f64(count)));
+    writer.add_family(
         "tidings_dropped",
         MetricType::Counter,
         "Datagrams, or parts of them, that were refused.",
         dropped,
     );
-    page.add_gauge(
+    writer.add_gauge(
         "tidings_streams_blocked",
         "Addresses to which no TCP connection works: large values arrive in pieces.",
         to_f64(status.blocked_streams.len() as u64),
     );
     let is_failing = matches!(status.disk, DiskHealth::Failing | DiskHealth::Damaged);
-    page.add_gauge(
+    writer.add_gauge(
         "tidings_disk_ok",
         "Whether the data directory is well.",
         f64::from(u8::from(!is_failing)),
     );
-    let readers = desk.max_readers - desk.reader_permits.available_permits();
-    page.add_gauge("tidings_event_readers", "Clients that read /v1/events.", to_f64(readers as u64));
-    page.add_gauge("tidings_event_readers_max", "How many there can be.", to_f64(desk.max_readers as u64));
+    let readers = state.max_readers - state.reader_permits.available_permits();
+    writer.add_gauge("tidings_event_readers", "Clients that read /v1/events.", to_f64(readers as u64));
+    writer.add_gauge("tidings_event_readers_max", "How many there can be.", to_f64(state.max_readers as u64));
 }
 
-/// Adds what the process uses, as far as the system tells.
-fn add_process_metrics(page: &mut MetricsWriter) {
-    let cpu = ProcessTime::now().as_duration().as_secs_f64();
-    page.add_counter("process_cpu_seconds", "Processor time.", cpu);
+/// Adds the process's use of CPU, memory and file descriptors, as far as the operating system reports it.
+fn add_process_metrics(writer: &mut MetricsWriter) {
+    let cpu_seconds = ProcessTime::now().as_duration().as_secs_f64();
+    writer.add_counter("process_cpu_seconds", "Processor time.", cpu_seconds);
     let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    if let Some(pages) = pages {
-        let bytes = pages * rustix::param::page_size() as u64;
-        page.add_gauge("process_resident_memory_bytes", "Memory.", to_f64(bytes));
+    let resident_pages =
+        statm.split(' ').nth(1).and_then(|resident_pages| resident_pages.parse::<u64>().ok());
+    if let Some(resident_pages) = resident_pages {
+        let bytes = resident_pages * rustix::param::page_size() as u64;
+        writer.add_gauge("process_resident_memory_bytes", "Memory.", to_f64(bytes));
     }
-    if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        // The folder itself is open while it is read.
-        let open = open.count().saturating_sub(1);
-        page.add_gauge("process_open_fds", "Open files and connections.", to_f64(open as u64));
+    if let Ok(fd_entries) = fs::read_dir("/proc/self/fd") {
+        // Reading the directory uses one descriptor, which is not counted.
+        let open_fds = fd_entries.count().saturating_sub(1);
+        writer.add_gauge("process_open_fds", "Open files and connections.", to_f64(open_fds as u64));
     }
-    page.add_counter(
+    writer.add_counter(
         "tidings_log_lines_lost",
         "Lines of the log that nobody read.",
         to_f64(crate::log::dropped_line_count()),
     );
-    page.add_gauge(
+    writer.add_gauge(
         "process_max_fds",
         "How many there can be.",
         to_f64(crate::limits::open_file_limit() as u64),

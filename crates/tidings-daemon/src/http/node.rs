@@ -1,4 +1,5 @@
-//! The routes about the agent's own node: its status, its keys, its departure, and the probes of supervisors.
+//! Handlers for the agent's status, the listing of keys, leaving the cluster, and the liveness and readiness
+//! probes.
 
 use std::sync::{Arc, PoisonError};
 
@@ -15,102 +16,107 @@ use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 use crate::http::unanswered_exchanges;
 
-pub(super) async fn get_status(State(desk): State<Arc<AppState>>) -> Result<Json<StatusBody>, Problem> {
-    let mut notes = desk.access().warnings(&desk.api_address);
-    notes.extend(lost_log_lines_warning());
-    let mut status = desk.node.status().await?;
-    let members = desk.node.members().await?;
-    status.disk = desk.registry.disk_health(status.disk);
-    let from = desk.seeds_source.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let seeds = desk.node.seeds().await?.into_iter().map(|seed| SeedBody::new(seed, from.as_deref()));
-    let unanswered = unanswered_exchanges::find_one_way_nodes(&desk, &members).await?;
+pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Json<StatusBody>, Problem> {
+    let mut warnings = state.access().warnings(&state.api_address);
+    warnings.extend(lost_log_lines_warning());
+    let mut status = state.node.status().await?;
+    let members = state.node.members().await?;
+    status.disk = state.registry.disk_health(status.disk);
+    let seeds_source = state.seeds_source.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let seeds =
+        state.node.seeds().await?.into_iter().map(|seed| SeedBody::new(seed, seeds_source.as_deref()));
+    let unanswered = unanswered_exchanges::find_one_way_nodes(&state, &members).await?;
     Ok(Json(StatusBody {
         unanswered,
-        loopback: desk.loopback_notice(),
-        ..StatusBody::new(status, &members, &desk.api_address, seeds.collect(), notes)
+        loopback: state.loopback_notice(),
+        ..StatusBody::new(status, &members, &state.api_address, seeds.collect(), warnings)
     }))
 }
 
-/// A note if lines of the log were lost.
+/// Returns a warning if log lines were dropped because stderr was not being read.
 fn lost_log_lines_warning() -> Option<String> {
-    let lost = crate::log::dropped_line_count();
-    (lost > 0).then(|| {
+    let dropped_lines = crate::log::dropped_line_count();
+    (dropped_lines > 0).then(|| {
         format!(
-            "{lost} lines of the log were lost, since nobody read them: look at what takes the agent's stderr"
+            "{dropped_lines} lines of the log were lost, since nobody read them: look at what takes the agent's stderr"
         )
     })
 }
 
-/// Which keys to list.
+/// The query parameters for listing keys.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct KeyFilter {
-    /// Only those of this node.
+    /// Lists only the keys that this node owns. Takes a node name or `@self`.
     owner: Option<String>,
-    /// Only those that begin with this text.
+    /// Lists only the keys that start with this prefix.
     #[serde(default)]
     prefix: String,
-    /// Only of owners that run and answer.
+    /// Whether to list only the keys of owners that are live and responsive.
     #[serde(default)]
     live: bool,
 }
 
 pub(super) async fn list_keys(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<NodeStateBody>>, Problem> {
-    let Query(which) = Query::<KeyFilter>::try_from_uri(&normalize_flags(&uri)).map_err(|error| {
+    let Query(filter) = Query::<KeyFilter>::try_from_uri(&normalize_flags(&uri)).map_err(|error| {
         Problem::new(
             ProblemKind::BadRequest,
             error.body_text(),
             "ask with ?owner=NODE, ?prefix=TEXT or ?live=true, with & between several, or without",
         )
     })?;
-    let nodes = match which.owner {
-        None => desk.node.snapshot_with_prefix(&which.prefix).await?.nodes,
+    let nodes = match filter.owner {
+        None => state.node.snapshot_with_prefix(&filter.prefix).await?.nodes,
         Some(owner) => {
-            let owner = if owner == extract::SELF_ALIAS { desk.node.name().to_string() } else { owner };
-            match desk.node.state_with_prefix(&owner, &which.prefix).await? {
-                Some(state) => vec![state],
-                None => return Err(desk.node_not_found(&owner).await),
+            let owner = if owner == extract::SELF_ALIAS { state.node.name().to_string() } else { owner };
+            match state.node.state_with_prefix(&owner, &filter.prefix).await? {
+                Some(node_state) => vec![node_state],
+                None => return Err(state.node_not_found(&owner).await),
             }
         }
     };
-    let silence =
-        if which.live { desk.node.unresponsive_nodes().await? } else { UnresponsiveNodes::default() };
-    let is_wanted = |state: &&NodeState| {
-        let Member { name, standing, .. } = &state.member;
-        !which.live || *standing == MemberState::Live && !silence.nodes.contains(name)
+    let unresponsive =
+        if filter.live { state.node.unresponsive_nodes().await? } else { UnresponsiveNodes::default() };
+    let matches_filter = |node_state: &&NodeState| {
+        let Member { name, standing: member_state, .. } = &node_state.member;
+        !filter.live || *member_state == MemberState::Live && !unresponsive.nodes.contains(name)
     };
-    let bodies = nodes.iter().filter(is_wanted).map(NodeStateBody::from);
+    let bodies = nodes.iter().filter(matches_filter).map(NodeStateBody::from);
     let mut bodies: Vec<_> = bodies.collect();
-    desk.event_log.add_receive_times(bodies.iter_mut().flat_map(|state| &mut state.entries)).await;
+    state.event_log.add_receive_times(bodies.iter_mut().flat_map(|node_state| &mut node_state.entries)).await;
     Ok(Json(bodies))
 }
 
 pub(super) async fn leave_cluster(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
 ) -> Result<Json<LeaveResponseBody>, Problem> {
-    desk.leave().await?;
-    Ok(Json(LeaveResponseBody { name: desk.node.name().to_string(), state: body::MemberStateBody::Departed }))
+    state.leave().await?;
+    Ok(Json(LeaveResponseBody {
+        name: state.node.name().to_string(),
+        state: body::MemberStateBody::Departed,
+    }))
 }
 
-/// The answer to a probe.
+/// The body of a successful response that has no other data, such as that of a health probe.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Well")]
 pub(super) struct OkBody {
     pub(super) ok: bool,
 }
 
-/// An agent that answers is alive. Its peers do not matter for that.
+/// Handles `GET /livez`, which always succeeds: an agent that responds is alive, whatever the state of its
+/// peers.
 pub(super) async fn livez() -> Json<OkBody> {
     Json(OkBody { ok: true })
 }
 
-pub(super) async fn readyz(State(desk): State<Arc<AppState>>) -> Result<Json<OkBody>, Problem> {
-    if desk.is_leaving() {
+pub(super) async fn readyz(State(state): State<Arc<AppState>>) -> Result<Json<OkBody>, Problem> {
+    if state.is_leaving() {
         return Err(Problem::node_leaving());
     }
-    if !desk.is_ready().await? {
+    if !state.is_ready().await? {
         return Err(Problem::not_joined());
     }
     Ok(Json(OkBody { ok: true }))

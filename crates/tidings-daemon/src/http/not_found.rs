@@ -1,4 +1,6 @@
-//! What is not there: problems that name the nearest that is, and the command that lists all.
+//! Builds the problems for a node, key, service or live instance that was not found.
+//!
+//! Where possible, a problem suggests the closest existing name and the command that lists all names.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +11,13 @@ use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 use crate::services::InstanceFilter;
 
-/// How many zones a problem names.
+/// The maximum number of zones that a problem lists.
 const MAX_LISTED_ZONES: usize = 5;
 
 impl AppState {
-    /// No node of this name is known.
+    /// Builds the problem for an unknown node name.
     pub(super) async fn node_not_found(&self, name: &str) -> Problem {
-        // This is a hint, and no answer.
+        // An error is ignored, because the members are only needed for the suggestion.
         let members = self.node.members().await.unwrap_or_default();
         let fix = format_suggestion(
             closest_match(name, members.iter().map(|member| member.name.as_str())),
@@ -24,59 +26,65 @@ impl AppState {
         Problem::new(ProblemKind::NoSuchNode, format!("no node {name:?} is known"), fix)
     }
 
-    /// A known node has no such key.
+    /// Builds the problem for a key that the known node `owner` does not have.
     pub(super) async fn key_not_found(&self, owner: &str, key: &str) -> Problem {
         let entries =
             self.node.state(owner).await.ok().flatten().map(|state| state.entries).unwrap_or_default();
-        let me = self.node.name().as_str();
-        let knows = if owner == me { String::new() } else { format!(", as far as {me} knows") };
-        let meant = closest_match(key, entries.keys().map(|key| key.as_str()));
-        let fix = format_suggestion(meant, &format!("tidings state {owner}"));
-        Problem::new(ProblemKind::NoSuchKey, format!("{owner} has no key {key:?}{knows}"), fix)
+        let local_name = self.node.name().as_str();
+        let qualifier =
+            if owner == local_name { String::new() } else { format!(", as far as {local_name} knows") };
+        let suggestion = closest_match(key, entries.keys().map(|key| key.as_str()));
+        let fix = format_suggestion(suggestion, &format!("tidings state {owner}"));
+        Problem::new(ProblemKind::NoSuchKey, format!("{owner} has no key {key:?}{qualifier}"), fix)
     }
 
-    /// No node has registered this service.
+    /// Builds the problem for a service that no node has registered.
     pub(super) async fn service_not_found(&self, name: &Label) -> Problem {
-        let all = self.catalog.known_instances().await.unwrap_or_default();
+        let instances = self.catalog.known_instances().await.unwrap_or_default();
         let fix = format_suggestion(
-            closest_match(name.as_str(), all.iter().map(|one| one.service.as_str())),
+            closest_match(name.as_str(), instances.iter().map(|instance| instance.service.as_str())),
             "tidings services",
         );
         Problem::new(ProblemKind::NoSuchService, format!("no service {name} is registered"), fix)
     }
 }
 
-/// No instance of a known service can be asked, of those to choose from.
+/// Builds the problem for a known service that has no live instance matching `filter`.
 pub(super) fn no_live_instance_problem(
     service: &Label,
-    choice: &InstanceFilter,
-    known: &Directory,
+    filter: &InstanceFilter,
+    directory: &Directory,
 ) -> Problem {
     let mut fix = format!("see why with `tidings services {service}`");
-    let which = if let ZonePreference::Zone(asked) = &choice.zone_scope {
-        let all = known.instances().iter().filter(|one| one.service == *service);
-        let zones: BTreeSet<_> = all.filter_map(|one| known.instance_zone(one)).collect();
+    let filter_description = if let ZonePreference::Zone(requested_zone) = &filter.zone_scope {
+        let instances = directory.instances().iter().filter(|instance| instance.service == *service);
+        let zones: BTreeSet<_> = instances.filter_map(|instance| directory.instance_zone(instance)).collect();
         if zones.is_empty() {
             "leave the zone out: its instances have none".clone_into(&mut fix);
-        } else if !zones.contains(asked.as_str()) {
+        } else if !zones.contains(requested_zone.as_str()) {
             fix = format!(
                 "its instances are in {}",
                 format_truncated_list(&Vec::from_iter(zones), MAX_LISTED_ZONES)
             );
         }
-        format!(" in the zone {asked:?}")
-    } else if *choice == InstanceFilter::default() {
+        format!(" in the zone {requested_zone:?}")
+    } else if *filter == InstanceFilter::default() {
         String::new()
     } else {
         " that was asked for".to_owned()
     };
-    Problem::new(ProblemKind::NoneLive, format!("no instance of {service}{which} is live"), fix)
+    Problem::new(
+        ProblemKind::NoLiveInstance,
+        format!("no instance of {service}{filter_description} is live"),
+        fix,
+    )
 }
 
-/// Names what was probably meant, and says which `command` lists all.
-fn format_suggestion(meant: Option<&str>, command: &str) -> String {
-    match meant {
-        Some(meant) => format!("did you mean {meant}? `{command}` lists all"),
+/// Formats a fix that offers `suggestion`, if there is one, and names the `command` that lists all
+/// candidates.
+fn format_suggestion(suggestion: Option<&str>, command: &str) -> String {
+    match suggestion {
+        Some(suggestion) => format!("did you mean {suggestion}? `{command}` lists all"),
         None => format!("see what there is with `{command}`"),
     }
 }

@@ -1,6 +1,7 @@
-//! `GET /openapi.json`: describes all routes to programs that make clients, by OpenAPI 3.0.
+//! Handles `GET /openapi.json`, an OpenAPI 3.0 document that is generated from the route table in `routes`.
 //!
-//! It is the same at all agents of a release, and tells nothing of this one. So it needs no token, as the page does not.
+//! The document is the same on all agents of a release and reveals nothing about this one. Like the web UI,
+//! it therefore needs no token.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -20,7 +21,7 @@ use crate::http::{access, paths, routes};
 
 static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| build_document(&routes::all_routes()).to_string());
 
-/// Answers the route.
+/// Handles `GET /openapi.json`. The document is built on first use.
 pub(super) async fn get_document() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], OPENAPI_JSON.as_str())
 }
@@ -28,30 +29,28 @@ pub(super) async fn get_document() -> impl IntoResponse {
 const API_DESCRIPTION: &str = "The HTTP API of a Tidings agent. `@self` is the agent's own node, as a name and as an owner. A key may \
                      contain `/`, in a path also as `%2F`. Later releases can add fields and types of problems.";
 
-/// Writes the parts of the document.
+/// Builds the operations of the OpenAPI document, and collects the schemas that they refer to.
 struct DocumentBuilder {
-    /// The schemas of what the agent takes.
+    /// The generator for the schemas of request bodies and query parameters.
     request_schemas: SchemaGenerator,
-    /// The schemas of what it answers.
+    /// The generator for the schemas of response bodies.
     response_schemas: SchemaGenerator,
 }
 
 fn build_document(routes: &[Route]) -> Value {
     let mut settings = SchemaSettings::openapi3();
     settings.transforms.insert(0, Box::new(relax_schema));
-    let taken = settings.clone().for_deserialize().into_generator();
-    let mut writer = DocumentBuilder {
-        request_schemas: taken,
-        response_schemas: settings.for_serialize().into_generator(),
-    };
+    let request_schemas = settings.clone().for_deserialize().into_generator();
+    let mut builder =
+        DocumentBuilder { request_schemas, response_schemas: settings.for_serialize().into_generator() };
     let mut paths = BTreeMap::<_, Map<_, _>>::new();
     for route in routes {
-        let operation = writer.build_operation(route);
+        let operation = builder.build_operation(route);
         paths.entry(route.path).or_default().insert(route.method.to_owned(), operation);
     }
-    let mut schemas = writer.response_schemas.take_definitions(true);
-    schemas.append(&mut writer.request_schemas.take_definitions(true));
-    let problems: Map<_, _> = ProblemKind::agent_kinds()
+    let mut schemas = builder.response_schemas.take_definitions(true);
+    schemas.append(&mut builder.request_schemas.take_definitions(true));
+    let problem_examples: Map<_, _> = ProblemKind::agent_kinds()
         .map(|kind| (kind.status_name_and_title().1.to_owned(), problem_example(kind)))
         .collect();
     json!({
@@ -63,12 +62,12 @@ fn build_document(routes: &[Route]) -> Value {
             "license": {"name": env!("CARGO_PKG_LICENSE")},
         },
         "servers": [{"url": "/"}],
-        // An agent without tokens asks for none.
+        // A token is optional, because an agent that has none configured requires none.
         "security": [{}, {"token": []}],
         "paths": paths,
         "components": {
             "schemas": schemas,
-            "examples": problems,
+            "examples": problem_examples,
             "securitySchemes": {"token": {
                 "type": "http",
                 "scheme": "bearer",
@@ -78,7 +77,7 @@ fn build_document(routes: &[Route]) -> Value {
     })
 }
 
-/// What a problem says, but for the case at hand.
+/// Builds the OpenAPI example for a kind of problem, with placeholders for the detail and the fix.
 fn problem_example(kind: ProblemKind) -> Value {
     let body = kind.to_body("what is so".to_owned(), "what to do about it".to_owned());
     json!({"summary": body.title, "value": body})
@@ -96,66 +95,67 @@ impl DocumentBuilder {
         if !needs_token {
             operation["security"] = json!([]);
         }
-        if let Some(BodyContent { media_type: media, schema }) = route.request_body {
-            operation["requestBody"] =
-                json!({"content": {media: {"schema": generate_schema(&mut self.request_schemas, schema)}}});
+        if let Some(BodyContent { media_type, schema }) = route.request_body {
+            operation["requestBody"] = json!({"content": {media_type: {"schema": generate_schema(&mut self.request_schemas, schema)}}});
         }
         operation
     }
 
     fn build_parameters(&mut self, route: &Route) -> Vec<Value> {
-        let text = json!({"type": "string"});
-        let of_path = |name| json!({"name": name, "in": "path", "required": true, "schema": text});
-        let header =
-            |name, about| json!({"name": name, "in": "header", "description": about, "schema": text});
-        let mut all: Vec<_> = path_parameter_names(route.path).map(of_path).collect();
-        let query = route
+        let string_schema = json!({"type": "string"});
+        let path_parameter =
+            |name| json!({"name": name, "in": "path", "required": true, "schema": string_schema});
+        let header_parameter = |name, description| json!({"name": name, "in": "header", "description": description, "schema": string_schema});
+        let mut parameters: Vec<_> = path_parameter_names(route.path).map(path_parameter).collect();
+        let query_schema = route
             .query_schema
-            .map(|query| generate_schema(&mut self.request_schemas, query))
+            .map(|schema_fn| generate_schema(&mut self.request_schemas, schema_fn))
             .unwrap_or_default();
-        for (name, schema) in query["properties"].as_object().into_iter().flatten() {
+        for (name, schema) in query_schema["properties"].as_object().into_iter().flatten() {
             if route.query_param_names.is_empty() || route.query_param_names.contains(&name.as_str()) {
                 let mut schema = schema.clone();
-                let about = schema.as_object_mut().and_then(|schema| schema.remove("description"));
-                all.push(json!({"name": name, "in": "query", "description": about, "schema": schema}));
+                let description = schema.as_object_mut().and_then(|schema| schema.remove("description"));
+                parameters
+                    .push(json!({"name": name, "in": "query", "description": description, "schema": schema}));
             }
         }
         if route.is_conditional && route.method != "get" {
-            all.push(header("If-Match", "Writes only if the key has this `ETag`. `*` is any."));
-            all.push(header("If-None-Match", "`*` writes only if the key does not exist."));
+            parameters
+                .push(header_parameter("If-Match", "Writes only if the key has this `ETag`. `*` is any."));
+            parameters.push(header_parameter("If-None-Match", "`*` writes only if the key does not exist."));
         } else if route.is_conditional {
-            all.push(header(
+            parameters.push(header_parameter(
                 "If-None-Match",
                 "The `ETag` that the client has. The answer is 304 if nothing changed.",
             ));
         }
-        if route.response_bodies.iter().any(|answer| answer.media_type == EVENT_STREAM_MEDIA_TYPE) {
-            all.push(header(
+        if route.response_bodies.iter().any(|body| body.media_type == EVENT_STREAM_MEDIA_TYPE) {
+            parameters.push(header_parameter(
                 "Last-Event-ID",
                 "The last id that the client received. The stream continues after it.",
             ));
         }
-        all
+        parameters
     }
 
     fn build_responses(&mut self, route: &Route, needs_token: bool) -> Map<String, Value> {
         let content: Map<_, _> = route
             .response_bodies
             .iter()
-            .map(|answer| {
+            .map(|body| {
                 (
-                    answer.media_type.to_owned(),
-                    json!({"schema": generate_schema(&mut self.response_schemas, answer.schema)}),
+                    body.media_type.to_owned(),
+                    json!({"schema": generate_schema(&mut self.response_schemas, body.schema)}),
                 )
             })
             .collect();
-        let mut done = json!({"description": "Done", "content": content});
+        let mut ok_response = json!({"description": "Done", "content": content});
         if route.has_etag {
-            done["headers"] = json!({"ETag": {"schema": {"type": "string"}}});
+            ok_response["headers"] = json!({"ETag": {"schema": {"type": "string"}}});
         }
-        let mut all = Map::from_iter([("200".to_owned(), done)]);
+        let mut responses = Map::from_iter([("200".to_owned(), ok_response)]);
         if route.is_conditional && route.method == "get" {
-            all.insert("304".to_owned(), json!({"description": "Not changed"}));
+            responses.insert("304".to_owned(), json!({"description": "Not changed"}));
         }
         let mut by_status = BTreeMap::<_, Vec<ProblemKind>>::new();
         for kind in ProblemKind::agent_kinds().filter(|kind| can_return_problem(*kind, route, needs_token)) {
@@ -171,72 +171,77 @@ impl DocumentBuilder {
                 .map(|name| (name.to_owned(), json!({"$ref": format!("#/components/examples/{name}")})))
                 .collect();
             let content = json!({"application/problem+json": {"schema": schema, "examples": examples}});
-            all.insert(status.to_string(), json!({"description": titles.join("; "), "content": content}));
+            responses
+                .insert(status.to_string(), json!({"description": titles.join("; "), "content": content}));
         }
-        all
+        responses
     }
 }
 
-/// Whether the route may answer with a problem of this kind.
+/// Returns whether `route` can respond with a problem of this kind.
 fn can_return_problem(kind: ProblemKind, route: &Route, needs_token: bool) -> bool {
-    let of_any = [
+    let common_problems = [
         (ProblemKind::BadRequest, true),
-        (ProblemKind::Stopped, true),
-        (ProblemKind::Starting, route.path != "/livez"),
+        (ProblemKind::NodeStopped, true),
+        (ProblemKind::AgentStarting, route.path != "/livez"),
         (ProblemKind::TooLarge, route.request_body.is_some()),
-        (ProblemKind::TooSlow, route.request_body.is_some()),
-        (ProblemKind::Crowded, !paths::is_monitoring_path(route.path)),
-        (ProblemKind::ForeignHost, !paths::is_monitoring_path(route.path)),
-        (ProblemKind::ForeignSite, route.method != "get"),
-        (ProblemKind::NoToken, needs_token),
-        (ProblemKind::WrongToken, needs_token),
+        (ProblemKind::RequestTimeout, route.request_body.is_some()),
+        (ProblemKind::Overloaded, !paths::is_monitoring_path(route.path)),
+        (ProblemKind::HostNotAllowed, !paths::is_monitoring_path(route.path)),
+        (ProblemKind::CrossOriginWrite, route.method != "get"),
+        (ProblemKind::MissingToken, needs_token),
+        (ProblemKind::InvalidToken, needs_token),
     ];
-    route.problem_kinds.contains(&kind) || of_any.contains(&(kind, true))
+    route.problem_kinds.contains(&kind) || common_problems.contains(&(kind, true))
 }
 
-/// A name for the function of a client: the method, and all that is in the path but the version.
+/// Returns the `operationId`, from which generated clients name their functions. It joins the method and all
+/// parts of the path except the version, for example `get_members_name`.
 fn operation_id(route: &Route) -> String {
     let parts = route
         .path
-        .split(|c: char| !c.is_ascii_alphanumeric())
+        .split(|character: char| !character.is_ascii_alphanumeric())
         .filter(|part| !part.is_empty() && *part != "v1");
     let parts = parts.chain((route.path == "/").then_some("page"));
     std::iter::once(route.method).chain(parts).collect::<Vec<_>>().join("_")
 }
 
-/// The names of the parameters in a path.
+/// Returns the names of the `{parameters}` in a path template.
 fn path_parameter_names(path: &str) -> impl Iterator<Item = &str> {
     path.split('{').skip(1).filter_map(|rest| rest.split('}').next())
 }
 
-/// The schema of a type, or where it is in the document.
-fn generate_schema(generator: &mut SchemaGenerator, schema: SchemaFn) -> Value {
-    let mut schema = schema(generator);
-    generator.transforms_mut().for_each(|transform| transform.transform(&mut schema));
+/// Generates the schema of a type, or a reference to the schema in the document's components.
+fn generate_schema(generator: &mut SchemaGenerator, schema_fn: SchemaFn) -> Value {
+    let mut schema = schema_fn(generator);
+    for transform in generator.transforms_mut() {
+        transform.transform(&mut schema);
+    }
     schema.to_value()
 }
 
-/// Lets objects have more fields, since those of later agents do. Takes `null` from fields that may be absent: they are never
-/// null.
+/// Adjusts a generated schema in two ways. Objects may have additional fields, because later releases can add
+/// some. Optional fields are not nullable, because they are omitted rather than `null`.
 fn relax_schema(schema: &mut Schema) {
     transform_subschemas(&mut relax_schema, schema);
     let Some(object) = schema.as_object_mut() else { return };
     object.retain(|name, value| {
-        !(["additionalProperties", "unevaluatedProperties"].contains(&name.as_str())
-            && *value == json!(false))
+        let forbids_extra_fields = ["additionalProperties", "unevaluatedProperties"].contains(&name.as_str())
+            && *value == json!(false);
+        !forbids_extra_fields
     });
     let required = object.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
     let fields = object.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten();
-    for field in fields
+    let optional_fields = fields
         .filter(|(name, _)| !required.contains(&json!(name)))
-        .filter_map(|(_, field)| field.as_object_mut())
-    {
+        .filter_map(|(_, field)| field.as_object_mut());
+    for field in optional_fields {
         field.retain(|name, value| name != "default" || !value.is_null());
         if let Some(types) = field.get_mut("type").filter(|types| types.is_array()) {
             *types = types[0].take();
         }
         if let Some(Value::Array(types)) = field.get_mut("anyOf") {
-            types.retain(|one| one["type"] != "null");
+            types.retain(|variant| variant["type"] != "null");
         }
     }
 }

@@ -1,20 +1,22 @@
-//! The paths that access control treats specially.
+//! The request paths that are exempt from some access checks: the web UI, the OpenAPI document and the
+//! monitoring routes.
 
-/// Where the document is.
+/// The path of the OpenAPI document.
 pub(super) const OPENAPI_PATH: &str = "/openapi.json";
 
-/// Where the files are, before the hash.
+/// The path prefix of the web UI's assets. A content hash follows it.
 const UI_ASSET_PREFIX: &str = "/ui/";
 
-/// Whether `path` is the page or one of its files.
+/// Returns whether `path` is the web UI's page or one of its assets.
 pub(super) fn is_ui_path(path: &str) -> bool {
     path == "/" || path.starts_with(UI_ASSET_PREFIX)
 }
 
-/// Routes for supervisors, which are answered under any host name. They tell how the node is, and show no keys.
+/// The routes for supervisors and monitoring, which are served under any hostname. They report the node's
+/// health and expose no keys.
 pub(super) const MONITORING_PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
-/// Whether a path is answered under any host name.
+/// Returns whether `path` is one of the [`MONITORING_PATHS`].
 pub(super) fn is_monitoring_path(path: &str) -> bool {
     MONITORING_PATHS.contains(&path)
 }

@@ -1,4 +1,8 @@
-//! `If-Match` and `If-None-Match`: which write a key has to show (RFC 9110, 13.1).
+//! Parses and evaluates the conditional request headers `If-Match` and `If-None-Match` (RFC 9110, section
+//! 13.1).
+//!
+//! The `ETag` of a key is its revision, so these headers provide compare-and-set for writes and change
+//! detection for reads.
 
 use axum::http::header::{self, HeaderMap, HeaderName};
 use tidings::{ABSENT_REVISION, Revision};
@@ -6,39 +10,42 @@ use tidings_api::etag::ETag;
 
 use crate::http::problem::{Problem, ProblemKind};
 
-/// The conditions of a request: which write a key has to show.
+/// The `If-Match` and `If-None-Match` headers of a request, which constrain the current revision of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Preconditions {
     if_match: Option<ETagList>,
     if_none_match: Option<ETagList>,
 }
 
-/// What a header lists.
+/// The parsed value of an `If-Match` or `If-None-Match` header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ETagList {
-    /// `*`: any write.
+    /// The wildcard `*`, which matches any existing key.
     Any,
-    /// These writes. Tags that no agent made are left out, since they match no write.
+    /// The listed revisions. ETags that no agent issued are omitted, because they cannot match.
     Revisions(Vec<Revision>),
 }
 
-/// What a header lists. Empty if it is not there.
+/// Returns the comma-separated items of all headers called `name`, or an empty list if there is no such
+/// header.
 fn split_header_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Vec<&'a str>, Problem> {
-    let bad = |_| {
+    let bad_request = |_| {
         let fix = "send the ETag of a GET as it came, or * for any";
         Problem::new(ProblemKind::BadRequest, format!("the header {name} is no text"), fix)
     };
-    let lines = headers.get_all(name).iter().map(|line| line.to_str().map_err(bad));
-    let lines = lines.collect::<Result<Vec<_>, _>>()?;
-    Ok(lines.into_iter().flat_map(|line| line.split(',')).map(str::trim).collect())
+    let values = headers.get_all(name).iter().map(|value| value.to_str().map_err(bad_request));
+    let values = values.collect::<Result<Vec<_>, _>>()?;
+    Ok(values.into_iter().flat_map(|value| value.split(',')).map(str::trim).collect())
 }
 
-/// Whether `If-None-Match` names the `tag` of what the client would get, or anything at all.
-pub(super) fn matches_if_none_match(headers: &HeaderMap, tag: &str) -> Result<bool, Problem> {
-    // A proxy may have made it weak.
-    let bare = |tag: &str| tag.trim_start_matches("W/").trim_matches('"').to_owned();
-    let known = split_header_values(headers, &header::IF_NONE_MATCH)?;
-    Ok(known.into_iter().any(|known| known == "*" || bare(known) == bare(tag)))
+/// Returns whether `If-None-Match` contains `etag` or the wildcard `*`.
+pub(super) fn matches_if_none_match(headers: &HeaderMap, etag: &str) -> Result<bool, Problem> {
+    // A proxy may have made the ETag weak.
+    let strip_etag = |etag: &str| etag.trim_start_matches("W/").trim_matches('"').to_owned();
+    let client_etags = split_header_values(headers, &header::IF_NONE_MATCH)?;
+    Ok(client_etags
+        .into_iter()
+        .any(|client_etag| client_etag == "*" || strip_etag(client_etag) == strip_etag(etag)))
 }
 
 impl ETagList {
@@ -50,55 +57,62 @@ impl ETagList {
         if items.contains(&"*") {
             return Ok(Some(Self::Any));
         }
-        // A proxy that compresses answers makes their tags weak. They still say what the client has, so that they count
-        // in `If-None-Match`, and only there.
-        let is_weak_enough = name == header::IF_NONE_MATCH;
-        let tags =
-            items.into_iter().map(|tag| tag.strip_prefix("W/").filter(|_| is_weak_enough).unwrap_or(tag));
-        Ok(Some(Self::Revisions(tags.filter_map(ETag::from_header_value).map(|ETag(stamp)| stamp).collect())))
+        // A proxy that compresses responses makes their ETags weak. A weak ETag still identifies what the
+        // client has, so it counts in `If-None-Match`, but not in `If-Match`.
+        let allows_weak_etags = name == header::IF_NONE_MATCH;
+        let etags = items
+            .into_iter()
+            .map(|etag| etag.strip_prefix("W/").filter(|_| allows_weak_etags).unwrap_or(etag));
+        Ok(Some(Self::Revisions(
+            etags.filter_map(ETag::from_header_value).map(|ETag(revision)| revision).collect(),
+        )))
     }
 
-    /// Whether they match `current`, the write that a key shows. It is [`ABSENT_REVISION`] if there is no such key.
+    /// Returns whether the list matches a key's `current` revision. Nothing matches [`ABSENT_REVISION`],
+    /// which stands for a key that does not exist.
     fn matches_revision(&self, current: Revision) -> bool {
         current != ABSENT_REVISION
             && match self {
                 Self::Any => true,
-                Self::Revisions(stamps) => stamps.contains(&current),
+                Self::Revisions(revisions) => revisions.contains(&current),
             }
     }
 }
 
 impl Preconditions {
     pub(super) fn from_headers(headers: &HeaderMap) -> Result<Self, Problem> {
-        let matches = ETagList::from_header(headers, &header::IF_MATCH)?;
-        Ok(Self { if_match: matches, if_none_match: ETagList::from_header(headers, &header::IF_NONE_MATCH)? })
+        let if_match = ETagList::from_header(headers, &header::IF_MATCH)?;
+        Ok(Self { if_match, if_none_match: ETagList::from_header(headers, &header::IF_NONE_MATCH)? })
     }
 
-    /// Whether they hold for a key that shows `current`.
+    /// Returns whether both conditions hold for a key at the revision `current`.
     pub(super) fn are_satisfied_by(&self, current: Revision) -> bool {
-        self.if_match.as_ref().is_none_or(|tags| tags.matches_revision(current))
-            && !self.if_none_match.as_ref().is_some_and(|tags| tags.matches_revision(current))
+        self.if_match.as_ref().is_none_or(|etags| etags.matches_revision(current))
+            && !self.if_none_match.as_ref().is_some_and(|etags| etags.matches_revision(current))
     }
 
-    /// The only write that the conditions allow, if there is only one. The owner of the key can check that itself, so
-    /// nobody has to read the key first. `Some(None)` if there are no conditions, and `None` in all other cases.
+    /// Returns `Some(Some(revision))` if the conditions allow exactly one revision. The key's owner can check
+    /// that itself, so the key need not be read first. Returns `Some(None)` if there are no conditions, and
+    /// `None` in all other cases.
     pub(super) fn single_expected_revision(&self) -> Option<Option<Revision>> {
         match (&self.if_match, &self.if_none_match) {
             (None, None) => Some(None),
-            (Some(ETagList::Revisions(stamps)), None) if stamps.len() == 1 => Some(stamps.first().copied()),
+            (Some(ETagList::Revisions(revisions)), None) if revisions.len() == 1 => {
+                Some(revisions.first().copied())
+            }
             (None, Some(ETagList::Any)) => Some(Some(ABSENT_REVISION)),
             _ => None,
         }
     }
 
-    /// Whether `If-None-Match` is not there.
+    /// Returns whether the request has no `If-None-Match` header.
     pub(super) fn lacks_if_none_match(&self) -> bool {
         self.if_none_match.is_none()
     }
 
-    /// Whether the client already has what the key shows.
+    /// Returns whether `If-None-Match` shows that the client already has the revision `current`.
     pub(super) fn is_not_modified(&self, current: Revision) -> bool {
-        self.if_none_match.as_ref().is_some_and(|tags| tags.matches_revision(current))
+        self.if_none_match.as_ref().is_some_and(|etags| etags.matches_revision(current))
     }
 }
 
@@ -108,39 +122,39 @@ mod tests {
 
     use super::*;
 
-    fn conditions(pairs: &[(HeaderName, &'static str)]) -> Preconditions {
+    fn parse_preconditions(pairs: &[(HeaderName, &'static str)]) -> Preconditions {
         let headers = pairs.iter().map(|(name, value)| (name.clone(), value.parse().expect("a header")));
         Preconditions::from_headers(&headers.collect()).expect("they are text")
     }
 
     #[test]
-    fn conditions_hold_as_the_standard_says() {
-        let at = |version| (Generation(1), Version(version));
-        let is = header::IF_MATCH;
-        let is_not = header::IF_NONE_MATCH;
-        for (name, value, holds) in [
-            (&is, "*", [false, true, true]),
-            (&is, "\"1:1\"", [false, true, false]),
-            (&is, "\"1:1\" , \"1:2\"", [false, true, true]),
-            (&is, "W/\"1:1\"", [false, false, false]),
-            (&is, "\"of another server\"", [false, false, false]),
-            (&is_not, "*", [true, false, false]),
-            (&is_not, "\"1:1\"", [true, false, true]),
-            (&is_not, "W/\"1:1\"", [true, false, true]),
+    fn evaluates_preconditions_as_rfc_9110_specifies() {
+        let revision = |version| (Generation(1), Version(version));
+        let if_match = header::IF_MATCH;
+        let if_none_match = header::IF_NONE_MATCH;
+        for (name, value, expected) in [
+            (&if_match, "*", [false, true, true]),
+            (&if_match, "\"1:1\"", [false, true, false]),
+            (&if_match, "\"1:1\" , \"1:2\"", [false, true, true]),
+            (&if_match, "W/\"1:1\"", [false, false, false]),
+            (&if_match, "\"of another server\"", [false, false, false]),
+            (&if_none_match, "*", [true, false, false]),
+            (&if_none_match, "\"1:1\"", [true, false, true]),
+            (&if_none_match, "W/\"1:1\"", [true, false, true]),
         ] {
-            let found = [ABSENT_REVISION, at(1), at(2)]
-                .map(|current| conditions(&[(name.clone(), value)]).are_satisfied_by(current));
-            assert_eq!(found, holds, "{name}: {value}");
+            let actual = [ABSENT_REVISION, revision(1), revision(2)]
+                .map(|current| parse_preconditions(&[(name.clone(), value)]).are_satisfied_by(current));
+            assert_eq!(actual, expected, "{name}: {value}");
         }
-        let both = conditions(&[(is.clone(), "*"), (is_not.clone(), "\"1:1\"")]);
+        let both = parse_preconditions(&[(if_match.clone(), "*"), (if_none_match.clone(), "\"1:1\"")]);
         assert_eq!(
-            [ABSENT_REVISION, at(1), at(2)].map(|current| both.are_satisfied_by(current)),
+            [ABSENT_REVISION, revision(1), revision(2)].map(|current| both.are_satisfied_by(current)),
             [false, false, true]
         );
     }
 
     #[test]
-    fn a_list_is_known_by_its_tag_or_as_any() {
+    fn if_none_match_matches_a_listed_etag_or_a_wildcard() {
         for (value, expected) in
             [("\"a\"", true), ("\"b\", W/\"a\"", true), ("a", true), ("*", true), ("\"b\"", false)]
         {
@@ -151,11 +165,12 @@ mod tests {
     }
 
     #[test]
-    fn one_write_is_left_to_the_owner() {
-        let only = |name: HeaderName, value| conditions(&[(name, value)]).single_expected_revision();
-        assert_eq!(only(header::IF_MATCH, "\"1:1\""), Some(Some((Generation(1), Version(1)))));
-        assert_eq!(only(header::IF_NONE_MATCH, "*"), Some(Some(ABSENT_REVISION)));
-        assert_eq!(only(header::IF_MATCH, "*"), None);
+    fn reduces_simple_preconditions_to_a_single_expected_revision() {
+        let expected_revision =
+            |name: HeaderName, value| parse_preconditions(&[(name, value)]).single_expected_revision();
+        assert_eq!(expected_revision(header::IF_MATCH, "\"1:1\""), Some(Some((Generation(1), Version(1)))));
+        assert_eq!(expected_revision(header::IF_NONE_MATCH, "*"), Some(Some(ABSENT_REVISION)));
+        assert_eq!(expected_revision(header::IF_MATCH, "*"), None);
         assert_eq!(Preconditions::default().single_expected_revision(), Some(None));
     }
 }

@@ -1,4 +1,7 @@
-//! Why a request was not done, as application/problem+json (RFC 9457).
+//! The error responses of the HTTP API, in the format `application/problem+json` (RFC 9457).
+//!
+//! Handlers return a [`Problem`], and errors of the node convert into one. In addition to the RFC's members,
+//! every problem has a `fix` that tells the user what to do.
 
 use std::time::Duration;
 
@@ -12,104 +15,114 @@ use tidings_api::body::ProblemBody;
 
 use crate::services::catalog::NotReadyError;
 
-/// Why a request was not done: the kind, the fact, and what to do.
+/// An error response of the HTTP API: the kind of error, what went wrong, and how to fix it.
 #[derive(Debug)]
 pub struct Problem {
     kind: ProblemKind,
     detail: String,
     suggested_fix: String,
-    /// When to try again, where that is known.
+    /// The delay for the `Retry-After` header, or `None` if it is not known when a retry could succeed.
     retry_after: Option<Duration>,
 }
 
-/// The kinds of problems. Programs tell them apart by `type`.
+/// The category of a [`Problem`], which determines its HTTP status and the `type` member that clients match
+/// on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProblemKind {
     BadRequest,
-    ForeignHost,
-    ForeignSite,
-    NoToken,
-    WrongToken,
+    HostNotAllowed,
+    CrossOriginWrite,
+    MissingToken,
+    InvalidToken,
     NoSuchRoute,
-    NoSuchMethod,
+    MethodNotAllowed,
     NoSuchNode,
     NoSuchKey,
-    BadKey,
-    BadService,
+    InvalidKey,
+    InvalidService,
     NoSuchService,
-    NoneLive,
-    Refused,
-    Conflict,
-    NoAnswer,
-    QueryOver,
-    StillLive,
-    LockedOut,
+    NoLiveInstance,
+    WriteRefused,
+    RevisionConflict,
+    OwnerTimeout,
+    QueryExpired,
+    NodeStillLive,
+    WouldLockOutNodes,
     TooLarge,
-    TooSlow,
-    NoRoom,
-    TooFast,
-    Leaving,
-    Alone,
-    Stopped,
-    Starting,
-    Crowded,
-    /// Only the demo says this.
+    RequestTimeout,
+    InsufficientStorage,
+    RateLimited,
+    NodeLeaving,
+    NotJoined,
+    NodeStopped,
+    AgentStarting,
+    Overloaded,
+    /// The action is not possible in the current state. Only the demo returns this kind.
     NotNow,
 }
 
 impl ProblemKind {
-    /// What a request without a proper token is asked for (RFC 6750, 3).
+    /// Returns the `WWW-Authenticate` header for a missing or invalid token (RFC 6750, section 3), or `None`
+    /// for other kinds.
     fn www_authenticate_challenge(self) -> Option<HeaderValue> {
-        let none = (self == Self::NoToken).then_some("Bearer realm=\"tidings\"");
-        let wrong = (self == Self::WrongToken).then_some("Bearer realm=\"tidings\", error=\"invalid_token\"");
-        none.or(wrong).map(HeaderValue::from_static)
+        if self == Self::MissingToken {
+            Some(HeaderValue::from_static("Bearer realm=\"tidings\""))
+        } else if self == Self::InvalidToken {
+            Some(HeaderValue::from_static("Bearer realm=\"tidings\", error=\"invalid_token\""))
+        } else {
+            None
+        }
     }
 
-    /// All that an agent says.
+    /// Returns all kinds that an agent can respond with, which excludes the one that only the demo uses.
     pub(super) fn agent_kinds() -> impl Iterator<Item = Self> {
         Self::value_variants().iter().copied().filter(|kind| *kind != Self::NotNow)
     }
 
-    /// Its status, its name for programs, and its title for people.
+    /// Returns the HTTP status, the machine-readable name (the last part of `type`) and the human-readable
+    /// title.
     pub(super) fn status_name_and_title(self) -> (StatusCode, &'static str, &'static str) {
         match self {
             Self::BadRequest => (StatusCode::BAD_REQUEST, "bad-request", "Not understood"),
-            Self::ForeignHost => (StatusCode::MISDIRECTED_REQUEST, "foreign-host", "Not this host"),
-            Self::ForeignSite => (StatusCode::FORBIDDEN, "foreign-site", "Asked from another site"),
-            Self::NoToken => (StatusCode::UNAUTHORIZED, "no-token", "No token"),
-            Self::WrongToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Not a token of this agent"),
+            Self::HostNotAllowed => (StatusCode::MISDIRECTED_REQUEST, "foreign-host", "Not this host"),
+            Self::CrossOriginWrite => (StatusCode::FORBIDDEN, "foreign-site", "Asked from another site"),
+            Self::MissingToken => (StatusCode::UNAUTHORIZED, "no-token", "No token"),
+            Self::InvalidToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Not a token of this agent"),
             Self::NoSuchRoute => (StatusCode::NOT_FOUND, "no-such-route", "No such route"),
-            Self::NoSuchMethod => (StatusCode::METHOD_NOT_ALLOWED, "no-such-method", "No such method here"),
+            Self::MethodNotAllowed => {
+                (StatusCode::METHOD_NOT_ALLOWED, "no-such-method", "No such method here")
+            }
             Self::NoSuchNode => (StatusCode::NOT_FOUND, "no-such-node", "No such node"),
             Self::NoSuchKey => (StatusCode::NOT_FOUND, "no-such-key", "No such key"),
-            Self::BadKey => (StatusCode::BAD_REQUEST, "bad-key", "Not a key that can be written"),
-            Self::BadService => {
+            Self::InvalidKey => (StatusCode::BAD_REQUEST, "bad-key", "Not a key that can be written"),
+            Self::InvalidService => {
                 (StatusCode::BAD_REQUEST, "bad-service", "Not a service that can be registered")
             }
             Self::NoSuchService => (StatusCode::NOT_FOUND, "no-such-service", "No such service"),
-            Self::NoneLive => (StatusCode::SERVICE_UNAVAILABLE, "none-live", "No live instance"),
-            Self::Refused => (StatusCode::FORBIDDEN, "refused", "Refused by the owner"),
-            Self::Conflict => (StatusCode::PRECONDITION_FAILED, "conflict", "Another version"),
-            Self::NoAnswer => (StatusCode::GATEWAY_TIMEOUT, "no-answer", "No answer of the owner"),
-            Self::QueryOver => (StatusCode::GONE, "query-over", "Too late"),
-            Self::StillLive => (StatusCode::CONFLICT, "still-live", "Not gone"),
-            Self::LockedOut => (StatusCode::CONFLICT, "locked-out", "Would lock nodes out"),
+            Self::NoLiveInstance => (StatusCode::SERVICE_UNAVAILABLE, "none-live", "No live instance"),
+            Self::WriteRefused => (StatusCode::FORBIDDEN, "refused", "Refused by the owner"),
+            Self::RevisionConflict => (StatusCode::PRECONDITION_FAILED, "conflict", "Another version"),
+            Self::OwnerTimeout => (StatusCode::GATEWAY_TIMEOUT, "no-answer", "No answer of the owner"),
+            Self::QueryExpired => (StatusCode::GONE, "query-over", "Too late"),
+            Self::NodeStillLive => (StatusCode::CONFLICT, "still-live", "Not gone"),
+            Self::WouldLockOutNodes => (StatusCode::CONFLICT, "locked-out", "Would lock nodes out"),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
-            Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Request timed out"),
-            Self::NoRoom => (StatusCode::INSUFFICIENT_STORAGE, "no-room", "No room"),
-            Self::TooFast => (StatusCode::TOO_MANY_REQUESTS, "too-fast", "Too many writes"),
-            Self::Leaving => (StatusCode::SERVICE_UNAVAILABLE, "leaving", "Leaving"),
-            Self::Alone => (StatusCode::SERVICE_UNAVAILABLE, "alone", "Alone"),
-            Self::Stopped => (StatusCode::SERVICE_UNAVAILABLE, "stopped", "Stopped"),
-            Self::Starting => (StatusCode::SERVICE_UNAVAILABLE, "starting", "Not started yet"),
-            Self::Crowded => (StatusCode::SERVICE_UNAVAILABLE, "crowded", "Too many readers"),
+            Self::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Request timed out"),
+            Self::InsufficientStorage => (StatusCode::INSUFFICIENT_STORAGE, "no-room", "No room"),
+            Self::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "too-fast", "Too many writes"),
+            Self::NodeLeaving => (StatusCode::SERVICE_UNAVAILABLE, "leaving", "Leaving"),
+            Self::NotJoined => (StatusCode::SERVICE_UNAVAILABLE, "alone", "Alone"),
+            Self::NodeStopped => (StatusCode::SERVICE_UNAVAILABLE, "stopped", "Stopped"),
+            Self::AgentStarting => (StatusCode::SERVICE_UNAVAILABLE, "starting", "Not started yet"),
+            Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "crowded", "Too many readers"),
             Self::NotNow => (StatusCode::CONFLICT, "not-now", "Not possible now"),
         }
     }
 }
 
 impl ProblemKind {
-    /// What a problem of this kind says: the fact, and what to do.
+    /// Builds the JSON body for a problem of this kind. `detail` says what went wrong, and `fix` what to do
+    /// about it.
     pub(super) fn to_body(self, detail: String, fix: String) -> ProblemBody {
         let (status, name, title) = self.status_name_and_title();
         ProblemBody {
@@ -123,30 +136,30 @@ impl ProblemKind {
 }
 
 impl Problem {
-    /// A problem of a `kind`: the fact, and what to do.
+    /// Creates a problem. `detail` says what went wrong, and `fix` tells the user what to do about it.
     pub fn new(kind: ProblemKind, detail: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { kind, detail: detail.into(), suggested_fix: fix.into(), retry_after: None }
     }
 
-    /// The node leaves.
+    /// Creates the problem for a request that cannot be served because the node is leaving the cluster.
     pub(crate) fn node_leaving() -> Self {
-        Self::new(ProblemKind::Leaving, "the node is leaving the cluster", "ask another agent")
+        Self::new(ProblemKind::NodeLeaving, "the node is leaving the cluster", "ask another agent")
     }
 
-    /// No seed has answered yet.
+    /// Creates the problem for a node that has not joined its cluster yet.
     pub(crate) fn not_joined() -> Self {
         let fix = "see why with `tidings status`";
-        Self::new(ProblemKind::Alone, "the node has not joined its cluster yet", fix)
+        Self::new(ProblemKind::NotJoined, "the node has not joined its cluster yet", fix)
     }
 
-    /// There are as many readers of events as the agent accepts.
-    pub(crate) fn too_many_readers(readers: usize) -> Self {
+    /// Creates the problem for a client that would exceed the limit on event streams and blocking queries.
+    pub(crate) fn too_many_readers(max_readers: usize) -> Self {
         let fix = "ask another agent, or allow this one more open files";
-        let detail = format!("{readers} clients read events here, and more can't");
-        Self { retry_after: Some(Duration::from_secs(9)), ..Self::new(ProblemKind::Crowded, detail, fix) }
+        let detail = format!("{max_readers} clients read events here, and more can't");
+        Self { retry_after: Some(Duration::from_secs(9)), ..Self::new(ProblemKind::Overloaded, detail, fix) }
     }
 
-    /// Its kind.
+    /// Returns the problem's kind.
     #[cfg(test)]
     pub(crate) fn kind(&self) -> ProblemKind {
         self.kind
@@ -163,14 +176,15 @@ impl IntoResponse for Problem {
         let challenge = self.kind.www_authenticate_challenge();
         let (status, body) = self.into_body();
         let mut response = (status, Json(body)).into_response();
-        let json = HeaderValue::from_static("application/problem+json");
-        response.headers_mut().insert(header::CONTENT_TYPE, json);
+        let content_type = HeaderValue::from_static("application/problem+json");
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         if let Some(challenge) = challenge {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
-        if let Some(wait) = retry_after {
-            // The header has whole seconds. There is one more than needed, so that the client does not come too early.
-            response.headers_mut().insert(header::RETRY_AFTER, wait.as_secs().saturating_add(1).into());
+        if let Some(delay) = retry_after {
+            // The header holds whole seconds. One second is added so that the client does not retry too
+            // early.
+            response.headers_mut().insert(header::RETRY_AFTER, delay.as_secs().saturating_add(1).into());
         }
         response
     }
@@ -178,45 +192,45 @@ impl IntoResponse for Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
-        let kind = if let Error::Write(refused) | Error::Request(RequestError::Write(refused)) = &error {
-            classify_write_error(refused)
+        let kind = if let Error::Write(cause) | Error::Request(RequestError::Write(cause)) = &error {
+            classify_write_error(cause)
         } else if let Error::Request(RequestError::UnknownOwner { .. }) = &error {
             ProblemKind::NoSuchNode
         } else if let Error::Request(RequestError::TooMany) = &error {
-            ProblemKind::TooFast
-        } else if let Error::Remove(refused) = &error {
-            classify_remove_error(refused)
+            ProblemKind::RateLimited
+        } else if let Error::Remove(cause) = &error {
+            classify_remove_error(cause)
         } else if let Error::Name(_) = &error {
             ProblemKind::NoSuchNode
         } else if let Error::Service(_) | Error::Registration(_) = &error {
-            ProblemKind::BadService
+            ProblemKind::InvalidService
         } else if let Error::Topic(_) | Error::Position = &error {
             ProblemKind::BadRequest
-        } else if let Error::Publish(refused) = &error {
-            if matches!(refused, PublishError::TooLong { .. }) {
+        } else if let Error::Publish(cause) = &error {
+            if matches!(cause, PublishError::TooLong { .. }) {
                 ProblemKind::TooLarge
             } else {
-                ProblemKind::TooFast
+                ProblemKind::RateLimited
             }
         } else if let Error::LockedOut { .. } = &error {
-            ProblemKind::LockedOut
+            ProblemKind::WouldLockOutNodes
         } else if let Error::Keys { .. } | Error::NoKeys = &error {
             ProblemKind::BadRequest
         } else if let Error::UnknownKey { .. } = &error {
             ProblemKind::NoSuchKey
         } else if let Error::NoAnswer { .. } = &error {
-            ProblemKind::NoAnswer
+            ProblemKind::OwnerTimeout
         } else if let Error::NoInstance(_) = &error {
-            ProblemKind::NoneLive
+            ProblemKind::NoLiveInstance
         } else if let Error::Disk(_) = &error {
-            // Also if it is not full: clients know the failure by this.
-            ProblemKind::NoRoom
+            // Clients recognise a disk failure by this kind, so it is used even if the disk is not full.
+            ProblemKind::InsufficientStorage
         } else {
             // The node has stopped. All other errors prevent a start, so a running node does not return them.
-            ProblemKind::Stopped
+            ProblemKind::NodeStopped
         };
-        if let Error::Remove(refused) = &error
-            && let Some((detail, fix)) = explain_remove_error(refused)
+        if let Error::Remove(cause) = &error
+            && let Some((detail, fix)) = explain_remove_error(cause)
         {
             return Self::new(kind, detail, fix);
         }
@@ -227,7 +241,7 @@ impl From<Error> for Problem {
     }
 }
 
-/// What to type about an error for which the library knows no command.
+/// Returns a fix in terms of the agent and its commands, for errors where the library cannot suggest one.
 fn suggested_command(error: &Error) -> Option<&'static str> {
     if let Error::UnknownKey { .. } = error {
         Some("see which there are with `tidings keyring list`")
@@ -235,8 +249,8 @@ fn suggested_command(error: &Error) -> Option<&'static str> {
         Some("start the agent with --key-file FILE")
     } else if let Error::Stopped = error {
         Some("start the agent again")
-    } else if let Error::Disk(why) = error {
-        Some(if is_disk_full_error(why) {
+    } else if let Error::Disk(message) = error {
+        Some(if is_disk_full_error(message) {
             "make room on the disk of the data directory, and write again"
         } else {
             "mend the disk of the data directory or its file system, and write again"
@@ -246,15 +260,17 @@ fn suggested_command(error: &Error) -> Option<&'static str> {
     }
 }
 
-/// Whether `why` says that the disk is full, or that a limit on space is reached. It ends with the number of the system's error.
-fn is_disk_full_error(why: &str) -> bool {
-    let numbers = [Errno::NOSPC, Errno::DQUOT, Errno::FBIG].map(Errno::raw_os_error);
-    numbers.iter().any(|number| why.ends_with(&format!("(os error {number})")))
+/// Returns whether the message of an I/O error reports a full disk, or an exceeded quota or file size limit.
+/// Such a message ends with the OS error code.
+fn is_disk_full_error(message: &str) -> bool {
+    let error_codes = [Errno::NOSPC, Errno::DQUOT, Errno::FBIG].map(Errno::raw_os_error);
+    error_codes.iter().any(|error_code| message.ends_with(&format!("(os error {error_code})")))
 }
 
-/// The fact and the command for a node that can't be removed. `None` if it is not known.
-fn explain_remove_error(refused: &RemoveError) -> Option<(String, String)> {
-    match refused {
+/// Returns the detail and the suggested fix for a node that cannot be removed, or `None` if the node is
+/// unknown.
+fn explain_remove_error(cause: &RemoveError) -> Option<(String, String)> {
+    match cause {
         RemoveError::Unknown { .. } => None,
         RemoveError::Myself { node } => {
             Some((format!("{node} is the node that was asked"), "let it leave by `tidings leave`".to_owned()))
@@ -266,42 +282,42 @@ fn explain_remove_error(refused: &RemoveError) -> Option<(String, String)> {
     }
 }
 
-fn classify_remove_error(refused: &RemoveError) -> ProblemKind {
-    match refused {
+fn classify_remove_error(cause: &RemoveError) -> ProblemKind {
+    match cause {
         RemoveError::Unknown { .. } => ProblemKind::NoSuchNode,
-        RemoveError::Myself { .. } | RemoveError::Live { .. } => ProblemKind::StillLive,
+        RemoveError::Myself { .. } | RemoveError::Live { .. } => ProblemKind::NodeStillLive,
     }
 }
 
-fn classify_write_error(refused: &WriteError) -> ProblemKind {
-    match refused {
-        WriteError::Key(..) | WriteError::Reserved { .. } => ProblemKind::BadKey,
+fn classify_write_error(cause: &WriteError) -> ProblemKind {
+    match cause {
+        WriteError::Key(..) | WriteError::Reserved { .. } => ProblemKind::InvalidKey,
         WriteError::Empty | WriteError::Repeated { .. } | WriteError::Lifetime { .. } => {
             ProblemKind::BadRequest
         }
         WriteError::ValueTooLong { .. } => ProblemKind::TooLarge,
-        WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. } => ProblemKind::NoRoom,
+        WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. } => ProblemKind::InsufficientStorage,
         WriteError::Absent { .. } => ProblemKind::NoSuchKey,
-        WriteError::Conflict { .. } => ProblemKind::Conflict,
-        WriteError::TooManyWrites | WriteError::Busy { .. } => ProblemKind::TooFast,
-        WriteError::Leaving => ProblemKind::Leaving,
+        WriteError::Conflict { .. } => ProblemKind::RevisionConflict,
+        WriteError::TooManyWrites | WriteError::Busy { .. } => ProblemKind::RateLimited,
+        WriteError::Leaving => ProblemKind::NodeLeaving,
     }
 }
 
-/// What to do about a key that is not valid.
+/// The suggested fix for an invalid key. It is also the fallback for errors that have no fix of their own.
 const INVALID_KEY_HINT: &str = "use a key of 1 to 256 bytes without control characters";
 
 impl From<NotReadyError> for Problem {
-    fn from(unknown: NotReadyError) -> Self {
-        match unknown {
-            // Whoever waits for an agent to start waits for this as well.
+    fn from(not_ready: NotReadyError) -> Self {
+        match not_ready {
+            // This is `AgentStarting`, so that a client that waits for the agent to start also waits for the join.
             NotReadyError::NotJoined => Self::new(
-                ProblemKind::Starting,
+                ProblemKind::AgentStarting,
                 "the node has not joined its cluster yet, and can't know what the others have",
                 "see why with `tidings status`, or ask another agent",
             ),
             NotReadyError::ServicePending(service) => Self::new(
-                ProblemKind::Starting,
+                ProblemKind::AgentStarting,
                 format!("the instances of {service} are not known yet"),
                 "see why with `tidings status` on the agent that observes the service",
             ),
@@ -317,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_says_the_fact_and_the_fix() {
+    fn body_contains_the_detail_and_the_suggested_fix() {
         let (status, body) = Problem::node_leaving().into_body();
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
         expect![[r#"
@@ -332,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_writes_too_much_is_told_when_to_try_again() {
+    fn rate_limited_write_gets_a_retry_after_header() {
         let wait = Duration::from_millis(2_500);
         let response = Problem::from(Error::Write(WriteError::Busy { wait })).into_response();
         assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
@@ -340,18 +356,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_full_disk_is_told_as_one() {
-        let of = |number: i32| {
-            let error = std::io::Error::from_raw_os_error(number).to_string();
+    fn suggests_freeing_space_only_if_the_disk_is_full() {
+        let status_and_hint = |error_code: i32| {
+            let error = std::io::Error::from_raw_os_error(error_code).to_string();
             let (status, body) = Problem::from(Error::Disk(error)).into_body();
             (status.as_u16(), body.fix.contains("make room"))
         };
-        let [full, read_only] = [Errno::NOSPC, Errno::ROFS].map(Errno::raw_os_error);
-        assert_eq!([of(full), of(read_only)], [(507, true), (507, false)]);
+        let [disk_full, read_only] = [Errno::NOSPC, Errno::ROFS].map(Errno::raw_os_error);
+        assert_eq!([status_and_hint(disk_full), status_and_hint(read_only)], [(507, true), (507, false)]);
     }
 
     #[test]
-    fn a_delete_of_nothing_is_not_found() {
+    fn deleting_an_absent_key_returns_not_found() {
         let key = tidings::Key::new("a").expect("a key");
         let (status, body) = Problem::from(Error::Write(WriteError::Absent { key })).into_body();
         assert_eq!((status, body.kind.as_str()), (StatusCode::NOT_FOUND, "urn:tidings:problem:no-such-key"));

@@ -1,8 +1,9 @@
-//! `GET /v1/sd/prometheus`: the targets for Prometheus, in its format for discovery over HTTP.
+//! Handles `GET /v1/sd/prometheus`, which lists scrape targets in the format of Prometheus's HTTP service
+//! discovery.
 //!
-//! All that is registered is a target, also while it fails. Otherwise `up` could never be 0, and no alert
-//! could tell of it. After an error Prometheus keeps the list that it has, which is right as long as nothing
-//! better is known.
+//! By default every registered instance is a target, even while it fails. Otherwise its `up` metric could
+//! never be 0, and no alert could fire. After an error response Prometheus keeps its previous list, which is
+//! right as long as nothing better is known.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 use crate::services::NotReadyError;
 
-/// A target and its labels.
+/// One Prometheus scrape target and its labels.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Group")]
 pub(super) struct TargetGroup {
@@ -27,19 +28,19 @@ pub(super) struct TargetGroup {
     labels: BTreeMap<String, String>,
 }
 
-/// What Prometheus asks for.
+/// The query parameters of a Prometheus service discovery request.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct DiscoveryParams {
-    /// The agents themselves, if there is none.
+    /// The service whose instances to list, or `None` to list the agents themselves.
     service: Option<Label>,
     tags: Vec<(String, String)>,
-    /// Whether to leave out what can't be used now.
+    /// Whether to omit targets that are not live.
     live_only: bool,
 }
 
 impl DiscoveryParams {
     fn from_uri(uri: &Uri) -> Result<Self, Problem> {
-        let bad = |detail: String| {
+        let bad_request = |detail: String| {
             Problem::new(
                 ProblemKind::BadRequest,
                 detail,
@@ -47,53 +48,57 @@ impl DiscoveryParams {
             )
         };
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&normalize_flags(uri))
-            .map_err(|error| bad(error.body_text()))?;
-        let mut asked = Self::default();
+            .map_err(|error| bad_request(error.body_text()))?;
+        let mut params = Self::default();
         for (name, value) in pairs {
             let value = value.trim();
-            let wrong = || bad(format!("{name} can't be {value:?}"));
+            let invalid_value = || bad_request(format!("{name} can't be {value:?}"));
             match name.as_str() {
                 _ if value.is_empty() => {}
-                "service" => asked.service = Some(Label::new(value).map_err(|_| wrong())?),
+                "service" => params.service = Some(Label::new(value).map_err(|_| invalid_value())?),
                 "tag" => {
                     let (key, value) = value.split_once('=').unwrap_or((value, ""));
-                    asked.tags.push((key.trim().to_owned(), value.trim().to_owned()));
+                    params.tags.push((key.trim().to_owned(), value.trim().to_owned()));
                 }
-                "live" => asked.live_only = value.parse().map_err(|_| wrong())?,
+                "live" => params.live_only = value.parse().map_err(|_| invalid_value())?,
                 // Scrape configurations and proxies add parameters of their own.
                 _ => {}
             }
         }
-        Ok(asked)
+        Ok(params)
     }
 }
 
-/// The instances of a service, or the agents that other machines can reach. Those that left are no targets.
+/// Handles `GET /v1/sd/prometheus`: lists the instances of a service, or the agents that other machines can
+/// reach. Nodes that have left are not targets.
 pub(super) async fn list_targets(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<TargetGroup>>, Problem> {
-    let asked = DiscoveryParams::from_uri(&uri)?;
-    desk.wait_for_initial_join().await;
-    // A node that has met nobody knows a part of the targets at most.
-    desk.catalog.ensure_joined().await?;
-    let Some(service) = &asked.service else {
-        return Ok(Json(agent_target_groups(&desk, asked.live_only).await?));
+    let params = DiscoveryParams::from_uri(&uri)?;
+    state.wait_for_initial_join().await;
+    // A node that has not joined may know only some of the targets.
+    state.catalog.ensure_joined().await?;
+    let Some(service) = &params.service else {
+        return Ok(Json(agent_target_groups(&state, params.live_only).await?));
     };
-    let known = desk.catalog.ready_directory().await?;
-    let to = if asked.live_only { ClientKind::Balancer } else { ClientKind::Monitor };
-    match known.lookup(to, Some(service), |one| one.has_tags(&asked.tags)) {
-        Ok(named) => Ok(Json(named.into_iter().map(instance_target_group).collect())),
-        Err(LookupError::Unknown) => Err(NotReadyError::from_directory(&known, Some(service)).into()),
+    let directory = state.catalog.ready_directory().await?;
+    let client_kind = if params.live_only { ClientKind::Balancer } else { ClientKind::Monitor };
+    match directory.lookup(client_kind, Some(service), |instance| instance.has_tags(&params.tags)) {
+        Ok(instances) => Ok(Json(instances.into_iter().map(instance_target_group).collect())),
+        Err(LookupError::Unknown) => Err(NotReadyError::from_directory(&directory, Some(service)).into()),
         Err(_) => Ok(Json(Vec::new())),
     }
 }
 
 fn instance_target_group(instance: &Instance) -> TargetGroup {
-    let tag = |(key, value): (&String, &String)| {
-        (format!("tag_{}", key.replace(|c: char| !c.is_ascii_alphanumeric(), "_")), value.clone())
+    let tag_to_label = |(key, value): (&String, &String)| {
+        (
+            format!("tag_{}", key.replace(|character: char| !character.is_ascii_alphanumeric(), "_")),
+            value.clone(),
+        )
     };
-    let mut labels: BTreeMap<_, _> = instance.tags.iter().map(tag).collect();
+    let mut labels: BTreeMap<_, _> = instance.tags.iter().map(tag_to_label).collect();
     let health = match instance.health {
         Health::Passing => "passing",
         Health::Failing => "failing",
@@ -110,26 +115,29 @@ fn instance_target_group(instance: &Instance) -> TargetGroup {
     TargetGroup { targets: [instance.address.to_string()], labels: add_meta_label_prefix(labels) }
 }
 
-/// The agents of all nodes that have not left, or only of those that are live.
-async fn agent_target_groups(desk: &AppState, live: bool) -> Result<Vec<TargetGroup>, tidings::Error> {
-    let members = desk.node.members().await?;
-    let about = desk.node.descriptions().await?;
+/// Returns a target for the agent of each node that advertises an API address and has not left. With
+/// `live_only`, only live nodes are included.
+async fn agent_target_groups(state: &AppState, live_only: bool) -> Result<Vec<TargetGroup>, tidings::Error> {
+    let members = state.node.members().await?;
+    let descriptions = state.node.descriptions().await?;
     let members = members.iter().filter(|member| member.standing != MemberState::Departed);
-    let group = |member: &Member| {
-        let about = about.get(&member.name)?;
+    let to_target_group = |member: &Member| {
+        let description = descriptions.get(&member.name)?;
         let is_live = member.standing == MemberState::Live;
         let mut labels = BTreeMap::from([
             ("node".to_owned(), member.name.to_string()),
             ("live".to_owned(), is_live.to_string()),
         ]);
-        labels.extend(about.zone.clone().map(|zone| ("zone".to_owned(), zone)));
-        let group = TargetGroup { targets: [about.api?.to_string()], labels: add_meta_label_prefix(labels) };
-        (is_live || !live).then_some(group)
+        labels.extend(description.zone.clone().map(|zone| ("zone".to_owned(), zone)));
+        let group =
+            TargetGroup { targets: [description.api?.to_string()], labels: add_meta_label_prefix(labels) };
+        (is_live || !live_only).then_some(group)
     };
-    Ok(members.filter_map(group).collect())
+    Ok(members.filter_map(to_target_group).collect())
 }
 
-/// Gives labels the prefix of those that are for relabelling. Prometheus drops them after it.
+/// Prefixes each label with `__meta_tidings_`. Prometheus offers such labels for relabelling, and drops them
+/// afterwards.
 fn add_meta_label_prefix(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
     labels.into_iter().map(|(name, value)| (format!("__meta_tidings_{name}"), value)).collect()
 }
@@ -138,26 +146,26 @@ fn add_meta_label_prefix(labels: BTreeMap<String, String>) -> BTreeMap<String, S
 mod tests {
     use super::*;
 
-    fn from_uri(query: &str) -> Result<DiscoveryParams, ProblemKind> {
+    fn parse_query(query: &str) -> Result<DiscoveryParams, ProblemKind> {
         let uri = format!("/v1/sd/prometheus{query}").parse().expect("it is one");
         DiscoveryParams::from_uri(&uri).map_err(|problem| problem.kind())
     }
 
     #[test]
-    fn a_wrong_query_is_no_empty_list() {
-        let web = || Some(Label::new("web").expect("a label"));
-        assert_eq!(from_uri("?service="), Ok(DiscoveryParams::default()));
+    fn parses_valid_queries_and_rejects_invalid_ones() {
+        let web_service = || Some(Label::new("web").expect("a label"));
+        assert_eq!(parse_query("?service="), Ok(DiscoveryParams::default()));
         assert_eq!(
-            from_uri("?service=Web&live"),
-            Ok(DiscoveryParams { service: web(), live_only: true, ..DiscoveryParams::default() })
+            parse_query("?service=Web&live"),
+            Ok(DiscoveryParams { service: web_service(), live_only: true, ..DiscoveryParams::default() })
         );
         let tags = vec![("a".to_owned(), "b=c".to_owned()), ("canary".to_owned(), String::new())];
         assert_eq!(
-            from_uri("?tag=a=b=c&tag=canary"),
+            parse_query("?tag=a=b=c&tag=canary"),
             Ok(DiscoveryParams { tags, ..DiscoveryParams::default() })
         );
-        for wrong in ["?service=a_b", "?service=web&live=perhaps"] {
-            assert_eq!(from_uri(wrong), Err(ProblemKind::BadRequest), "{wrong}");
+        for invalid_query in ["?service=a_b", "?service=web&live=perhaps"] {
+            assert_eq!(parse_query(invalid_query), Err(ProblemKind::BadRequest), "{invalid_query}");
         }
     }
 }

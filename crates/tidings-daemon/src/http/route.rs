@@ -1,4 +1,7 @@
-//! A route: who answers it, and what `/openapi.json` says of it.
+//! Defines [`Route`], one entry of the route table, and the builder methods that describe it.
+//!
+//! A route holds both its handler and its description for `/openapi.json`, so that the router and the
+//! document come from one definition.
 
 use std::sync::Arc;
 
@@ -14,36 +17,36 @@ use crate::http::event_log::frame::EVENT_STREAM_MEDIA_TYPE;
 use crate::http::problem::ProblemKind;
 use crate::http::state::AppState;
 
-/// Writes the schema of a type.
+/// A function that generates the JSON schema of a type.
 pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
-/// A method and a path, and what is known of them.
+/// One HTTP method and path, with its handler and its OpenAPI description.
 pub(super) struct Route {
-    /// In lower case.
+    /// The HTTP method, in lower case.
     pub(super) method: &'static str,
-    /// With the names of its parameters in braces.
+    /// The path template as OpenAPI shows it, with parameter names in braces.
     pub(super) path: &'static str,
     pub(super) summary: &'static str,
-    /// The parameters in the query: the fields of a type.
+    /// The schema of the struct whose fields are the query parameters, or `None` if the route has none.
     pub(super) query_schema: Option<SchemaFn>,
-    /// Which of these count here. Empty if all do.
+    /// The fields of `query_schema` that apply to this route. Empty if all apply.
     pub(super) query_param_names: &'static [&'static str],
-    /// Whether it heeds `If-Match` and `If-None-Match`.
+    /// Whether the route supports `If-None-Match` and, for writes, `If-Match`.
     pub(super) is_conditional: bool,
-    /// Whether its answer has an `ETag`.
+    /// Whether a successful response has an `ETag` header.
     pub(super) has_etag: bool,
     pub(super) request_body: Option<BodyContent>,
-    /// The answer, in one of these forms.
+    /// The possible bodies of a successful response, one per media type.
     pub(super) response_bodies: Vec<BodyContent>,
-    /// What may be wrong, beside what may be wrong with any request.
+    /// The problems that this route can return in addition to those common to all routes.
     pub(super) problem_kinds: Vec<ProblemKind>,
-    /// Who answers. `None` if the handler of another route does.
+    /// The route's handler, or `None` if the handler of another route serves the path.
     handler: Option<MethodRouter<Arc<AppState>>>,
-    /// The paths of the handler, as the router has them.
+    /// The paths at which the handler is mounted, in axum's syntax.
     pub(super) router_paths: Vec<&'static str>,
 }
 
-/// What is in a body.
+/// The media type and schema of a request or response body.
 pub(super) struct BodyContent {
     pub(super) media_type: &'static str,
     pub(super) schema: SchemaFn,
@@ -56,12 +59,12 @@ fn binary_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "string", "format": "binary"})
 }
 
-/// A `GET` that the handler of another route answers.
-pub(super) fn documented_only(path: &'static str, about: &'static str) -> Route {
+/// Creates a `GET` route that appears in the OpenAPI document but is served by another route's handler.
+pub(super) fn documented_only(path: &'static str, summary: &'static str) -> Route {
     Route {
         method: "get",
         path,
-        summary: about,
+        summary,
         query_schema: None,
         query_param_names: &[],
         is_conditional: false,
@@ -76,14 +79,14 @@ pub(super) fn documented_only(path: &'static str, about: &'static str) -> Route 
 
 macro_rules! define_method_constructors {
     ($($method:ident)*) => {$(
-        /// A route of this method.
-        pub(super) fn $method<H, T>(path: &'static str, handler: H, about: &'static str) -> Route
+        /// Creates a route for the HTTP method that this function is named after.
+        pub(super) fn $method<H, T>(path: &'static str, handler: H, summary: &'static str) -> Route
         where
             H: Handler<T, Arc<AppState>>,
             T: 'static,
         {
             let handler = Some(routing::$method(handler));
-            Route { method: stringify!($method), handler, router_paths: vec![path], ..documented_only(path, about) }
+            Route { method: stringify!($method), handler, router_paths: vec![path], ..documented_only(path, summary) }
         }
     )*};
 }
@@ -91,9 +94,9 @@ macro_rules! define_method_constructors {
 define_method_constructors!(get put post delete);
 
 impl Route {
-    /// Has the handler answer these paths, which mean the same to it.
-    pub(super) fn mounted_at(self, served: &[&'static str]) -> Self {
-        Self { router_paths: served.to_vec(), ..self }
+    /// Mounts the handler at `router_paths` instead of the documented path, for example to use a wildcard.
+    pub(super) fn mounted_at(self, router_paths: &[&'static str]) -> Self {
+        Self { router_paths: router_paths.to_vec(), ..self }
     }
 
     /// Queues requests beyond `max_concurrent`. This is for handlers that hold a copy of all keys or all members
@@ -110,27 +113,27 @@ impl Route {
         Self { handler: self.handler.map(|handler| handler.route_layer(throttle)), ..self }
     }
 
-    /// It takes the fields of `T` in its query.
+    /// Documents the fields of `T` as the route's query parameters.
     pub(super) fn query_params<T: JsonSchema>(self) -> Self {
         Self { query_schema: Some(T::json_schema), ..self }
     }
 
-    /// It takes only these of the fields.
-    pub(super) fn only_query_params(self, only: &'static [&'static str]) -> Self {
-        Self { query_param_names: only, ..self }
+    /// Restricts the documented query parameters to `param_names`.
+    pub(super) fn only_query_params(self, param_names: &'static [&'static str]) -> Self {
+        Self { query_param_names: param_names, ..self }
     }
 
-    /// It heeds `If-None-Match`, and if it changes something, `If-Match`.
+    /// Documents that the route supports `If-None-Match` and, for writes, `If-Match`.
     pub(super) fn with_preconditions(self) -> Self {
         Self { is_conditional: true, ..self }
     }
 
-    /// Its answer has an `ETag`.
+    /// Documents that a successful response has an `ETag` header.
     pub(super) fn with_etag(self) -> Self {
         Self { has_etag: true, ..self }
     }
 
-    /// It takes any bytes.
+    /// Documents the request body as arbitrary bytes.
     pub(super) fn accepts_bytes(self) -> Self {
         Self {
             request_body: Some(BodyContent { media_type: BINARY_MEDIA_TYPE, schema: binary_schema }),
@@ -138,7 +141,7 @@ impl Route {
         }
     }
 
-    /// It takes a `T`, as JSON.
+    /// Documents the request body as a `T` in JSON.
     pub(super) fn accepts_json<T: JsonSchema>(self) -> Self {
         Self {
             request_body: Some(BodyContent {
@@ -149,38 +152,38 @@ impl Route {
         }
     }
 
-    /// It answers with a `T`, as JSON.
+    /// Documents a response body that is a `T` in JSON.
     pub(super) fn returns_json<T: JsonSchema>(self) -> Self {
         self.with_response(JSON_MEDIA_TYPE, SchemaGenerator::subschema_for::<T>)
     }
 
-    /// It answers with any bytes.
+    /// Documents a response body of arbitrary bytes.
     pub(super) fn returns_bytes(self) -> Self {
         self.with_response(BINARY_MEDIA_TYPE, binary_schema)
     }
 
-    /// It answers with server-sent events, each of which has a `T`.
+    /// Documents a response of server-sent events, each of which carries a `T`.
     pub(super) fn returns_events<T: JsonSchema>(self) -> Self {
         self.with_response(EVENT_STREAM_MEDIA_TYPE, SchemaGenerator::subschema_for::<T>)
     }
 
-    /// It answers with a text of a type.
-    pub(super) fn returns_text(self, media: &'static str) -> Self {
-        self.with_response(media, String::json_schema)
+    /// Documents a text response of the given media type.
+    pub(super) fn returns_text(self, media_type: &'static str) -> Self {
+        self.with_response(media_type, String::json_schema)
     }
 
-    fn with_response(mut self, media: &'static str, schema: SchemaFn) -> Self {
-        self.response_bodies.push(BodyContent { media_type: media, schema });
+    fn with_response(mut self, media_type: &'static str, schema: SchemaFn) -> Self {
+        self.response_bodies.push(BodyContent { media_type, schema });
         self
     }
 
-    /// It may answer with these problems, too.
-    pub(super) fn may_fail_with(mut self, problems: &[ProblemKind]) -> Self {
-        self.problem_kinds.extend(problems);
+    /// Documents additional problems that the route can return.
+    pub(super) fn may_fail_with(mut self, problem_kinds: &[ProblemKind]) -> Self {
+        self.problem_kinds.extend(problem_kinds);
         self
     }
 
-    /// Adds its handler to a router.
+    /// Mounts the route's handler, if it has one, on `router`.
     pub(super) fn add_to_router(router: Router<Arc<AppState>>, route: Self) -> Router<Arc<AppState>> {
         let Some(handler) = route.handler else { return router };
         route.router_paths.into_iter().fold(router, |router, path| router.route(path, handler.clone()))

@@ -1,4 +1,7 @@
-//! The table of all routes: who answers each, what it takes, and what it answers. The router and `/openapi.json` follow from it.
+//! The table of all HTTP routes, with each route's handler, parameters and responses.
+//!
+//! Both the router and `/openapi.json` are generated from this table, so a new route only needs an entry
+//! here.
 
 use std::sync::Arc;
 
@@ -18,8 +21,9 @@ use tidings_api::views::ClusterViewsBody;
 use crate::http::exchanges::{self, ExchangeBody};
 use crate::http::node::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
 use crate::http::problem::ProblemKind::{
-    self, Alone, BadKey, BadService, Conflict, Crowded, Leaving, LockedOut, NoAnswer, NoRoom, NoSuchKey,
-    NoSuchNode, NoSuchRoute, NoSuchService, NoneLive, QueryOver, Refused, StillLive, TooFast,
+    self, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey, NoSuchNode,
+    NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
+    QueryExpired, RateLimited, RevisionConflict, WouldLockOutNodes, WriteRefused,
 };
 use crate::http::route::{Route, delete, documented_only, get, post, put};
 use crate::http::state::AppState;
@@ -29,22 +33,25 @@ use crate::http::{
 };
 use crate::services::ServiceDefinition;
 
-/// Why a key can't be written, whoever owns it.
-const WRITE_PROBLEMS: &[ProblemKind] = &[BadKey, Conflict, TooFast, NoRoom, Leaving];
-/// Why the owner of a key does not write it.
-const REMOTE_WRITE_PROBLEMS: &[ProblemKind] = &[NoSuchNode, Refused, NoAnswer];
-/// Why an instance of this node can't be changed.
-const REGISTRATION_PROBLEMS: &[ProblemKind] = &[BadService, NoSuchService, TooFast, NoRoom, Leaving];
-/// Why keys between nodes can't be changed.
-const KEYRING_PROBLEMS: &[ProblemKind] = &[Refused, NoSuchKey, LockedOut];
-/// How many listings of keys are built at once. One keeps a worker thread busy, and the other has to stay free for gossip.
+/// The problems that any key write can return, whichever node owns the key.
+const WRITE_PROBLEMS: &[ProblemKind] =
+    &[InvalidKey, RevisionConflict, RateLimited, InsufficientStorage, NodeLeaving];
+/// The additional problems of a write to another node's key.
+const REMOTE_WRITE_PROBLEMS: &[ProblemKind] = &[NoSuchNode, WriteRefused, OwnerTimeout];
+/// The problems that a change to one of this node's instances can return.
+const REGISTRATION_PROBLEMS: &[ProblemKind] =
+    &[InvalidService, NoSuchService, RateLimited, InsufficientStorage, NodeLeaving];
+/// The problems that a change to the encryption keys can return.
+const KEYRING_PROBLEMS: &[ProblemKind] = &[WriteRefused, NoSuchKey, WouldLockOutNodes];
+/// The maximum number of key listings that are built at once. A listing keeps one worker thread busy, and the
+/// other thread has to stay free for gossip.
 const MAX_CONCURRENT_KEY_LISTINGS: usize = 1;
-/// How many requests of one route may hold a list of all nodes at once.
+/// The maximum number of concurrent requests per route that hold a list of all nodes.
 const MAX_CONCURRENT_NODE_LISTINGS: usize = 4;
-/// What chooses among instances.
+/// The query parameters of a request that lists the instances of all services.
 const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "tag", "node", "zone", "wait"];
 
-/// All routes but the files of the page.
+/// Returns all routes except the web UI's assets.
 pub(super) fn all_routes() -> Vec<Route> {
     [
         agent_routes(),
@@ -79,7 +86,7 @@ fn agent_routes() -> Vec<Route> {
         get("/livez", livez, "Returns 200 as long as the agent answers").returns_json::<OkBody>(),
         get("/readyz", readyz, "Returns 200 once the node has joined its cluster")
             .returns_json::<OkBody>()
-            .may_fail_with(&[Alone, Leaving]),
+            .may_fail_with(&[NotJoined, NodeLeaving]),
     ]
 }
 
@@ -95,7 +102,7 @@ fn member_routes() -> Vec<Route> {
             .may_fail_with(&[NoSuchNode]),
         delete("/v1/members/{name}", members::remove_member, "Makes all nodes forget a node that is gone")
             .returns_json::<RemovedNodeBody>()
-            .may_fail_with(&[NoSuchNode, StillLive]),
+            .may_fail_with(&[NoSuchNode, NodeStillLive]),
         get(
             "/v1/members/{name}/history",
             diagnostics::get_member_history,
@@ -146,7 +153,7 @@ fn kv_routes() -> Vec<Route> {
             .with_etag()
             .returns_json::<KeyEntryBody>()
             .returns_bytes()
-            .may_fail_with(&[BadKey, NoSuchNode, NoSuchKey, Crowded, Leaving]),
+            .may_fail_with(&[InvalidKey, NoSuchNode, NoSuchKey, Overloaded, NodeLeaving]),
         put("/v1/kv/{owner}/{key}", kv_write::put_key, "Sets a key to the body of the request")
             .mounted_at(&["/v1/kv/{*target}"])
             .query_params::<kv_write::WriteParams>()
@@ -169,7 +176,7 @@ fn kv_routes() -> Vec<Route> {
         get("/v1/events", events::stream_events, "Sends the present state, and then each change")
             .query_params::<events::EventFilter>()
             .returns_events::<EventBody>()
-            .may_fail_with(&[Crowded]),
+            .may_fail_with(&[Overloaded]),
     ]
 }
 
@@ -180,20 +187,20 @@ fn topic_routes() -> Vec<Route> {
         get("/v1/topics/{topic}", topics::subscribe, "Sends each message on a topic")
             .query_params::<topics::SubscribeParams>()
             .returns_events::<DeliveryBody>()
-            .may_fail_with(&[Crowded]),
+            .may_fail_with(&[Overloaded]),
         post("/v1/topics/{topic}", topics::publish, "Publishes the body of the request")
             .accepts_bytes()
             .returns_json::<PublishReceiptBody>()
-            .may_fail_with(&[TooFast, NoRoom, Leaving]),
+            .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
         post("/v1/topics/{topic}/query", topics::send_query, "Asks all subscribers the question in the body")
             .query_params::<topics::TopicQueryParams>()
             .accepts_bytes()
             .returns_json::<QueryResultBody>()
-            .may_fail_with(&[TooFast, NoRoom, Leaving]),
+            .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
         post("/v1/topics/{topic}/answers/{query}", topics::answer_query, "Answers a query")
             .accepts_bytes()
             .returns_json::<OkBody>()
-            .may_fail_with(&[QueryOver]),
+            .may_fail_with(&[QueryExpired]),
     ]
 }
 
@@ -205,14 +212,14 @@ fn service_routes() -> Vec<Route> {
             .with_preconditions()
             .with_etag()
             .returns_json::<Vec<InstanceBody>>()
-            .may_fail_with(&[BadService, Crowded, Leaving]),
+            .may_fail_with(&[InvalidService, Overloaded, NodeLeaving]),
         get("/v1/services/{name}", services::list_service_instances, "Lists the instances of a service")
             .query_params::<services::ServiceParams>()
             .only_query_params(&["live", "tag", "node", "zone", "wait", "checks"])
             .with_preconditions()
             .with_etag()
             .returns_json::<Vec<InstanceWithCheck>>()
-            .may_fail_with(&[BadService, Crowded, Leaving, TooFast, NoRoom]),
+            .may_fail_with(&[InvalidService, Overloaded, NodeLeaving, RateLimited, InsufficientStorage]),
         get(
             "/v1/route/{key}",
             services::list_assigned_nodes,
@@ -222,7 +229,7 @@ fn service_routes() -> Vec<Route> {
         .query_params::<services::ServiceParams>()
         .only_query_params(&["n", "service", "live", "tag", "node", "zone"])
         .returns_json::<Vec<AssignedNodeBody>>()
-        .may_fail_with(&[BadService, NoSuchService]),
+        .may_fail_with(&[InvalidService, NoSuchService]),
         get("/v1/sd/prometheus", prometheus_sd::list_targets, "Lists targets for Prometheus")
             .query_params::<services::ServiceParams>()
             .only_query_params(&["service", "tag", "live"])
@@ -231,7 +238,7 @@ fn service_routes() -> Vec<Route> {
             .query_params::<services::ServiceParams>()
             .only_query_params(&["by", "tag", "node", "zone"])
             .returns_json::<InstanceBody>()
-            .may_fail_with(&[BadService, NoSuchService, NoneLive]),
+            .may_fail_with(&[InvalidService, NoSuchService, NoLiveInstance]),
     ]
 }
 
@@ -239,7 +246,7 @@ fn instance_routes() -> Vec<Route> {
     vec![
         get("/v1/services/{name}/{id}", services::get_or_pick_instance, "Returns an instance of this node, with its check")
             .returns_json::<InstanceBody>()
-            .may_fail_with(&[BadService, NoSuchService]),
+            .may_fail_with(&[InvalidService, NoSuchService]),
         put(
             "/v1/services/{name}/{id}",
             services::register_instance,
@@ -309,10 +316,10 @@ fn keyring_routes() -> Vec<Route> {
     ]
 }
 
-/// Has each route answered by its handler.
-pub(super) fn router(has_page: bool) -> Router<Arc<AppState>> {
-    let page = if has_page { ui::routes() } else { Router::new() };
-    all_routes().into_iter().fold(page, Route::add_to_router)
+/// Builds the router from the route table, plus the web UI if it is enabled.
+pub(super) fn router(is_ui_enabled: bool) -> Router<Arc<AppState>> {
+    let ui_router = if is_ui_enabled { ui::routes() } else { Router::new() };
+    all_routes().into_iter().fold(ui_router, Route::add_to_router)
 }
 
 #[cfg(test)]
@@ -322,13 +329,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_path_of_the_router_is_in_the_table() {
-        // A router tells its paths in no other way. It has one of its own, for all that it does not know.
-        let text = format!("{:?}", router(true));
-        let paths = text.split('"').filter(|part| part.starts_with('/') && !part.ends_with("fallback}"));
+    fn router_paths_match_the_route_table() {
+        // A router exposes its paths only through `Debug`. The output includes axum's own fallback path.
+        let router_debug = format!("{:?}", router(true));
+        let paths =
+            router_debug.split('"').filter(|part| part.starts_with('/') && !part.ends_with("fallback}"));
         let paths = paths.filter(|path| !path.starts_with("/ui/"));
-        let all = all_routes();
-        let named = all.iter().flat_map(|route| route.router_paths.iter().copied()).chain(["/"]);
-        assert_eq!(paths.collect::<BTreeSet<_>>(), named.collect::<BTreeSet<_>>());
+        let routes = all_routes();
+        let table_paths = routes.iter().flat_map(|route| route.router_paths.iter().copied()).chain(["/"]);
+        assert_eq!(paths.collect::<BTreeSet<_>>(), table_paths.collect::<BTreeSet<_>>());
     }
 }

@@ -1,4 +1,7 @@
-//! Serves HTTP connections until the agent ends, whatever clients do.
+//! The HTTP/1 server: accepts connections, performs the TLS handshake, and runs hyper on each connection.
+//!
+//! It applies the limits from `connection_limit`, `deadline` and `admission`, so that no client can exhaust
+//! the agent's resources. On shutdown, it lets the responses in progress finish.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -35,38 +38,39 @@ use crate::http::paths::is_monitoring_path;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::limits;
 
-/// How long a connection may be idle between two requests, and how long the head of one may take. Load
-/// balancers keep connections for up to ten minutes, and count on the server to keep them longer.
+/// How long a connection may be idle between two requests, and how long a request's head may take to arrive.
+/// Load balancers keep connections for up to ten minutes, and expect the server to keep them longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(620);
-/// How long the beginning of TLS may take.
+/// The maximum duration of a TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait after a connection could not be accepted.
+/// The delay before accepting again after `accept` has failed.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The first byte of a connection with TLS. No request begins with it.
+/// The first byte of a TLS handshake. No plain HTTP request starts with it.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
-/// The base of the memory [`MemoryBudget`] that all connections share.
+/// The base limit of the [`MemoryBudget`] that all connections share.
 const MEMORY_BUDGET_BYTES: usize = 32 << 20;
 /// The limit for each of hyper's two buffers per connection. It is also the maximum size of a request's head.
 const MAX_HYPER_BUFFER_BYTES: usize = 64 << 10;
-/// The kernel's send buffer. Left alone, it grows to megabytes for each client that does not read, and a slow client
-/// would look stalled until it had drained a third of that.
+/// The size of the kernel's send buffer. By default it grows to megabytes for each client that does not read,
+/// and a slow client would look stalled until it had drained a third of that.
 const SOCKET_SEND_BUFFER_BYTES: usize = 256 << 10;
-/// TCP keep-alive, which ends the blocking queries of a vanished host after two minutes.
+/// The idle time before TCP keep-alive probes start. With the next two constants, this ends the blocking
+/// queries of a vanished host after two minutes.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 6;
 
-/// What answers connections.
+/// The routers and settings needed to serve a connection. Each connection task has a clone.
 #[derive(Clone)]
 struct HttpServer {
     http1_builder: http1::Builder,
     routes: TowerToHyperService<Router>,
-    /// Answers those who speak plain HTTP where HTTPS is spoken.
+    /// The router for clients that send plain HTTP to an HTTPS port.
     plain_http_rejection: TowerToHyperService<Router>,
     limits: SharedLimits,
 }
 
-/// The connections that are open.
+/// Tracks the open connections of one port for graceful shutdown, and holds the limits that they share.
 pub struct ConnectionTracker {
     graceful_shutdown: GracefulShutdown,
     shutdown_sender: watch::Sender<()>,
@@ -80,97 +84,88 @@ impl Default for ConnectionTracker {
 }
 
 impl ConnectionTracker {
-    /// None yet.
+    /// Creates a tracker with no connections, and with its own connection limit and memory budget.
     pub fn new() -> Self {
-        let connections = ConnectionLimiter::new(limits::max_api_connections());
-        let resources = SharedLimits {
-            connection_limiter: connections,
-            memory_budget: MemoryBudget::new(MEMORY_BUDGET_BYTES),
-        };
-        Self {
-            graceful_shutdown: GracefulShutdown::new(),
-            shutdown_sender: watch::Sender::new(()),
-            limits: resources,
-        }
+        let connection_limiter = ConnectionLimiter::new(limits::max_api_connections());
+        let limits =
+            SharedLimits { connection_limiter, memory_budget: MemoryBudget::new(MEMORY_BUDGET_BYTES) };
+        Self { graceful_shutdown: GracefulShutdown::new(), shutdown_sender: watch::Sender::new(()), limits }
     }
 
-    /// None yet, for another port. Both ports share one connection limit and one memory budget.
+    /// Creates a tracker for another port, which shares this tracker's connection limit and memory budget.
     #[cfg(feature = "consul")]
     pub(crate) fn with_shared_limits(&self) -> Self {
-        let resources = self.limits.clone();
-        Self {
-            graceful_shutdown: GracefulShutdown::new(),
-            shutdown_sender: watch::Sender::new(()),
-            limits: resources,
-        }
+        let limits = self.limits.clone();
+        Self { graceful_shutdown: GracefulShutdown::new(), shutdown_sender: watch::Sender::new(()), limits }
     }
 }
 
-/// Serves `routes` until `stop`, then finishes the answers that are under way on all `connections`.
+/// Serves connections until `shutdown` completes, then finishes the responses in progress on all
+/// `connections`. See [`accept_loop`] for `routers` and `tls_config`.
 pub(super) async fn serve(
     listeners: Listeners,
     connections: ConnectionTracker,
-    routes: (Router, Router),
-    tls: impl Fn() -> Option<Arc<ServerConfig>>,
-    stop: impl Future<Output = ()>,
+    routers: (Router, Router),
+    tls_config: impl Fn() -> Option<Arc<ServerConfig>>,
+    shutdown: impl Future<Output = ()>,
 ) {
     tokio::select! {
-        never = accept_loop(&listeners, &connections, routes, tls) => match never {},
-        () = stop => {}
+        never = accept_loop(&listeners, &connections, routers, tls_config) => match never {},
+        () = shutdown => {}
     }
-    let ConnectionTracker { graceful_shutdown: open, shutdown_sender: going_on, .. } = connections;
-    drop((listeners, going_on));
-    open.shutdown().await;
+    let ConnectionTracker { graceful_shutdown, shutdown_sender, .. } = connections;
+    drop((listeners, shutdown_sender));
+    graceful_shutdown.shutdown().await;
 }
 
-/// Has `routes` answer all new connections. `tls` gives what one needs to speak TLS, or `None` if plain HTTP is spoken. Who
-/// does that where TLS is asked for gets an answer of `only_https`.
+/// Accepts connections forever, and serves each with `routes` in its own task. `tls_config` returns the
+/// current TLS configuration, or `None` for plain HTTP. A client that sends plain HTTP while TLS is
+/// configured is served by `plain_http_rejection`.
 pub(super) async fn accept_loop(
     listeners: &Listeners,
-    ConnectionTracker { graceful_shutdown: open, shutdown_sender: going_on, limits: resources }: &ConnectionTracker,
-    (routes, only_https): (Router, Router),
-    tls: impl Fn() -> Option<Arc<ServerConfig>>,
+    ConnectionTracker { graceful_shutdown, shutdown_sender, limits }: &ConnectionTracker,
+    (routes, plain_http_rejection): (Router, Router),
+    tls_config: impl Fn() -> Option<Arc<ServerConfig>>,
 ) -> Infallible {
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HYPER_BUFFER_BYTES);
+    let mut http1_builder = http1::Builder::new();
+    http1_builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(MAX_HYPER_BUFFER_BYTES);
     // Hyper must queue the frames of a response. Copying them would release their charge too early.
-    http.writev(true);
-    let [routes, only_https] = [routes, only_https].map(TowerToHyperService::new);
-    let server = HttpServer {
-        http1_builder: http,
-        routes,
-        plain_http_rejection: only_https,
-        limits: resources.clone(),
-    };
-    let room = &resources.connection_limiter;
-    let mut is_said = false;
+    http1_builder.writev(true);
+    let [routes, plain_http_rejection] = [routes, plain_http_rejection].map(TowerToHyperService::new);
+    let server = HttpServer { http1_builder, routes, plain_http_rejection, limits: limits.clone() };
+    let limiter = &limits.connection_limiter;
+    let mut has_warned = false;
     loop {
         match listeners.accept().await {
             Ok(connection) => {
-                room.wait_for_capacity().await;
+                limiter.wait_for_capacity().await;
                 let server = server.clone();
-                let tls = tls();
-                let watcher = open.watcher();
-                let ended = going_on.subscribe();
-                let place = room.acquire_permit();
+                let tls_config = tls_config();
+                let watcher = graceful_shutdown.watcher();
+                let shutdown_receiver = shutdown_sender.subscribe();
+                let permit = limiter.acquire_permit();
                 tokio::spawn(async move {
-                    let answers = server.serve_connection(connection, tls, watcher, ended, &place);
+                    let serving =
+                        server.serve_connection(connection, tls_config, watcher, shutdown_receiver, &permit);
                     tokio::select! {
-                        answered = answers => if let Err(error) = answered {
+                        result = serving => if let Err(error) = result {
                             tracing::debug!(%error, "a connection of the API broke off");
                         },
-                        () = place.wait_for_eviction() => tracing::debug!("an idle connection gave way to another one"),
+                        () = permit.wait_for_eviction() => tracing::debug!("an idle connection gave way to another one"),
                     }
                 });
-                room.wait_for_evicted_to_close().await;
-                is_said = false;
+                limiter.wait_for_evicted_to_close().await;
+                has_warned = false;
             }
             Err(error) if is_aborted_by_client(&error) => {}
             Err(error) => {
-                if !std::mem::replace(&mut is_said, true) {
+                if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(%error, "the API takes no connection: allow the process more open files, if that is it");
                 }
-                room.evict_longest_idle();
+                limiter.evict_longest_idle();
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -178,83 +173,86 @@ pub(super) async fn accept_loop(
 }
 
 impl HttpServer {
-    /// Answers the requests of a connection. One that has not begun to speak when the server `ended` is dropped.
+    /// Serves one connection, starting with the TLS handshake if TLS is configured. A connection that has not
+    /// completed the handshake when the server shuts down is dropped.
     async fn serve_connection(
         self,
         connection: AcceptedConnection,
-        tls: Option<Arc<ServerConfig>>,
+        tls_config: Option<Arc<ServerConfig>>,
         watcher: Watcher,
-        mut ended: watch::Receiver<()>,
-        place: &Arc<ConnectionPermit>,
+        mut shutdown_receiver: watch::Receiver<()>,
+        permit: &Arc<ConnectionPermit>,
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         let (stream, peer) = match connection {
             AcceptedConnection::Unix(stream) => {
-                return self.serve_http(stream, ConnectionKind::UnixSocket, watcher, place).await;
+                return self.serve_http(stream, ConnectionKind::UnixSocket, watcher, permit).await;
             }
             AcceptedConnection::Tcp(stream, peer) => (stream, peer),
         };
         if let Err(error) = set_socket_options(&stream) {
             tracing::debug!(%error, "the socket options of an API connection could not be set");
         }
-        let Some(tls) = tls else {
-            return self.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, place).await;
+        let Some(tls_config) = tls_config else {
+            return self.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, permit).await;
         };
-        let begin = async {
-            let mut first = [0];
-            if stream.peek(&mut first).await? == 1 && first != [TLS_HANDSHAKE_BYTE] {
+        let handshake = async {
+            let mut first_byte = [0];
+            if stream.peek(&mut first_byte).await? == 1 && first_byte != [TLS_HANDSHAKE_BYTE] {
                 return Ok(Err(stream));
             }
-            TlsAcceptor::from(tls).accept(stream).await.map(Ok)
+            TlsAcceptor::from(tls_config).accept(stream).await.map(Ok)
         };
-        let begun: io::Result<_> = tokio::select! {
-            begun = timeout(TLS_HANDSHAKE_TIMEOUT, begin) => begun?,
-            _ = ended.changed() => return Ok(()),
+        let handshake_result: io::Result<_> = tokio::select! {
+            handshake_result = timeout(TLS_HANDSHAKE_TIMEOUT, handshake) => handshake_result?,
+            _ = shutdown_receiver.changed() => return Ok(()),
         };
-        match begun? {
-            Ok(stream) => self.serve_http(stream, ConnectionKind::Tls, watcher, place).await,
+        match handshake_result? {
+            Ok(stream) => self.serve_http(stream, ConnectionKind::Tls, watcher, permit).await,
             Err(stream) => {
                 let server = Self { routes: self.plain_http_rejection.clone(), ..self };
-                server.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, place).await
+                server.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, permit).await
             }
         }
     }
 
-    /// Answers the requests that came by `way`.
+    /// Serves HTTP/1 requests on `stream`, and attaches `connection_kind` to each request.
     async fn serve_http<S>(
         self,
         stream: S,
-        way: ConnectionKind,
+        connection_kind: ConnectionKind,
         watcher: Watcher,
-        place: &Arc<ConnectionPermit>,
+        permit: &Arc<ConnectionPermit>,
     ) -> Result<(), Box<dyn Error + Send + Sync>>
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let Self { http1_builder: http, routes, limits: resources, .. } = self;
-        let stream = TokioIo::new(WriteTimeoutStream::new(stream, resources.clone()));
-        let place = Arc::clone(place);
+        let Self { http1_builder, routes, limits, .. } = self;
+        let stream = TokioIo::new(WriteTimeoutStream::new(stream, limits.clone()));
+        let permit = Arc::clone(permit);
         let service = service_fn(move |mut request: Request<Incoming>| {
-            request.extensions_mut().insert(way);
-            let busy = place.begin_request();
+            request.extensions_mut().insert(connection_kind);
+            let request_guard = permit.begin_request();
             let routes = routes.clone();
-            let resources = resources.clone();
+            let limits = limits.clone();
             async move {
-                let response = if busy.uses_reserved_capacity && !is_monitoring_path(request.uri().path()) {
-                    connection_limit_response()
-                } else {
-                    admission::respond_within_limits(&routes, request.map(Body::new), &resources).await
-                };
+                let response =
+                    if request_guard.uses_reserved_capacity && !is_monitoring_path(request.uri().path()) {
+                        connection_limit_response()
+                    } else {
+                        admission::respond_within_limits(&routes, request.map(Body::new), &limits).await
+                    };
                 Ok::<_, Infallible>(
-                    close_if_unavailable_or_timed_out(response).map(|body| busy.attach_to_body(body)),
+                    close_if_unavailable_or_timed_out(response)
+                        .map(|body| request_guard.attach_to_body(body)),
                 )
             }
         });
-        Ok(watcher.watch(http.serve_connection(stream, service)).await?)
+        Ok(watcher.watch(http1_builder.serve_connection(stream, service)).await?)
     }
 }
 
 fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
-    // Otherwise the end of an answer could wait for more data.
+    // Without this, Nagle's algorithm could delay the end of a response.
     stream.set_nodelay(true)?;
     sockopt::set_socket_send_buffer_size(stream, SOCKET_SEND_BUFFER_BYTES)?;
     sockopt::set_socket_keepalive(stream, true)?;
@@ -266,11 +264,11 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
 
 fn connection_limit_response() -> Response {
     let fix = "ask another agent, or allow this one more open files";
-    Problem::new(ProblemKind::Crowded, "all connections that the agent can have are in use", fix)
+    Problem::new(ProblemKind::Overloaded, "all connections that the agent can have are in use", fix)
         .into_response()
 }
 
-/// Ends the connection with the response if that is a refusal for now or a timeout. Another client may need it.
+/// Adds `Connection: close` to a 503 or 408 response, because another client may need the connection's slot.
 fn close_if_unavailable_or_timed_out(mut response: Response) -> Response {
     if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -278,7 +276,7 @@ fn close_if_unavailable_or_timed_out(mut response: Response) -> Response {
     response
 }
 
-/// Whether the client closed the connection before it was accepted.
+/// Returns whether an `accept` error means that the client closed the connection before it was accepted.
 fn is_aborted_by_client(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)

@@ -1,5 +1,8 @@
-//! The routes about services: the instances of all nodes, those of this agent's node, and the choice of an instance or
-//! an owner.
+//! Handlers for `/v1/services` and `/v1/route`.
+//!
+//! They list the service instances of all nodes, register and update this node's instances, pick an instance
+//! for a request, and find the nodes that a key is assigned to. Lookups are answered from the local catalog;
+//! only `?checks=true` contacts other nodes.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -32,105 +35,115 @@ use crate::services::{
     ServiceDefinition,
 };
 
-/// Stands in the place of an ID in a path, and asks for a choice among the instances.
+/// The path segment that, in place of an instance ID, asks the agent to pick an instance.
 const PICK_PATH_SEGMENT: &str = "pick";
-/// How many bytes of a body are read.
+/// The maximum size of a request body on the service routes.
 const MAX_BODY_BYTES: usize = 64 << 10;
-/// For how long after its start a node is waited for that has not joined its cluster. Most join at once.
+/// How long after the agent's start a lookup waits for the node to join its cluster. Most nodes join at once.
 const JOIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// How many owners of a key an answer has by default.
+/// The number of assigned nodes that `/v1/route` returns by default.
 const DEFAULT_ASSIGNED_NODES: usize = 3;
 
-/// What a query asks for.
+/// The query parameters of the service routes. Each route uses a subset.
 #[derive(Default, JsonSchema)]
 pub(super) struct ServiceParams {
-    /// Only those that can be asked now.
+    /// Whether to return only the instances that can receive requests now.
     #[schemars(with = "Option<bool>")]
     live: bool,
-    /// Only those with this tag, as `KEY=VALUE`. There may be several.
+    /// Returns only instances that have this tag, given as `KEY=VALUE`. May be repeated.
     #[schemars(rename = "tag", with = "Option<Vec<String>>")]
     tags: Vec<(String, String)>,
-    /// Only those of this node.
+    /// Returns only the instances of this node. Takes a node name or `@self`.
     node: Option<String>,
-    /// Only those in this zone, or `any`. Without it, a choice is among the instances in the zone of the agent's node, as
-    /// long as these have room.
+    /// Returns only instances in this zone; `any` allows all zones. By default, a pick prefers the instances
+    /// in the zone of the agent's node, as long as they have spare capacity.
     #[schemars(with = "Option<String>")]
     zone: ZonePreference,
-    /// How long to wait for another list than the one in `If-None-Match`, as `30s`: an hour at most.
+    /// How long to wait for the list to differ from the `ETag` in `If-None-Match`, for example `30s`. The
+    /// maximum is one hour.
     #[schemars(with = "Option<String>")]
     wait: Duration,
-    /// How to choose: `adaptive` (the default), `two-choices`, `least-load`, `round-robin` or `random`.
+    /// The load balancing strategy: `adaptive` (the default), `two-choices`, `least-load`, `round-robin` or
+    /// `random`.
     #[schemars(with = "Option<String>")]
     by: BalancingStrategy,
-    /// Only instances of this service.
+    /// Considers only the instances of this service.
     #[schemars(with = "Option<String>")]
     service: Option<Label>,
-    /// Whether to ask the nodes of the instances for their last checks.
+    /// Whether to fetch the latest health check result of each instance from its node.
     #[schemars(with = "Option<bool>")]
     checks: bool,
-    /// How many owners to name: 3 by default.
+    /// The maximum number of assigned nodes to return. The default is 3.
     #[schemars(rename = "n")]
-    most: Option<usize>,
+    max_nodes: Option<usize>,
 }
 
 impl ServiceParams {
     fn from_uri(uri: &Uri) -> Result<Self, Problem> {
-        let bad = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
+        let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(&normalize_flags(uri))
-            .map_err(|error| bad(error.body_text(), QUERY_USAGE_HINT))?;
-        let mut asked = Self::default();
+            .map_err(|error| bad_request(error.body_text(), QUERY_USAGE_HINT))?;
+        let mut params = Self::default();
         for (name, value) in pairs.0 {
             let value = value.trim();
-            let wrong = || bad(format!("{name} can't be {value:?}"), QUERY_USAGE_HINT);
+            let invalid_value = || bad_request(format!("{name} can't be {value:?}"), QUERY_USAGE_HINT);
             match name.as_str() {
                 _ if value.is_empty() => {}
-                "checks" => asked.checks = value.parse().map_err(|_| wrong())?,
-                "live" => asked.live = value.parse().map_err(|_| wrong())?,
+                "checks" => params.checks = value.parse().map_err(|_| invalid_value())?,
+                "live" => params.live = value.parse().map_err(|_| invalid_value())?,
                 "tag" => {
-                    let (key, value) = value.split_once('=').ok_or_else(wrong)?;
-                    asked.tags.push((key.trim().to_owned(), value.trim().to_owned()));
+                    let (key, value) = value.split_once('=').ok_or_else(invalid_value)?;
+                    params.tags.push((key.trim().to_owned(), value.trim().to_owned()));
                 }
-                "node" => asked.node = Some(value.to_owned()),
-                "zone" => asked.zone = value.parse().map_err(|_| wrong())?,
+                "node" => params.node = Some(value.to_owned()),
+                "zone" => params.zone = value.parse().map_err(|_| invalid_value())?,
                 "wait" => {
                     let wait = humantime::parse_duration(value).ok().filter(|wait| *wait <= MAX_WAIT);
-                    let wrong = || {
-                        bad(format!("wait can't be {value:?}"), "give up to 1h, with the unit, as ?wait=30s")
+                    let invalid_wait = || {
+                        bad_request(
+                            format!("wait can't be {value:?}"),
+                            "give up to 1h, with the unit, as ?wait=30s",
+                        )
                     };
-                    asked.wait = wait.ok_or_else(wrong)?;
+                    params.wait = wait.ok_or_else(invalid_wait)?;
                 }
-                "by" => asked.by = value.parse().map_err(|_| wrong())?,
-                "service" => asked.service = Some(parse_label(value)?),
-                "n" => asked.most = Some(value.parse().ok().filter(|most| *most > 0).ok_or_else(wrong)?),
-                _ => return Err(bad(format!("nothing is known of {name:?}"), QUERY_USAGE_HINT)),
+                "by" => params.by = value.parse().map_err(|_| invalid_value())?,
+                "service" => params.service = Some(parse_label(value)?),
+                "n" => {
+                    params.max_nodes =
+                        Some(value.parse().ok().filter(|count| *count > 0).ok_or_else(invalid_value)?);
+                }
+                _ => return Err(bad_request(format!("nothing is known of {name:?}"), QUERY_USAGE_HINT)),
             }
         }
-        Ok(asked)
+        Ok(params)
     }
 
-    /// Those that are asked for, at the node `me` that knows `known`. There may be none.
+    /// Returns the instances in `directory` that match the parameters, which may be none. `local_name` is the
+    /// node that `@self` stands for.
     ///
     /// # Errors
-    /// The node can't know.
+    /// Fails if this node cannot know the instances yet.
     fn select_instances<'a>(
         &self,
-        known: &'a Directory,
-        to: ClientKind,
+        directory: &'a Directory,
+        client_kind: ClientKind,
         service: Option<&Label>,
-        me: &str,
+        local_name: &str,
     ) -> Result<Vec<&'a Instance>, NotReadyError> {
-        let choice = self.instance_filter(me);
-        let fits = |one: &Instance| choice.matches(one) && known.matches_zone(one, &self.zone);
-        match known.lookup(to, service, fits) {
-            Ok(named) => Ok(named),
-            Err(LookupError::Unknown) => Err(NotReadyError::from_directory(known, service)),
+        let filter = self.instance_filter(local_name);
+        let is_selected =
+            |instance: &Instance| filter.matches(instance) && directory.matches_zone(instance, &self.zone);
+        match directory.lookup(client_kind, service, is_selected) {
+            Ok(instances) => Ok(instances),
+            Err(LookupError::Unknown) => Err(NotReadyError::from_directory(directory, service)),
             Err(_) => Ok(Vec::new()),
         }
     }
 
-    /// What is asked for, at the node `me`.
-    fn instance_filter(&self, me: &str) -> InstanceFilter {
-        let node = self.node.as_deref().map(|node| if node == SELF_ALIAS { me } else { node });
+    /// Builds the filter for the tag, node and zone parameters, with `@self` resolved to `local_name`.
+    fn instance_filter(&self, local_name: &str) -> InstanceFilter {
+        let node = self.node.as_deref().map(|node| if node == SELF_ALIAS { local_name } else { node });
         InstanceFilter {
             tags: self.tags.clone(),
             node: node.map(str::to_owned),
@@ -142,287 +155,306 @@ impl ServiceParams {
 const QUERY_USAGE_HINT: &str = "ask with ?live=true, ?tag=KEY=VALUE, ?node=NAME, ?zone=NAME or ?wait=30s, with & between several; /pick takes ?by=, ?tag=, ?node= and ?zone=, \
                    and /v1/route ?n= and ?service=";
 
-/// `GET /v1/services`.
+/// Handles `GET /v1/services`: lists the instances of all services.
 pub(super) async fn list_all_instances(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    list_instances(&desk, &headers, &uri, None).await
+    list_instances(&state, &headers, &uri, None).await
 }
 
-/// `GET /v1/services/{name}`.
+/// Handles `GET /v1/services/{name}`: lists the instances of one service.
 pub(super) async fn list_service_instances(
-    State(desk): State<Arc<AppState>>,
-    PathParams(name): PathParams<String>,
+    State(state): State<Arc<AppState>>,
+    PathParams(service): PathParams<String>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    list_instances(&desk, &headers, &uri, Some(&parse_label(&name)?)).await
+    list_instances(&state, &headers, &uri, Some(&parse_label(&service)?)).await
 }
 
-/// Lists instances. A client can send the entity tag of the list that it has. Then the answer comes once the list is
-/// another one, or once the time in `wait` is up.
+/// Lists the instances of one service, or of all. If the client sends the `ETag` of the list that it has, the
+/// request blocks until the list differs or `wait` has elapsed.
 async fn list_instances(
-    desk: &AppState,
+    state: &AppState,
     headers: &HeaderMap,
     uri: &Uri,
-    name: Option<&Label>,
+    service: Option<&Label>,
 ) -> Result<Response, Problem> {
-    let asked = ServiceParams::from_uri(uri)?;
-    if asked.checks && (name.is_none() || !asked.wait.is_zero()) {
-        let fact = "the last checks are there for one service at a time, and can't be waited for";
+    let params = ServiceParams::from_uri(uri)?;
+    if params.checks && (service.is_none() || !params.wait.is_zero()) {
+        let detail = "the last checks are there for one service at a time, and can't be waited for";
         return Err(Problem::new(
             ProblemKind::BadRequest,
-            fact,
+            detail,
             "ask for /v1/services/NAME?checks=true, without wait",
         ));
     }
-    let until = Instant::now() + asked.wait;
-    let me = desk.node.name().as_str();
+    let deadline = Instant::now() + params.wait;
+    let local_name = state.node.name().as_str();
     // A node always knows its own instances.
-    let is_own = asked.node.as_deref().is_some_and(|node| node == SELF_ALIAS || node == me);
-    let mut waiting = None;
+    let is_local_query = params.node.as_deref().is_some_and(|node| node == SELF_ALIAS || node == local_name);
+    let mut subscription = None;
     loop {
-        let known =
-            if is_own { desk.catalog.current_directory().await? } else { desk.service_directory().await? };
-        let to = if asked.live { ClientKind::Balancer } else { ClientKind::Reader };
-        let wanted = match asked.select_instances(&known, to, name, me) {
-            Err(NotReadyError::NotJoined | NotReadyError::ServicePending(_)) if is_own => Vec::new(),
-            wanted => wanted?,
+        let directory = if is_local_query {
+            state.catalog.current_directory().await?
+        } else {
+            state.service_directory().await?
         };
-        let tag = compute_etag(&wanted);
-        // Checks differ each time.
-        if asked.checks || !matches_if_none_match(headers, &tag)? {
-            let timeline = desk.event_log.timeline().await;
-            let checks = match name.filter(|_| asked.checks) {
-                Some(name) => {
-                    desk.remote_checks.latest_checks(&desk.node, &desk.registry, name, &wanted).await?
+        let client_kind = if params.live { ClientKind::Balancer } else { ClientKind::Reader };
+        let instances = match params.select_instances(&directory, client_kind, service, local_name) {
+            Err(NotReadyError::NotJoined | NotReadyError::ServicePending(_)) if is_local_query => Vec::new(),
+            instances => instances?,
+        };
+        let etag = compute_etag(&instances);
+        // Check results differ on every request, so the ETag does not apply to them.
+        if params.checks || !matches_if_none_match(headers, &etag)? {
+            let timeline = state.event_log.timeline().await;
+            let checks = match service.filter(|_| params.checks) {
+                Some(service) => {
+                    state
+                        .remote_checks
+                        .latest_checks(&state.node, &state.registry, service, &instances)
+                        .await?
                 }
                 None => Vec::new(),
             };
             // The bodies are built after the last `await`, so concurrent requests do not hold a copy each.
             let mut checks = checks.into_iter();
-            let body = |instance: &Instance| InstanceWithCheck {
+            let to_body = |instance: &Instance| InstanceWithCheck {
                 instance: InstanceBody {
                     since: timeline.instance_health_since(instance),
                     ..InstanceBody::from(instance)
                 },
                 check: checks.next(),
             };
-            let bodies: Vec<_> = wanted.into_iter().map(body).collect();
-            let text = serde_json::to_string(&bodies).expect("text and numbers are JSON");
-            let head = [(header::ETAG, tag), (header::CONTENT_TYPE, "application/json".to_owned())];
-            return Ok((head, text).into_response());
+            let bodies: Vec<_> = instances.into_iter().map(to_body).collect();
+            let json = serde_json::to_string(&bodies).expect("text and numbers are JSON");
+            let response_headers =
+                [(header::ETAG, etag), (header::CONTENT_TYPE, "application/json".to_owned())];
+            return Ok((response_headers, json).into_response());
         }
-        if Instant::now() >= until {
-            return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response());
+        if Instant::now() >= deadline {
+            return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, etag)]).into_response());
         }
         // A request may wait for an hour, and must not keep an outdated directory alive that long.
-        drop(wanted);
-        drop(known);
-        if waiting.is_none() {
-            let seat =
-                desk.reader_permits.try_acquire().map_err(|_| Problem::too_many_readers(desk.max_readers))?;
-            waiting = Some((seat, desk.catalog.subscribe_to_changes()));
-            // The list may have changed before that, so it is read once more.
+        drop(instances);
+        drop(directory);
+        if subscription.is_none() {
+            let permit = state
+                .reader_permits
+                .try_acquire()
+                .map_err(|_| Problem::too_many_readers(state.max_readers))?;
+            subscription = Some((permit, state.catalog.subscribe_to_changes()));
+            // The list may have changed before the subscription started, so it is read once more.
             continue;
         }
-        if let Some((_, changes)) = &mut waiting {
+        if let Some((_, changes)) = &mut subscription {
             tokio::select! {
                 biased;
-                why = desk.wait_for_shutdown() => return Err(why),
+                problem = state.wait_for_shutdown() => return Err(problem),
                 // After a change, and when the time is up, the list is read again.
-                _ = timeout_at(until, changes.changed()) => {}
+                _ = timeout_at(deadline, changes.changed()) => {}
             }
         }
     }
 }
 
-/// The entity tag of a list. Equal lists have the same tag, whichever agent of a release answers. It leaves out
-/// `since`, because agents differ in when they saw a change.
+/// Computes the `ETag` of a list of instances. Equal lists have the same ETag on all agents of a release. The
+/// field `since` is left out, because agents see a change at different times.
 fn compute_etag(instances: &[&Instance]) -> String {
     let bodies: Vec<_> = instances.iter().copied().map(InstanceBody::from).collect();
-    let text = serde_json::to_string(&bodies).expect("text and numbers are JSON");
+    let json = serde_json::to_string(&bodies).expect("text and numbers are JSON");
     let mut hasher = DefaultHasher::new();
-    text.hash(&mut hasher);
+    json.hash(&mut hasher);
     format!("\"{:016x}\"", hasher.finish())
 }
 
-/// `GET /v1/services/{name}/{id}`: an instance of this node. If the ID is `pick`, it is the instance that takes the
-/// next request, on any node.
+/// Handles `GET /v1/services/{name}/{id}`: returns an instance of this node. If the ID is `pick`, returns the
+/// instance, on any node, that should receive the next request.
 pub(super) async fn get_or_pick_instance(
-    State(desk): State<Arc<AppState>>,
-    PathParams((name, id)): PathParams<(String, String)>,
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Json<InstanceBody>, Problem> {
     if id == PICK_PATH_SEGMENT {
-        return pick_instance(&desk, &parse_label(&name)?, &ServiceParams::from_uri(&uri)?).await;
+        return pick_instance(&state, &parse_label(&service)?, &ServiceParams::from_uri(&uri)?).await;
     }
-    let name = parse_label(&name)?;
+    let service = parse_label(&service)?;
     let id = parse_label(&id)?;
-    let Some(known) = desk.registry.find_instance(&name, &id).await else {
-        return Err(instance_not_found(&desk, &name, &id).await);
+    let Some(status) = state.registry.find_instance(&service, &id).await else {
+        return Err(instance_not_found(&state, &service, &id).await);
     };
-    Ok(Json(desk.local_instance_body(&known).await?))
+    Ok(Json(state.local_instance_body(&status).await?))
 }
 
 async fn pick_instance(
-    desk: &AppState,
-    name: &Label,
-    asked: &ServiceParams,
+    state: &AppState,
+    service: &Label,
+    params: &ServiceParams,
 ) -> Result<Json<InstanceBody>, Problem> {
-    let known = desk.service_directory().await?;
-    let choice = asked.instance_filter(desk.node.name().as_str());
-    match desk.catalog.cached_balancer(name, asked.by, choice.clone()).await?.choose().await {
+    let directory = state.service_directory().await?;
+    let filter = params.instance_filter(state.node.name().as_str());
+    match state.catalog.cached_balancer(service, params.by, filter.clone()).await?.choose().await {
         Ok(picked) => {
             let load = picked.load.map(|load| load.requests);
             Ok(Json(InstanceBody { load, ..InstanceBody::from(&*picked) }))
         }
         Err(Error::NoInstance(LookupError::Unknown)) => {
-            Err(NotReadyError::from_directory(&known, Some(name)).into())
+            Err(NotReadyError::from_directory(&directory, Some(service)).into())
         }
-        Err(Error::NoInstance(LookupError::NoSuchService)) => Err(desk.service_not_found(name).await),
-        Err(Error::NoInstance(_)) => Err(no_live_instance_problem(name, &choice, &known)),
+        Err(Error::NoInstance(LookupError::NoSuchService)) => Err(state.service_not_found(service).await),
+        Err(Error::NoInstance(_)) => Err(no_live_instance_problem(service, &filter, &directory)),
         Err(error) => Err(error.into()),
     }
 }
 
-/// `PUT /v1/services/{name}/{id}`. An empty body is a heartbeat of the instance that is registered.
+/// Handles `PUT /v1/services/{name}/{id}`: registers an instance on this node. An empty body is a heartbeat
+/// for an instance that is already registered.
 pub(super) async fn register_instance(
-    State(desk): State<Arc<AppState>>,
-    PathParams((name, id)): PathParams<(String, String)>,
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
     body: Body,
 ) -> Result<Json<InstanceBody>, Problem> {
-    let name = parse_label(&name)?;
+    let service = parse_label(&service)?;
     let id = parse_label(&id)?;
     if id.as_str() == PICK_PATH_SEGMENT {
-        let fact = format!("{PICK_PATH_SEGMENT:?} can't be the ID of an instance: it stands for a choice");
-        return Err(DefinitionError::new(fact, "give the instance another ID").into());
+        let detail = format!("{PICK_PATH_SEGMENT:?} can't be the ID of an instance: it stands for a choice");
+        return Err(DefinitionError::new(detail, "give the instance another ID").into());
     }
     let text = read_text_body(body).await?;
-    let own = if text.trim().is_empty() {
-        let Some(known) = desk.registry.find_instance(&name, &id).await else {
-            let detail = format!("{} has not registered {name} with the ID {id}", desk.node.name());
+    let local_instance = if text.trim().is_empty() {
+        let Some(status) = state.registry.find_instance(&service, &id).await else {
+            let detail = format!("{} has not registered {service} with the ID {id}", state.node.name());
             let fix =
                 "register it first, with a body as {\"address\": \":8080\"}: an empty one only renews it";
             return Err(Problem::new(ProblemKind::NoSuchService, detail, fix));
         };
-        known.instance
+        status.instance
     } else {
-        let wanted = ServiceDefinition::from_json(text.trim_start_matches('\u{feff}'))?;
-        // A host name in the address is looked up, which may take a while.
-        let reading =
-            spawn_blocking(|| wanted.into_instance(Some((name, id)), RegistrationSource::Api)).await;
-        let cut_off =
+        let definition = ServiceDefinition::from_json(text.trim_start_matches('\u{feff}'))?;
+        // A hostname in the address is resolved, which can block.
+        let parse_result =
+            spawn_blocking(|| definition.into_instance(Some((service, id)), RegistrationSource::Api)).await;
+        let on_task_failure =
             |error| Err(DefinitionError::new(format!("the instance was not read: {error}"), "ask again"));
-        let mut own = reading.unwrap_or_else(cut_off)?;
-        own.registration.zone = own.registration.zone.or_else(|| desk.default_zone.clone());
-        // An answer also shows an address for an instance that uses that of its node. If a client sends it back, the
-        // instance still uses that of its node, even after the node has moved.
-        own.registration.address = own.registration.address.filter(|ip| *ip != desk.node.address().ip());
-        own
+        let mut local_instance = parse_result.unwrap_or_else(on_task_failure)?;
+        local_instance.registration.zone =
+            local_instance.registration.zone.or_else(|| state.default_zone.clone());
+        // Responses show the node's IP address for an instance that has none of its own. If a client sends
+        // that back, the instance must keep following the node's address, even after the node has moved.
+        local_instance.registration.address =
+            local_instance.registration.address.filter(|ip| *ip != state.node.address().ip());
+        local_instance
     };
-    let known = desk.registry.register(own).await?;
-    Ok(Json(desk.local_instance_body(&known).await?))
+    let status = state.registry.register(local_instance).await?;
+    Ok(Json(state.local_instance_body(&status).await?))
 }
 
-/// `DELETE /v1/services/{name}/{id}`.
+/// Handles `DELETE /v1/services/{name}/{id}`: deregisters an instance of this node.
 pub(super) async fn deregister_instance(
-    State(desk): State<Arc<AppState>>,
-    PathParams((name, id)): PathParams<(String, String)>,
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
 ) -> Result<Json<InstanceName>, Problem> {
-    let name = parse_label(&name)?;
+    let service = parse_label(&service)?;
     let id = parse_label(&id)?;
-    let was_there = desk.registry.deregister(&name, &id).await?;
-    if was_there {
-        Ok(desk.instance_name_body(&name, &id))
+    let was_registered = state.registry.deregister(&service, &id).await?;
+    if was_registered {
+        Ok(state.instance_name_body(&service, &id))
     } else {
-        Err(instance_not_found(&desk, &name, &id).await)
+        Err(instance_not_found(&state, &service, &id).await)
     }
 }
 
-/// `PUT /v1/services/{name}/{id}/maintenance`, with `on` or `off`.
+/// Handles `PUT /v1/services/{name}/{id}/maintenance`, whose body is `on` or `off`.
 pub(super) async fn set_maintenance(
-    State(desk): State<Arc<AppState>>,
-    PathParams((name, id)): PathParams<(String, String)>,
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
     body: Body,
 ) -> Result<Json<InstanceBody>, Problem> {
-    let name = parse_label(&name)?;
+    let service = parse_label(&service)?;
     let id = parse_label(&id)?;
     let is_on = match read_text_body(body).await?.trim().to_ascii_lowercase().as_str() {
         "on" | "true" => true,
         "off" | "false" => false,
-        other => {
+        invalid => {
             return Err(
-                DefinitionError::new(format!("maintenance can't be {other:?}"), "send on or off").into()
+                DefinitionError::new(format!("maintenance can't be {invalid:?}"), "send on or off").into()
             );
         }
     };
-    let Some(known) = desk.registry.set_maintenance(&name, &id, is_on).await? else {
-        return Err(instance_not_found(&desk, &name, &id).await);
+    let Some(status) = state.registry.set_maintenance(&service, &id, is_on).await? else {
+        return Err(instance_not_found(&state, &service, &id).await);
     };
-    Ok(Json(desk.local_instance_body(&known).await?))
+    Ok(Json(state.local_instance_body(&status).await?))
 }
 
-/// `PUT /v1/services/{name}/{id}/load`, with the number of requests under way.
+/// Handles `PUT /v1/services/{name}/{id}/load`, whose body is the instance's number of requests in progress.
 pub(super) async fn report_load(
-    State(desk): State<Arc<AppState>>,
-    PathParams((name, id)): PathParams<(String, String)>,
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
     body: Body,
 ) -> Result<Json<InstanceName>, Problem> {
-    let name = parse_label(&name)?;
+    let service = parse_label(&service)?;
     let id = parse_label(&id)?;
     let text = read_text_body(body).await?;
     let requests = text.trim().parse().map_err(|_| {
-        let fact = format!("a load can't be {:?}", text.trim());
-        DefinitionError::new(fact, "send how many requests are under way, as 12")
+        let detail = format!("a load can't be {:?}", text.trim());
+        DefinitionError::new(detail, "send how many requests are under way, as 12")
     })?;
-    if desk.node.own_instance(name.as_str(), id.as_str()).await?.is_none() {
-        return Err(instance_not_found(&desk, &name, &id).await);
+    if state.node.own_instance(service.as_str(), id.as_str()).await?.is_none() {
+        return Err(instance_not_found(&state, &service, &id).await);
     }
-    desk.node.report_load(name.as_str(), id.as_str(), requests).await?;
-    Ok(desk.instance_name_body(&name, &id))
+    state.node.report_load(service.as_str(), id.as_str(), requests).await?;
+    Ok(state.instance_name_body(&service, &id))
 }
 
-/// `GET /v1/route/{key}`: the owners of a key, the first owner first.
+/// Handles `GET /v1/route/{key}`: lists the nodes that rendezvous hashing assigns to the key, in order of
+/// preference.
 pub(super) async fn list_assigned_nodes(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<AssignedNodeBody>>, Problem> {
     let key = decode_path_suffix(uri.path(), "/v1/route/")?;
-    let asked = ServiceParams::from_uri(&uri)?;
-    let most = asked.most.unwrap_or(DEFAULT_ASSIGNED_NODES);
-    // Before it has joined, a node would name itself for each key.
-    let known = desk.service_directory().await?;
-    if let Some(service) = &asked.service {
-        let wanted =
-            asked.select_instances(&known, ClientKind::Caller, Some(service), desk.node.name().as_str())?;
-        if !known.instances().iter().any(|one| one.service == *service) {
-            return Err(desk.service_not_found(service).await);
+    let params = ServiceParams::from_uri(&uri)?;
+    let max_nodes = params.max_nodes.unwrap_or(DEFAULT_ASSIGNED_NODES);
+    // This fails until the node is ready, because a node that has not joined would assign every key to
+    // itself.
+    let directory = state.service_directory().await?;
+    if let Some(service) = &params.service {
+        let instances = params.select_instances(
+            &directory,
+            ClientKind::Caller,
+            Some(service),
+            state.node.name().as_str(),
+        )?;
+        if !directory.instances().iter().any(|instance| instance.service == *service) {
+            return Err(state.service_not_found(service).await);
         }
-        let ring = Ring::from_instances(wanted);
-        return Ok(Json(ring.owners(&key, most).into_iter().map(AssignedNodeBody::from).collect()));
+        let ring = Ring::from_instances(instances);
+        return Ok(Json(ring.owners(&key, max_nodes).into_iter().map(AssignedNodeBody::from).collect()));
     }
-    let ring = desk.node.ring().await?;
-    let members = desk.node.members().await?;
-    let place = |name: &tidings::NodeName| {
+    let ring = state.node.ring().await?;
+    let members = state.node.members().await?;
+    let to_assigned_node = |name: &tidings::NodeName| {
         let member = members.iter().find(|member| member.name == *name)?;
         Some(AssignedNodeBody { name: name.to_string(), id: None, address: member.address })
     };
-    Ok(Json(ring.owners(&key, most).into_iter().filter_map(place).collect()))
+    Ok(Json(ring.owners(&key, max_nodes).into_iter().filter_map(to_assigned_node).collect()))
 }
 
 impl AppState {
-    /// What the agent may say of services. A node that has just started is given some time to join its cluster.
+    /// Returns the service directory, or a problem if the node is not ready for lookups. A node that has just
+    /// started is first given some time to join its cluster.
     async fn service_directory(&self) -> Result<Arc<Directory>, Problem> {
         self.wait_for_initial_join().await;
         Ok(self.catalog.ready_directory().await?)
     }
 
-    /// Waits until the node is ready, if it has just started.
+    /// Waits until the node is ready, but no longer than [`JOIN_GRACE_PERIOD`] after the agent's start.
     pub(super) async fn wait_for_initial_join(&self) {
-        // What is not known then is told by the answer.
+        // If the node is still not ready, the lookup that follows reports that.
         let _ = timeout_at((self.started_at + JOIN_GRACE_PERIOD).into(), self.wait_until_ready()).await;
     }
 
@@ -433,33 +465,36 @@ impl AppState {
         Json(InstanceName { service, id, node })
     }
 
-    /// An instance of this node: what all nodes know of it, and what only this one knows.
-    async fn local_instance_body(&self, known: &LocalInstanceStatus) -> Result<InstanceBody, Problem> {
-        let own = &known.instance;
-        let Some(told) = self.node.own_instance(own.service.as_str(), own.id.as_str()).await? else {
-            return Err(instance_not_found(self, &own.service, &own.id).await);
+    /// Builds the JSON body of a local instance from its gossiped registration and from the check details
+    /// that only this agent has.
+    async fn local_instance_body(&self, status: &LocalInstanceStatus) -> Result<InstanceBody, Problem> {
+        let local_instance = &status.instance;
+        let Some(published) =
+            self.node.own_instance(local_instance.service.as_str(), local_instance.id.as_str()).await?
+        else {
+            return Err(instance_not_found(self, &local_instance.service, &local_instance.id).await);
         };
-        let mut body = InstanceBody::from(&told);
-        body.since = self.event_log.timeline().await.instance_health_since(&told);
-        body.load = told.load.map(|load| load.requests);
-        if let Some(CheckSchedule { check, interval: every, timeout: limit, remove_after }) =
-            &own.check_schedule
+        let mut body = InstanceBody::from(&published);
+        body.since = self.event_log.timeline().await.instance_health_since(&published);
+        body.load = published.load.map(|load| load.requests);
+        if let Some(CheckSchedule { check, interval, timeout, remove_after }) = &local_instance.check_schedule
         {
-            let span = |span: &Duration| Some(humantime::format_duration(*span).to_string());
+            let format_duration =
+                |duration: &Duration| Some(humantime::format_duration(*duration).to_string());
             body.check = Some(redact_url_credentials(&check.to_string()));
-            body.remove_after = remove_after.as_ref().and_then(span);
+            body.remove_after = remove_after.as_ref().and_then(format_duration);
             if !matches!(check, HealthCheck::Ttl(_)) {
-                body.every = span(every);
-                body.timeout = span(limit);
+                body.every = format_duration(interval);
+                body.timeout = format_duration(timeout);
             }
         }
-        body.error = known.check_error.as_deref().map(redact_url_credentials);
-        let node = self.node.address().ip();
-        if told.address.ip().is_loopback() && !node.is_loopback() {
-            let ip = told.address.ip();
-            let port = told.address.port();
+        body.error = status.check_error.as_deref().map(redact_url_credentials);
+        let node_ip = self.node.address().ip();
+        if published.address.ip().is_loopback() && !node_ip.is_loopback() {
+            let ip = published.address.ip();
+            let port = published.address.port();
             body.warning = Some(format!(
-                "other machines look for it at {ip}, and find themselves: give the address as :{port}, which stands for {node}"
+                "other machines look for it at {ip}, and find themselves: give the address as :{port}, which stands for {node_ip}"
             ));
         }
         Ok(body)
@@ -481,20 +516,22 @@ pub(super) fn parse_label(text: &str) -> Result<Label, Problem> {
 }
 
 impl From<DefinitionError> for Problem {
-    fn from(wrong: DefinitionError) -> Self {
-        Self::new(ProblemKind::BadService, wrong.message, wrong.fix)
+    fn from(error: DefinitionError) -> Self {
+        Self::new(ProblemKind::InvalidService, error.message, error.fix)
     }
 }
 
-/// Says which node has the instance, if another one has it.
-pub(super) async fn instance_not_found(desk: &AppState, name: &Label, id: &Label) -> Problem {
-    let detail = format!("{} has not registered {name} with the ID {id}", desk.node.name());
-    // This is a hint, and no answer.
-    let all = desk.catalog.known_instances().await.unwrap_or_default();
-    let other = all.iter().find(|one| (&one.service, &one.id) == (name, id));
-    let fix = match other {
+/// Builds the problem for an instance that this node has not registered. If another node has the instance,
+/// the fix names that node.
+pub(super) async fn instance_not_found(state: &AppState, service: &Label, id: &Label) -> Problem {
+    let detail = format!("{} has not registered {service} with the ID {id}", state.node.name());
+    // An error is ignored, because the instances are only needed for the hint.
+    let instances = state.catalog.known_instances().await.unwrap_or_default();
+    let remote_instance =
+        instances.iter().find(|instance| (&instance.service, &instance.id) == (service, id));
+    let fix = match remote_instance {
         Some(Instance { node, .. }) => format!("{node} has: run this command on its machine"),
-        None => format!("see what there is with `tidings services {name}`"),
+        None => format!("see what there is with `tidings services {service}`"),
     };
     Problem::new(ProblemKind::NoSuchService, detail, fix)
 }

@@ -1,5 +1,7 @@
-//! Answers requests while the node starts. That may take long, since a start waits for names, networks and other
-//! processes.
+//! Accepts HTTP requests while the node is still starting.
+//!
+//! Startup can be slow, because it may wait for name resolution, the network or another process. Meanwhile
+//! the [`StartupGate`] answers health probes, and holds other requests until the real router is available.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,21 +22,22 @@ use crate::http::node::livez;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::server::{self, ConnectionTracker};
 
-/// How long a request waits for the node, since most start at once. Probes do not wait. Readers of events wait until it has
-/// started: browsers never ask again after an error.
+/// How long a request waits for the node to start; most nodes start at once. Health probes do not wait. Event
+/// streams wait indefinitely, because browsers never reconnect after an error response.
 const STARTUP_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 
-/// Where requests wait until there is a desk.
+/// Holds requests until the agent's router is available, and then forwards them to it.
 pub(crate) struct StartupGate(watch::Sender<Option<Router>>);
 
 impl StartupGate {
-    /// An entrance without a desk behind it.
+    /// Creates a closed gate, which has no router yet.
     pub(crate) fn new() -> Self {
         Self(watch::Sender::new(None))
     }
 
-    /// Serves all connections until this future is dropped. What they ask for later is answered, too.
+    /// Accepts connections until this future is dropped. Connections that were already accepted are still
+    /// served after that.
     pub(crate) async fn serve(
         &self,
         listeners: &Listeners,
@@ -42,11 +45,11 @@ impl StartupGate {
         access: &AccessControl,
     ) -> Infallible {
         let routes = Router::new().fallback(forward_when_started).with_state(self.0.subscribe());
-        let routes = (routes, Router::new().fallback(reject_plain_http));
-        server::accept_loop(listeners, connections, routes, || access.tls_config()).await
+        let routers = (routes, Router::new().fallback(reject_plain_http));
+        server::accept_loop(listeners, connections, routers, || access.tls_config()).await
     }
 
-    /// Has `routes` answer the requests that wait, and all later ones of their connections.
+    /// Opens the gate: `routes` handles the waiting requests and all later ones on the gate's connections.
     pub(crate) fn open(&self, routes: Router) {
         self.0.send_replace(Some(routes));
     }
@@ -57,22 +60,22 @@ async fn forward_when_started(
     request: Request,
 ) -> Response {
     let path = request.uri().path();
-    let accepts = request.headers().get(header::ACCEPT);
-    let patience = if HEALTH_PROBE_PATHS.contains(&path) {
+    let accept = request.headers().get(header::ACCEPT);
+    let max_wait = if HEALTH_PROBE_PATHS.contains(&path) {
         Duration::ZERO
-    } else if accepts.is_some_and(|accepts| accepts.as_bytes().starts_with(b"text/event-stream")) {
+    } else if accept.is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream")) {
         Duration::MAX
     } else {
         STARTUP_WAIT_TIMEOUT
     };
-    let opened = timeout(patience, routes.wait_for(Option::is_some)).await;
-    let desk = opened.ok().and_then(Result::ok).and_then(|routes| routes.clone());
-    match desk {
+    let opened = timeout(max_wait, routes.wait_for(Option::is_some)).await;
+    let started_routes = opened.ok().and_then(Result::ok).and_then(|routes| routes.clone());
+    match started_routes {
         Some(routes) => TowerToHyperService::new(routes).call(request).await.into_response(),
         None if path == "/livez" => livez().await.into_response(),
         None => {
             let fix = "wait for it, or read in the agent's log what it waits for";
-            Problem::new(ProblemKind::Starting, "the agent has not started yet", fix).into_response()
+            Problem::new(ProblemKind::AgentStarting, "the agent has not started yet", fix).into_response()
         }
     }
 }
@@ -85,9 +88,9 @@ mod tests {
 
     use super::*;
 
-    async fn ask(routes: &watch::Sender<Option<Router>>, path: &str) -> (StatusCode, String) {
-        let accepts = if path == "/v1/events" { "text/event-stream" } else { "*/*" };
-        let request = Request::get(path).header(header::ACCEPT, accepts).body(Body::empty());
+    async fn send_get(routes: &watch::Sender<Option<Router>>, path: &str) -> (StatusCode, String) {
+        let accept = if path == "/v1/events" { "text/event-stream" } else { "*/*" };
+        let request = Request::get(path).header(header::ACCEPT, accept).body(Body::empty());
         let request = request.expect("a request");
         let response = forward_when_started(State(routes.subscribe()), request).await;
         let status = response.status();
@@ -96,29 +99,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_wait_for_the_node_for_a_while_and_probes_do_not() {
+    async fn requests_wait_for_startup_but_health_probes_do_not() {
         let routes = watch::Sender::new(None);
-        let begun = tokio::time::Instant::now();
-        assert_eq!(ask(&routes, "/livez").await, (StatusCode::OK, "{\"ok\":true}".to_owned()));
-        let (status, body) = ask(&routes, "/readyz").await;
+        let started_at = tokio::time::Instant::now();
+        assert_eq!(send_get(&routes, "/livez").await, (StatusCode::OK, "{\"ok\":true}".to_owned()));
+        let (status, body) = send_get(&routes, "/readyz").await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
         assert!(body.contains("urn:tidings:problem:starting"), "{body}");
-        assert_eq!(begun.elapsed(), Duration::ZERO);
+        assert_eq!(started_at.elapsed(), Duration::ZERO);
 
-        assert_eq!(ask(&routes, "/v1/status").await.0, StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(begun.elapsed().as_secs(), STARTUP_WAIT_TIMEOUT.as_secs());
+        assert_eq!(send_get(&routes, "/v1/status").await.0, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(started_at.elapsed().as_secs(), STARTUP_WAIT_TIMEOUT.as_secs());
 
-        let start = async {
+        let late_start = async {
             tokio::time::sleep(10 * STARTUP_WAIT_TIMEOUT).await;
-            tokio::join!(ask(&routes, "/v1/status"), async {
+            tokio::join!(send_get(&routes, "/v1/status"), async {
                 tokio::time::sleep(STARTUP_WAIT_TIMEOUT / 2).await;
-                let here = get(async || "here");
-                routes.send_replace(Some(Router::new().route("/{*path}", here)));
+                let handler = get(async || "here");
+                routes.send_replace(Some(Router::new().route("/{*path}", handler)));
             })
         };
-        let (reader, (answer, ())) = tokio::join!(ask(&routes, "/v1/events"), start);
-        let here = (StatusCode::OK, "here".to_owned());
-        assert_eq!((reader, answer), (here.clone(), here));
-        assert_eq!(ask(&routes, "/livez").await.1, "here", "the desk answers all");
+        let (stream_response, (status_response, ())) =
+            tokio::join!(send_get(&routes, "/v1/events"), late_start);
+        let expected = (StatusCode::OK, "here".to_owned());
+        assert_eq!((stream_response, status_response), (expected.clone(), expected));
+        assert_eq!(send_get(&routes, "/livez").await.1, "here", "an open gate forwards all requests");
     }
 }

@@ -1,4 +1,7 @@
-//! The state that all handlers share.
+//! Defines [`AppState`], the state that all HTTP handlers share.
+//!
+//! It holds the node, the event log, the service registry and the API's settings. It also tracks whether the
+//! agent is ready or leaving.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -18,43 +21,46 @@ use crate::http::views_cache::ViewsCache;
 use crate::loopback::GossipAddressSettings;
 use crate::services::{RemoteChecks, ServiceCatalog, ServiceRegistry};
 
-/// What the handlers of all routes share: the node, and what else they answer from.
+/// The state that all HTTP handlers share: the node, the data derived from it, and the API's settings.
 pub struct AppState {
     pub(super) node: Node,
     pub(super) event_log: Arc<EventLog>,
     pub(super) views_cache: ViewsCache,
-    /// The checks that other nodes told of lately.
+    /// A cache of the health check results that other nodes reported recently.
     pub(super) remote_checks: RemoteChecks,
     pub(super) registry: Arc<ServiceRegistry>,
     pub(super) catalog: Arc<ServiceCatalog>,
-    /// The zone of instances that name none.
+    /// The zone for instances that are registered without one.
     pub(super) default_zone: Option<String>,
-    /// How news spreads, for what to expect of a write.
+    /// The gossip settings, used to estimate how long a write takes to spread.
     pub(super) gossip_timing: GossipTiming,
-    /// Where the API is served, and the host names that it accepts beside IP addresses.
+    /// The address and Unix socket on which the API is served.
     pub(super) api_address: ApiAddress,
+    /// The hostnames that the API accepts in the `Host` header, in addition to IP addresses.
     pub(super) allowed_hosts: Vec<String>,
-    /// Whether there is a page for people.
+    /// Whether the web UI is served.
     pub(super) is_ui_enabled: bool,
-    /// The tokens and the certificate of the API. They change when the files are read again.
+    /// The API's tokens and TLS certificate, which are replaced when their files are reloaded.
     access: watch::Sender<Arc<AccessControl>>,
-    /// A permit for each client that may read events or wait for a change, and how many permits there are in all.
+    /// The permits for event streams and blocking queries, one per client. There are `max_readers` in total.
     pub(super) reader_permits: Arc<Semaphore>,
     pub(super) max_readers: usize,
-    /// Whether the node was asked to leave. Requests that wait are told of it.
+    /// Whether the node has been asked to leave. Blocking requests watch this flag, so that they can end
+    /// early.
     is_leaving: watch::Sender<bool>,
     pub(super) started_at: Instant,
-    /// The same as the wall clock shows it.
+    /// The agent's start time on the wall clock, in RFC 3339 format.
     pub(super) started_at_rfc3339: String,
-    /// After how long a node says that it is ready, although no seed has answered. `None` stands for never.
+    /// The time after which the node reports ready even though no seed has answered. `None` means never.
     ready_alone_after: Option<Duration>,
-    /// Where the seeds come from: a flag, a variable, or a file. `None` if no setting gives them.
+    /// The source of the seeds: a flag, an environment variable or a file. `None` if no seeds are configured.
     pub(super) seeds_source: Mutex<Option<String>>,
-    /// `None` in the demo, whose nodes are not meant to be joined.
+    /// The settings that determine the gossip address. `None` in the demo, whose nodes are not meant to be
+    /// joined.
     gossip_settings: Option<GossipAddressSettings>,
 }
 
-/// What a [`AppState`] needs beside the node and its events.
+/// The settings and components that an [`AppState`] needs in addition to the node and its event log.
 pub struct AppConfig {
     pub api_address: ApiAddress,
     pub access: AccessControl,
@@ -71,48 +77,48 @@ pub struct AppConfig {
 }
 
 impl AppState {
-    /// A desk for `node`. `news` has the events of the node.
-    pub fn new(node: Node, news: Arc<EventLog>, service: AppConfig) -> Self {
+    /// Creates the shared state for `node`, whose events `event_log` records.
+    pub fn new(node: Node, event_log: Arc<EventLog>, config: AppConfig) -> Self {
         let AppConfig {
-            api_address: api,
+            api_address,
             access,
-            allowed_hosts: hosts,
-            is_ui_enabled: has_page,
-            max_readers: readers,
-            ready_alone_after: alone_after,
+            allowed_hosts,
+            is_ui_enabled,
+            max_readers,
+            ready_alone_after,
             registry,
             catalog,
-            default_zone: zone,
-            gossip_timing: pace,
-            seeds_source: seeds_from,
+            default_zone,
+            gossip_timing,
+            seeds_source,
             gossip_settings,
-        } = service;
-        let seats = Arc::new(Semaphore::new(readers));
-        let leaving = watch::Sender::new(false);
-        let begun = Instant::now();
-        if let Some(from) = alone_after.and_then(|span| begun.checked_add(span)) {
-            catalog.set_ready_alone_at(from);
+        } = config;
+        let reader_permits = Arc::new(Semaphore::new(max_readers));
+        let is_leaving = watch::Sender::new(false);
+        let started_at = Instant::now();
+        if let Some(ready_alone_at) = ready_alone_after.and_then(|delay| started_at.checked_add(delay)) {
+            catalog.set_ready_alone_at(ready_alone_at);
         }
         Self {
             node,
-            event_log: news,
+            event_log,
             views_cache: ViewsCache::default(),
             remote_checks: RemoteChecks::default(),
             registry,
             catalog,
-            default_zone: zone,
-            gossip_timing: pace,
-            api_address: api,
+            default_zone,
+            gossip_timing,
+            api_address,
             access: watch::Sender::new(Arc::new(access)),
-            allowed_hosts: hosts,
-            is_ui_enabled: has_page,
-            reader_permits: seats,
-            max_readers: readers,
-            is_leaving: leaving,
-            started_at: begun,
+            allowed_hosts,
+            is_ui_enabled,
+            reader_permits,
+            max_readers,
+            is_leaving,
+            started_at,
             started_at_rfc3339: time::timestamp_now(),
-            ready_alone_after: alone_after,
-            seeds_source: Mutex::new(seeds_from),
+            ready_alone_after,
+            seeds_source: Mutex::new(seeds_source),
             gossip_settings,
         }
     }
@@ -122,28 +128,30 @@ impl AppState {
         self.gossip_settings.as_ref()?.loopback_notice(self.node.address())
     }
 
-    /// Whether the node has joined its cluster, or has looked for it long enough without finding it.
+    /// Returns whether the node has joined its cluster, or has tried for `ready_alone_after` without finding
+    /// it.
     pub(crate) async fn is_ready(&self) -> Result<bool, tidings::Error> {
-        let was_long = self.ready_alone_after.is_some_and(|span| self.started_at.elapsed() >= span);
+        let has_waited_long_enough =
+            self.ready_alone_after.is_some_and(|delay| self.started_at.elapsed() >= delay);
         let status = self.node.status().await?;
-        Ok(status.joined || was_long && !status.joining)
+        Ok(status.joined || has_waited_long_enough && !status.joining)
     }
 
-    /// Returns once the node is ready, or has stopped.
+    /// Waits until the node is ready or has stopped.
     pub(crate) async fn wait_until_ready(&self) {
-        let mut pause = Duration::from_millis(50);
+        let mut poll_interval = Duration::from_millis(50);
         while matches!(self.is_ready().await, Ok(false)) {
-            sleep(pause).await;
-            pause = (2 * pause).min(Duration::from_secs(2));
+            sleep(poll_interval).await;
+            poll_interval = (2 * poll_interval).min(Duration::from_secs(2));
         }
     }
 
-    /// Where the API is served.
+    /// Returns the address and Unix socket on which the API is served.
     pub(crate) fn api_address(&self) -> &ApiAddress {
         &self.api_address
     }
 
-    /// Where people find the web page, if it is served over the network.
+    /// Returns the URL of the web UI, or `None` if the UI is disabled or the API has no TCP address.
     pub(crate) fn ui_url(&self) -> Option<String> {
         let scheme = if self.access().tls_config().is_some() { "https" } else { "http" };
         self.api_address
@@ -152,27 +160,28 @@ impl AppState {
             .map(|address| format!("{scheme}://{address}/"))
     }
 
-    /// The tokens and the certificate of the API.
+    /// Returns the API's current tokens and TLS certificate.
     pub(crate) fn access(&self) -> Arc<AccessControl> {
         Arc::clone(&self.access.borrow())
     }
 
-    /// Has all further requests need the tokens of `access`, and all further connections use its certificate.
+    /// Replaces the tokens for all later requests, and the TLS certificate for all later connections.
     pub(crate) fn set_access(&self, access: AccessControl) {
         self.access.send_replace(Arc::new(access));
     }
 
-    /// Sets where the seeds come from, after they were read again.
-    pub(crate) fn set_seeds_source(&self, from: Option<String>) {
-        *self.seeds_source.lock().unwrap_or_else(PoisonError::into_inner) = from;
+    /// Updates the source of the seeds after the configuration has been reloaded.
+    pub(crate) fn set_seeds_source(&self, source: Option<String>) {
+        *self.seeds_source.lock().unwrap_or_else(PoisonError::into_inner) = source;
     }
 
-    /// Whether the node was asked to leave.
+    /// Returns whether the node has been asked to leave.
     pub(crate) fn is_leaving(&self) -> bool {
         *self.is_leaving.borrow()
     }
 
-    /// Returns why a request can wait no longer, once the node is asked to leave or stops.
+    /// Waits until the node is asked to leave or stops, and returns the error with which blocking requests
+    /// should end.
     pub(crate) async fn wait_for_shutdown(&self) -> Problem {
         let mut leaving = self.is_leaving.subscribe();
         tokio::select! {
@@ -182,13 +191,14 @@ impl AppState {
         }
     }
 
-    /// Leaves the cluster. Returns once the node has left, also if another request came first.
+    /// Leaves the cluster, and returns once the node has left. Also succeeds if another request started the
+    /// leave first.
     pub(crate) async fn leave(&self) -> Result<(), tidings::Error> {
-        let again = self.is_leaving.send_replace(true);
+        let was_already_leaving = self.is_leaving.send_replace(true);
         self.registry.stop_publishing_health().await;
         match self.node.leave().await {
-            Err(tidings::Error::Stopped) if again => Ok(()),
-            left => left,
+            Err(tidings::Error::Stopped) if was_already_leaving => Ok(()),
+            result => result,
         }
     }
 }

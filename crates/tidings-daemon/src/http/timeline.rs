@@ -1,4 +1,4 @@
-//! `GET /v1/timeline`: what changed lately, and how many writes there were.
+//! Handles `GET /v1/timeline`, which returns recent changes of nodes and instances, and counts of writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,27 +14,27 @@ use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 use crate::timeline::RETENTION;
 
-/// How far to look back.
+/// The query parameters of a timeline request.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct TimelineParams {
-    /// As `10m`: an hour by default, and a day at most.
+    /// How far to look back, for example `10m`. The default is one hour, and the maximum is one day.
     since: Option<String>,
 }
 
 const QUERY_USAGE_HINT: &str = "ask with ?since=1h, up to 24h and with the unit, or without";
 
-/// Answers the route.
+/// Handles `GET /v1/timeline`.
 pub(super) async fn get_timeline(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<TimelineBody>, Problem> {
-    let refuse = |fact: String| Problem::new(ProblemKind::BadRequest, fact, QUERY_USAGE_HINT);
+    let bad_request = |detail: String| Problem::new(ProblemKind::BadRequest, detail, QUERY_USAGE_HINT);
     let Query(TimelineParams { since }) =
-        Query::try_from_uri(&uri).map_err(|error| refuse(error.body_text()))?;
+        Query::try_from_uri(&uri).map_err(|error| bad_request(error.body_text()))?;
     let since = since.as_deref().unwrap_or("1h").trim();
-    let span = humantime::parse_duration(since)
+    let period = humantime::parse_duration(since)
         .ok()
-        .filter(|span| (Duration::from_millis(1)..=RETENTION).contains(span));
-    let span = span.ok_or_else(|| refuse(format!("since can't be {since:?}")))?;
-    Ok(Json(desk.event_log.timeline().await.to_body(span)))
+        .filter(|period| (Duration::from_millis(1)..=RETENTION).contains(period));
+    let period = period.ok_or_else(|| bad_request(format!("since can't be {since:?}")))?;
+    Ok(Json(state.event_log.timeline().await.to_body(period)))
 }

@@ -1,4 +1,5 @@
-//! Messages on topics: publishes them, and sends them to subscribers as server-sent events.
+//! Handlers for `/v1/topics`: publishing messages, subscribing to them as server-sent events, and sending and
+//! answering queries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,24 +25,26 @@ use crate::http::node::OkBody;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
-/// Where to begin, and whether this client answers queries.
+/// The query parameters for subscribing to a topic.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SubscribeParams {
-    /// Begins with the messages of this time, as `1m`, as far as they are kept.
+    /// How far back to start, for example `1m`. Earlier messages are delivered only if they are still
+    /// retained.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     since: Option<Duration>,
-    /// Whether this client answers queries.
+    /// Whether this subscriber answers queries on the topic.
     #[serde(default)]
     answer: bool,
 }
 
-/// How long to wait for answers.
+/// The query parameters for sending a query to a topic's subscribers.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TopicQueryParams {
-    /// How long subscribers have to answer, as `500ms` or `1m`: `3s` by default, and an hour at most.
+    /// How long to wait for the subscribers' answers, for example `500ms` or `1m`. The default is `3s`, and
+    /// the maximum is one hour.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
@@ -49,53 +52,61 @@ pub(super) struct TopicQueryParams {
 
 const DEFAULT_QUERY_WAIT: Duration = Duration::from_secs(3);
 
-/// `GET /v1/topics`.
-pub(super) async fn list_topics(State(desk): State<Arc<AppState>>) -> Result<Json<Vec<TopicBody>>, Problem> {
-    Ok(Json(TopicBody::group_by_topic(&desk.node.topics().await?)))
+/// Handles `GET /v1/topics`: lists the topics on which nodes have published.
+pub(super) async fn list_topics(State(state): State<Arc<AppState>>) -> Result<Json<Vec<TopicBody>>, Problem> {
+    Ok(Json(TopicBody::group_by_topic(&state.node.topics().await?)))
 }
 
-/// `POST /v1/topics/{topic}`.
+/// Handles `POST /v1/topics/{topic}`: publishes the request body as a message.
 pub(super) async fn publish(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     TopicPath(topic): TopicPath,
     body: Body,
 ) -> Result<Json<PublishReceiptBody>, Problem> {
     let message = read_body(body).await?;
-    let seq = desk.node.publish(&topic, message).await?;
-    Ok(Json(PublishReceiptBody { topic, node: desk.node.name().to_string(), seq }))
+    let seq = state.node.publish(&topic, message).await?;
+    Ok(Json(PublishReceiptBody { topic, node: state.node.name().to_string(), seq }))
 }
 
-/// `GET /v1/topics/{topic}`.
+/// Handles `GET /v1/topics/{topic}`: streams the topic's messages, resuming after `Last-Event-ID` if the
+/// client sends that header.
 pub(super) async fn subscribe(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     TopicPath(topic): TopicPath,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let Query(SubscribeParams { since, answer }) = Query::try_from_uri(&uri).map_err(|error| {
-        let fix = "ask with ?since=1m (10s, 500ms) or ?answer=true, with & between both, or without";
-        Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
-    })?;
-    let seat = Arc::clone(&desk.reader_permits)
+    let Query(SubscribeParams { since, answer: answers_queries }) =
+        Query::try_from_uri(&uri).map_err(|error| {
+            let fix = "ask with ?since=1m (10s, 500ms) or ?answer=true, with & between both, or without";
+            Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
+        })?;
+    let permit = Arc::clone(&state.reader_permits)
         .try_acquire_owned()
-        .map_err(|_| Problem::too_many_readers(desk.max_readers))?;
+        .map_err(|_| Problem::too_many_readers(state.max_readers))?;
     let subscription = match headers.get("last-event-id").filter(|id| !id.is_empty()) {
         Some(id) => {
             let position = URL_SAFE_NO_PAD.decode(id).map_err(|_| tidings::Error::Position)?;
-            desk.node.resume_subscription(&topic, position).await?
+            state.node.resume_subscription(&topic, position).await?
         }
-        None => desk.node.subscribe_since(&topic, since.unwrap_or_default()).await?,
+        None => state.node.subscribe_since(&topic, since.unwrap_or_default()).await?,
     };
-    if answer {
+    if answers_queries {
         subscription.answer_queries();
     }
-    let node = desk.node.clone();
-    Ok(frame::sse_response(TopicStreamReader { subscription, node, _reader_permit: seat, was_polled: false }))
+    let node = state.node.clone();
+    Ok(frame::sse_response(TopicStreamReader {
+        subscription,
+        node,
+        _reader_permit: permit,
+        was_polled: false,
+    }))
 }
 
-/// `POST /v1/topics/{topic}/query`.
+/// Handles `POST /v1/topics/{topic}/query`: sends the request body as a query to all subscribers, and returns
+/// their answers.
 pub(super) async fn send_query(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     TopicPath(topic): TopicPath,
     uri: Uri,
     body: Body,
@@ -105,27 +116,27 @@ pub(super) async fn send_query(
     })?;
     let wait = wait.unwrap_or(DEFAULT_QUERY_WAIT);
     if wait > MAX_WAIT {
-        let fact = "answers are waited for no longer than an hour";
-        return Err(Problem::new(ProblemKind::BadRequest, fact, "ask with ?wait=1h or less"));
+        let detail = "answers are waited for no longer than an hour";
+        return Err(Problem::new(ProblemKind::BadRequest, detail, "ask with ?wait=1h or less"));
     }
-    let answers = desk.node.query(&topic, read_body(body).await?, wait).await?;
+    let answers = state.node.query(&topic, read_body(body).await?, wait).await?;
     Ok(Json(QueryResultBody::new(topic, &answers)))
 }
 
-/// `POST /v1/topics/{topic}/answers/{id}`.
+/// Handles `POST /v1/topics/{topic}/answers/{query}`: sends a subscriber's answer to a query.
 pub(super) async fn answer_query(
-    State(desk): State<Arc<AppState>>,
-    PathParams((_, id)): PathParams<(String, String)>,
+    State(state): State<Arc<AppState>>,
+    PathParams((_, query_id)): PathParams<(String, String)>,
     body: Body,
 ) -> Result<Json<OkBody>, Problem> {
-    if desk.node.answer_query(&id, read_body(body).await?).await? {
+    if state.node.answer_query(&query_id, read_body(body).await?).await? {
         return Ok(Json(OkBody { ok: true }));
     }
     let fix = "answer within the wait_ms of the query";
-    Err(Problem::new(ProblemKind::QueryOver, format!("the query {id} is over"), fix))
+    Err(Problem::new(ProblemKind::QueryExpired, format!("the query {query_id} is over"), fix))
 }
 
-/// A subscriber over HTTP.
+/// The state of one HTTP client's subscription to a topic.
 struct TopicStreamReader {
     subscription: Subscription,
     node: Node,
@@ -148,7 +159,8 @@ impl FrameSource for TopicStreamReader {
         let delivery = if std::mem::replace(&mut self.was_polled, true) {
             tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.subscription.next()).await.ok()
         } else {
-            // The node answers in order, so that the first message that it keeps comes before its generation.
+            // The node handles commands in order, so a retained message arrives before the reply to
+            // `generation`. If that reply comes first, there is no such message.
             tokio::select! {
                 biased;
                 delivery = self.subscription.next() => Some(delivery),
@@ -157,7 +169,7 @@ impl FrameSource for TopicStreamReader {
         };
         match delivery {
             Some(delivery) => Some(self.delivery_frame(&delivery?)),
-            // The client would go on from here. The id also says when that was.
+            // The marker tells the client where to resume. Its ID also encodes the time of that position.
             None => Some(SseFrame::position_marker(&self.event_id())),
         }
     }

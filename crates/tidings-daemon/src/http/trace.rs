@@ -1,4 +1,8 @@
-//! Traces: one write, and when each node had it.
+//! Handles `POST /v1/trace/{key}`, which writes a key of this node and measures when each other node receives
+//! the write.
+//!
+//! The response also includes the spread that a model predicts from the cluster size and the gossip settings,
+//! for comparison.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -24,158 +28,178 @@ use crate::http::preconditions::Preconditions;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
-/// How long nodes have to answer by default. Mostly all have answered after little more than a second.
+/// The default time to wait for other nodes to report. Usually all have reported after little more than a
+/// second.
 const DEFAULT_WAIT: Duration = Duration::from_secs(5);
-/// What the random choices of the model begin with, so that equal clusters get equal expectations.
+/// The random seed of the spread model. It is fixed, so that equal clusters get equal predictions.
 const MODEL_RNG_SEED: u64 = 1;
 
-/// `?wait=5s&ttl=30s&ephemeral=true`, or `?wait=5s&again=true`, or some of it.
+/// The query parameters of a trace, for example `?wait=5s&ttl=30s&ephemeral=true` or `?wait=5s&again=true`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TraceParams {
-    /// How long nodes have to answer, as `500ms` or `1m`: `5s` by default, and an hour at most.
+    /// How long to wait for other nodes to report, for example `500ms` or `1m`. The default is `5s`, and the
+    /// maximum is one hour.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
-    /// After how long the key expires everywhere, as `30s`: never by default.
+    /// The time after which the key expires on all nodes, for example `30s`. By default the key never
+    /// expires.
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     ttl: Option<Duration>,
-    /// Whether the key ends when its owner restarts or leaves.
+    /// Whether the key is deleted when its owner restarts or leaves.
     #[serde(default)]
     ephemeral: bool,
-    /// Whether to write what the key shows, and not the body.
+    /// Whether to write the key's current value again, instead of the request body.
     #[serde(default)]
     again: bool,
 }
 
-/// `POST /v1/trace/{key}`.
+/// Handles `POST /v1/trace/{key}`.
 pub(super) async fn trace_write(
-    State(desk): State<Arc<AppState>>,
+    State(state): State<Arc<AppState>>,
     headers: HeaderMap,
     uri: Uri,
     body: Body,
 ) -> Result<Json<TraceBody>, Problem> {
-    let bad = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-    let Query(asked) = Query::<TraceParams>::try_from_uri(&normalize_flags(&uri)).map_err(|error| {
+    let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
+    let Query(params) = Query::<TraceParams>::try_from_uri(&normalize_flags(&uri)).map_err(|error| {
         let fix = "say it as ?wait=5s, ?ttl=30s, ?ephemeral=true or ?again=true, with & between several";
-        bad(error.body_text(), fix)
+        bad_request(error.body_text(), fix)
     })?;
-    let wait = asked.wait.unwrap_or(DEFAULT_WAIT);
+    let wait = params.wait.unwrap_or(DEFAULT_WAIT);
     if wait > MAX_WAIT {
-        return Err(bad(
+        return Err(bad_request(
             "answers are waited for no longer than an hour".to_owned(),
             "ask with ?wait=1h or less",
         ));
     }
-    let key = decode_path_suffix(uri.path(), "/v1/trace/")?;
-    let name = Key::new(&key).map_err(|error| tidings::Error::from(WriteError::Key(error)))?;
+    let key_text = decode_path_suffix(uri.path(), "/v1/trace/")?;
+    let key = Key::new(&key_text).map_err(|error| tidings::Error::from(WriteError::Key(error)))?;
     let body = read_body(body).await?;
-    let request = if asked.again {
-        if asked.ttl.is_some() || asked.ephemeral || !body.is_empty() {
+    let request = if params.again {
+        if params.ttl.is_some() || params.ephemeral || !body.is_empty() {
             let fix = "leave ?again=true out, or the body, ttl and ephemeral";
-            return Err(bad(
+            return Err(bad_request(
                 "a key that is written again keeps its value and its time to live".to_owned(),
                 fix,
             ));
         }
-        desk.build_rewrite_request(name, &Preconditions::from_headers(&headers)?).await?
+        state.build_rewrite_request(key, &Preconditions::from_headers(&headers)?).await?
     } else {
-        let expected = desk.expected_revision(&Preconditions::from_headers(&headers)?, &name).await?;
-        let lifetime = Lifetime { ttl: asked.ttl, is_ephemeral: asked.ephemeral };
-        Request { lifetime, expected, ..Request::new(name, Some(Value::from(body))) }
+        let expected = state.expected_revision(&Preconditions::from_headers(&headers)?, &key).await?;
+        let lifetime = Lifetime { ttl: params.ttl, is_ephemeral: params.ephemeral };
+        Request { lifetime, expected, ..Request::new(key, Some(Value::from(body))) }
     };
-    let trace = desk.node.trace(request, wait).await?;
-    let pace = desk.gossip_timing;
-    let others = trace.silent.len() + trace.older.len();
-    let errors: Vec<_> = trace.arrivals.iter().skip(1).map(|arrival| arrival.error).collect();
-    let nodes = trace.arrivals.len() + others;
-    let link = median(errors);
-    let reckon = move || predict_spread(nodes, link, pace);
-    let expected = tokio::task::spawn_blocking(reckon).await.unwrap_or_default();
-    Ok(Json(build_trace_body(desk.node.name(), key, &trace, link, expected)))
+    let trace = state.node.trace(request, wait).await?;
+    let gossip_timing = state.gossip_timing;
+    let unanswered_count = trace.silent.len() + trace.older.len();
+    let timing_errors: Vec<_> = trace.arrivals.iter().skip(1).map(|arrival| arrival.error).collect();
+    let node_count = trace.arrivals.len() + unanswered_count;
+    let link_latency = median(timing_errors);
+    let predict = move || predict_spread(node_count, link_latency, gossip_timing);
+    let expected_spread = tokio::task::spawn_blocking(predict).await.unwrap_or_default();
+    Ok(Json(build_trace_body(state.node.name(), key_text, &trace, link_latency, expected_spread)))
 }
 
 impl AppState {
-    /// The write that an own key has to show, so that the conditions hold. `None` if there are none.
+    /// Returns the revision that a local key must have at the time of the write for `preconditions` to hold,
+    /// or `None` if there are no preconditions.
     async fn expected_revision(
         &self,
-        conditions: &Preconditions,
+        preconditions: &Preconditions,
         key: &Key,
     ) -> Result<Option<Revision>, Problem> {
-        if let Some(expected) = conditions.single_expected_revision() {
+        if let Some(expected) = preconditions.single_expected_revision() {
             return Ok(expected);
         }
-        let found = self.node.get(self.node.name().as_str(), key.as_str()).await?;
-        Ok(Some(check_preconditions(conditions, key, found.as_ref())?))
+        let record = self.node.get(self.node.name().as_str(), key.as_str()).await?;
+        Ok(Some(check_preconditions(preconditions, key, record.as_ref())?))
     }
 
-    /// Writes what an own key shows, for as long as that still stays. A key that does not exist gets the time of day.
-    /// If somebody else writes it first, that write stays.
-    async fn build_rewrite_request(&self, key: Key, conditions: &Preconditions) -> Result<Request, Problem> {
-        let found = self.node.get(self.node.name().as_str(), key.as_str()).await?;
-        let expected = Some(check_preconditions(conditions, &key, found.as_ref())?);
-        let (value, lifetime) = match found {
-            // The last millisecond may have begun.
+    /// Builds a request that rewrites a local key with its current value and remaining TTL. A key that does
+    /// not exist is set to the current time. The request is conditional, so a concurrent write is not
+    /// overwritten.
+    async fn build_rewrite_request(
+        &self,
+        key: Key,
+        preconditions: &Preconditions,
+    ) -> Result<Request, Problem> {
+        let record = self.node.get(self.node.name().as_str(), key.as_str()).await?;
+        let expected = Some(check_preconditions(preconditions, &key, record.as_ref())?);
+        let (value, lifetime) = match record {
+            // The remaining TTL may already be below the minimum.
             Some(KeyRecord { value, lifetime, .. }) => {
                 (value, Lifetime { ttl: lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL)), ..lifetime })
             }
             None => {
-                let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-                (Value::from(time.as_bytes()), Lifetime::default())
+                let timestamp = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+                (Value::from(timestamp.as_bytes()), Lifetime::default())
             }
         };
         Ok(Request { lifetime, expected, ..Request::new(key, Some(value)) })
     }
 }
 
-/// The write that the key shows, if the conditions allow that.
+/// Returns the key's current revision if it satisfies `preconditions`, and a conflict error otherwise.
 pub(super) fn check_preconditions(
-    conditions: &Preconditions,
+    preconditions: &Preconditions,
     key: &Key,
-    found: Option<&KeyRecord>,
+    record: Option<&KeyRecord>,
 ) -> Result<Revision, tidings::Error> {
-    let current = found.map_or(ABSENT_REVISION, KeyRecord::stamp);
-    if conditions.are_satisfied_by(current) {
+    let current = record.map_or(ABSENT_REVISION, KeyRecord::stamp);
+    if preconditions.are_satisfied_by(current) {
         return Ok(current);
     }
     let current = Some(current).filter(|current| *current != ABSENT_REVISION);
     Err(WriteError::Conflict { key: key.clone(), current }.into())
 }
 
-fn median(mut all: Vec<Duration>) -> Duration {
-    all.sort_unstable();
-    all.get(all.len() / 2).copied().unwrap_or_default()
+fn median(mut durations: Vec<Duration>) -> Duration {
+    durations.sort_unstable();
+    durations.get(durations.len() / 2).copied().unwrap_or_default()
 }
 
-/// When how many nodes should have a write, if a datagram takes as long as `link` from one to another.
-fn predict_spread(nodes: usize, link: Duration, pace: GossipTiming) -> Vec<ExpectedSpreadBody> {
-    if nodes < 2 {
+/// Predicts how many of `node_count` nodes have a write after what time, given the one-way latency between
+/// two nodes.
+fn predict_spread(
+    node_count: usize,
+    link_latency: Duration,
+    gossip_timing: GossipTiming,
+) -> Vec<ExpectedSpreadBody> {
+    if node_count < 2 {
         return Vec::new();
     }
-    let GossipTiming { gossip_interval: interval, fanout, write_batch_delay: hold, rumor_spread: spread } =
-        pace;
-    let wave =
-        SpreadModel { nodes, link, interval, fanout: u32::try_from(fanout).unwrap_or(1), hold, spread };
-    let times = wave.estimate(MODEL_RNG_SEED);
-    let body = |at: &tidings_services::wave::SpreadEstimate| ExpectedSpreadBody {
-        nodes: at.nodes,
-        after_ms: fractional_millis(at.after),
-        least_ms: fractional_millis(at.least),
-        most_ms: fractional_millis(at.most),
+    let GossipTiming { gossip_interval: interval, fanout, write_batch_delay, rumor_spread: spread } =
+        gossip_timing;
+    let model = SpreadModel {
+        nodes: node_count,
+        link: link_latency,
+        interval,
+        fanout: u32::try_from(fanout).unwrap_or(1),
+        hold: write_batch_delay,
+        spread,
     };
-    times.iter().map(body).collect()
+    let estimates = model.estimate(MODEL_RNG_SEED);
+    let to_body = |estimate: &tidings_services::wave::SpreadEstimate| ExpectedSpreadBody {
+        nodes: estimate.nodes,
+        after_ms: fractional_millis(estimate.after),
+        least_ms: fractional_millis(estimate.least),
+        most_ms: fractional_millis(estimate.most),
+    };
+    estimates.iter().map(to_body).collect()
 }
 
 fn build_trace_body(
-    me: &NodeName,
+    local_name: &NodeName,
     key: String,
     trace: &Trace,
-    link: Duration,
-    expected: Vec<ExpectedSpreadBody>,
+    link_latency: Duration,
+    expected_spread: Vec<ExpectedSpreadBody>,
 ) -> TraceBody {
     let (generation, version) = trace.revision;
-    let arrived = |arrival: &TraceArrival| TracedNode {
+    let answered_node = |arrival: &TraceArrival| TracedNode {
         name: arrival.node.to_string(),
         state: "answered".to_owned(),
         by: Some(delivery_path_label(arrival.way).to_owned()),
@@ -184,7 +208,7 @@ fn build_trace_body(
         copies: Some(arrival.copies),
         bytes: Some(arrival.bytes),
     };
-    let unheard = |state: &str| {
+    let unanswered_node = |state: &str| {
         let state = state.to_owned();
         move |name: &NodeName| TracedNode {
             name: name.to_string(),
@@ -192,23 +216,23 @@ fn build_trace_body(
             ..TracedNode::default()
         }
     };
-    let mut nodes: Vec<_> = trace.arrivals.iter().map(arrived).collect();
-    nodes.extend(trace.silent.iter().map(unheard("silent")));
-    nodes.extend(trace.older.iter().map(unheard("older")));
+    let mut nodes: Vec<_> = trace.arrivals.iter().map(answered_node).collect();
+    nodes.extend(trace.silent.iter().map(unanswered_node("silent")));
+    nodes.extend(trace.older.iter().map(unanswered_node("older")));
     TraceBody {
-        owner: me.to_string(),
+        owner: local_name.to_string(),
         key,
         generation: generation.0,
         version: version.0,
         copies: trace.arrivals.iter().map(|arrival| u64::from(arrival.copies)).sum(),
         bytes: trace.arrivals.iter().map(|arrival| arrival.bytes).sum(),
-        link_ms: fractional_millis(link),
+        link_ms: fractional_millis(link_latency),
         nodes,
-        expected,
+        expected: expected_spread,
     }
 }
 
-/// In milliseconds, with three digits after the point.
-fn fractional_millis(span: Duration) -> f64 {
-    span.as_micros() as f64 / 1e3
+/// Converts a duration to milliseconds, with three decimal places.
+fn fractional_millis(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1e3
 }

@@ -1,7 +1,8 @@
-//! The page for people at `/`. Its files are in the folder `ui/page`, and part of the binary.
+//! Serves the web UI at `/`. Its files are in the directory `ui/page`, and are embedded in the binary.
 //!
-//! The files are served below a hash of all of them, so browsers keep them for ever and never mix those of two releases.
-//! They hold no data: the page asks the API for that, with the token that its user gives.
+//! The assets are served under a hash of all files, so browsers can cache them forever and never mix those of
+//! two releases. They hold no cluster data: the page fetches that from the API, with the token that its user
+//! enters.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,7 +17,7 @@ use crate::http::fallback::route_not_found;
 use crate::http::problem::Problem;
 use crate::http::state::AppState;
 
-/// A file of the page: its path in the folder, and what is in it.
+/// One file of the web UI: its path within `ui/page`, and its contents.
 type EmbeddedAsset = (&'static str, &'static [u8]);
 
 macro_rules! embed_assets {
@@ -25,10 +26,10 @@ macro_rules! embed_assets {
     };
 }
 
-/// What `/` answers. `ASSETS_HASH` stands in it for the hash.
+/// The page served at `/`. Its placeholder `RELEASE` is replaced by [`ASSETS_HASH`].
 const INDEX_HTML: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/ui/page/index.html"));
 
-/// All other files.
+/// All files of the web UI except `index.html`.
 const ASSETS: &[EmbeddedAsset] = embed_assets![
     "access.js",
     "address.js",
@@ -104,11 +105,12 @@ const ASSETS: &[EmbeddedAsset] = embed_assets![
     "words.js",
 ];
 
-/// What the browser may do for the page: load its own files, and ask its own agent. Text never becomes markup.
+/// The content security policy: the page may only load its own files and call its own agent, and text can
+/// never become markup.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The hash of all files.
+/// A hash of all files of the web UI, which is part of each asset's URL.
 static ASSETS_HASH: LazyLock<String> = LazyLock::new(|| {
     let mut context = Context::new(&SHA256);
     for (path, bytes) in ASSETS.iter().chain(&[("index.html", INDEX_HTML.as_bytes())]) {
@@ -119,33 +121,33 @@ static ASSETS_HASH: LazyLock<String> = LazyLock::new(|| {
     context.finish().as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 });
 
-/// The routes of the page.
+/// Returns the router for the web UI's page and assets.
 pub(super) fn routes() -> Router<Arc<AppState>> {
     Router::new().route("/", get(get_index)).route("/ui/{release}/{*path}", get(get_asset))
 }
 
 async fn get_index() -> Response {
-    let head = [
+    let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::REFERRER_POLICY, "no-referrer"),
-        // Another release has other files.
+        // The page must not be cached, because another release has different asset URLs.
         (header::CACHE_CONTROL, "no-store"),
     ];
-    (head, INDEX_HTML.replace("RELEASE", &ASSETS_HASH)).into_response()
+    (headers, INDEX_HTML.replace("RELEASE", &ASSETS_HASH)).into_response()
 }
 
-async fn get_asset(Path((release, path)): Path<(String, String)>, uri: Uri) -> Result<Response, Problem> {
-    let found = ASSETS.iter().find(|(name, _)| *name == path && release == *ASSETS_HASH);
-    let Some((name, bytes)) = found else { return Err(route_not_found(uri).await) };
-    let head: [(HeaderName, &str); 2] = [
+async fn get_asset(Path((assets_hash, path)): Path<(String, String)>, uri: Uri) -> Result<Response, Problem> {
+    let asset = ASSETS.iter().find(|(name, _)| *name == path && assets_hash == *ASSETS_HASH);
+    let Some((name, bytes)) = asset else { return Err(route_not_found(uri).await) };
+    let headers: [(HeaderName, &str); 2] = [
         (header::CONTENT_TYPE, content_type(name)),
         (header::CACHE_CONTROL, "public, max-age=31536000, immutable"),
     ];
-    Ok((head, *bytes).into_response())
+    Ok((headers, *bytes).into_response())
 }
 
-/// The type of a file, by its name.
+/// Returns the media type of an asset, from its file extension.
 fn content_type(name: &str) -> &'static str {
     match name.rsplit_once('.') {
         Some((_, "js")) => "text/javascript; charset=utf-8",
@@ -163,21 +165,26 @@ mod tests {
 
     use super::*;
 
-    /// The paths of all files below `folder`, with `before` in front of them.
-    fn paths(folder: &Path, before: &str) -> BTreeSet<String> {
+    /// Returns the relative paths of all files under `folder`, each starting with `prefix`.
+    fn list_files_recursively(folder: &Path, prefix: &str) -> BTreeSet<String> {
         let entries = fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("it can be read"));
-        let of_one = |entry: fs::DirEntry| {
-            let name = format!("{before}{}", entry.file_name().to_str().expect("a name in UTF-8"));
-            let folder = entry.path();
-            if folder.is_dir() { paths(&folder, &format!("{name}/")) } else { BTreeSet::from([name]) }
+        let entry_paths = |entry: fs::DirEntry| {
+            let name = format!("{prefix}{}", entry.file_name().to_str().expect("a name in UTF-8"));
+            let path = entry.path();
+            if path.is_dir() {
+                list_files_recursively(&path, &format!("{name}/"))
+            } else {
+                BTreeSet::from([name])
+            }
         };
-        entries.flat_map(of_one).collect()
+        entries.flat_map(entry_paths).collect()
     }
 
     #[test]
-    fn all_files_of_the_folder_are_served() {
+    fn embeds_every_file_of_the_page_directory() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("ui/page");
-        let named = ASSETS.iter().map(|(path, _)| (*path).to_owned()).chain(["index.html".to_owned()]);
-        assert_eq!(named.collect::<BTreeSet<_>>(), paths(&folder, ""));
+        let embedded_paths =
+            ASSETS.iter().map(|(path, _)| (*path).to_owned()).chain(["index.html".to_owned()]);
+        assert_eq!(embedded_paths.collect::<BTreeSet<_>>(), list_files_recursively(&folder, ""));
     }
 }

@@ -1,5 +1,7 @@
-//! Nodes that run, and whose answers do not arrive here. The status warns of them once there is no doubt about their links, which
-//! takes long. This says before that what is known.
+//! Finds one-way nodes: live nodes whose replies do not reach this node.
+//!
+//! The node's status warns of such a link only once there is no doubt, which takes a long time. `/v1/status`
+//! uses this module to show the evidence earlier.
 
 use std::time::Duration;
 
@@ -9,56 +11,65 @@ use tidings_api::time::{format_timestamp, unix_time_ms};
 
 use crate::http::state::AppState;
 
-/// How many answers in a row have to be missing.
+/// The number of consecutive unanswered exchanges after which a node is reported.
 const MIN_MISSED_REPLIES: usize = 3;
-/// After how many intervals without contact it is not known that a node runs.
+/// The number of gossip intervals without contact after which a node is no longer known to be running.
 const MAX_QUIET_INTERVALS: u32 = 3;
-/// How old exchanges count. Older ones may be from a time in which somebody else looked.
+/// The maximum age of an exchange that counts. Older ones may have been recorded for another client, some
+/// time ago.
 const MAX_EXCHANGE_AGE: Duration = Duration::from_secs(30);
 
-/// The live nodes that others reach, and whose last answers to this one did not arrive. The node notes its exchanges only while
-/// somebody asks for them, as this does.
+/// Returns the live nodes that other nodes can reach, but that did not reply to this node's latest exchanges.
+/// The node records exchanges only while they are being requested, and this call is such a request.
 pub(super) async fn find_one_way_nodes(
-    desk: &AppState,
+    state: &AppState,
     members: &[Member],
 ) -> Result<Vec<OneWayNodeBody>, tidings::Error> {
-    let exchanges = desk.node.exchanges().await?;
-    let interval = desk.gossip_timing.gossip_interval;
-    let contacts = desk.node.contacts().await?;
-    let timeline = desk.event_log.timeline().await;
-    let is_heard = |member: &&Member| {
+    let exchanges = state.node.exchanges().await?;
+    let interval = state.gossip_timing.gossip_interval;
+    let contacts = state.node.contacts().await?;
+    let timeline = state.event_log.timeline().await;
+    let has_recent_contact = |member: &&Member| {
         let contact = contacts.get(&member.name);
         member.standing == MemberState::Live
             && contact.is_some_and(|contact| contact.quiet < MAX_QUIET_INTERVALS * interval)
     };
-    let unanswered = |member: &Member| {
-        let own = exchanges.iter().rev().filter(|one| one.address == member.address);
-        let missed = recent_unanswered_times(
-            own.map(|one| (one.at, one.is_answered)),
+    let to_one_way_node = |member: &Member| {
+        let member_exchanges = exchanges.iter().rev().filter(|exchange| exchange.address == member.address);
+        let unanswered_times = recent_unanswered_times(
+            member_exchanges.map(|exchange| (exchange.at, exchange.is_answered)),
             WallClock(unix_time_ms()),
             interval,
         );
-        let first = missed.last().filter(|_| missed.len() >= MIN_MISSED_REPLIES)?;
-        // What a node missed while it was away says nothing of its links.
-        let was_there = timeline.node_state_since(&member.name).is_none_or(|since| since < *first);
-        let since = format_timestamp(*first);
-        was_there.then(|| OneWayNodeBody { name: member.name.to_string(), answers: missed.len(), since })
+        let first_unanswered_at =
+            unanswered_times.last().filter(|_| unanswered_times.len() >= MIN_MISSED_REPLIES)?;
+        // Exchanges that a node missed while it was down say nothing about its links.
+        let was_live_throughout =
+            timeline.node_state_since(&member.name).is_none_or(|since| since < *first_unanswered_at);
+        let since = format_timestamp(*first_unanswered_at);
+        was_live_throughout.then(|| OneWayNodeBody {
+            name: member.name.to_string(),
+            answers: unanswered_times.len(),
+            since,
+        })
     };
-    Ok(members.iter().filter(is_heard).filter_map(unanswered).collect())
+    Ok(members.iter().filter(has_recent_contact).filter_map(to_one_way_node).collect())
 }
 
-/// When the last exchanges with a node were begun that it did not answer, the newest first. `all` has the beginnings of all
-/// exchanges with it, the newest first, and whether each was answered.
+/// Returns the start times of the latest run of unanswered exchanges with one node, newest first. `exchanges`
+/// yields the start time of each exchange with that node and whether it was answered, also newest first.
 fn recent_unanswered_times(
-    all: impl Iterator<Item = (WallClock, bool)>,
+    exchanges: impl Iterator<Item = (WallClock, bool)>,
     now: WallClock,
     interval: Duration,
 ) -> Vec<WallClock> {
-    let age = |at: WallClock| Duration::from_millis(now.0.saturating_sub(at.0));
-    // The answer to the last one may be on its way.
-    let all = all.skip_while(|(at, is_answered)| !is_answered && age(*at) < interval);
-    all.take_while(|(at, is_answered)| !is_answered && age(*at) < MAX_EXCHANGE_AGE)
-        .map(|(at, _)| at)
+    let age = |started_at: WallClock| Duration::from_millis(now.0.saturating_sub(started_at.0));
+    // The reply to the newest exchange may still be in transit.
+    let exchanges =
+        exchanges.skip_while(|(started_at, is_answered)| !is_answered && age(*started_at) < interval);
+    exchanges
+        .take_while(|(started_at, is_answered)| !is_answered && age(*started_at) < MAX_EXCHANGE_AGE)
+        .map(|(started_at, _)| started_at)
         .collect()
 }
 
@@ -67,15 +78,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_missing_once_they_are_late_and_until_one_comes() {
-        let second = |nth: u64| WallClock(100_000 + nth * 1_000);
-        let missed = |all: &[(u64, bool)]| {
-            let all = all.iter().map(|(at, is_answered)| (second(*at), *is_answered));
-            recent_unanswered_times(all, second(40), Duration::from_secs(1)).len()
+    fn counts_overdue_exchanges_since_the_last_reply() {
+        let at_second = |seconds: u64| WallClock(100_000 + seconds * 1_000);
+        let count_unanswered = |exchanges: &[(u64, bool)]| {
+            let exchanges =
+                exchanges.iter().map(|(started_at, is_answered)| (at_second(*started_at), *is_answered));
+            recent_unanswered_times(exchanges, at_second(40), Duration::from_secs(1)).len()
         };
-        assert_eq!(missed(&[(39, false), (38, false), (36, false), (35, true), (34, false)]), 3);
-        assert_eq!(missed(&[(40, false), (38, false), (36, false), (35, true)]), 2, "one is on its way");
-        assert_eq!(missed(&[(39, true), (38, false)]), 0);
-        assert_eq!(missed(&[(38, false), (11, false), (9, false)]), 2, "the others are too old");
+        assert_eq!(count_unanswered(&[(39, false), (38, false), (36, false), (35, true), (34, false)]), 3);
+        assert_eq!(
+            count_unanswered(&[(40, false), (38, false), (36, false), (35, true)]),
+            2,
+            "one is on its way"
+        );
+        assert_eq!(count_unanswered(&[(39, true), (38, false)]), 0);
+        assert_eq!(count_unanswered(&[(38, false), (11, false), (9, false)]), 2, "the others are too old");
     }
 }

@@ -1,4 +1,4 @@
-//! How events are sent. Every stream of events is written here.
+//! Encodes server-sent events (SSE). All streaming routes build their responses with this module.
 
 use std::convert::Infallible;
 
@@ -8,29 +8,30 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use serde::Serialize;
 
-/// A part of a stream: an event, or a comment.
+/// One encoded frame of an SSE stream: an event or a comment.
 ///
-/// Firefox, Safari and others keep an id only if data comes with it. So no frame has an id without data.
+/// Firefox, Safari and other clients remember an event ID only if data comes with it, so no frame has an ID
+/// without a `data` field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SseFrame(Bytes);
 
 impl SseFrame {
-    /// An event. A client that connects again with `id` gets what came after it.
+    /// Encodes an event with `body` as JSON. A client that reconnects with `id` resumes after this event.
     pub(crate) fn event(id: &str, body: &impl Serialize) -> Self {
         let json = serde_json::to_string(body).expect("text and numbers are JSON");
         // Unlike `format!`, this allocates no spare capacity, which the ring would not count.
         Self(["id: ", id, "\ndata: ", &json, "\n\n"].concat().into())
     }
 
-    /// Tells a client its place in the stream while there is no event to tell.
+    /// Encodes a frame that only updates the client's last event ID, for use while there is no event to send.
     ///
-    /// The event has a name, so the `onmessage` of a browser does not get it. Its data is empty, and programs that
-    /// look for `data: ` at the beginning of a line pass over it.
+    /// The event is named, so a browser's `onmessage` handler does not receive it. Its data is empty, so
+    /// programs that look for lines starting with `data: ` skip it.
     pub(crate) fn position_marker(id: &str) -> Self {
         Self(format!("event: here\nid: {id}\ndata:\n\n").into())
     }
 
-    /// A comment. It shows that the connection works.
+    /// Returns an SSE comment, which shows the client that the connection is alive.
     pub(crate) fn keep_alive_comment() -> Self {
         Self(Bytes::from_static(b": here\n\n"))
     }
@@ -40,25 +41,27 @@ impl SseFrame {
     }
 }
 
-/// What a stream consists of.
+/// A producer of the frames of one SSE stream.
 pub(crate) trait FrameSource: Send + 'static {
-    /// The next frame: at least one every [`KEEP_ALIVE_INTERVAL`](tidings_api::timeouts::KEEP_ALIVE_INTERVAL). `None` if the node has stopped.
+    /// Waits for the next frame, which must come at least once per
+    /// [`KEEP_ALIVE_INTERVAL`](tidings_api::timeouts::KEEP_ALIVE_INTERVAL). Returns `None` if the node has
+    /// stopped.
     fn next_frame(&mut self) -> impl Future<Output = Option<SseFrame>> + Send;
 }
 
-/// An answer with all frames of `source`.
+/// Builds a streaming HTTP response from the frames of `source`.
 pub(crate) fn sse_response(source: impl FrameSource) -> Response {
     let frames = stream::unfold(source, |mut source| async {
         let SseFrame(bytes) = source.next_frame().await?;
         Some((Ok::<_, Infallible>(bytes), source))
     });
-    let head = [
+    let headers = [
         (header::CONTENT_TYPE, EVENT_STREAM_MEDIA_TYPE),
-        // Otherwise a proxy would keep small events back.
+        // Without this header, a proxy such as nginx would buffer small events.
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ];
-    (head, Body::from_stream(frames)).into_response()
+    (headers, Body::from_stream(frames)).into_response()
 }
 
-/// The type of a stream of events. The schema is that of one event.
+/// The media type of an SSE stream. In the OpenAPI document, its schema describes a single event.
 pub(crate) const EVENT_STREAM_MEDIA_TYPE: &str = "text/event-stream";

@@ -1,47 +1,55 @@
-//! The last value of each key. It shows which writes are renewals: those that set a key to the value that it had. It also
-//! shows when this agent learned of the last write.
+//! Tracks the last write of each key.
+//!
+//! The event log uses this to detect renewals, which are writes that set a key to the value that it already
+//! has, and to report when this agent received a write.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use tidings::{Event, EventKind, Key, NodeName, Value, Version, WallClock};
 
-/// The last write of each key, by owner. That is 24 bytes for a key, beside the key itself.
+/// The last write of each key, by owner. Each takes 24 bytes in addition to the key itself.
 #[derive(Debug, Default)]
 pub(super) struct LastWrites(BTreeMap<NodeName, HashMap<Key, LastWrite>>);
 
-/// A write, as far as it has to be known here.
+/// The metadata of a key's last write.
 #[derive(Debug, Clone, Copy)]
 struct LastWrite {
-    /// The hash of the value.
+    /// A hash of the value, which is enough to detect a renewal.
     value_hash: u64,
     version: Version,
-    /// When this agent learned of it. Zero if it was there before.
+    /// The time at which this agent received the write, or zero if the write was part of a snapshot.
     received_at: WallClock,
 }
 
 impl LastWrites {
-    /// The values in `state`.
+    /// Creates the table from a snapshot. The receive times of the snapshot's writes are unknown.
     pub(super) fn from_state(state: &[Event]) -> Self {
-        let mut values = Self::default();
+        let mut last_writes = Self::default();
         for event in state {
-            values.apply_event(event);
+            last_writes.apply_event(event);
         }
-        let writes = values.0.values_mut().flat_map(HashMap::values_mut);
-        writes.for_each(|write| write.received_at = WallClock::default());
-        values
+        for write in last_writes.0.values_mut().flat_map(HashMap::values_mut) {
+            write.received_at = WallClock::default();
+        }
+        last_writes
     }
 
-    /// Takes over what `event` changes. Returns whether it sets a key to the value that the key had.
+    /// Updates the table from `event`. Returns `true` if the event is a renewal, which sets a key to its
+    /// existing value.
     pub(super) fn apply_event(&mut self, event: &Event) -> bool {
         let Event { at, node, kind, .. } = event;
         if let EventKind::Set { key, value, version } = kind {
             let write = LastWrite { value_hash: hash_value(value), version: *version, received_at: *at };
             let keys = self.0.entry(node.clone()).or_default();
-            return keys.insert(key.clone(), write).is_some_and(|old| old.value_hash == write.value_hash);
+            return keys
+                .insert(key.clone(), write)
+                .is_some_and(|previous| previous.value_hash == write.value_hash);
         }
-        if let EventKind::Deleted { key, .. } = kind {
-            self.0.get_mut(node).map(|keys| keys.remove(key));
+        if let EventKind::Deleted { key, .. } = kind
+            && let Some(keys) = self.0.get_mut(node)
+        {
+            keys.remove(key);
         }
         if matches!(kind, EventKind::Forgotten { .. }) {
             self.0.remove(node);
@@ -49,10 +57,11 @@ impl LastWrites {
         false
     }
 
-    /// When this agent learned of the write of this version, if that is known.
+    /// Returns when this agent received the given version of a key, or `None` if that is not known.
     pub(super) fn received_at(&self, owner: &str, key: &str, version: u64) -> Option<WallClock> {
         let write = self.0.get(owner)?.get(key)?;
-        Some(write.received_at).filter(|at| write.version.0 == version && *at != WallClock::default())
+        let is_known = write.version.0 == version && write.received_at != WallClock::default();
+        is_known.then_some(write.received_at)
     }
 }
 

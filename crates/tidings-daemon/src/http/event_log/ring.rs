@@ -1,46 +1,47 @@
-//! The last changes, written out for all readers.
+//! A bounded ring buffer of recent events, already encoded as SSE frames, that all readers of `/v1/events`
+//! share.
 
 use std::collections::VecDeque;
 
 use crate::http::event_log::frame::SseFrame;
 
-/// The last changes. Invariant: their numbers are `first`, `first + 1` and so on.
+/// The most recent events. Their sequence numbers are consecutive, starting at `first_seq`.
 pub(crate) struct EventRing {
     first_seq: u64,
     entries: VecDeque<RingEntry>,
     total_bytes: usize,
 }
 
-/// A change, as it is sent.
+/// One event in the ring, encoded for sending.
 pub(crate) struct RingEntry {
-    /// The key that it is about, if it is about one.
+    /// The key that the event concerns, or `None` for a membership event.
     pub(crate) key: Option<String>,
     pub(crate) frame: SseFrame,
 }
 
-/// What a reader finds.
+/// The result of reading the next event from the ring.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RingRead {
-    /// The next change that it wants.
+    /// The next event that matches the reader's prefix.
     Frame(SseFrame),
-    /// Nothing new.
+    /// The ring has no newer event that matches.
     UpToDate,
-    /// The next change is no longer here.
+    /// The reader has fallen behind, and its next event has been dropped from the ring.
     Lagged,
 }
 
 impl EventRing {
-    /// A ring that begins after the change `last`.
-    pub(crate) fn new(last: u64) -> Self {
-        Self { first_seq: last + 1, entries: VecDeque::new(), total_bytes: 0 }
+    /// Creates an empty ring whose first event will have the sequence number `last_seq + 1`.
+    pub(crate) fn new(last_seq: u64) -> Self {
+        Self { first_seq: last_seq + 1, entries: VecDeque::new(), total_bytes: 0 }
     }
 
-    /// Begins again after the change `last`.
-    pub(crate) fn reset_after(&mut self, last: u64) {
-        *self = Self::new(last);
+    /// Empties the ring. Its next event will have the sequence number `last_seq + 1`.
+    pub(crate) fn reset_after(&mut self, last_seq: u64) {
+        *self = Self::new(last_seq);
     }
 
-    /// Adds the next change, and drops the oldest ones if there are too many.
+    /// Appends an event, and drops the oldest events if the ring exceeds its limits.
     pub(crate) fn push(&mut self, entry: RingEntry) {
         self.total_bytes += entry.frame.len();
         self.entries.push_back(entry);
@@ -51,18 +52,18 @@ impl EventRing {
         }
     }
 
-    /// The number of the last change.
+    /// Returns the sequence number of the newest event.
     pub(crate) fn last_seq(&self) -> u64 {
         self.first_seq - 1 + self.entries.len() as u64
     }
 
-    /// The next change after `seq` that a reader of keys with `prefix` wants. `seq` moves on to it, or to the last
-    /// change if there is none.
-    pub(crate) fn read_next(&self, seq: &mut u64, prefix: &str) -> RingRead {
-        let Some(index) = (*seq + 1).checked_sub(self.first_seq) else { return RingRead::Lagged };
+    /// Returns the first event after `cursor_seq` that matches the key prefix `prefix`. Advances `cursor_seq`
+    /// to that event, or to the newest event if none matches.
+    pub(crate) fn read_next(&self, cursor_seq: &mut u64, prefix: &str) -> RingRead {
+        let Some(index) = (*cursor_seq + 1).checked_sub(self.first_seq) else { return RingRead::Lagged };
         let index = usize::try_from(index).unwrap_or(usize::MAX);
         for entry in self.entries.iter().skip(index) {
-            *seq += 1;
+            *cursor_seq += 1;
             if entry.matches_prefix(prefix) {
                 return RingRead::Frame(entry.frame.clone());
             }
@@ -72,56 +73,60 @@ impl EventRing {
 }
 
 impl RingEntry {
-    /// Whether a reader of keys with `prefix` wants it.
+    /// Returns whether the event's key starts with `prefix`. Events without a key always match.
     fn matches_prefix(&self, prefix: &str) -> bool {
         self.key.as_ref().is_none_or(|key| key.starts_with(prefix))
     }
 }
 
-/// How many changes a reader may be behind.
+/// The maximum number of events in the ring, and therefore how far a reader may fall behind.
 const MAX_ENTRIES: usize = 4_096;
-/// How many bytes the changes may have together. If values are large, fewer changes are kept, since the agent needs
-/// memory for other things, too.
+/// The maximum total size of the frames in the ring. With large values the ring holds fewer events, which
+/// bounds the agent's memory use.
 const MAX_TOTAL_BYTES: usize = 16 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn push(ring: &mut EventRing, key: &str, len: usize) {
-        ring.push(RingEntry { key: Some(key.to_owned()), frame: SseFrame::event(&"x".repeat(len), &"") });
+    fn push_entry(ring: &mut EventRing, key: &str, id_len: usize) {
+        ring.push(RingEntry { key: Some(key.to_owned()), frame: SseFrame::event(&"x".repeat(id_len), &"") });
     }
 
     #[test]
-    fn a_reader_passes_over_other_keys_and_ends_at_the_last_change() {
+    fn read_skips_other_keys_and_advances_to_the_last_event() {
         let mut ring = EventRing::new(7);
         for key in ["a", "b", "a", "b"] {
-            push(&mut ring, key, 1);
+            push_entry(&mut ring, key, 1);
         }
-        let mut seq = 7;
-        for expected in [8, 10] {
-            assert!(matches!(ring.read_next(&mut seq, "a"), RingRead::Frame(_)));
-            assert_eq!(seq, expected);
+        let mut cursor_seq = 7;
+        for expected_seq in [8, 10] {
+            assert!(matches!(ring.read_next(&mut cursor_seq, "a"), RingRead::Frame(_)));
+            assert_eq!(cursor_seq, expected_seq);
         }
-        assert_eq!(ring.read_next(&mut seq, "a"), RingRead::UpToDate);
-        assert_eq!((seq, ring.last_seq()), (11, 11));
+        assert_eq!(ring.read_next(&mut cursor_seq, "a"), RingRead::UpToDate);
+        assert_eq!((cursor_seq, ring.last_seq()), (11, 11));
     }
 
     #[test]
-    fn a_ring_has_a_bound_in_changes_and_one_in_bytes() {
+    fn ring_is_bounded_by_entries_and_by_bytes() {
         let mut ring = EventRing::new(0);
-        (0..=MAX_ENTRIES).for_each(|_| push(&mut ring, "a", 1));
+        for _ in 0..=MAX_ENTRIES {
+            push_entry(&mut ring, "a", 1);
+        }
         assert_eq!(ring.read_next(&mut 0, ""), RingRead::Lagged);
         assert!(matches!(ring.read_next(&mut 1, ""), RingRead::Frame(_)));
-        (0..3).for_each(|_| push(&mut ring, "a", MAX_TOTAL_BYTES / 2 - 100));
+        for _ in 0..3 {
+            push_entry(&mut ring, "a", MAX_TOTAL_BYTES / 2 - 100);
+        }
         assert_eq!(ring.entries.len(), 2);
         assert_eq!(ring.last_seq(), MAX_ENTRIES as u64 + 4);
     }
 
     #[test]
-    fn what_lies_before_a_new_beginning_is_lost() {
+    fn reader_from_before_a_reset_is_lagged() {
         let mut ring = EventRing::new(0);
-        push(&mut ring, "a", 1);
+        push_entry(&mut ring, "a", 1);
         ring.reset_after(9);
         assert_eq!(ring.read_next(&mut 1, ""), RingRead::Lagged);
         assert_eq!(ring.read_next(&mut 9, ""), RingRead::UpToDate);

@@ -1,4 +1,4 @@
-//! The state that an event stream starts with.
+//! The snapshot of the state that an event stream starts with.
 //!
 //! Readers connect at different times, so each needs its own snapshot, but consecutive snapshots are nearly equal. They
 //! are therefore split into chunks at content-defined boundaries, and readers share every chunk that has not changed.
@@ -14,7 +14,7 @@ use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
 /// The average size of a chunk in bytes.
 const AVERAGE_CHUNK_BYTES: u64 = 32 << 10;
 
-/// The part of the state that one reader has not been sent yet.
+/// The part of a snapshot that one reader has not been sent yet.
 pub(crate) struct ChunkedSnapshot {
     chunks: VecDeque<Arc<SnapshotChunk>>,
     /// The index of the next event in the first chunk.
@@ -33,7 +33,7 @@ struct SnapshotChunk {
 pub(super) struct SharedChunks(HashMap<(NodeName, Option<Key>), Weak<SnapshotChunk>>);
 
 impl SharedChunks {
-    /// Makes a snapshot of `state`. Only the chunks that no other reader holds are charged to `budget`.
+    /// Builds a snapshot of `state`. Only the chunks that no other reader holds are charged to `budget`.
     pub(super) fn build_snapshot(&mut self, state: &[Event], budget: &Arc<MemoryBudget>) -> ChunkedSnapshot {
         budget.record_response_size(state.iter().map(event_memory_size).sum());
         self.0.retain(|_, chunk| chunk.strong_count() > 0);
@@ -44,29 +44,30 @@ impl SharedChunks {
     }
 
     fn get_or_insert_chunk(&mut self, events: &[Event], budget: &Arc<MemoryBudget>) -> Arc<SnapshotChunk> {
-        let known = self.0.entry((events[0].node.clone(), event_key(&events[0]).cloned())).or_default();
-        if let Some(chunk) = known.upgrade().filter(|chunk| chunk.has_same_events(events)) {
+        let slot = self.0.entry((events[0].node.clone(), event_key(&events[0]).cloned())).or_default();
+        if let Some(chunk) = slot.upgrade().filter(|chunk| chunk.has_same_events(events)) {
             return chunk;
         }
         let charge = budget.charge(events.iter().map(event_memory_size).sum());
         let chunk = Arc::new(SnapshotChunk { events: events.to_vec(), _charge: charge });
-        *known = Arc::downgrade(&chunk);
+        *slot = Arc::downgrade(&chunk);
         chunk
     }
 }
 
 impl SnapshotChunk {
-    /// Compares all but `at`, which is only the time at which the state was read.
+    /// Returns whether the chunk holds the same `events`. Ignores their `at` field, which is only the time at
+    /// which the state was read.
     fn has_same_events(&self, events: &[Event]) -> bool {
-        let own = self.events.iter().map(|event| (event.generation, &event.kind));
-        own.eq(events.iter().map(|event| (event.generation, &event.kind)))
+        let own_events = self.events.iter().map(|event| (event.generation, &event.kind));
+        own_events.eq(events.iter().map(|event| (event.generation, &event.kind)))
     }
 }
 
 impl Iterator for ChunkedSnapshot {
     type Item = Event;
 
-    /// The next event. Its `at` may be that of an earlier snapshot.
+    /// Returns the next event. Its `at` field may come from an earlier snapshot that shares the chunk.
     fn next(&mut self) -> Option<Event> {
         let events = &self.chunks.front()?.events;
         let event = events[self.next_event_index].clone();
@@ -79,7 +80,8 @@ impl Iterator for ChunkedSnapshot {
     }
 }
 
-/// Whether a chunk ends after a key depends on that entry alone, so a write does not move the other boundaries.
+/// Returns whether two consecutive events belong to the same chunk. Whether a chunk ends after a key depends
+/// on that entry alone, so a write does not move the other boundaries.
 fn are_in_one_chunk(event: &Event, next: &Event) -> bool {
     let is_boundary = |key: &Key| {
         let mut hasher = DefaultHasher::new();
@@ -91,19 +93,20 @@ fn are_in_one_chunk(event: &Event, next: &Event) -> bool {
         && !event_key(event).is_some_and(is_boundary)
 }
 
-/// The key that an event of the state sets, if any.
+/// Returns the key that a snapshot event sets, or `None` for a membership event.
 pub(super) fn event_key(event: &Event) -> Option<&Key> {
     if let EventKind::Set { key, .. } = &event.kind { Some(key) } else { None }
 }
 
-/// The memory that an event keeps alive. Its value is shared with the node, but only until the key is overwritten.
+/// Estimates the bytes of memory that an event keeps alive. The value counts, because it is shared with the
+/// node only until the key is overwritten.
 fn event_memory_size(event: &Event) -> usize {
-    let entry = if let EventKind::Set { key, value, .. } = &event.kind {
+    let entry_bytes = if let EventKind::Set { key, value, .. } = &event.kind {
         key.as_str().len() + value.as_bytes().len()
     } else {
         0
     };
-    size_of::<Event>() + entry
+    size_of::<Event>() + entry_bytes
 }
 
 #[cfg(test)]
@@ -113,18 +116,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn snapshots_share_what_is_unchanged_and_each_keeps_its_own_state() {
+    async fn snapshots_share_unchanged_chunks_and_keep_their_own_state() {
         let node = Node::builder("ann").network(&Network::new()).start().await.unwrap();
-        for number in 0..1_000 {
-            node.set(format!("key/{number}"), "x".repeat(1_000)).await.unwrap();
+        for index in 0..1_000 {
+            node.set(format!("key/{index}"), "x".repeat(1_000)).await.unwrap();
         }
         let budget = MemoryBudget::new(0);
-        let mut shared = SharedChunks::default();
+        let mut shared_chunks = SharedChunks::default();
         let mut readers = Vec::new();
-        for number in 0..20 {
-            node.set("key/500", number.to_string()).await.unwrap();
+        for index in 0..20 {
+            node.set("key/500", index.to_string()).await.unwrap();
             let state = node.watch("").await.unwrap().take_state();
-            readers.push((shared.build_snapshot(&state, &budget), state));
+            readers.push((shared_chunks.build_snapshot(&state, &budget), state));
         }
         assert!((1_000_000..5_000_000).contains(&budget.used_bytes()), "{} bytes", budget.used_bytes());
         for (snapshot, state) in readers {

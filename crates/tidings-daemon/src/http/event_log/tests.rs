@@ -1,4 +1,4 @@
-//! Answers while the task that takes in changes is late, as it is on a busy machine.
+//! Tests the event log while its ingest task lags behind the node, as it does on a busy machine.
 
 use tidings::Network;
 use tokio::time::{Instant, sleep};
@@ -7,66 +7,67 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// The news of `node`. No change is taken in before `delay` has passed.
-async fn late(node: &Node, delay: Duration) -> Arc<EventLog> {
-    let (news, fill) = EventLog::new(node, None).await.unwrap();
+/// Creates an event log for `node` that starts ingesting events only after `delay`.
+async fn delayed_event_log(node: &Node, delay: Duration) -> Arc<EventLog> {
+    let (event_log, ingest_task) = EventLog::new(node, None).await.unwrap();
     tokio::spawn(async move {
         sleep(delay).await;
-        fill.await;
+        ingest_task.await;
     });
-    news
+    event_log
 }
 
-/// A node that has just written the key `color`, and its news, which lack that write.
-async fn after_a_write(delay: Duration) -> (Node, Arc<EventLog>) {
+/// Returns a node that has just written the key `color`, and an event log that ingests the write only after
+/// `delay`.
+async fn node_with_pending_write(delay: Duration) -> (Node, Arc<EventLog>) {
     let ann = Node::builder("ann").network(&Network::new()).start().await.unwrap();
-    let news = late(&ann, delay).await;
+    let event_log = delayed_event_log(&ann, delay).await;
     ann.set("color", "green").await.unwrap();
-    (ann, news)
+    (ann, event_log)
 }
 
-async fn writes(news: &EventLog) -> u32 {
-    news.timeline().await.to_body(HOUR).counts.values.iter().map(|count| count.writes).sum()
+async fn count_writes(event_log: &EventLog) -> u32 {
+    event_log.timeline().await.to_body(HOUR).counts.values.iter().map(|count| count.writes).sum()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_was_just_written_has_its_time() {
-    let (ann, news) = after_a_write(CATCH_UP_TIMEOUT / 2).await;
+async fn key_that_was_just_written_has_a_receive_time() {
+    let (ann, event_log) = node_with_pending_write(CATCH_UP_TIMEOUT / 2).await;
     let mut entry = KeyEntryBody::new("ann", "color", &ann.get("ann", "color").await.unwrap().unwrap());
-    news.add_receive_times([&mut entry]).await;
+    event_log.add_receive_times([&mut entry]).await;
     assert!(entry.at.is_some());
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_id_that_a_reader_just_got_is_no_gap() {
-    let (_ann, news) = after_a_write(CATCH_UP_TIMEOUT / 2).await;
-    let seq = news.state_snapshot().await.unwrap().seq;
-    assert_eq!(news.parse_event_id(&news.event_id(seq)).await, Some(seq));
-    assert_eq!(news.parse_event_id(&news.event_id(seq + 1)).await, None);
+async fn accepts_the_event_id_of_a_snapshot_that_is_ahead_of_the_log() {
+    let (_ann, event_log) = node_with_pending_write(CATCH_UP_TIMEOUT / 2).await;
+    let seq = event_log.state_snapshot().await.unwrap().seq;
+    assert_eq!(event_log.parse_event_id(&event_log.event_id(seq)).await, Some(seq));
+    assert_eq!(event_log.parse_event_id(&event_log.event_id(seq + 1)).await, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_departure_that_the_node_shows_is_in_the_history_and_is_counted() {
+async fn timeline_catches_up_with_a_departure_and_counts_it() {
     let network = Network::new();
     let builder = |name| Node::builder(name).network(&network).interval(CATCH_UP_TIMEOUT / 20);
     let ann = builder("ann").start().await.unwrap();
     let bob = builder("bob").seeds(["ann"]).start().await.unwrap();
     ann.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
-    // A departure right after the start would count as the state that there was.
-    let calm = Duration::from_secs(10);
-    let news = late(&ann, calm + CATCH_UP_TIMEOUT / 2).await;
-    sleep(calm).await;
+    // A departure right after startup would count as part of the initial state.
+    let settle_time = Duration::from_secs(10);
+    let event_log = delayed_event_log(&ann, settle_time + CATCH_UP_TIMEOUT / 2).await;
+    sleep(settle_time).await;
     bob.leave().await.unwrap();
-    assert!(news.timeline.node_history("bob").is_empty(), "the task is late");
-    let timeline = news.timeline().await;
+    assert!(event_log.timeline.node_history("bob").is_empty(), "the task is late");
+    let timeline = event_log.timeline().await;
     assert_eq!(timeline.node_history("bob").last().unwrap().state, "departed");
     assert_eq!(timeline.change_counts().counts_by_cause("departed").values().sum::<u64>(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_overloaded_agent_answers_with_what_it_has() {
-    let (_ann, news) = after_a_write(CATCH_UP_TIMEOUT * 3 / 2).await;
-    let begun = Instant::now();
-    assert_eq!((writes(&news).await, begun.elapsed()), (0, CATCH_UP_TIMEOUT));
-    assert_eq!(writes(&news).await, 1);
+async fn returns_stale_data_after_the_catch_up_timeout() {
+    let (_ann, event_log) = node_with_pending_write(CATCH_UP_TIMEOUT * 3 / 2).await;
+    let started_at = Instant::now();
+    assert_eq!((count_writes(&event_log).await, started_at.elapsed()), (0, CATCH_UP_TIMEOUT));
+    assert_eq!(count_writes(&event_log).await, 1);
 }

@@ -1,8 +1,8 @@
 /** Says in words what changed. */
 
-import { brief } from "./words.js";
+import { brief } from "./format.js";
 
-/** @typedef {import("./agent.js").Change} Change */
+/** @typedef {import("./endpoints.js").Change} Change */
 
 /** What a node did. @type {Record<string, string>} */
 const NODE = {

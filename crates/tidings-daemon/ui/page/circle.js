@@ -1,13 +1,13 @@
 /** Draws the nodes around a circle, and writes as rings in it: each ring closes when every node has the write. */
 
-import { ATTEMPTS } from "./alone.js";
+import { ATTEMPTS } from "./single-node.js";
 import { nodes, zones } from "./cluster.js";
 import { h } from "./dom.js";
-import { memoOf, middle, pointing } from "./middle.js";
-import { mark } from "./parts.js";
-import { arc, point, runs, steps } from "./ring.js";
+import { memoOf, middle, pointing } from "./circle-caption.js";
+import { mark } from "./components.js";
+import { arc, point, runs, steps } from "./geometry.js";
 import { MOMENT, holds } from "./views.js";
-import { brief } from "./words.js";
+import { brief } from "./format.js";
 
 /**
  * @typedef {import("./main.js").App} App
@@ -249,7 +249,7 @@ export function circle(app, { radius, label: said, isNamed = true, isSaid = true
  * @param {{radius: number, label: string}} how
  */
 export function pair({ self, status }, { radius, label: said }) {
-  const seed = /** @type {import("./agent.js").Seed | undefined} */ (status?.seeds?.[0]);
+  const seed = /** @type {import("./endpoints.js").Seed | undefined} */ (status?.seeds?.[0]);
   const isSilent = (seed?.attempts ?? 0) >= ATTEMPTS;
   const size = radius * 2 + 62;
   const end = (/** @type {string} */ state, /** @type {number} */ y) =>

@@ -4,7 +4,7 @@ import { behind } from "./views.js";
 
 /**
  * @typedef {import("./facts.js").Known} Known
- * @typedef {import("./agent.js").Instance} Instance
+ * @typedef {import("./endpoints.js").Instance} Instance
  *
  * @typedef {"alarm" | "warn" | ""} Level how bad something is
  * @typedef {"live" | "suspected" | "unreachable" | "departed"} Seen

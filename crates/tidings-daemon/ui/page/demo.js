@@ -1,8 +1,8 @@
 /** What only the page of `tidings demo` has: the story of the terminal, and buttons that do something to the cluster. */
 
 import { h } from "./dom.js";
-import { button, perform, trouble } from "./parts.js";
-import { count, list } from "./words.js";
+import { button, perform, trouble } from "./components.js";
+import { count, list } from "./format.js";
 
 /**
  * @typedef {import("./main.js").App} App

@@ -1,7 +1,7 @@
 /** Draws which nodes had contact lately: a curve from node to node, the newest heaviest. */
 
 import { h } from "./dom.js";
-import { point } from "./ring.js";
+import { point } from "./geometry.js";
 
 /**
  * @typedef {import("./main.js").App} App

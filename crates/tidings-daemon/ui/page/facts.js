@@ -1,7 +1,7 @@
 /** What the page knows, as the sentences about it need that. */
 
 import { nodes, services } from "./cluster.js";
-import { ago, brief, count, list } from "./words.js";
+import { ago, brief, count, list } from "./format.js";
 
 /**
  * @typedef Evidence What speaks against a node.
@@ -17,12 +17,12 @@ import { ago, brief, count, list } from "./words.js";
  * @property {number} interval
  * @property {import("./views.js").Views | null | undefined} views
  * @property {Map<string, Evidence>} evidence
- * @property {Map<string, Partial<import("./agent.js").Member>>} members
+ * @property {Map<string, Partial<import("./endpoints.js").Member>>} members
  * @property {any} status
- * @property {import("./agent.js").Instance[] | null} services
- * @property {import("./agent.js").Instance[] | null} [checks] the instances of the service that fails, with their checks
- * @property {import("./agent.js").Timeline | null} [timeline]
- * @property {import("./link.js").Link} [link]
+ * @property {import("./endpoints.js").Instance[] | null} services
+ * @property {import("./endpoints.js").Instance[] | null} [checks] the instances of the service that fails, with their checks
+ * @property {import("./endpoints.js").Timeline | null} [timeline]
+ * @property {import("./connection.js").Link} [link]
  * @property {number} [ahead]
  * @property {() => void} [reconnect]
  *

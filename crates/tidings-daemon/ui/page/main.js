@@ -1,22 +1,22 @@
 /** Starts the page: which screen is shown, what the agent is asked for it, and when it is drawn anew. */
 
-import { askToken, change } from "./access.js";
-import { address, parse } from "./address.js";
-import { questions } from "./agent.js";
+import { askToken, change } from "./auth.js";
+import { address, parse } from "./routes.js";
+import { questions } from "./endpoints.js";
 import { CLUSTER } from "./demo.js";
 import { draw, h } from "./dom.js";
-import { feeds } from "./feeds.js";
-import { frame, outdated, waiting, wanted } from "./frame.js";
-import { connect, unopened } from "./link.js";
-import { share } from "./share.js";
+import { feeds } from "./poller.js";
+import { frame, outdated, waiting, wanted } from "./layout.js";
+import { connect, unopened } from "./connection.js";
+import { share } from "./tab-leader.js";
 import { begin, take } from "./store.js";
 import { verdict } from "./verdict.js";
-import { voice } from "./voice.js";
-import { brief, compare } from "./words.js";
+import { voice } from "./announcer.js";
+import { brief, compare } from "./format.js";
 import * as keys from "./screens/keys.js";
 import * as lag from "./screens/lag.js";
 import * as messages from "./screens/messages.js";
-import * as missing from "./screens/missing.js";
+import * as missing from "./screens/not-found.js";
 import * as node from "./screens/node.js";
 import * as nodes from "./screens/nodes.js";
 import * as overview from "./screens/overview.js";
@@ -25,31 +25,31 @@ import * as services from "./screens/services.js";
 import * as trace from "./screens/trace.js";
 
 /**
- * @typedef {import("./agent.js").Past} Past
+ * @typedef {import("./endpoints.js").Past} Past
  *
  * @typedef App What the screens draw from.
  * @property {import("./store.js").State} state
- * @property {import("./link.js").Link} link
+ * @property {import("./connection.js").Link} link
  * @property {string} self the agent's own node
  * @property {number} now the agent's time
  * @property {number} ahead how far the agent's clock is before the browser's, in milliseconds
  * @property {number} opened when the page was opened, by the agent's clock
  * @property {number} interval of the rounds, in milliseconds
  * @property {any} status
- * @property {import("./agent.js").Reading[]} readings of the last minute
- * @property {Map<string, import("./agent.js").Member>} members
+ * @property {import("./endpoints.js").Reading[]} readings of the last minute
+ * @property {Map<string, import("./endpoints.js").Member>} members
  * @property {Map<string, import("./facts.js").Evidence>} evidence
- * @property {import("./agent.js").Sample[]} samples
+ * @property {import("./endpoints.js").Sample[]} samples
  * @property {import("./views.js").Views | null | undefined} views `null` if the agent can't ask the nodes
  * @property {Map<number, Set<string>>} had which nodes have said that they have which write
- * @property {import("./agent.js").Past[] | null} history
- * @property {import("./agent.js").Topic[] | null} topics
- * @property {import("./agent.js").Instance[] | null} services
- * @property {import("./agent.js").Instance[] | null} checks the instances of the service that fails, with their checks
- * @property {import("./agent.js").Timeline | null | undefined} timeline `null` if the agent has none
+ * @property {import("./endpoints.js").Past[] | null} history
+ * @property {import("./endpoints.js").Topic[] | null} topics
+ * @property {import("./endpoints.js").Instance[] | null} services
+ * @property {import("./endpoints.js").Instance[] | null} checks the instances of the service that fails, with their checks
+ * @property {import("./endpoints.js").Timeline | null | undefined} timeline `null` if the agent has none
  * @property {import("./exchanges.js").Exchange[] | null} exchanges
  * @property {import("./demo.js").Demo | null} demo what the page of `tidings demo` shows beside that of an agent
- * @property {import("./address.js").Route} route
+ * @property {import("./routes.js").Route} route
  * @property {number} width
  * @property {number} height
  * @property {boolean} isCalm whether little should move
@@ -157,7 +157,7 @@ const tabs = share("tidings", {
 });
 let hurryLink = () => {};
 
-/** @param {{events: import("./store.js").Event[], id: string, link: import("./link.js").Link}} news */
+/** @param {{events: import("./store.js").Event[], id: string, link: import("./connection.js").Link}} news */
 function hear({ events, id, link }) {
   const wasOpen = app.memo.wasOpen;
   Object.assign(app.link, link);

@@ -1,11 +1,11 @@
 /** Describes the most recent outage of a cluster that is healthy now: when it ended, what failed, and for how long. */
 
-import { TOGETHER } from "./past.js";
-import { ago, brief, count, rough, span } from "./words.js";
+import { TOGETHER } from "./timeline.js";
+import { ago, brief, count, rough, span } from "./format.js";
 
 /**
- * @typedef {import("./agent.js").Change} Change
- * @typedef {import("./agent.js").Timeline} Timeline
+ * @typedef {import("./endpoints.js").Change} Change
+ * @typedef {import("./endpoints.js").Timeline} Timeline
  *
  * @typedef Fault A period during which one node or instance was unreachable, suspected or failing.
  * @property {Change} change identifies the node or instance

@@ -1,8 +1,8 @@
 /** Reads the messages of a topic. */
 
 import { ask } from "./api.js";
-import { read } from "./stream.js";
-import { count } from "./words.js";
+import { read } from "./sse.js";
+import { count } from "./format.js";
 
 /**
  * @typedef {import("./main.js").App} App
@@ -53,7 +53,7 @@ function subscribe(app, reading) {
   const stop = (reading.stop = new AbortController());
   const headers = reading.last ? { "Last-Event-ID": reading.last } : undefined;
   const path = `v1/topics/${encodeURIComponent(reading.topic)}${reading.last ? "" : "?since=1m"}`;
-  const take = (/** @type {import("./stream.js").Message[]} */ messages) => {
+  const take = (/** @type {import("./sse.js").Message[]} */ messages) => {
     if (reading.stop !== stop) return;
     for (const { id, data } of messages) {
       reading.last = id;

@@ -1,12 +1,12 @@
 /** Says in a sentence what is wrong, and then what is known of it. It claims nothing that could be otherwise. */
 
-import { alone, noSeed } from "./alone.js";
+import { alone, noSeed } from "./single-node.js";
 import { CATCHES_UP } from "./cluster.js";
 import { agreement, factsOf, probes } from "./facts.js";
-import { failing, withoutInstance } from "./failing.js";
-import { unreachable } from "./lost.js";
+import { failing, withoutInstance } from "./failing-services.js";
+import { unreachable } from "./unreachable.js";
 import { describeRecovery } from "./recovery.js";
-import { brief, clock, count, figure, list, sentence, span } from "./words.js";
+import { brief, clock, count, figure, list, sentence, span } from "./format.js";
 
 /**
  * @typedef {import("./facts.js").Evidence} Evidence

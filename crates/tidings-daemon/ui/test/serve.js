@@ -14,8 +14,8 @@ import { createServer, request } from "node:http";
 import { extname } from "node:path";
 import { fileURLToPath } from "node:url";
 
-import { invent } from "./invented.js";
-import { SCENES } from "./scenes.js";
+import { invent } from "./mock-agent.js";
+import { SCENES } from "./scenarios.js";
 
 const FOLDER = new URL("../page/", import.meta.url);
 /** @type {Record<string, string>} */

@@ -1,23 +1,23 @@
 /** The keys of all nodes: search, and write those of the agent's own node. */
 
-import { address } from "../address.js";
+import { address } from "../routes.js";
 import { pathOf } from "../api.js";
-import { destroys } from "../destroy.js";
+import { destroys } from "../confirmation.js";
 import { h } from "../dom.js";
-import { idOf, lives, look } from "../lives.js";
-import { button, field, perform, title, toNode, trouble } from "../parts.js";
+import { idOf, lives, look } from "../key-metadata.js";
+import { button, field, perform, title, toNode, trouble } from "../components.js";
 import { entries } from "../store.js";
-import { columns } from "../tables/keys.js";
-import { byText, found, widths } from "../tables/order.js";
+import { columns } from "../tables/key-columns.js";
+import { byText, found, widths } from "../tables/columns.js";
 import { anew, heads, isNarrow, settled, table } from "../tables/table.js";
-import { search } from "../tables/tools.js";
-import { timesOf } from "../tables/when.js";
-import { brief, clip, count, figure, size } from "../words.js";
+import { search } from "../tables/toolbar.js";
+import { timesOf } from "../tables/timestamps.js";
+import { brief, clip, count, figure, size } from "../format.js";
 
 /**
  * @typedef {import("../main.js").App} App
  * @typedef {import("../dom.js").Part} Part
- * @typedef {import("../tables/keys.js").Row} Row
+ * @typedef {import("../tables/key-columns.js").Row} Row
  * @typedef {{key: string, value: string, ttl: string, isEphemeral: boolean, isOpen: boolean, said?: string, isBusy?: boolean, error?: unknown}} Form
  */
 
@@ -75,7 +75,7 @@ export function show(app) {
 /**
  * @param {App} app
  * @param {Row[]} rows
- * @param {import("../tables/order.js").Column<Row>[]} own
+ * @param {import("../tables/columns.js").Column<Row>[]} own
  * @param {string} sort
  * @param {{opened: string, form: Form}} memo
  */

@@ -2,12 +2,12 @@
 
 import { groups, nodes } from "../cluster.js";
 import { h } from "../dom.js";
-import { plate, sign, title, toNode } from "../parts.js";
-import { describeAgreement, disputed, headline, late, oldest, owners, unasked } from "../tables/lag.js";
-import { sheet } from "../tables/sheet.js";
+import { plate, sign, title, toNode } from "../components.js";
+import { describeAgreement, disputed, headline, late, oldest, owners, unasked } from "../tables/lag-analysis.js";
+import { sheet } from "../tables/lag-matrix.js";
 import { isNarrow, table } from "../tables/table.js";
 import { lags } from "../views.js";
-import { brief, count, figure, list } from "../words.js";
+import { brief, count, figure, list } from "../format.js";
 
 /**
  * @typedef {import("../main.js").App} App
@@ -72,7 +72,7 @@ export function show(app) {
 /**
  * On whose writes the first one is furthest behind, and what to do if that lasts.
  * @param {App} app
- * @param {import("../tables/lag.js").Late[]} behind
+ * @param {import("../tables/lag-analysis.js").Late[]} behind
  */
 function said(app, behind) {
   const memo = (app.memo.lag ??= { name: "", since: 0 });
@@ -89,8 +89,8 @@ function said(app, behind) {
 
 /**
  * @param {App} app
- * @param {import("../tables/lag.js").Late[]} behind
- * @param {import("../tables/lag.js").Unasked[]} mute
+ * @param {import("../tables/lag-analysis.js").Late[]} behind
+ * @param {import("../tables/lag-analysis.js").Unasked[]} mute
  * @param {number} agree
  */
 function missing(app, behind, mute, agree) {
@@ -145,7 +145,7 @@ function missing(app, behind, mute, agree) {
 
 /**
  * @param {App} app
- * @param {import("../tables/lag.js").Disputed[]} differ
+ * @param {import("../tables/lag-analysis.js").Disputed[]} differ
  */
 function disagreement(app, differ) {
   const names = (/** @type {string[]} */ all) =>

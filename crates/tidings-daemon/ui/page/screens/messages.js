@@ -1,17 +1,17 @@
 /** The messages of a topic: read them as they come, and publish. */
 
-import { address } from "../address.js";
+import { address } from "../routes.js";
 import { h } from "../dom.js";
-import { field, perform, title, toNode, trouble } from "../parts.js";
-import { byText } from "../tables/order.js";
+import { field, perform, title, toNode, trouble } from "../components.js";
+import { byText } from "../tables/columns.js";
 import { isNarrow, table } from "../tables/table.js";
 import { end, follow } from "../topics.js";
-import { ago, brief, clock, count, figure, list } from "../words.js";
+import { ago, brief, clock, count, figure, list } from "../format.js";
 
 /**
  * @typedef {import("../main.js").App} App
  * @typedef {import("../topics.js").Letter} Letter
- * @typedef {import("../agent.js").Topic} Topic
+ * @typedef {import("../endpoints.js").Topic} Topic
  */
 
 export const needs = () => ["topics"];

@@ -1,20 +1,20 @@
 /** One node: its state and since when, what speaks for that, what it has, and its last hour. */
 
-import { address, pageOf } from "../address.js";
+import { address, pageOf } from "../routes.js";
 import { nodes } from "../cluster.js";
 import { controlsOf } from "../demo.js";
-import { belongings, destroys } from "../destroy.js";
+import { belongings, destroys } from "../confirmation.js";
 import { h } from "../dom.js";
-import { hourOf } from "../hour.js";
-import { copying, facts, title } from "../parts.js";
-import { judgeNodes, lastHour, lineOf, ofInstance, ofNode } from "../past.js";
-import { earlier } from "../tables/earlier.js";
-import { WORDS } from "../tables/nodes.js";
-import { judgeOne } from "../tables/hours.js";
-import { keysOf, servicesOf } from "../tables/owned.js";
-import { healthOf } from "../tables/services.js";
-import { agreement, evidence } from "../tables/witness.js";
-import { brief, clock, count, span } from "../words.js";
+import { hourOf } from "../timeline-chart.js";
+import { copying, facts, title } from "../components.js";
+import { judgeNodes, lastHour, lineOf, ofInstance, ofNode } from "../timeline.js";
+import { earlier } from "../tables/node-history.js";
+import { WORDS } from "../tables/node-columns.js";
+import { judgeOne } from "../tables/timeline-column.js";
+import { keysOf, servicesOf } from "../tables/node-resources.js";
+import { healthOf } from "../tables/service-columns.js";
+import { agreement, evidence } from "../tables/evidence.js";
+import { brief, clock, count, span } from "../format.js";
 
 /**
  * @typedef {import("../main.js").App} App

@@ -2,23 +2,23 @@
 
 import { controls, story } from "../demo.js";
 import { h } from "../dom.js";
-import { title } from "../parts.js";
-import { judgeNodes, lastHour, lineOf, ofNode } from "../past.js";
-import { aside, asks } from "../tables/aside.js";
-import { folding, isOpen, sections } from "../tables/groups.js";
-import { hours } from "../tables/hours.js";
-import { WORDS, columns, headline, rowsOf, tried, zoneColumn } from "../tables/nodes.js";
-import { found, widths } from "../tables/order.js";
-import { line, narrowed, together } from "../tables/rows.js";
+import { title } from "../components.js";
+import { judgeNodes, lastHour, lineOf, ofNode } from "../timeline.js";
+import { aside, asks } from "../tables/nodes-sidebar.js";
+import { folding, isOpen, sections } from "../tables/grouping.js";
+import { hours } from "../tables/timeline-column.js";
+import { WORDS, columns, headline, rowsOf, tried, zoneColumn } from "../tables/node-columns.js";
+import { found, widths } from "../tables/columns.js";
+import { line, narrowed, together } from "../tables/node-rows.js";
 import { anew, heads, isNarrow, settled, table } from "../tables/table.js";
-import { filters, grouping, search } from "../tables/tools.js";
-import * as zones from "../tables/zones.js";
-import { figure } from "../words.js";
+import { filters, grouping, search } from "../tables/toolbar.js";
+import * as zones from "../tables/zone-rows.js";
+import { figure } from "../format.js";
 
 /**
  * @typedef {import("../main.js").App} App
- * @typedef {import("../tables/nodes.js").Row} Row
- * @typedef {import("../tables/order.js").Column<Row>} Column
+ * @typedef {import("../tables/node-columns.js").Row} Row
+ * @typedef {import("../tables/columns.js").Column<Row>} Column
  *
  * @typedef Listed
  * @property {Row[]} all

@@ -1,17 +1,17 @@
 /** What is wrong, what to do, since when, and where. */
 
-import { address } from "../address.js";
-import { failing } from "../agent.js";
-import { loopbackNotice } from "../alone.js";
+import { address } from "../routes.js";
+import { failing } from "../endpoints.js";
+import { loopbackNotice } from "../single-node.js";
 import { changesOf, inWords } from "../changes.js";
 import { circle, pair } from "../circle.js";
 import { h } from "../dom.js";
-import { hourOf } from "../hour.js";
-import { button, copying, facts, title } from "../parts.js";
-import { TOGETHER, lastHour } from "../past.js";
-import { sections } from "../sections.js";
+import { hourOf } from "../timeline-chart.js";
+import { button, copying, facts, title } from "../components.js";
+import { TOGETHER, lastHour } from "../timeline.js";
+import { sections } from "../overview-rows.js";
 import { verdict } from "../verdict.js";
-import { clock } from "../words.js";
+import { clock } from "../format.js";
 
 /** @typedef {import("../main.js").App} App */
 

@@ -1,24 +1,24 @@
 /** One service: its instances with their last checks, and what can be done with those of this agent. */
 
-import { address } from "../address.js";
+import { address } from "../routes.js";
 import { nodes } from "../cluster.js";
-import { destroys } from "../destroy.js";
+import { destroys } from "../confirmation.js";
 import { h } from "../dom.js";
-import { hourOf } from "../hour.js";
-import { sign, title, toNode } from "../parts.js";
-import { lastHour, lineOf, ofInstance } from "../past.js";
-import { judgeOne } from "../tables/hours.js";
-import { columns, printed, result, rhythm, rowsOf } from "../tables/instances.js";
-import { sorted, widths } from "../tables/order.js";
-import { headlineOf } from "../tables/services.js";
+import { hourOf } from "../timeline-chart.js";
+import { sign, title, toNode } from "../components.js";
+import { lastHour, lineOf, ofInstance } from "../timeline.js";
+import { judgeOne } from "../tables/timeline-column.js";
+import { columns, printed, result, rhythm, rowsOf } from "../tables/instance-columns.js";
+import { sorted, widths } from "../tables/columns.js";
+import { headlineOf } from "../tables/service-columns.js";
 import { heads, isNarrow, table } from "../tables/table.js";
-import { timesOf } from "../tables/when.js";
-import { brief, clock, figure } from "../words.js";
+import { timesOf } from "../tables/timestamps.js";
+import { brief, clock, figure } from "../format.js";
 
 /**
  * @typedef {import("../main.js").App} App
  * @typedef {import("../dom.js").Part} Part
- * @typedef {import("../tables/instances.js").Row} Row
+ * @typedef {import("../tables/instance-columns.js").Row} Row
  * @typedef {import("../tables/table.js").Line} Line
  */
 
@@ -64,7 +64,7 @@ export function show(app) {
 /**
  * @param {App} app
  * @param {Row} row
- * @param {{columns: import("../tables/order.js").Column<Row>[], isWrong: boolean, all: number}} how
+ * @param {{columns: import("../tables/columns.js").Column<Row>[], isWrong: boolean, all: number}} how
  * @returns {Line[]}
  */
 function instance(app, row, { columns, isWrong, all }) {

@@ -2,20 +2,20 @@
 
 import { nodes } from "../cluster.js";
 import { h } from "../dom.js";
-import { plate, sign, title, toService } from "../parts.js";
-import { judgeInstances, lastHour, lineOf, ofInstance } from "../past.js";
-import { hours } from "../tables/hours.js";
-import { found, widths } from "../tables/order.js";
-import { KINDS, columns, headline, liveOf, rowsOf, shortened } from "../tables/services.js";
+import { plate, sign, title, toService } from "../components.js";
+import { judgeInstances, lastHour, lineOf, ofInstance } from "../timeline.js";
+import { hours } from "../tables/timeline-column.js";
+import { found, widths } from "../tables/columns.js";
+import { KINDS, columns, headline, liveOf, rowsOf, shortened } from "../tables/service-columns.js";
 import { anew, heads, isNarrow, settled, table } from "../tables/table.js";
-import { filters, grouping, search } from "../tables/tools.js";
-import { timesOf } from "../tables/when.js";
-import { list } from "../words.js";
+import { filters, grouping, search } from "../tables/toolbar.js";
+import { timesOf } from "../tables/timestamps.js";
+import { list } from "../format.js";
 
 /**
  * @typedef {import("../main.js").App} App
  * @typedef {import("../dom.js").Part} Part
- * @typedef {import("../tables/services.js").Row} Row
+ * @typedef {import("../tables/service-columns.js").Row} Row
  */
 
 export const needs = () => [];

@@ -1,9 +1,9 @@
 /** One write, and when each node had it. */
 
 import { h } from "../dom.js";
-import { field, perform, title, trouble } from "../parts.js";
-import { curve, end, reached, shape, time, waiting } from "../plots.js";
-import { brief, clip, count, figure, list, size } from "../words.js";
+import { field, perform, title, trouble } from "../components.js";
+import { curve, end, reached, shape, time, waiting } from "../trace-plots.js";
+import { brief, clip, count, figure, list, size } from "../format.js";
 
 /**
  * @typedef {import("../main.js").App} App

@@ -1,8 +1,8 @@
 /** Draws a table: the heads of its columns sort it, and of many rows only those on the screen are in the document. */
 
 import { h } from "../dom.js";
-import { sorted, steady, turned } from "./order.js";
-import { visible } from "./window.js";
+import { sorted, steady, turned } from "./columns.js";
+import { visible } from "./virtual-scroll.js";
 
 /**
  * @typedef {import("../main.js").App} App
@@ -32,7 +32,7 @@ export const isNarrow = ({ width }) => width < 1000;
  * The heads of columns, which sort the table. The order stands in the address.
  * @template T
  * @param {App} app
- * @param {import("./order.js").Column<T>[]} columns
+ * @param {import("./columns.js").Column<T>[]} columns
  * @param {string} by
  * @param {string} usual the order without a choice
  */
@@ -58,7 +58,7 @@ export function heads(app, columns, by, usual) {
  * @param {App} app
  * @param {string} id of the table
  * @param {T[]} rows
- * @param {import("./order.js").Column<T>[]} columns
+ * @param {import("./columns.js").Column<T>[]} columns
  * @param {string} by
  * @param {(row: T) => string} name
  * @returns {{rows: T[], moved: number}}

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { browser, demo, endAll } from "../agents.js";
+import { browser, demo, endAll } from "../harness.js";
 
 /** @type {import("playwright-core").Page} */
 let page;

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 
-import { browser, endAll, pageOf } from "../agents.js";
-import { invent } from "../invented.js";
+import { browser, endAll, pageOf } from "../harness.js";
+import { invent } from "../mock-agent.js";
 
 /** @type {import("playwright-core").Page} */
 let page;

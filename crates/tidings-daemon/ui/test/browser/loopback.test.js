@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { browser, endAll, faults, headline, open, sees, start } from "../agents.js";
+import { browser, endAll, faults, headline, open, sees, start } from "../harness.js";
 
 after(endAll);
 

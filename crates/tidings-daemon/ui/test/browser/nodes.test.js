@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import { browser, closeAll, endAll, headline, open as openAt, pageOf, sees } from "../agents.js";
-import { invent } from "../invented.js";
-import { SCENES } from "../scenes.js";
+import { browser, closeAll, endAll, headline, open as openAt, pageOf, sees } from "../harness.js";
+import { invent } from "../mock-agent.js";
+import { SCENES } from "../scenarios.js";
 
 /** @type {import("playwright-core").Browser} */
 let chromium;
@@ -15,7 +15,7 @@ before(async () => {
 afterEach(() => closeAll(chromium));
 after(endAll);
 
-/** @param {import("../invented.js").Plan} plan @param {string} [screen] @param {import("playwright-core").BrowserContextOptions} [options] */
+/** @param {import("../mock-agent.js").Plan} plan @param {string} [screen] @param {import("playwright-core").BrowserContextOptions} [options] */
 const open = async (plan, screen = "nodes", options) => openAt(chromium, await pageOf(invent(plan).answer), screen, options);
 
 /** The names in a table, from top to bottom. @param {import("playwright-core").Page} page @param {string} [table] */

@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import { browser, closeAll, endAll, headline, open, sees, start } from "../agents.js";
+import { browser, closeAll, endAll, headline, open, sees, start } from "../harness.js";
 
-/** @typedef {import("../agents.js").Agent} Agent */
+/** @typedef {import("../harness.js").Agent} Agent */
 
 /** @type {import("playwright-core").Browser} */
 let chromium;

@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import { browser, closeAll, cluster, endAll, headline, open as openAt, sees } from "../agents.js";
+import { browser, closeAll, cluster, endAll, headline, open as openAt, sees } from "../harness.js";
 
-/** @typedef {import("../agents.js").Agent} Agent */
+/** @typedef {import("../harness.js").Agent} Agent */
 
 /** @type {import("playwright-core").Browser} */
 let chromium;

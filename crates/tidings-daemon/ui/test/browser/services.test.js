@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import { browser, closeAll, cluster, endAll, headline, open as openAt, pageOf, sees, start } from "../agents.js";
-import { invent } from "../invented.js";
-import { SCENES } from "../scenes.js";
+import { browser, closeAll, cluster, endAll, headline, open as openAt, pageOf, sees, start } from "../harness.js";
+import { invent } from "../mock-agent.js";
+import { SCENES } from "../scenarios.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 

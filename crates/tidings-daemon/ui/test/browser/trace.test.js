@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import { browser, closeAll, cluster, endAll, headline, open as openAt, pageOf, start } from "../agents.js";
-import { invent } from "../invented.js";
+import { browser, closeAll, cluster, endAll, headline, open as openAt, pageOf, start } from "../harness.js";
+import { invent } from "../mock-agent.js";
 
 /** @type {import("playwright-core").Browser} */
 let chromium;

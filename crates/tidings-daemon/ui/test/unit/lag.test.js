@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { begin } from "../../page/store.js";
-import { describeAgreement, disputed, headline, late, oldest, unasked } from "../../page/tables/lag.js";
-import { headline as ofNodes, tried } from "../../page/tables/nodes.js";
-import { merged } from "../../page/tables/strokes.js";
+import { describeAgreement, disputed, headline, late, oldest, unasked } from "../../page/tables/lag-analysis.js";
+import { headline as ofNodes, tried } from "../../page/tables/node-columns.js";
+import { merged } from "../../page/tables/node-strip.js";
 import { read } from "../../page/views.js";
 
 const NOW = Date.parse("2026-01-01T00:01:00Z");

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { changes, reasonsOf, summary } from "../../page/tables/earlier.js";
-import { agreement } from "../../page/tables/witness.js";
+import { changes, reasonsOf, summary } from "../../page/tables/node-history.js";
+import { agreement } from "../../page/tables/evidence.js";
 
 test("what spoke for a change is told as `tidings why` tells it", () => {
   const accusers = ["ann", "bob"].map((name) => ({ name, failed: 2 }));

@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { verdict } from "../../page/verdict.js";
-import { NOW, known, textOf } from "../known.js";
+import { NOW, known, textOf } from "../fixtures.js";
 
-/** @typedef {import("../../page/agent.js").Change} Change */
+/** @typedef {import("../../page/endpoints.js").Change} Change */
 
 const before = (/** @type {number} */ seconds) => new Date(NOW - seconds * 1_000).toISOString();
 

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { belongings } from "../../page/destroy.js";
-import { printed, result, rhythm } from "../../page/tables/instances.js";
-import { headline, headlineOf, healthOf, liveOf, rowsOf, shortened, why } from "../../page/tables/services.js";
+import { belongings } from "../../page/confirmation.js";
+import { printed, result, rhythm } from "../../page/tables/instance-columns.js";
+import { headline, headlineOf, healthOf, liveOf, rowsOf, shortened, why } from "../../page/tables/service-columns.js";
 
 /** An instance as `web a`, with what is special about it. @param {string} name @param {object} [more] */
 function one(name, more = {}) {
@@ -21,7 +21,7 @@ function one(name, more = {}) {
     live: true,
     checked: true,
   };
-  return /** @type {import("../../page/agent.js").Instance} */ ({ ...instance, ...more });
+  return /** @type {import("../../page/endpoints.js").Instance} */ ({ ...instance, ...more });
 }
 const FAILS = { health: "failing", live: false, reason: "connection refused" };
 const RESTS = { health: "maintenance", live: false };

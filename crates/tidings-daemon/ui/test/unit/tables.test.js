@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { folding, isOpen, joined, reach, sections } from "../../page/tables/groups.js";
-import { found, sorted, steady, turned, widths } from "../../page/tables/order.js";
-import { visible } from "../../page/tables/window.js";
+import { folding, isOpen, joined, reach, sections } from "../../page/tables/grouping.js";
+import { found, sorted, steady, turned, widths } from "../../page/tables/columns.js";
+import { visible } from "../../page/tables/virtual-scroll.js";
 
 /** @typedef {{name: string, since: number | null}} Row */
 
-/** @type {import("../../page/tables/order.js").Column<Row>[]} */
+/** @type {import("../../page/tables/columns.js").Column<Row>[]} */
 const COLUMNS = [
   { id: "name", title: "Name", text: (row) => row.name },
   { id: "since", title: "Since", text: (row) => (row.since === null ? "" : `at ${row.since}`), value: (row) => row.since },

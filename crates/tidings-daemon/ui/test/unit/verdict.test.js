@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { verdict } from "../../page/verdict.js";
-import { clock } from "../../page/words.js";
-import { NOW, known, textOf } from "../known.js";
+import { clock } from "../../page/format.js";
+import { NOW, known, textOf } from "../fixtures.js";
 
 /** @typedef {ReturnType<typeof known>} Known */
 

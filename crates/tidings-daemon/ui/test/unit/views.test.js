@@ -3,7 +3,7 @@ import { test } from "node:test";
 
 import { take } from "../../page/store.js";
 import { confirm, holds, read } from "../../page/views.js";
-import { NOW, known } from "../known.js";
+import { NOW, known } from "../fixtures.js";
 
 const answered = (/** @type {string} */ name, behind = {}) => ({ name, state: /** @type {const} */ ("answered"), behind });
 

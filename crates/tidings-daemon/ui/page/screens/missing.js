@@ -1,8 +1,0 @@
-/** What an address shows that names no screen. */
-
-import { h } from "../dom.js";
-import { title } from "../parts.js";
-
-export const needs = () => [];
-
-export const show = () => [title(["There is no such page."]), h("p", null, h("a", { href: "#/" }, "Overview"))];

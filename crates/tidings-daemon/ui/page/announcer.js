@@ -1,13 +1,20 @@
-/** Says the headline to those who hear the page: never so often that nobody can follow. */
+/** Throttles the headlines that are announced to screen readers, so that a listener can follow them. */
 
-/** How long it takes at least from one headline to the next, in milliseconds. */
-const EVERY = 5_000;
+/** Two announcements are at least this far apart. */
+const MIN_ANNOUNCEMENT_INTERVAL_MS = 5_000;
 
-/** @returns {(headline: string, now: number) => string} what to say now, if the headline is this */
-export function voice() {
-  let [said, at] = ["", -Infinity];
+/**
+ * Creates a function that takes the current headline and returns the text that the live region should contain.
+ * @returns {(headline: string, now: number) => string}
+ */
+export function createAnnouncer() {
+  let announced = "";
+  let announcedAt = -Infinity;
   return (headline, now) => {
-    if (headline !== said && now - at >= EVERY) [said, at] = [headline, now];
-    return said;
+    if (headline !== announced && now - announcedAt >= MIN_ANNOUNCEMENT_INTERVAL_MS) {
+      announced = headline;
+      announcedAt = now;
+    }
+    return announced;
   };
 }

@@ -1,7 +1,7 @@
-/** Asks the agent that served this page. */
+/** Sends HTTP requests to the API of the agent that served this page. */
 
-/** Why the agent did not do something, in its own words. */
-export class Refusal extends Error {
+/** An error response from the agent, with the problem type, detail and suggested fix from its body. */
+export class ApiError extends Error {
   /**
    * @param {number} status
    * @param {{type?: string, detail?: string, fix?: string}} body
@@ -14,44 +14,45 @@ export class Refusal extends Error {
   }
 }
 
-/** The token is kept for this tab, and goes with it. */
-const TOKEN = "tidings token";
+/** The API token is kept in session storage under this key, so it is discarded when the tab closes. */
+const TOKEN_STORAGE_KEY = "tidings token";
 
-export const token = {
-  get: () => sessionStorage.getItem(TOKEN),
+export const tokenStore = {
+  get: () => sessionStorage.getItem(TOKEN_STORAGE_KEY),
   /** @param {string} text */
-  set: (text) => sessionStorage.setItem(TOKEN, text),
+  set: (text) => sessionStorage.setItem(TOKEN_STORAGE_KEY, text),
 };
 
 /**
+ * Sends a request with the stored token. Throws an `ApiError` if the response status is not 2xx.
  * @param {string} path
  * @param {RequestInit} [options]
  * @returns {Promise<Response>}
  */
-export async function ask(path, options = {}) {
+export async function apiFetch(path, options = {}) {
   const headers = new Headers(options.headers);
-  const own = token.get();
-  if (own) headers.set("Authorization", `Bearer ${own}`);
+  const token = tokenStore.get();
+  if (token) headers.set("Authorization", `Bearer ${token}`);
   const response = await fetch(path, { ...options, headers, cache: "no-store" });
   if (response.ok) return response;
-  throw new Refusal(response.status, await response.json().catch(() => ({})));
+  throw new ApiError(response.status, await response.json().catch(() => ({})));
 }
 
 /**
- * Asks for JSON.
+ * Fetches a JSON body, together with the time from the response's `Date` header.
  * @param {string} path
  * @param {AbortSignal} [signal]
  */
 export async function fetchJson(path, signal) {
-  const response = await ask(path, { signal });
+  const response = await apiFetch(path, { signal });
   return { body: await response.json(), date: Date.parse(response.headers.get("date") ?? "") };
 }
 
 /**
- * The path of a key.
+ * Returns the API path of an owner's key.
  * @param {string} owner
  * @param {string} key
  */
-export function pathOf(owner, key) {
+export function keyPath(owner, key) {
   return `v1/kv/${encodeURIComponent(owner)}/${encodeURIComponent(key)}`;
 }

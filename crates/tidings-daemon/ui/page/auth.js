@@ -1,24 +1,24 @@
-/** Changes something at the agent, and asks the user for its token where it needs one. */
+/** Sends requests that change the agent's state, and prompts the user for the API token when the agent requires one. */
 
-import { Refusal, ask, token } from "./api.js";
+import { ApiError, apiFetch, tokenStore } from "./api.js";
 
-/** @typedef {import("./main.js").App} App */
+/** @import { App } from "./main.js" */
 
 /**
- * Asks the user for the agent's token. Returns once there is another one, or the user gives up.
+ * Prompts the user for the agent's API token. The promise resolves when the user submits a token or cancels.
  * @param {App} app
- * @param {Refusal} refusal
+ * @param {ApiError} error
  * @returns {Promise<void>}
  */
-export function askToken(app, refusal) {
-  const former = app.asksToken;
+export function promptForToken(app, error) {
+  const previousPrompt = app.tokenPrompt;
   return new Promise((resolve) => {
-    app.asksToken = {
-      isWrong: refusal.kind === "wrong-token",
-      give(text) {
-        if (text !== null) token.set(text);
-        app.asksToken = null;
-        former?.give(text);
+    app.tokenPrompt = {
+      wasRejected: error.kind === "wrong-token",
+      submit(enteredToken) {
+        if (enteredToken !== null) tokenStore.set(enteredToken);
+        app.tokenPrompt = null;
+        previousPrompt?.submit(enteredToken);
         resolve();
         app.redraw();
       },
@@ -28,19 +28,21 @@ export function askToken(app, refusal) {
 }
 
 /**
+ * Sends a mutating request and returns its JSON body. After a 401, it prompts for the token and retries, unless the token is
+ * unchanged.
  * @param {App} app
- * @param {Parameters<App["change"]>} what
+ * @param {Parameters<App["mutate"]>} args
  */
-export async function change(app, ...[method, path, body, headers]) {
+export async function sendMutation(app, ...[method, path, body, headers]) {
   for (;;) {
     try {
-      const answer = await ask(path, { method, body, headers });
-      return await answer.json();
+      const response = await apiFetch(path, { method, body, headers });
+      return await response.json();
     } catch (error) {
-      if (!(error instanceof Refusal) || error.status !== 401) throw error;
-      const before = token.get();
-      await askToken(app, error);
-      if (token.get() === before) throw error;
+      if (!(error instanceof ApiError) || error.status !== 401) throw error;
+      const previousToken = tokenStore.get();
+      await promptForToken(app, error);
+      if (tokenStore.get() === previousToken) throw error;
     }
   }
 }

@@ -1,11 +1,14 @@
-/** Says in words what changed. */
+/** Describes state changes of nodes and instances in words. */
 
-import { brief } from "./format.js";
+import { shortName } from "./format.js";
 
-/** @typedef {import("./endpoints.js").Change} Change */
+/** @import { TimelineChange } from "./endpoints.js" */
 
-/** What a node did. @type {Record<string, string>} */
-const NODE = {
+/**
+ * Maps a node's new state to the phrase that describes the change.
+ * @type {Record<string, string>}
+ */
+const NODE_STATE_PHRASES = {
   joined: "joined",
   live: "is live again",
   suspected: "is suspected",
@@ -15,44 +18,61 @@ const NODE = {
   forgotten: "was removed",
 };
 
-/** What passing means after each health. @type {Record<string, string>} */
-const PASSES = { failing: "passes again", maintenance: "is out of maintenance" };
+/**
+ * Maps an instance's previous health to the phrase used when it starts passing.
+ * @type {Record<string, string>}
+ */
+const PASSING_PHRASES = { failing: "passes again", maintenance: "is out of maintenance" };
 
-/** @param {Change} change */
-function text({ node, state = "", service, health = "", was = "", reason }) {
+/**
+ * Returns a phrase such as "api-1 restarted" or "pay on api-6 passes again".
+ * @param {TimelineChange} change
+ */
+function describeChange({ node, state = "", service, health = "", was = "", reason }) {
   if (service === undefined)
-    return `${brief(node)} ${state === "live" && was === "suspected" ? "answers again" : (NODE[state] ?? state)}`;
-  const who = `${service} on ${brief(node)}`;
-  if (health === "passing") return `${who} ${PASSES[was] ?? "was registered"}`;
-  if (health === "maintenance") return `${who} is in maintenance`;
-  return health === "failing" ? `${who} fails${reason ? `: ${reason}` : ""}` : `${who} was ${health}`;
+    return `${shortName(node)} ${state === "live" && was === "suspected" ? "answers again" : (NODE_STATE_PHRASES[state] ?? state)}`;
+  const subject = `${service} on ${shortName(node)}`;
+  if (health === "passing") return `${subject} ${PASSING_PHRASES[was] ?? "was registered"}`;
+  if (health === "maintenance") return `${subject} is in maintenance`;
+  return health === "failing" ? `${subject} fails${reason ? `: ${reason}` : ""}` : `${subject} was ${health}`;
 }
 
 /**
- * All changes that the agent keeps, or else those of nodes since the page was opened, the oldest first.
+ * Returns the changes in the agent's timeline, oldest first. If the agent has no timeline, returns the node changes seen since
+ * the page was opened.
  * @param {Pick<import("./main.js").App, "timeline" | "state">} app
- * @returns {Change[]}
+ * @returns {TimelineChange[]}
  */
-export function changesOf({ timeline, state }) {
+export function recentChanges({ timeline, state }) {
   if (timeline) return timeline.changes;
   /** @type {Map<string, string>} */
-  const last = new Map();
+  const lastStateByNode = new Map();
   return [...state.changes].reverse().flatMap(({ at, node, type }) => {
-    const was = last.get(node) ?? BEFORE[type];
-    last.set(node, type);
-    // What joined or restarted is live.
+    const was = lastStateByNode.get(node) ?? ASSUMED_PREVIOUS_STATE[type];
+    lastStateByNode.set(node, type);
+    // The `live` event that follows a join or a restart adds nothing.
     return type === "live" && was !== "unreachable" && was !== "departed"
       ? []
       : [{ at: new Date(at).toISOString(), node, state: type, was }];
   });
 }
 
-/** What a node was before the first thing that is known of it. @type {Record<string, string>} */
-const BEFORE = { unreachable: "live", departed: "live", restarted: "live", live: "unreachable", forgotten: "unreachable" };
+/**
+ * Maps the first event seen for a node to the state that the node presumably had before it.
+ * @type {Record<string, string>}
+ */
+const ASSUMED_PREVIOUS_STATE = {
+  unreachable: "live",
+  departed: "live",
+  restarted: "live",
+  live: "unreachable",
+  forgotten: "unreachable",
+};
 
 /**
- * Changes in words, the newest first.
- * @param {Change[]} changes
+ * Returns the time and description of each change, newest first.
+ * @param {TimelineChange[]} changes
  * @returns {{at: number, text: string}[]}
  */
-export const inWords = (changes) => changes.map((change) => ({ at: Date.parse(change.at), text: text(change) })).reverse();
+export const describeChanges = (changes) =>
+  changes.map((change) => ({ at: Date.parse(change.at), text: describeChange(change) })).reverse();

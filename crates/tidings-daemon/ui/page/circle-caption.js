@@ -1,89 +1,100 @@
-/** What the middle of the circle says: of all writes, or of the one that is pointed at. */
+/** Produces the caption in the centre of the cluster circle, which describes the latest writes or the write under the pointer. */
 
-import { MOMENT, holds } from "./views.js";
-import { brief, clip, count, figure } from "./format.js";
+import { formatNumber, pluralise, shortName, truncate } from "./format.js";
+import { PROPAGATION_GRACE_MS, nodeHasWrite } from "./views.js";
 
-/**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./store.js").Circle} Write
- * @typedef {import("./cluster.js").Node} Node
- */
+/** @import { ClusterNode } from "./cluster.js" */
+/** @import { App } from "./main.js" */
+/** @import { WriteBatch } from "./store.js" */
 
-/** How near to a ring the mouse has to be, in pixels. */
-const NEAR = 2.6;
+/** The pointer selects a ring when it is within this distance of the ring's edge. */
+const HOVER_TOLERANCE_PX = 2.6;
 
 /**
- * The rings that there are, and the one that is pointed at.
+ * Returns the circle's UI state: the rings that were last drawn, and the id of the ring under the pointer.
  * @param {App} app
- * @returns {{rings: {id: number, at: number, thick: number}[], pointed: number | null}}
+ * @returns {{rings: {id: number, radius: number, thickness: number}[], hoveredId: number | null}}
  */
-export const memoOf = (app) => (app.memo.circle ??= { rings: [], pointed: null });
+export const circleState = (app) => (app.uiState.circle ??= { rings: [], hoveredId: null });
 
 /**
- * What the mouse does: it points at a ring.
+ * Returns the pointer handlers that track which ring is hovered.
  * @param {App} app
  */
-export function pointing(app) {
-  const memo = memoOf(app);
-  const point = (/** @type {number | null} */ id) => void (memo.pointed !== id && ((memo.pointed = id), app.redraw()));
+export function ringHoverHandlers(app) {
+  const uiState = circleState(app);
+  const setHovered = (/** @type {number | null} */ id) => {
+    if (uiState.hoveredId !== id) {
+      uiState.hoveredId = id;
+      app.redraw();
+    }
+  };
   return {
     onpointermove(/** @type {PointerEvent} */ event) {
-      const box = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
-      const far = Math.hypot(event.clientX - box.left - box.width / 2, event.clientY - box.top - box.height / 2);
-      point(memo.rings.find(({ at, thick }) => Math.abs(far - at) <= thick / 2 + NEAR)?.id ?? null);
+      const bounds = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
+      const distance = Math.hypot(event.clientX - bounds.left - bounds.width / 2, event.clientY - bounds.top - bounds.height / 2);
+      setHovered(
+        uiState.rings.find(({ radius, thickness }) => Math.abs(distance - radius) <= thickness / 2 + HOVER_TOLERANCE_PX)?.id ??
+          null,
+      );
     },
-    onpointerleave: () => point(null),
+    onpointerleave: () => setHovered(null),
   };
 }
 
 /**
- * Who has a write, or lacks it.
+ * Describes which nodes have a write, or which lack it.
  * @param {App} app
- * @param {Node[]} live
- * @param {Write} write
- * @param {string} each all of them, in words
+ * @param {ClusterNode[]} liveNodes
+ * @param {WriteBatch} write
+ * @param {string} allNodesText a phrase for all live nodes, such as "all 7"
  */
-function owners(app, live, write, each) {
-  const rest = live.filter((node) => !holds(app, write, node.name));
-  const them = write.count > 1 ? "them" : "it";
-  if (!rest.length) return `${each} have ${them}`;
-  if (write.at !== null && app.now - write.at < MOMENT) return "on the way";
-  // Of a node that was not asked since, nobody knows.
-  const isKnown = rest.every((node) => app.views?.nodes.get(node.name)?.state === "answered");
-  if (!isKnown) return `known of ${figure(live.length - rest.length)} of ${figure(live.length)}`;
-  return rest.length === 1
-    ? `${brief(rest[0].name, 14)} lacks ${them}`
-    : `${figure(rest.length)} of ${figure(live.length)} lack ${them}`;
+function describeHolders(app, liveNodes, write, allNodesText) {
+  const lackingNodes = liveNodes.filter((node) => !nodeHasWrite(app, write, node.name));
+  const pronoun = write.writeCount > 1 ? "them" : "it";
+  if (!lackingNodes.length) return `${allNodesText} have ${pronoun}`;
+  if (write.writtenAt !== null && app.now - write.writtenAt < PROPAGATION_GRACE_MS) return "on the way";
+  // A node that has not answered may or may not have the write.
+  const haveAllAnswered = lackingNodes.every((node) => app.views?.nodes.get(node.name)?.state === "answered");
+  if (!haveAllAnswered)
+    return `known of ${formatNumber(liveNodes.length - lackingNodes.length)} of ${formatNumber(liveNodes.length)}`;
+  return lackingNodes.length === 1
+    ? `${shortName(lackingNodes[0].name, 14)} lacks ${pronoun}`
+    : `${formatNumber(lackingNodes.length)} of ${formatNumber(liveNodes.length)} lack ${pronoun}`;
 }
 
 /**
- * What the middle says of the writes: of a single one who has it, and of many whether all nodes keep up.
+ * Returns the lines of the caption. For a single write they say who has it, and for many writes whether all nodes keep up.
  * @param {App} app
- * @param {Node[]} order
+ * @param {ClusterNode[]} orderedNodes
  */
-export function middle(app, order) {
+export function captionLines(app, orderedNodes) {
   const { state, now, views } = app;
-  const pointed = state.circles.find((write) => write.id === memoOf(app).pointed);
-  const write = pointed ?? state.circles[0];
+  const hoveredWrite = state.writeBatches.find((write) => write.id === circleState(app).hoveredId);
+  const write = hoveredWrite ?? state.writeBatches[0];
   if (!write) return [];
-  const live = order.filter((node) => node.state !== "unreachable");
-  const isAnySuspected = live.some((node) => node.state === "suspected");
-  const all = `${figure(live.length)}${live.length === order.length || isAnySuspected ? "" : " live"}`;
-  const each = live.length === 2 ? all.replace("2", "both") : `all ${all}`;
-  const writes = state.circles.filter((one) => one.at !== null && now - one.at < 1_000).reduce((sum, one) => sum + one.count, 0);
-  if (!pointed && writes > 1) {
-    const late = live.filter((node) => node.behind || node.isCatchingUp).length;
-    return [count(writes, "write"), "in the last second", !views ? null : late ? `${late} of ${all} behind` : `${each} keep up`];
+  const liveNodes = orderedNodes.filter((node) => node.state !== "unreachable");
+  const isAnySuspected = liveNodes.some((node) => node.state === "suspected");
+  const liveCountText = `${formatNumber(liveNodes.length)}${liveNodes.length === orderedNodes.length || isAnySuspected ? "" : " live"}`;
+  const allNodesText = liveNodes.length === 2 ? liveCountText.replace("2", "both") : `all ${liveCountText}`;
+  const recentWriteCount = state.writeBatches
+    .filter((write) => write.writtenAt !== null && now - write.writtenAt < 1_000)
+    .reduce((sum, write) => sum + write.writeCount, 0);
+  if (!hoveredWrite && recentWriteCount > 1) {
+    const laggingCount = liveNodes.filter((node) => node.missingWrites || node.isCatchingUp).length;
+    return [
+      pluralise(recentWriteCount, "write"),
+      "in the last second",
+      !views ? null : laggingCount ? `${laggingCount} of ${liveCountText} behind` : `${allNodesText} keep up`,
+    ];
   }
-  const many = write.count > 1 && write.writes.size > 1;
-  const who = many
-    ? `of ${count(write.writes.size, "node")}`
-    : write.at === null
-      ? `of ${brief(write.owner, 16)}`
-      : `${brief(write.owner, 12)} ${write.isGone ? "deleted" : "wrote"} it`;
+  const hasSeveralOwners = write.writeCount > 1 && write.versionByOwner.size > 1;
+  let ownerText = `${shortName(write.owner, 12)} ${write.isRemoval ? "deleted" : "wrote"} it`;
+  if (hasSeveralOwners) ownerText = `of ${pluralise(write.versionByOwner.size, "node")}`;
+  else if (write.writtenAt === null) ownerText = `of ${shortName(write.owner, 16)}`;
   return [
-    write.count > 1 ? count(write.count, "write") : clip(write.key, 18),
-    who,
-    !views ? null : owners(app, live, write, each),
+    write.writeCount > 1 ? pluralise(write.writeCount, "write") : truncate(write.key, 18),
+    ownerText,
+    !views ? null : describeHolders(app, liveNodes, write, allNodesText),
   ];
 }

@@ -1,222 +1,251 @@
-/** Draws the nodes around a circle, and writes as rings in it: each ring closes when every node has the write. */
-
-import { ATTEMPTS } from "./single-node.js";
-import { nodes, zones } from "./cluster.js";
-import { h } from "./dom.js";
-import { memoOf, middle, pointing } from "./circle-caption.js";
-import { mark } from "./components.js";
-import { arc, point, runs, steps } from "./geometry.js";
-import { MOMENT, holds } from "./views.js";
-import { brief } from "./format.js";
-
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./store.js").Circle} Write
- * @typedef {import("./cluster.js").Node} Node
- * @typedef {import("./dom.js").Part} Part
+ * Draws the cluster as a circle of nodes, with each recent write as a concentric ring. A ring closes when every node has the
+ * write.
  */
 
-/** Rings are drawn at this radius, and then scaled: so they can step inwards. */
-const UNIT = 100;
-/** The least length of an arc or a gap, so that one in a thousand can be seen, in pixels. */
-const LEAST = 5;
-/** Up to so many nodes have their names around the circle. */
-const FEW = 12;
-/** From so many nodes on, they are asked seldom. */
-const MANY = 140;
-/** How long one step of a write takes to be drawn, and all of them at most, in milliseconds. */
-const [STEP, STEPS] = [120, 720];
-/** The space between two rings, and between the rim and the first one, in pixels. */
-const [GAP, RIM] = [5.2, 9];
-/** How thick a write is up to which size, and a larger one. */
-const THICK = [
+import { captionLines, circleState, ringHoverHandlers } from "./circle-caption.js";
+import { groupByZone, listNodes } from "./cluster.js";
+import { statusShape } from "./components.js";
+import { h } from "./dom.js";
+import { shortName } from "./format.js";
+import { arcPath, findRuns, pointOnCircle, rumorHops } from "./geometry.js";
+import { SILENT_SEED_ATTEMPTS } from "./single-node.js";
+import { PROPAGATION_GRACE_MS, nodeHasWrite } from "./views.js";
+
+/** @import { ClusterNode } from "./cluster.js" */
+/** @import { Content } from "./dom.js" */
+/** @import { App } from "./main.js" */
+/** @import { WriteBatch } from "./store.js" */
+
+/** Rings are drawn at this radius and then scaled, so that they can be animated moving inwards. */
+const UNIT_RADIUS = 100;
+/** Arcs and gaps are at least this long, so that one node in a thousand is still visible. */
+const MIN_ARC_PX = 5;
+/** Clusters of up to this many nodes show node names around the circle. */
+const MAX_LABELLED_NODES = 12;
+/** The views of clusters with more nodes than this are polled less often. */
+const LARGE_CLUSTER_NODES = 140;
+/** The animation of one gossip hop takes this long. */
+const HOP_ANIMATION_MS = 120;
+/** The animation of all hops of a write takes at most this long. */
+const MAX_ANIMATION_MS = 720;
+/** Adjacent rings are this far apart. */
+const RING_GAP_PX = 5.2;
+/** The outermost ring is this far from the rim. */
+const RIM_GAP_PX = 9;
+/** Each pair is a write size in bytes and the ring thickness used up to that size. Larger writes use `MAX_THICKNESS`. */
+const THICKNESS_BY_SIZE = [
   [256, 2.5],
   [2_048, 4],
   [16_384, 6],
 ];
-const THICKEST = 11;
-
-/** When each ring was drawn first. @type {Map<number, number>} */
-const begun = new Map();
-
-/** @param {number} size */
-const thickness = (size) => THICK.find(([most]) => size <= most)?.[1] ?? THICKEST;
+const MAX_THICKNESS = 11;
 
 /**
- * The path of all arcs that are closed. Short ones, and short gaps, are drawn longer than they are.
- * @param {number} seats
- * @param {(seat: number) => boolean} has
+ * Maps the id of a write batch to the time when its ring was first drawn.
+ * @type {Map<number, number>}
+ */
+const animationStarts = new Map();
+
+/**
+ * Returns the thickness of the ring for a write of `size` bytes.
+ * @param {number} size
+ */
+const ringThickness = (size) => THICKNESS_BY_SIZE.find(([maxBytes]) => size <= maxBytes)?.[1] ?? MAX_THICKNESS;
+
+/**
+ * Returns the SVG path of the arcs that cover the nodes that have a write. Very short gaps are widened so that they stay visible.
+ * @param {number} nodeCount
+ * @param {(index: number) => boolean} hasWrite
  * @param {number} radius in pixels
  */
-export function closed(seats, has, radius) {
-  const gaps = runs(seats, (seat) => !has(seat));
-  if (!gaps.length) return `M0 ${-UNIT}A${UNIT} ${UNIT} 0 1 1 -0.01 ${-UNIT}Z`;
-  const least = LEAST / (2 * Math.PI * radius);
+export function ringPath(nodeCount, hasWrite, radius) {
+  const gaps = findRuns(nodeCount, (index) => !hasWrite(index));
+  if (!gaps.length) return `M0 ${-UNIT_RADIUS}A${UNIT_RADIUS} ${UNIT_RADIUS} 0 1 1 -0.01 ${-UNIT_RADIUS}Z`;
+  const minTurns = MIN_ARC_PX / (2 * Math.PI * radius);
   const arcs = gaps.map(({ from, length }, i) => {
-    const next = gaps[(i + 1) % gaps.length];
-    const to = next.from + (i + 1 === gaps.length ? seats : 0);
-    const more = (/** @type {number} */ gap) => Math.max(0, least - gap / seats) / 2;
-    return [(from + length) / seats + more(length), to / seats - more(next.length)];
+    const nextGap = gaps[(i + 1) % gaps.length];
+    const to = nextGap.from + (i + 1 === gaps.length ? nodeCount : 0);
+    const gapPadding = (/** @type {number} */ gapLength) => Math.max(0, minTurns - gapLength / nodeCount) / 2;
+    return [(from + length) / nodeCount + gapPadding(length), to / nodeCount - gapPadding(nextGap.length)];
   });
   return arcs
     .filter(([from, to]) => to > from)
-    .map(([from, to]) => arc(from, to, UNIT))
+    .map(([from, to]) => arcPath(from, to, UNIT_RADIUS))
     .join("");
 }
 
 /**
- * After how many milliseconds a write is drawn at each seat: its way follows the places of the nodes.
+ * Returns, for each node, the delay in milliseconds before the animation shows the write there. The delays follow the rumor's
+ * route along the ring of node ids.
  * @param {App} app
- * @param {Node[]} order
- * @param {Write} write
+ * @param {ClusterNode[]} orderedNodes
+ * @param {WriteBatch} write
  */
-function delays({ members }, order, write) {
-  const places = order.map(({ name }) => members.get(name)?.place ?? -1);
-  const from = order.findIndex(({ name }) => name === write.owner);
-  if (from < 0 || places.includes(-1)) return order.map(() => 0);
-  const ranks = new Map([...places].sort((a, b) => a - b).map((place, rank) => [place, rank]));
-  const rank = (/** @type {number} */ seat) => ranks.get(places[seat]) ?? 0;
-  const all = steps(order.length, rank(from));
-  const each = Math.min(STEP, STEPS / Math.max(1, ...all));
-  return order.map((_, seat) => all[rank(seat)] * each);
+function animationDelays({ members }, orderedNodes, write) {
+  const ringPositions = orderedNodes.map(({ name }) => members.get(name)?.place ?? -1);
+  const ownerIndex = orderedNodes.findIndex(({ name }) => name === write.owner);
+  if (ownerIndex < 0 || ringPositions.includes(-1)) return orderedNodes.map(() => 0);
+  const ranks = new Map([...ringPositions].sort((a, b) => a - b).map((position, rank) => [position, rank]));
+  const rankAt = (/** @type {number} */ index) => ranks.get(ringPositions[index]) ?? 0;
+  const hops = rumorHops(orderedNodes.length, rankAt(ownerIndex));
+  const msPerHop = Math.min(HOP_ANIMATION_MS, MAX_ANIMATION_MS / Math.max(1, ...hops));
+  return orderedNodes.map((_, index) => hops[rankAt(index)] * msPerHop);
 }
 
 /**
- * Which nodes are drawn to have a write. A new one comes to them step by step.
+ * Returns, for each node, whether it is drawn as having the write. A new write is animated hop by hop.
  * @param {App} app
- * @param {Node[]} order
- * @param {Write} write
+ * @param {ClusterNode[]} orderedNodes
+ * @param {WriteBatch} write
  */
-function reached(app, order, write) {
-  const has = order.map((node) => holds(app, write, node.name));
-  const age = write.at === null ? Infinity : app.now - write.at;
-  if (age >= MOMENT || app.isCalm) {
-    begun.delete(write.id);
-    return has;
+function visibleHolders(app, orderedNodes, write) {
+  const holdsWrite = orderedNodes.map((node) => nodeHasWrite(app, write, node.name));
+  const age = write.writtenAt === null ? Infinity : app.now - write.writtenAt;
+  if (age >= PROPAGATION_GRACE_MS || app.prefersReducedMotion) {
+    animationStarts.delete(write.id);
+    return holdsWrite;
   }
-  const first = begun.get(write.id) ?? performance.now();
-  begun.set(write.id, first);
-  const shown = performance.now() - first;
-  const later = delays(app, order, write).map((delay) => delay > shown);
-  if (later.some((isLater, seat) => isLater && has[seat])) app.later(STEP / 2);
-  return has.map((one, seat) => one && !later[seat]);
+  const animationStart = animationStarts.get(write.id) ?? performance.now();
+  animationStarts.set(write.id, animationStart);
+  const elapsedMs = performance.now() - animationStart;
+  const isPending = animationDelays(app, orderedNodes, write).map((delay) => delay > elapsedMs);
+  if (isPending.some((isStillPending, index) => isStillPending && holdsWrite[index])) app.redrawAfter(HOP_ANIMATION_MS / 2);
+  return holdsWrite.map((isHolder, index) => isHolder && !isPending[index]);
 }
 
 /**
+ * Renders one ring per write batch, newest outermost, and records their positions for hit testing.
  * @param {App} app
- * @param {Node[]} order
+ * @param {ClusterNode[]} orderedNodes
  * @param {number} radius
  */
-function rings(app, order, radius) {
-  /** @type {Part[]} */
-  const parts = [];
-  memoOf(app).rings = [];
-  const [scale, least] = [Math.max(0.6, Math.min(1, radius / 214)), radius * 0.41];
-  let outer = radius - RIM * scale;
-  // Of many nodes, nobody knows who has a write until they were asked again.
-  const asked = order.length > MANY ? (app.views?.at ?? Infinity) : Infinity;
-  for (const write of app.state.circles) {
-    if ((write.at ?? 0) > asked) continue;
-    const thick = thickness(write.size) * scale;
-    if (outer - thick < least) break;
-    const has = reached(app, order, write);
-    const at = outer - thick / 2;
-    const style = { transform: `scale(${(at / UNIT).toFixed(4)})` };
-    memoOf(app).rings.push({ id: write.id, at, thick });
-    parts.push(
+function renderWriteRings(app, orderedNodes, radius) {
+  /** @type {Content[]} */
+  const paths = [];
+  circleState(app).rings = [];
+  const scale = Math.max(0.6, Math.min(1, radius / 214));
+  const minRadius = radius * 0.41;
+  let outerRadius = radius - RIM_GAP_PX * scale;
+  // In a large cluster, a write is hidden until the next poll shows which nodes have it.
+  const viewsRequestedAt = orderedNodes.length > LARGE_CLUSTER_NODES ? (app.views?.requestedAt ?? Infinity) : Infinity;
+  for (const write of app.state.writeBatches) {
+    if ((write.writtenAt ?? 0) > viewsRequestedAt) continue;
+    const thickness = ringThickness(write.totalBytes) * scale;
+    if (outerRadius - thickness < minRadius) break;
+    const isHolderAt = visibleHolders(app, orderedNodes, write);
+    const ringRadius = outerRadius - thickness / 2;
+    const style = { transform: `scale(${(ringRadius / UNIT_RADIUS).toFixed(4)})` };
+    circleState(app).rings.push({ id: write.id, radius: ringRadius, thickness });
+    paths.push(
       h("path", {
         key: write.id,
-        class: memoOf(app).pointed === write.id ? "ring pointed" : "ring",
-        d: closed(order.length, (seat) => has[seat], at),
-        "stroke-width": thick,
+        class: circleState(app).hoveredId === write.id ? "ring hovered" : "ring",
+        d: ringPath(orderedNodes.length, (index) => isHolderAt[index], ringRadius),
+        "stroke-width": thickness,
         style,
       }),
     );
-    outer -= thick + GAP * scale;
+    outerRadius -= thickness + RING_GAP_PX * scale;
   }
-  return parts;
+  return paths;
 }
 
 /**
- * The places of nodes with which something is wrong, on the rim.
- * @param {Node[]} order
+ * Renders arcs on the rim at the positions of nodes that have a warning or an alarm.
+ * @param {ClusterNode[]} orderedNodes
  * @param {number} radius
  */
-function rim(order, radius) {
-  const [all, thick] = [order.length, Math.max(7, radius * 0.054)];
-  return /** @type {const} */ (["alarm", "warn"]).map((level) =>
-    runs(all, (seat) => order[seat].level === level).map(({ from, length }) => {
-      const more = Math.max(0, LEAST / (2 * Math.PI * radius) - length / all) / 2;
-      const [begin, end] = [from / all - more, (from + length) / all + more];
-      // A whole circle is no arc.
-      const to = Math.min(end, begin + 0.9999);
-      const [outer, inner] = [radius + thick / 2, radius - thick / 2];
-      const back = arc(begin, to, inner);
-      const [[x, y], large] = [point(begin, inner), to - begin > 0.5 ? 1 : 0];
-      const [, end2] = back.split(/A[\d.]+ [\d.]+ 0 [01] 1 /);
+function renderProblemArcs(orderedNodes, radius) {
+  const nodeCount = orderedNodes.length;
+  const thickness = Math.max(7, radius * 0.054);
+  return /** @type {const} */ (["alarm", "warn"]).map((severity) =>
+    findRuns(nodeCount, (index) => orderedNodes[index].severity === severity).map(({ from, length }) => {
+      const padding = Math.max(0, MIN_ARC_PX / (2 * Math.PI * radius) - length / nodeCount) / 2;
+      const startTurns = from / nodeCount - padding;
+      const endTurns = (from + length) / nodeCount + padding;
+      // An SVG arc cannot be a full circle.
+      const to = Math.min(endTurns, startTurns + 0.9999);
+      const outerRadius = radius + thickness / 2;
+      const innerRadius = radius - thickness / 2;
+      const innerArc = arcPath(startTurns, to, innerRadius);
+      const [x, y] = pointOnCircle(startTurns, innerRadius);
+      const largeArcFlag = to - startTurns > 0.5 ? 1 : 0;
+      const [, innerArcEnd] = innerArc.split(/A[\d.]+ [\d.]+ 0 [01] 1 /);
       return h("path", {
-        key: `${level} ${order[from].name}`,
-        class: level,
-        d: `${arc(begin, to, outer)}L${end2}A${inner} ${inner} 0 ${large} 0 ${x.toFixed(2)} ${y.toFixed(2)}Z`,
+        key: `${severity} ${orderedNodes[from].name}`,
+        class: severity,
+        d: `${arcPath(startTurns, to, outerRadius)}L${innerArcEnd}A${innerRadius} ${innerRadius} 0 ${largeArcFlag} 0 ${x.toFixed(2)} ${y.toFixed(2)}Z`,
       });
     }),
   );
 }
 
 /**
- * A text beside the circle.
+ * Renders a label just outside the circle.
  * @param {string} text
- * @param {number} turn
+ * @param {number} turns
  * @param {number} radius
- * @param {boolean} isWrong
+ * @param {boolean} hasProblem
  */
-function label(text, turn, radius, isWrong) {
-  const [x, y] = point(turn, radius + 16);
-  const side = Math.abs(x) < radius * 0.12 ? "middle" : x < 0 ? "end" : "start";
-  const down = 5 + (y / (radius + 16)) * (side === "middle" ? 6 : 2);
+function renderLabel(text, turns, radius, hasProblem) {
+  const [x, y] = pointOnCircle(turns, radius + 16);
+  const anchor = Math.abs(x) < radius * 0.12 ? "middle" : x < 0 ? "end" : "start";
+  const baselineOffset = 5 + (y / (radius + 16)) * (anchor === "middle" ? 6 : 2);
   return h(
     "text",
-    { key: `name ${text}`, class: isWrong ? "wrong" : null, x: x.toFixed(1), y: (y + down).toFixed(1), "text-anchor": side },
-    brief(text, 13),
+    {
+      key: `name ${text}`,
+      class: hasProblem ? "problem" : null,
+      x: x.toFixed(1),
+      y: (y + baselineOffset).toFixed(1),
+      "text-anchor": anchor,
+    },
+    shortName(text, 13),
   );
 }
 
 /**
- * The names of a few nodes, or else of the zones, with a line between two of them.
- * @param {Node[]} order
- * @param {import("./cluster.js").Zone[]} parts
+ * Renders the node names of a small cluster, or else the zone names with a tick between adjacent zones.
+ * @param {ClusterNode[]} orderedNodes
+ * @param {import("./cluster.js").Zone[]} zones
  * @param {number} radius
  */
-function names(order, parts, radius) {
-  const all = order.length;
-  if (all <= FEW) return order.map((node, seat) => label(node.name, (seat + 0.5) / all, radius, Boolean(node.level)));
-  if (parts.length < 2 || parts.length > 24) return null;
+function renderLabels(orderedNodes, zones, radius) {
+  const nodeCount = orderedNodes.length;
+  if (nodeCount <= MAX_LABELLED_NODES)
+    return orderedNodes.map((node, index) => renderLabel(node.name, (index + 0.5) / nodeCount, radius, Boolean(node.severity)));
+  if (zones.length < 2 || zones.length > 24) return null;
   let from = 0;
-  return parts.map((zone) => {
-    const [begin, middle] = [from / all, (from + zone.nodes.length / 2) / all];
+  return zones.map((zone) => {
+    const startTurns = from / nodeCount;
+    const middleTurns = (from + zone.nodes.length / 2) / nodeCount;
     from += zone.nodes.length;
-    const [a, b] = [point(begin, radius + 6), point(begin, radius + 16)].map(([x, y]) => `${x.toFixed(1)} ${y.toFixed(1)}`);
+    const [tickStart, tickEnd] = [pointOnCircle(startTurns, radius + 6), pointOnCircle(startTurns, radius + 16)].map(
+      ([x, y]) => `${x.toFixed(1)} ${y.toFixed(1)}`,
+    );
     return [
-      h("path", { key: `from ${zone.name}`, class: "tick", d: `M${a}L${b}` }),
-      zone.name ? label(zone.name, middle, radius, zone.level === "alarm" && !zone.live) : null,
+      h("path", { key: `from ${zone.name}`, class: "tick", d: `M${tickStart}L${tickEnd}` }),
+      zone.name ? renderLabel(zone.name, middleTurns, radius, zone.severity === "alarm" && !zone.liveCount) : null,
     ];
   });
 }
 
 /**
- * The circle with its names.
+ * Renders the cluster circle with its labels.
  * @param {App} app
- * @param {{radius: number, label: string, isNamed?: boolean, isSaid?: boolean, inside?: (app: App, order: Node[], radius: number) => Part}} how
- *   `isSaid` if its middle tells of the writes, and `inside` what stands in the place of the rings
+ * @param {{radius: number, label: string, hasLabels?: boolean, hasCaption?: boolean, renderInside?: (app: App, orderedNodes: ClusterNode[], radius: number) => Content}} options
+ *   `hasCaption` puts a summary of the writes in the centre, and `renderInside` replaces the write rings
  */
-export function circle(app, { radius, label: said, isNamed = true, isSaid = true, inside = rings }) {
-  const parts = zones(nodes(app));
-  const order = parts.flatMap((zone) => zone.nodes);
-  const [width, height] = [
-    isNamed ? Math.max(200, Math.min(app.width - 40, radius * 2 + 136)) : radius * 2 + 12,
-    isNamed ? radius * 2 + 62 : radius * 2 + 12,
-  ];
-  const lines = isSaid ? middle(app, order).filter((line) => line !== null) : [];
+export function renderClusterCircle(
+  app,
+  { radius, label: ariaLabel, hasLabels = true, hasCaption = true, renderInside = renderWriteRings },
+) {
+  const zones = groupByZone(listNodes(app));
+  const orderedNodes = zones.flatMap((zone) => zone.nodes);
+  const width = hasLabels ? Math.max(200, Math.min(app.width - 40, radius * 2 + 136)) : radius * 2 + 12;
+  const height = hasLabels ? radius * 2 + 62 : radius * 2 + 12;
+  const caption = hasCaption ? captionLines(app, orderedNodes).filter((line) => line !== null) : [];
   return h(
     "svg",
     {
@@ -226,36 +255,41 @@ export function circle(app, { radius, label: said, isNamed = true, isSaid = true
       height,
       viewBox: `${-width / 2} ${-height / 2} ${width} ${height}`,
       role: "img",
-      "aria-label": said,
-      ...(isSaid ? pointing(app) : {}),
+      "aria-label": ariaLabel,
+      ...(hasCaption ? ringHoverHandlers(app) : {}),
     },
     h("circle", { key: "track", class: "tick", r: radius }),
-    inside(app, order, radius),
-    rim(order, radius),
-    isNamed ? names(order, parts, radius) : null,
+    renderInside(app, orderedNodes, radius),
+    renderProblemArcs(orderedNodes, radius),
+    hasLabels ? renderLabels(orderedNodes, zones, radius) : null,
     h(
       "g",
       { key: "middle" },
-      lines.map((line, i) =>
-        h("text", { class: i ? null : "first", y: (i - (lines.length - 1) / 2) * 20 + 4, "text-anchor": "middle" }, line),
+      caption.map((line, i) =>
+        h("text", { class: i ? null : "first", y: (i - (caption.length - 1) / 2) * 20 + 4, "text-anchor": "middle" }, line),
       ),
     ),
   );
 }
 
 /**
- * A node that is alone, and the seed that it tries.
+ * Renders a node that is alone, and the seed that it is trying to reach.
  * @param {App} app
- * @param {{radius: number, label: string}} how
+ * @param {{radius: number, label: string}} options
  */
-export function pair({ self, status }, { radius, label: said }) {
+export function renderNodeAndSeed({ self, status }, { radius, label: ariaLabel }) {
   const seed = /** @type {import("./endpoints.js").Seed | undefined} */ (status?.seeds?.[0]);
-  const isSilent = (seed?.attempts ?? 0) >= ATTEMPTS;
+  const isSilent = (seed?.attempts ?? 0) >= SILENT_SEED_ATTEMPTS;
   const size = radius * 2 + 62;
-  const end = (/** @type {string} */ state, /** @type {number} */ y) =>
-    h("g", { class: "end", transform: `translate(0 ${y}) scale(1.75)` }, h("circle", { class: "ground", r: 8 }), mark(state));
-  const text = (/** @type {string} */ line, /** @type {number} */ y, /** @type {string | null} */ kind) =>
-    h("text", { class: kind, x: 24, y }, line);
+  const renderEndpoint = (/** @type {string} */ state, /** @type {number} */ y) =>
+    h(
+      "g",
+      { class: "endpoint", transform: `translate(0 ${y}) scale(1.75)` },
+      h("circle", { class: "backdrop", r: 8 }),
+      statusShape(state),
+    );
+  const renderText = (/** @type {string} */ line, /** @type {number} */ y, /** @type {string | null} */ className) =>
+    h("text", { class: className, x: 24, y }, line);
   return h(
     "svg",
     {
@@ -265,17 +299,17 @@ export function pair({ self, status }, { radius, label: said }) {
       height: size,
       viewBox: `${-size / 2} ${-size / 2} ${size} ${size}`,
       role: "img",
-      "aria-label": said,
+      "aria-label": ariaLabel,
     },
     h("circle", { class: "tick", r: radius }),
-    seed ? h("path", { class: "try", d: `M0 ${16 - radius}V${radius - 14}` }) : null,
-    end("live", -radius),
-    text(brief(self, 20), 34 - radius, "first"),
+    seed ? h("path", { class: "seed-attempt", d: `M0 ${16 - radius}V${radius - 14}` }) : null,
+    renderEndpoint("live", -radius),
+    renderText(shortName(self, 20), 34 - radius, "first"),
     seed
       ? [
-          end(isSilent ? "alarm" : "live", radius),
-          text(seed.address, radius - 78, "first"),
-          text(isSilent ? (seed.answered_at ? "no longer answers" : "never answered") : "no answer yet", radius - 58, null),
+          renderEndpoint(isSilent ? "alarm" : "live", radius),
+          renderText(seed.address, radius - 78, "first"),
+          renderText(isSilent ? (seed.answered_at ? "no longer answers" : "never answered") : "no answer yet", radius - 58, null),
         ]
       : null,
   );

@@ -1,155 +1,183 @@
-/** The nodes and services with what is wrong with each, in zones and groups, as all screens show them. */
+/** Builds the model that all screens share: nodes, zones and services, each with the severity of its problems. */
 
-import { behind } from "./views.js";
+import { versionsBehindByNode } from "./views.js";
+
+/** @import { Instance } from "./endpoints.js" */
+/** @import { ClusterKnowledge } from "./facts.js" */
 
 /**
- * @typedef {import("./facts.js").Known} Known
- * @typedef {import("./endpoints.js").Instance} Instance
+ * @typedef {"alarm" | "warn" | ""} Severity The severity of a problem. The empty string means that there is none.
+ * @typedef {"live" | "suspected" | "unreachable" | "departed"} DisplayState
  *
- * @typedef {"alarm" | "warn" | ""} Level how bad something is
- * @typedef {"live" | "suspected" | "unreachable" | "departed"} Seen
- *
- * @typedef Node
+ * @typedef ClusterNode A node as the screens show it.
  * @property {string} name
- * @property {Seen} state
- * @property {string} zone the empty text if it has none
- * @property {number | null} since when it came to its state; `null` if that is not known
- * @property {number} behind how many writes it lacks that it should have
- * @property {boolean} isCatchingUp whether it lacks writes since it came a moment ago: that is nothing wrong
- * @property {Level} level
+ * @property {DisplayState} state
+ * @property {string} zone empty if the node has no zone
+ * @property {number | null} since when the node entered its state; `null` if unknown
+ * @property {number} missingWrites how many writes the node lacks that should have reached it
+ * @property {boolean} isCatchingUp whether the node lacks writes because it has only just become live, which is not a problem
+ * @property {Severity} severity
  *
- * @typedef Zone
- * @property {string} name the empty text for nodes without a zone
- * @property {Node[]} nodes without those that left
- * @property {number} live
- * @property {Level} level
+ * @typedef Zone A zone with its nodes.
+ * @property {string} name empty for the nodes without a zone
+ * @property {ClusterNode[]} nodes excludes departed nodes
+ * @property {number} liveCount
+ * @property {Severity} severity
  *
- * @typedef Service
+ * @typedef Service A service with its instances.
  * @property {string} name
  * @property {Instance[]} instances
- * @property {number} live
- * @property {boolean} isChecked whether any instance has a check
- * @property {Level} level
+ * @property {number} liveCount
+ * @property {boolean} isChecked whether any instance has a health check
+ * @property {Severity} severity
  */
 
-/** For how long a node that came back may lack writes, in milliseconds. */
-export const CATCHES_UP = 30_000;
-const LEVELS = ["alarm", "warn", ""];
+/** A node that has just become live may lack writes for this long without counting as behind. */
+export const CATCH_UP_GRACE_MS = 30_000;
+const SEVERITY_ORDER = ["alarm", "warn", ""];
 const { compare } = new Intl.Collator("en", { numeric: true });
 
 /**
- * Things by what `of` says of each, in the order in which they come.
+ * Groups items by the key that `getKey` returns, preserving their order.
  * @template T
- * @param {T[]} all
- * @param {(one: T) => string} of
+ * @param {T[]} items
+ * @param {(item: T) => string} getKey
  * @returns {[string, T[]][]}
  */
-export function groups(all, of) {
+export function groupBy(items, getKey) {
   /** @type {Map<string, T[]>} */
-  const found = new Map();
-  for (const one of all) {
-    const own = found.get(of(one));
-    if (own) own.push(one);
-    else found.set(of(one), [one]);
+  const groups = new Map();
+  for (const item of items) {
+    const group = groups.get(getKey(item));
+    if (group) group.push(item);
+    else groups.set(getKey(item), [item]);
   }
-  return [...found];
+  return [...groups];
 }
 
-/** The worse of two levels comes first. @param {{level: Level}} a @param {{level: Level}} b */
-export const byLevel = (a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level);
-
-/** Names in the order that people expect: api-2 before api-10. @param {{name: string}} a @param {{name: string}} b */
-export const byName = (a, b) => compare(a.name, b.name);
-
-/** The worst of some levels. @param {{level: Level}[]} all @returns {Level} */
-export const worst = (all) => [...all].sort(byLevel)[0]?.level ?? "";
+/**
+ * Compares two items so that the more severe one sorts first.
+ * @param {{severity: Severity}} a
+ * @param {{severity: Severity}} b
+ */
+export const compareBySeverity = (a, b) => SEVERITY_ORDER.indexOf(a.severity) - SEVERITY_ORDER.indexOf(b.severity);
 
 /**
- * When a node came to its state, if anybody knows.
- * @param {Pick<Known, "members">} known
+ * Compares two items by name in natural order, so that api-2 sorts before api-10.
+ * @param {{name: string}} a
+ * @param {{name: string}} b
+ */
+export const compareByName = (a, b) => compare(a.name, b.name);
+
+/**
+ * Returns the highest severity among `items`.
+ * @param {{severity: Severity}[]} items
+ * @returns {Severity}
+ */
+export const worstSeverity = (items) => [...items].sort(compareBySeverity)[0]?.severity ?? "";
+
+/**
+ * Returns when a node entered its current state, or `null` if that is unknown.
+ * @param {Pick<ClusterKnowledge, "members">} knowledge
  * @param {{name: string, since: number | null}} node
  * @returns {number | null}
  */
-function since({ members }, node) {
+function stateSince({ members }, node) {
   const member = members.get(node.name);
-  const at = Date.parse(member?.suspected_since ?? member?.since ?? "");
-  return Number.isNaN(at) ? node.since : at;
+  const timestamp = Date.parse(member?.suspected_since ?? member?.since ?? "");
+  return Number.isNaN(timestamp) ? node.since : timestamp;
 }
-
-/** The nodes of a moment: several drawings of it need them, and a thousand names take long to sort. @type {WeakMap<Known, {now: number, all: Node[]}>} */
-const drawn = new WeakMap();
 
 /**
- * All nodes by name, also those that left.
- * @param {Known} known
- * @returns {Node[]}
+ * Caches the node list for the current frame, because several components need it and sorting a thousand names is slow.
+ * @type {WeakMap<ClusterKnowledge, {now: number, nodes: ClusterNode[]}>}
  */
-export function nodes(known) {
-  const last = drawn.get(known);
-  if (last?.now === known.now) return last.all;
-  const all = described(known);
-  drawn.set(known, { now: known.now, all });
-  return all;
+const nodeCache = new WeakMap();
+
+/**
+ * Returns all nodes sorted by name, including departed ones.
+ * @param {ClusterKnowledge} knowledge
+ * @returns {ClusterNode[]}
+ */
+export function listNodes(knowledge) {
+  const cached = nodeCache.get(knowledge);
+  if (cached?.now === knowledge.now) return cached.nodes;
+  const nodes = buildNodes(knowledge);
+  nodeCache.set(knowledge, { now: knowledge.now, nodes });
+  return nodes;
 }
 
-/** @param {Known} known @returns {Node[]} */
-function described(known) {
-  const { state, members, services, self, views } = known;
-  const late = behind(views, state);
-  // Agents without zones in their members have them in the instances of their nodes.
-  const zones = new Map((services ?? []).map((one) => [one.node, one.zone]));
-  const all = [...state.scene.nodes.values()].map((node) => {
+/**
+ * Combines the event stream, the member list and the nodes' views into one sorted list of nodes.
+ * @param {ClusterKnowledge} knowledge
+ * @returns {ClusterNode[]}
+ */
+function buildNodes(knowledge) {
+  const { state, members, services, self, views } = knowledge;
+  const versionsBehind = versionsBehindByNode(views, state);
+  // Agents that do not report the zones of members still report them on service instances.
+  const zoneByNode = new Map((services ?? []).map((instance) => [instance.node, instance.zone]));
+  const nodes = [...state.snapshot.nodes.values()].map((node) => {
     const member = members.get(node.name);
     const isSuspected =
       node.state === "live" && node.name !== self && member?.state !== "unreachable" && member?.answers === false;
-    const [begun, lacks] = [since(known, node), node.state === "live" ? (late.get(node.name) ?? 0) : 0];
-    const isCatchingUp = lacks > 0 && begun !== null && known.now - begun < CATCHES_UP;
-    const seen = /** @type {Seen} */ (isSuspected ? "suspected" : node.state);
-    const level = /** @type {Level} */ (
-      seen === "unreachable" ? "alarm" : seen === "suspected" || (lacks && !isCatchingUp) ? "warn" : ""
-    );
+    const since = stateSince(knowledge, node);
+    const missingWrites = node.state === "live" ? (versionsBehind.get(node.name) ?? 0) : 0;
+    const isCatchingUp = missingWrites > 0 && since !== null && knowledge.now - since < CATCH_UP_GRACE_MS;
+    const displayState = /** @type {DisplayState} */ (isSuspected ? "suspected" : node.state);
+    /** @type {Severity} */
+    let severity = "";
+    if (displayState === "unreachable") severity = "alarm";
+    else if (displayState === "suspected" || (missingWrites && !isCatchingUp)) severity = "warn";
     return {
       name: node.name,
-      state: seen,
-      zone: member?.zone ?? zones.get(node.name) ?? "",
-      since: begun,
-      behind: isCatchingUp ? 0 : lacks,
+      state: displayState,
+      zone: member?.zone ?? zoneByNode.get(node.name) ?? "",
+      since,
+      missingWrites: isCatchingUp ? 0 : missingWrites,
       isCatchingUp,
-      level,
+      severity,
     };
   });
-  return all.sort(byName);
+  return nodes.sort(compareByName);
 }
 
 /**
- * Nodes in their zones, by name.
- * @param {Node[]} all
+ * Groups the nodes that have not departed by zone, and sorts the zones by name.
+ * @param {ClusterNode[]} nodes
  * @returns {Zone[]}
  */
-export function zones(all) {
-  const present = all.filter((node) => node.state !== "departed");
-  return groups(present, (node) => node.zone)
-    .map(([name, own]) => ({
+export function groupByZone(nodes) {
+  const presentNodes = nodes.filter((node) => node.state !== "departed");
+  return groupBy(presentNodes, (node) => node.zone)
+    .map(([name, zoneNodes]) => ({
       name,
-      nodes: own,
-      live: own.filter((node) => node.state !== "unreachable").length,
-      level: worst(own),
+      nodes: zoneNodes,
+      liveCount: zoneNodes.filter((node) => node.state !== "unreachable").length,
+      severity: worstSeverity(zoneNodes),
     }))
-    .sort(byName);
+    .sort(compareByName);
 }
 
 /**
- * Services with their instances, the worst first and then by name. One in maintenance was taken out on purpose: that is nothing wrong.
+ * Groups instances by service, sorted by severity and then by name. An instance in maintenance was taken out on purpose, so it is
+ * not a problem.
  * @param {Instance[]} instances
  * @returns {Service[]}
  */
-export function services(instances) {
-  return groups(instances, (one) => one.service)
-    .map(([name, own]) => {
-      const live = own.filter((one) => one.live).length;
-      const isWrong = own.some((one) => !one.live && one.health !== "maintenance");
-      const level = /** @type {Level} */ (!isWrong ? "" : live ? "warn" : "alarm");
-      return { name, instances: own, live, isChecked: own.some((one) => one.checked !== false), level };
+export function groupByService(instances) {
+  return groupBy(instances, (instance) => instance.service)
+    .map(([name, serviceInstances]) => {
+      const liveCount = serviceInstances.filter((instance) => instance.live).length;
+      const hasProblem = serviceInstances.some((instance) => !instance.live && instance.health !== "maintenance");
+      const severity = /** @type {Severity} */ (!hasProblem ? "" : liveCount ? "warn" : "alarm");
+      return {
+        name,
+        instances: serviceInstances,
+        liveCount,
+        isChecked: serviceInstances.some((instance) => instance.checked !== false),
+        severity,
+      };
     })
-    .sort((a, b) => byLevel(a, b) || byName(a, b));
+    .sort((a, b) => compareBySeverity(a, b) || compareByName(a, b));
 }

@@ -1,38 +1,39 @@
-/** What several screens are made of. */
+/** Provides the small components that several screens share, such as icons, badges, buttons and input fields. */
 
-import { address } from "./routes.js";
-import { Refusal } from "./api.js";
+import { ApiError } from "./api.js";
 import { h } from "./dom.js";
-import { sentence } from "./format.js";
+import { toSentence } from "./format.js";
+import { routeUrl } from "./routes.js";
 
-/**
- * @typedef {import("./dom.js").Part} Part
- * @typedef {import("./main.js").App} App
- */
+/** @import { Content } from "./dom.js" */
+/** @import { App } from "./main.js" */
 
-/** The shape for each state of a node, of an instance, and for each level. */
-const SHAPES = {
+/** Maps each icon shape to the node states, instance states and severities that use it. All others use a plain ring. */
+const STATES_BY_SHAPE = {
   alarm: ["alarm", "unreachable", "lost"],
   warn: ["warn", "suspected", "behind", "failing"],
   dot: ["departed", "left", "maintenance"],
   dotted: ["unchecked", "older", "unknown", "silent"],
 };
 
-/** The shape of a sign, around the origin of a drawing. @param {string} state */
-export function mark(state) {
-  const [shape = "ring"] = Object.entries(SHAPES).find(([, states]) => states.includes(state)) ?? [];
-  return SIGNS[/** @type {keyof SIGNS} */ (shape)];
+/**
+ * Returns the SVG shape for a state, centred on the origin.
+ * @param {string} state
+ */
+export function statusShape(state) {
+  const [shape = "ring"] = Object.entries(STATES_BY_SHAPE).find(([, states]) => states.includes(state)) ?? [];
+  return ICON_SHAPES[/** @type {keyof ICON_SHAPES} */ (shape)];
 }
 
 /**
- * The sign of a state: a closed ring is well, a disc with a piece cut out an alarm, and a triangle a warning. A dot has left or is in
- * maintenance, and a dotted ring is what nobody knows. A word always stands beside it.
- * @param {string} state a state, or a level
+ * Renders the icon for a state. A closed ring means healthy, a disc with a piece cut out an alarm, and a triangle a warning. A
+ * dot means departed or in maintenance, and a dotted ring means unknown. The icon is always accompanied by text.
+ * @param {string} state a state or a severity
  */
-export const sign = (state) =>
-  h("svg", { class: "sign", width: 16, height: 16, viewBox: "-8 -8 16 16", "aria-hidden": "true" }, mark(state));
+export const statusIcon = (state) =>
+  h("svg", { class: "status-icon", width: 16, height: 16, viewBox: "-8 -8 16 16", "aria-hidden": "true" }, statusShape(state));
 
-const SIGNS = {
+const ICON_SHAPES = {
   ring: h("circle", { r: 5.25 }),
   alarm: h("path", { class: "alarm", d: "M0 0V-7A7 7 0 1 0 7 0Z" }),
   warn: h("path", { class: "warn", d: "M0 -6.5L7 5.75H-7Z" }),
@@ -41,45 +42,55 @@ const SIGNS = {
 };
 
 /**
- * What is wrong, on its ground: white on red, or ink on amber. Without a level, it is plain text.
- * @param {import("./cluster.js").Level} level
- * @param {...Part} parts
+ * Renders content on a red background for an alarm, on amber for a warning, and as plain text otherwise.
+ * @param {import("./cluster.js").Severity} severity
+ * @param {...Content} children
  */
-export const plate = (level, ...parts) => h("span", { class: level ? `plate ${level}` : null }, ...parts);
+export const severityBadge = (severity, ...children) => h("span", { class: severity ? `badge ${severity}` : null }, ...children);
 
 /**
- * The headline of a screen, a line for each sentence.
- * @param {(string | {text: string, level: import("./cluster.js").Level})[]} sentences
+ * Renders the headline of a screen, with one line per sentence.
+ * @param {(string | {text: string, severity: import("./cluster.js").Severity})[]} sentences
  * @param {"large" | "name" | ""} [size]
  */
-export function title(sentences, size = "") {
-  const lines = sentences.map((one) => (typeof one === "string" ? { text: one, level: /** @type {const} */ ("") } : one));
+export function renderHeadline(sentences, size = "") {
+  const lines = sentences.map((sentence) =>
+    typeof sentence === "string" ? { text: sentence, severity: /** @type {const} */ ("") } : sentence,
+  );
   return h(
     "h1",
     { class: size || null },
-    lines.map(({ text, level }) => h("span", { class: "line" }, plate(level, whole(text)), " ")),
+    lines.map(({ text, severity }) => h("span", { class: "line" }, severityBadge(severity, preventHyphenBreaks(text)), " ")),
   );
 }
 
-/** @param {string} name */
-export const toNode = (name) => address("nodes", name);
-
-/** @param {string} name */
-export const toService = (name) => address("services", name);
+/**
+ * Returns the URL fragment of a node's screen.
+ * @param {string} name
+ */
+export const nodeUrl = (name) => routeUrl("nodes", name);
 
 /**
- * @param {Part} label
- * @param {(event: MouseEvent) => void} onclick
- * @param {{isMain?: boolean, isSmall?: boolean, isChosen?: boolean, disabled?: boolean}} [how] `isChosen` if it is one of several to choose from
+ * Returns the URL fragment of a service's screen.
+ * @param {string} name
  */
-export function button(label, onclick, { isChosen, isMain = isChosen, isSmall = false, disabled = false } = {}) {
-  const pressed = isChosen === undefined ? null : String(isChosen);
+export const serviceUrl = (name) => routeUrl("services", name);
+
+/**
+ * Renders a button that calls `onclick`.
+ * @param {Content} label
+ * @param {(event: MouseEvent) => void} onclick
+ * @param {{isPrimary?: boolean, isSmall?: boolean, isSelected?: boolean, disabled?: boolean}} [options]
+ *   `isSelected` is set only for a button in a group of choices
+ */
+export function button(label, onclick, { isSelected, isPrimary = isSelected, isSmall = false, disabled = false } = {}) {
+  const ariaPressed = isSelected === undefined ? null : String(isSelected);
   return h(
     "button",
     {
       type: "button",
-      class: [isMain && "main", isSmall && "small"].filter(Boolean).join(" ") || null,
-      "aria-pressed": pressed,
+      class: [isPrimary && "main", isSmall && "small"].filter(Boolean).join(" ") || null,
+      "aria-pressed": ariaPressed,
       disabled,
       onclick,
     },
@@ -88,36 +99,40 @@ export function button(label, onclick, { isChosen, isMain = isChosen, isSmall = 
 }
 
 /**
- * A button that copies a text. Where the browser gives no leave to copy, it shows the text.
+ * Renders a button that copies `text` to the clipboard. If the browser does not permit that, the text is shown instead.
  * @param {App} app
  * @param {string} label
  * @param {string} text
- * @param {boolean} [isMain]
+ * @param {boolean} [isPrimary]
  */
-export function copying(app, label, text, isMain = false) {
-  const memo = (app.memo.copied ??= { text: null, isDone: false });
+export function copyButton(app, label, text, isPrimary = false) {
+  const uiState = (app.uiState.copied ??= { text: null, didSucceed: false });
   const copy = async () => {
-    const isDone = await (navigator.clipboard?.writeText(text) ?? Promise.reject()).then(
+    const didSucceed = await (navigator.clipboard?.writeText(text) ?? Promise.reject()).then(
       () => true,
       () => false,
     );
-    Object.assign(memo, { text, isDone });
+    Object.assign(uiState, { text, didSucceed });
     app.redraw();
-    if (isDone) setTimeout(() => (Object.assign(memo, { text: null }), app.redraw()), 2_000);
+    if (didSucceed)
+      setTimeout(() => {
+        uiState.text = null;
+        app.redraw();
+      }, 2_000);
   };
-  const isLast = memo.text === text;
+  const isLastCopied = uiState.text === text;
   return [
-    button(isLast && memo.isDone ? "Copied" : label, copy, { isMain }),
-    isLast && !memo.isDone ? h("code", { class: "copied", tabindex: 0 }, text) : null,
+    button(isLastCopied && uiState.didSucceed ? "Copied" : label, copy, { isPrimary }),
+    isLastCopied && !uiState.didSucceed ? h("code", { class: "copied", tabindex: 0 }, text) : null,
   ];
 }
 
 /**
- * A field with its label.
+ * Renders an input field with its label.
  * @param {string} label
  * @param {import("./dom.js").Props} props
  */
-export function field(label, props) {
+export function labelledInput(label, props) {
   return h(
     "label",
     { class: "field" },
@@ -127,44 +142,51 @@ export function field(label, props) {
 }
 
 /**
- * Facts in two columns.
- * @param {[string, Part][]} rows
+ * Renders names and descriptions in two columns.
+ * @param {[string, Content][]} rows
  */
-export function facts(rows) {
+export function definitionList(rows) {
   return h(
     "dl",
     { class: "facts" },
-    rows.map(([name, what]) => h("div", null, h("dt", null, name), h("dd", null, what))),
+    rows.map(([name, description]) => h("div", null, h("dt", null, name), h("dd", null, description))),
   );
 }
 
 /**
- * Why something was not done, and what to do.
+ * Renders why a request failed, and the fix that the agent suggests.
  * @param {unknown} error
  */
-export function trouble(error) {
+export function renderError(error) {
   if (!error) return null;
-  const [fact, fix] = error instanceof Refusal ? [error.message, error.fix] : ["The agent did not answer", ""];
-  return h("p", { class: "trouble", role: "alert" }, h("strong", null, sentence(fact)), fix ? ` ${sentence(fix)}` : null);
+  const [message, fix] = error instanceof ApiError ? [error.message, error.fix] : ["The agent did not answer", ""];
+  return h(
+    "p",
+    { class: "error-message", role: "alert" },
+    h("strong", null, toSentence(message)),
+    fix ? ` ${toSentence(fix)}` : null,
+  );
 }
 
 /**
- * Does something at the agent. Keeps in `memo` whether it is under way, and why it failed.
+ * Runs a request to the agent, and records in `uiState` whether it is in flight and why it failed.
  * @param {App} app
- * @param {{isBusy?: boolean, error?: unknown}} memo
- * @param {() => Promise<unknown>} act
+ * @param {{isBusy?: boolean, error?: unknown}} uiState
+ * @param {() => Promise<unknown>} request
  */
-export async function perform(app, memo, act) {
-  Object.assign(memo, { isBusy: true, error: null });
+export async function runRequest(app, uiState, request) {
+  Object.assign(uiState, { isBusy: true, error: null });
   app.redraw();
-  await act().catch((error) => void (memo.error = error));
-  memo.isBusy = false;
+  await request().catch((error) => {
+    uiState.error = error;
+  });
+  uiState.isBusy = false;
   app.redraw();
 }
 
 /**
- * A text whose names are not broken at their hyphens.
+ * Wraps hyphenated names in `text` so that the browser does not break lines inside them.
  * @param {string} text
  */
-const whole = (text) =>
-  text.split(/(?<!\S)((?=\S*-)\S{3,26})(?!\S)/).map((word, i) => (i % 2 ? h("span", { class: "whole" }, word) : word));
+const preventHyphenBreaks = (text) =>
+  text.split(/(?<!\S)((?=\S*-)\S{3,26})(?!\S)/).map((word, i) => (i % 2 ? h("span", { class: "nowrap" }, word) : word));

@@ -1,99 +1,169 @@
-/** Buttons for what can't be undone: the first click only asks, and says what goes. */
+/** Renders buttons for irreversible actions. The first click only opens a confirmation that explains what will be lost. */
 
+import { button, renderError, runRequest } from "./components.js";
 import { h } from "./dom.js";
-import { button, perform, trouble } from "./components.js";
-import { count, list } from "./format.js";
+import { formatList, pluralise } from "./format.js";
+
+/** @import { App } from "./main.js" */
 
 /**
- * @typedef {import("./main.js").App} App
- *
- * @typedef Question
- * @property {string} opens what the button says that only asks
- * @property {string} [before] what stands in the place of the question before it is asked
+ * @typedef Confirmation The texts and actions of one confirmation.
+ * @property {string} openLabel the label of the button that opens the confirmation
+ * @property {string} [hint] the text shown while the confirmation is closed
  * @property {string} title
- * @property {string[]} goes what goes, in numbers; whether it can come back; and what is milder
- * @property {string} does what the button says that does it
- * @property {() => Promise<unknown>} act
- * @property {{label: string, act: () => Promise<unknown>}} [mild] what does less, and can be undone
- * @property {boolean} [isLink] whether the button that asks is a link
+ * @property {string[]} consequences sentences that say how much is lost, whether it can come back, and what the safer alternative
+ *   is
+ * @property {string} confirmLabel the label of the button that performs the action
+ * @property {() => Promise<unknown>} run
+ * @property {{label: string, run: () => Promise<unknown>}} [alternative] a milder action that can be undone
+ * @property {boolean} [isLink] whether the opening button is styled as a link
  */
 
-/** For how long the button that does it is off, in milliseconds: nobody reads the question in less. */
-const READING = 1_000;
+/** The confirm button stays disabled for this long, because nobody can read the question faster. */
+const CONFIRM_DELAY_MS = 1_000;
 
 /**
- * What an owner has, in numbers: "3 keys and 2 services".
- * @param {{keys: number, services: number}} own
+ * Describes how much a node owns, such as "3 keys and 2 services".
+ * @param {{keys: number, services: number}} counts
  */
-export function belongings({ keys, services }) {
-  return list([...(keys ? [count(keys, "key")] : []), ...(services ? [count(services, "service")] : [])]);
+export function describeOwnedData({ keys, services }) {
+  return formatList([...(keys ? [pluralise(keys, "key")] : []), ...(services ? [pluralise(services, "service")] : [])]);
 }
 
 /**
- * The button, or the question in its place. "Keep it" is where the button was and has the focus, so that neither a double click nor a
- * held Enter does anything. One question is open at a time.
+ * Renders the button, or its confirmation in the same place. "Keep it" appears where the button was and takes the focus, so
+ * neither a double click nor a held Enter key destroys anything. Only one confirmation is open at a time.
+ * Renders the button, or its confirmation in the same place. "Keep it" appears where the button was and takes the focus, so
+ * neither a double click nor a held Enter key destroys anything. Only one confirmation is open at a time.
  * @param {App} app
  * @param {string} id
- * @param {Question} what
+ * @param {Confirmation} confirmation
  */
-export function destroys(app, id, { opens, before, title, goes, does, act, mild, isLink }) {
-  const memo = (app.memo.question ??= { id: "", kept: "", at: 0, width: 0 });
-  const done = (app.memo.destroyed ??= { id: "" });
-  const off = !app.link.isOpen || Boolean(done.isBusy);
-  const change = (/** @type {() => Promise<unknown>} */ then) => (close(), Object.assign(done, { id }), perform(app, done, then));
-  const close = () => (Object.assign(memo, { id: "", kept: id }), app.redraw());
-  const open = (/** @type {MouseEvent} */ { currentTarget }) => {
+export function renderDestructiveButton(app, id, confirmation) {
+  const { openLabel, hint, isLink } = confirmation;
+  const prompt = promptState(app);
+  if (prompt.id === id) return renderOpenPrompt(app, id, confirmation);
+  const openPrompt = (/** @type {MouseEvent} */ { currentTarget }) => {
     const { width } = /** @type {Element} */ (currentTarget).getBoundingClientRect();
-    Object.assign(memo, { id, kept: "", at: performance.now(), width });
+    Object.assign(prompt, { id, lastClosedId: "", openedAt: performance.now(), width });
     app.redraw();
-    app.later(READING + 20);
+    app.redrawAfter(CONFIRM_DELAY_MS + 20);
   };
-  const other = mild
-    ? h("button", { key: "mild", type: "button", disabled: off, onclick: () => change(mild.act) }, mild.label)
-    : null;
-  const error = done.id === id ? trouble(done.error) : null;
-  if (memo.id !== id) {
-    const props = {
-      key: "ask",
-      type: "button",
-      class: isLink ? "plain soft" : null,
-      disabled: off,
-      focus: memo.kept === id,
-      onclick: open,
-    };
-    return h(
-      "div",
-      { key: id, class: "asks", onkeydown: once },
-      before ? h("div", { class: "asked" }, h("p", null, before)) : null,
-      h("p", { class: "choices" }, h("button", props, opens), other),
-      error,
-    );
-  }
-  const wait = performance.now() - memo.at < READING;
-  // The second click of a double click was meant for the button before.
-  const keep = (/** @type {MouseEvent} */ { detail }) => void (detail < 2 && close());
-  const keys = (/** @type {KeyboardEvent} */ event) => (once(event), event.key === "Escape" && close());
+  const props = {
+    key: "ask",
+    type: "button",
+    class: isLink ? "plain muted" : null,
+    disabled: isDisabled(app),
+    focus: prompt.lastClosedId === id,
+    onclick: openPrompt,
+  };
+  const request = requestState(app);
   return h(
     "div",
-    { key: id, class: "asks", role: "group", "aria-label": title, onkeydown: keys },
-    h("div", { class: "asked", role: "status" }, h("strong", null, title), h("p", null, goes.join(" "))),
+    { key: id, class: "confirmation", onkeydown: ignoreRepeatedEnter },
+    hint ? h("div", { class: "confirmation-text" }, h("p", null, hint)) : null,
+    h("p", { class: "confirmation-buttons" }, h("button", props, openLabel), alternativeButton(app, id, confirmation)),
+    request.id === id ? renderError(request.error) : null,
+  );
+}
+
+/**
+ * Renders the open confirmation, with its consequences and buttons.
+ * @param {App} app
+ * @param {string} id
+ * @param {Confirmation} confirmation
+ */
+function renderOpenPrompt(app, id, confirmation) {
+  const { title, consequences, confirmLabel, run } = confirmation;
+  const { openedAt, width } = promptState(app);
+  const isConfirmDelayed = performance.now() - openedAt < CONFIRM_DELAY_MS;
+  const onKeepClick = (/** @type {MouseEvent} */ { detail }) => {
+    // The second click of a double click was aimed at the opening button.
+    if (detail < 2) closePrompt(app, id);
+  };
+  const onKeyDown = (/** @type {KeyboardEvent} */ event) => {
+    ignoreRepeatedEnter(event);
+    if (event.key === "Escape") closePrompt(app, id);
+  };
+  const keepButton = h(
+    "button",
+    { key: "keep", type: "button", class: "main", focus: true, style: { "min-width": `${width}px` }, onclick: onKeepClick },
+    "Keep it",
+  );
+  const confirmButton = button(isConfirmDelayed ? `${confirmLabel}, in 1 s` : confirmLabel, () => closeAndRun(app, id, run), {
+    disabled: isDisabled(app) || isConfirmDelayed,
+  });
+  return h(
+    "div",
+    { key: id, class: "confirmation", role: "group", "aria-label": title, onkeydown: onKeyDown },
+    h("div", { class: "confirmation-text", role: "status" }, h("strong", null, title), h("p", null, consequences.join(" "))),
     h(
       "p",
-      { class: "choices" },
-      h(
-        "button",
-        { key: "keep", type: "button", class: "main", focus: true, style: { "min-width": `${memo.width}px` }, onclick: keep },
-        "Keep it",
-      ),
-      other,
-      h(
-        "span",
-        { class: "does" },
-        button(wait ? `${does}, in 1 s` : does, () => void change(act), { disabled: off || wait }),
-      ),
+      { class: "confirmation-buttons" },
+      keepButton,
+      alternativeButton(app, id, confirmation),
+      h("span", { class: "confirm-action" }, confirmButton),
     ),
   );
 }
 
-/** A key that is held is no second decision. @param {KeyboardEvent} event */
-const once = (event) => void (event.repeat && event.key === "Enter" && event.preventDefault());
+/**
+ * Renders the button for the milder alternative, if there is one.
+ * @param {App} app
+ * @param {string} id
+ * @param {Confirmation} confirmation
+ */
+function alternativeButton(app, id, { alternative }) {
+  if (!alternative) return null;
+  const onclick = () => closeAndRun(app, id, alternative.run);
+  return h("button", { key: "mild", type: "button", disabled: isDisabled(app), onclick }, alternative.label);
+}
+
+/**
+ * Returns the UI state of the open confirmation, whose `id` is empty if none is open.
+ * @param {App} app
+ */
+const promptState = (app) => (app.uiState.confirmation ??= { id: "", lastClosedId: "", openedAt: 0, width: 0 });
+
+/**
+ * Returns the UI state of the latest request that a confirmation started.
+ * @param {App} app
+ */
+const requestState = (app) => (app.uiState.destructiveRequest ??= { id: "" });
+
+/**
+ * Returns whether the buttons are disabled, because the agent is unreachable or a request is in flight.
+ * @param {App} app
+ */
+const isDisabled = (app) => !app.connection.isOpen || Boolean(requestState(app).isBusy);
+
+/**
+ * Closes the confirmation, which returns the focus to its opening button.
+ * @param {App} app
+ * @param {string} id
+ */
+function closePrompt(app, id) {
+  Object.assign(promptState(app), { id: "", lastClosedId: id });
+  app.redraw();
+}
+
+/**
+ * Closes the confirmation and runs `operation`. An error is shown below the opening button.
+ * @param {App} app
+ * @param {string} id
+ * @param {() => Promise<unknown>} operation
+ */
+function closeAndRun(app, id, operation) {
+  closePrompt(app, id);
+  const request = requestState(app);
+  request.id = id;
+  runRequest(app, request, operation);
+}
+
+/**
+ * Ignores the auto-repeat of a held Enter key, which is not a second decision.
+ * @param {KeyboardEvent} event
+ */
+const ignoreRepeatedEnter = (event) => {
+  if (event.repeat && event.key === "Enter") event.preventDefault();
+};

@@ -1,69 +1,84 @@
-/** Keeps the connection over which the agent tells its events. */
+/** Maintains the connection to the agent's event stream, reconnecting with exponential backoff. */
 
-import { Refusal, ask } from "./api.js";
-import { pause, read } from "./sse.js";
+import { ApiError, apiFetch } from "./api.js";
+import { readSseStream, reconnectDelay } from "./sse.js";
 
 /**
- * @typedef Link How the connection is.
+ * @typedef ConnectionState The state of the connection to the event stream.
  * @property {boolean} isOpen
- * @property {number} failed how many attempts have failed in a row
- * @property {number | null} retryAt when the next attempt is made; `null` if none waits
- * @property {number | null} heardAt when the agent said something for the last time
+ * @property {number} failedAttempts the number of consecutive failed attempts
+ * @property {number | null} retryAt the time of the next attempt; `null` if none is scheduled
+ * @property {number | null} lastHeardAt the time of the last message from the agent
  */
-
-/** @returns {Link} */
-export const unopened = () => ({ isOpen: false, failed: 0, retryAt: null, heardAt: null });
 
 /**
- * Connects, and connects again whenever the connection is lost.
- * @param {Link} link is kept current
- * @param {object} told
- * @param {() => string} told.id the id of the last event
- * @param {(messages: import("./sse.js").Message[]) => void} told.take
- * @param {() => void} told.changed
- * @param {(refusal: Refusal) => Promise<void>} told.refused returns once it is worth another attempt
+ * Returns the state of a connection before the first attempt.
+ * @returns {ConnectionState}
  */
-export function connect(link, { id, take, changed, refused }) {
-  const end = new AbortController();
-  let hurry = () => {};
+export const initialConnectionState = () => ({ isOpen: false, failedAttempts: 0, retryAt: null, lastHeardAt: null });
 
-  async function attempt() {
-    const last = id();
-    const headers = last ? { "Last-Event-ID": last } : undefined;
-    const heard = () => Object.assign(link, { isOpen: true, failed: 0, retryAt: null, heardAt: Date.now() });
-    const begin = async (/** @type {AbortSignal} */ signal) => {
-      const response = await ask("v1/events", { headers, signal });
-      // An agent that goes on after `last` may have nothing to say for ten seconds.
-      if (last && !end.signal.aborted) (heard(), changed());
+/**
+ * Connects to the event stream, and reconnects whenever the connection is lost.
+ * @param {ConnectionState} connection is updated in place
+ * @param {object} callbacks
+ * @param {() => string} callbacks.lastEventId returns the id of the last event received
+ * @param {(messages: import("./sse.js").SseMessage[]) => void} callbacks.onMessages
+ * @param {() => void} callbacks.onStateChange
+ * @param {(error: ApiError) => Promise<void>} callbacks.onUnauthorised resolves once another attempt is worthwhile
+ */
+export function connectToEvents(connection, { lastEventId, onMessages, onStateChange, onUnauthorised }) {
+  const abortController = new AbortController();
+  let skipBackoff = () => {};
+
+  async function streamEvents() {
+    const resumeId = lastEventId();
+    const headers = resumeId ? { "Last-Event-ID": resumeId } : undefined;
+    const recordContact = () =>
+      Object.assign(connection, { isOpen: true, failedAttempts: 0, retryAt: null, lastHeardAt: Date.now() });
+    const openStream = async (/** @type {AbortSignal} */ signal) => {
+      const response = await apiFetch("v1/events", { headers, signal });
+      // An agent that resumes after `resumeId` may send nothing for ten seconds, so the response alone counts as contact.
+      if (resumeId && !abortController.signal.aborted) {
+        recordContact();
+        onStateChange();
+      }
       return response;
     };
-    await read(begin, end.signal, (messages) => {
-      if (end.signal.aborted) return;
-      heard();
-      take(messages);
+    await readSseStream(openStream, abortController.signal, (messages) => {
+      if (abortController.signal.aborted) return;
+      recordContact();
+      onMessages(messages);
     });
   }
 
-  async function go() {
-    while (!end.signal.aborted) {
+  async function reconnectLoop() {
+    while (!abortController.signal.aborted) {
       /** @type {unknown} */
-      let reason;
-      await attempt().catch((error) => void (reason = error));
-      if (end.signal.aborted) return;
-      link.isOpen = false;
-      if (reason instanceof Refusal && reason.status === 401) {
-        await refused(reason);
+      let failure;
+      await streamEvents().catch((error) => {
+        failure = error;
+      });
+      if (abortController.signal.aborted) return;
+      connection.isOpen = false;
+      if (failure instanceof ApiError && failure.status === 401) {
+        await onUnauthorised(failure);
         continue;
       }
-      const wait = pause(link.failed++);
-      link.retryAt = Date.now() + wait;
-      changed();
+      const delayMs = reconnectDelay(connection.failedAttempts++);
+      connection.retryAt = Date.now() + delayMs;
+      onStateChange();
       await new Promise((resolve) => {
-        hurry = () => resolve(undefined);
-        setTimeout(resolve, wait);
+        skipBackoff = () => resolve(undefined);
+        setTimeout(resolve, delayMs);
       });
     }
   }
-  go();
-  return { end: () => (end.abort(), hurry()), hurry: () => hurry() };
+  reconnectLoop();
+  return {
+    close: () => {
+      abortController.abort();
+      skipBackoff();
+    },
+    retryNow: () => skipBackoff(),
+  };
 }

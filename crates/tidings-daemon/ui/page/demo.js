@@ -1,60 +1,63 @@
-/** What only the page of `tidings demo` has: the story of the terminal, and buttons that do something to the cluster. */
+/**
+ * Renders the parts that only the page of `tidings demo` has: the narration from the terminal, and buttons that inject faults.
+ */
 
+import { button, renderError, runRequest } from "./components.js";
 import { h } from "./dom.js";
-import { button, perform, trouble } from "./components.js";
-import { count, list } from "./format.js";
+import { formatList, pluralise } from "./format.js";
+
+/** @import { App } from "./main.js" */
 
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {{said: string, rounds: number, expected_rounds?: number}} Step
+ * @typedef {{said: string, rounds: number, expected_rounds?: number}} DemoStep
  *
- * @typedef Demo
- * @property {string} said what happens, in a sentence
- * @property {Step[]} steps how it went on
- * @property {boolean} over whether the story is over
- * @property {boolean} stays whether the cluster runs on after it
- * @property {number} interval_ms how long a round is
+ * @typedef DemoState The state of the demo, as `/v1/demo` returns it.
+ * @property {string} said the current sentence of the narration
+ * @property {DemoStep[]} steps the steps that followed that sentence
+ * @property {boolean} over whether the narration has ended
+ * @property {boolean} stays whether the cluster keeps running after the narration
+ * @property {number} interval_ms the duration of a gossip round
  * @property {string[]} killed
  * @property {string[]} paused
  * @property {string[]} slow
- * @property {string[]} cut the nodes on the other side
- * @property {number} loss the share of datagrams that is lost
+ * @property {string[]} cut the nodes on the other side of the partition
+ * @property {number} loss the fraction of datagrams that is dropped
  */
 
-/** The cluster of a demo has this name. No other one is asked for its story. */
-export const CLUSTER = "demo";
+/** The cluster of a demo has this name. The page polls `/v1/demo` only in such a cluster. */
+export const DEMO_CLUSTER_NAME = "demo";
 
 /**
- * Does something to the cluster.
+ * Returns a click handler that sends an action, such as killing a node, to the demo.
  * @param {App} app
- * @param {{act: string, node?: string, share?: number}} act
+ * @param {{act: string, node?: string, share?: number}} action
  */
-function act(app, act) {
-  const memo = (app.memo.demo ??= {});
+function actionHandler(app, action) {
+  const uiState = (app.uiState.demo ??= {});
   return () =>
-    perform(app, memo, async () => {
-      app.demo = await app.change("POST", "v1/demo", JSON.stringify(act), { "content-type": "application/json" });
+    runRequest(app, uiState, async () => {
+      app.demo = await app.mutate("POST", "v1/demo", JSON.stringify(action), { "content-type": "application/json" });
     });
 }
 
 /**
- * The story, as the terminal tells it.
- * @param {Demo} demo
+ * Renders the same narration that the terminal shows.
+ * @param {DemoState} demo
  */
-export function story({ said, steps }) {
-  const told = steps.slice(-4);
+export function renderStory({ said: narration, steps }) {
+  const recentSteps = steps.slice(-4);
   return [
-    h("p", { key: "said", class: "story" }, h("strong", null, said)),
-    told.length
+    h("p", { key: "said", class: "story" }, h("strong", null, narration)),
+    recentSteps.length
       ? h(
           "ul",
           { key: "steps", class: "steps" },
-          told.map((step, i) =>
+          recentSteps.map((step, i) =>
             h(
               "li",
-              { key: `${steps.length - told.length + i} ${step.said}` },
+              { key: `${steps.length - recentSteps.length + i} ${step.said}` },
               step.said,
-              h("span", { class: "soft" }, ` ${took(step)}`),
+              h("span", { class: "muted" }, ` ${formatRounds(step)}`),
             ),
           ),
         )
@@ -62,87 +65,102 @@ export function story({ said, steps }) {
   ];
 }
 
-/** @param {Step} step */
-function took({ rounds, expected_rounds: expected }) {
-  return `after ${rounds.toFixed(1)}\u00a0rounds${expected === undefined ? "" : `, where theory says ${expected.toFixed(1)}`}`;
+/**
+ * Formats how many rounds a step took, and how many the theory predicts.
+ * @param {DemoStep} step
+ */
+function formatRounds({ rounds, expected_rounds: expectedRounds }) {
+  return `after ${rounds.toFixed(1)}\u00a0rounds${expectedRounds === undefined ? "" : `, where theory says ${expectedRounds.toFixed(1)}`}`;
 }
 
-/** What is wrong on purpose, in sentences. @param {Demo} demo */
-function wrong({ killed, paused, slow, cut, loss }) {
-  const is = (/** @type {string[]} */ names, /** @type {string} */ what) =>
-    names.length ? `${list(names)} ${names.length === 1 ? "is" : "are"} ${what}.` : "";
+/**
+ * Returns one sentence for each kind of fault that is currently injected.
+ * @param {DemoState} demo
+ */
+function describeInjectedFaults({ killed, paused, slow, cut, loss }) {
+  const describeNodes = (/** @type {string[]} */ names, /** @type {string} */ condition) =>
+    names.length ? `${formatList(names)} ${names.length === 1 ? "is" : "are"} ${condition}.` : "";
   return [
-    is(killed, "killed"),
-    is(paused, "paused"),
-    is(slow, "slow"),
-    cut.length ? `${count(cut.length, "node is", "nodes are")} cut off.` : "",
+    describeNodes(killed, "killed"),
+    describeNodes(paused, "paused"),
+    describeNodes(slow, "slow"),
+    cut.length ? `${pluralise(cut.length, "node is", "nodes are")} cut off.` : "",
     loss ? `${Math.round(loss * 100)} % of datagrams are lost.` : "",
   ].filter(Boolean);
 }
 
 /**
- * The buttons at the foot of the nodes.
+ * Renders the demo's buttons for the Nodes screen.
  * @param {App} app
- * @param {Demo} demo
+ * @param {DemoState} demo
  */
-export function controls(app, demo) {
+export function renderDemoControls(app, demo) {
   if (!demo.over) {
-    const then = demo.stays
+    const hint = demo.stays
       ? "After it, you can kill nodes, cut the network and more, here."
       : "Run tidings demo --stay to kill nodes and cut the network here after it.";
-    return h("p", { key: "controls", class: "soft" }, `This is a demo, and tells its story. ${then}`);
+    return h("p", { key: "controls", class: "muted" }, `This is a demo, and tells its story. ${hint}`);
   }
-  const memo = (app.memo.demo ??= {});
-  const off = { disabled: !app.link.isOpen || Boolean(memo.isBusy) };
-  const also = wrong(demo);
-  const one = (/** @type {string} */ text, /** @type {Parameters<typeof act>[1]} */ what) =>
-    button(text, act(app, what), { ...off, isSmall: true });
+  const uiState = (app.uiState.demo ??= {});
+  const buttonOptions = { disabled: !app.connection.isOpen || Boolean(uiState.isBusy) };
+  const faults = describeInjectedFaults(demo);
+  const actionButton = (/** @type {string} */ text, /** @type {Parameters<typeof actionHandler>[1]} */ action) =>
+    button(text, actionHandler(app, action), { ...buttonOptions, isSmall: true });
   return h(
     "section",
     { key: "controls", "aria-label": "Controls of the demo" },
     h("h2", null, "A demo: try it out"),
-    also.length ? h("p", { class: "soft" }, also.join(" ")) : null,
+    faults.length ? h("p", { class: "muted" }, faults.join(" ")) : null,
     h(
       "p",
       { class: "actions" },
-      one("Kill a node", { act: "kill" }),
-      demo.killed.length ? one(`Start ${demo.killed.length === 1 ? demo.killed[0] : "one again"}`, { act: "start" }) : null,
-      demo.paused.length ? one("Resume", { act: "resume" }) : one("Pause", { act: "pause" }),
-      demo.cut.length ? null : one("Cut in two", { act: "cut" }),
-      one("Slow", { act: "slow" }),
-      demo.loss ? null : one("Lose a quarter", { act: "lose", share: 0.25 }),
-      one("Write a key", { act: "write" }),
-      also.length ? button("Heal all", act(app, { act: "heal" }), { isMain: true, isSmall: true, ...off }) : null,
+      actionButton("Kill a node", { act: "kill" }),
+      demo.killed.length
+        ? actionButton(`Start ${demo.killed.length === 1 ? demo.killed[0] : "one again"}`, { act: "start" })
+        : null,
+      demo.paused.length ? actionButton("Resume", { act: "resume" }) : actionButton("Pause", { act: "pause" }),
+      demo.cut.length ? null : actionButton("Cut in two", { act: "cut" }),
+      actionButton("Slow", { act: "slow" }),
+      demo.loss ? null : actionButton("Lose a quarter", { act: "lose", share: 0.25 }),
+      actionButton("Write a key", { act: "write" }),
+      faults.length
+        ? button("Heal all", actionHandler(app, { act: "heal" }), { isPrimary: true, isSmall: true, ...buttonOptions })
+        : null,
     ),
-    trouble(memo.error),
+    renderError(uiState.error),
   );
 }
 
 /**
- * The buttons for one node.
+ * Renders the demo's buttons for a single node.
  * @param {App} app
- * @param {Demo} demo
+ * @param {DemoState} demo
  * @param {string} name
  */
-export function controlsOf(app, demo, name) {
+export function renderNodeDemoControls(app, demo, name) {
   if (!demo.over) return null;
-  const memo = (app.memo.demo ??= {});
-  const off = { disabled: !app.link.isOpen || Boolean(memo.isBusy) };
-  const one = (/** @type {string} */ text, /** @type {string} */ what) => button(text, act(app, { act: what, node: name }), off);
-  const own = demo.killed.includes(name)
-    ? one("Start it again", "start")
+  const uiState = (app.uiState.demo ??= {});
+  const buttonOptions = { disabled: !app.connection.isOpen || Boolean(uiState.isBusy) };
+  const actionButton = (/** @type {string} */ text, /** @type {string} */ action) =>
+    button(text, actionHandler(app, { act: action, node: name }), buttonOptions);
+  const buttons = demo.killed.includes(name)
+    ? actionButton("Start it again", "start")
     : demo.paused.includes(name)
-      ? one("Resume", "resume")
+      ? actionButton("Resume", "resume")
       : [
           name === app.self
             ? null
-            : [one("Kill it", "kill"), one("Pause", "pause"), demo.slow.includes(name) ? null : one("Slow", "slow")],
-          one("Write a key", "write"),
+            : [
+                actionButton("Kill it", "kill"),
+                actionButton("Pause", "pause"),
+                demo.slow.includes(name) ? null : actionButton("Slow", "slow"),
+              ],
+          actionButton("Write a key", "write"),
         ];
   return h(
     "section",
     { key: "controls", "aria-label": "Controls of the demo" },
-    h("p", { class: "actions" }, own),
-    trouble(memo.error),
+    h("p", { class: "actions" }, buttons),
+    renderError(uiState.error),
   );
 }

@@ -1,166 +1,172 @@
 /**
- * Makes elements, and keeps them as a screen describes them. No other module touches the document's elements.
+ * Implements a minimal virtual DOM. No other module creates or changes elements.
  *
- * A screen says with `h` what there should be, each time anew. `draw` compares that with what there is, and changes only
- * what differs. So fields keep their text and focus. Text is only ever put in as text, never as markup.
+ * On every frame, a screen describes its elements with `h`. `patchChildren` compares that description with the document and
+ * changes only what differs, so input fields keep their text and focus. Text is always inserted as text, never as markup.
  */
 
 /** @typedef {Record<string, unknown>} Props */
-/** @typedef {{tag: string, props: Props, parts: Part[]}} Piece */
-/** @typedef {Piece | string | number | boolean | null | undefined | any[]} Part */
+/** @typedef {{tag: string, props: Props, children: Content[]}} VirtualElement */
+/** @typedef {VirtualElement | string | number | boolean | null | undefined | any[]} Content */
 
-const SVG = "http://www.w3.org/2000/svg";
+const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 
-/** What is set as a property of the element, since its attribute only says how it began. */
-const LIVE = new Set(["value", "checked"]);
+/** These props are set as DOM properties, because their attributes only give the initial value. */
+const DOM_PROPERTIES = new Set(["value", "checked"]);
 
 /**
- * What each element was last told to be.
- * @type {WeakMap<Node, Piece>}
+ * Maps each element to the description that it was last patched to match.
+ * @type {WeakMap<Node, VirtualElement>}
  */
-const told = new WeakMap();
+const lastRendered = new WeakMap();
 
 /**
- * Describes an element.
+ * Creates a virtual element.
  *
- * `key` in the properties names it among its siblings, so that it stays the same element when others come and go. A
- * property with a function listens to an event, `style` is an object, and `focus` puts the focus there at first.
+ * The `key` prop identifies the element among its siblings, so that it is reused when siblings are added or removed. Function
+ * props are event listeners, `style` is an object, and `focus` focuses the element when it is created.
  * @param {string} tag
  * @param {Props | null} [props]
- * @param {...Part} parts what is in it; `null`, `undefined` and booleans are left out
- * @returns {Piece}
+ * @param {...Content} children `null`, `undefined` and booleans are skipped
+ * @returns {VirtualElement}
  */
-export function h(tag, props, ...parts) {
-  return { tag, props: props ?? {}, parts };
+export function h(tag, props, ...children) {
+  return { tag, props: props ?? {}, children };
 }
 
 /**
- * Has `parent` contain exactly `parts`.
+ * Updates the children of `parent` to match `children`.
  * @param {Element} parent
- * @param {Part} parts
+ * @param {Content} children
  */
-export function draw(parent, parts) {
-  const wanted = flat(parts, []);
-  const keyed = keep(parent, wanted);
-  let next = parent.firstChild;
-  for (const part of wanted) {
-    const node = typeof part === "string" ? text(next, part) : element(parent, next, part, keyed);
-    if (node !== next && node.parentNode === parent) next = skip(next, node);
-    if (node === next) next = node.nextSibling;
-    else parent.insertBefore(node, next);
-    if (typeof part !== "string") update(/** @type {Element} */ (node), part);
+export function patchChildren(parent, children) {
+  const desiredChildren = flattenContent(children, []);
+  const keyedNodes = pruneKeyedChildren(parent, desiredChildren);
+  let nextNode = parent.firstChild;
+  for (const child of desiredChildren) {
+    const node =
+      typeof child === "string" ? reuseOrCreateText(nextNode, child) : reuseOrCreateElement(parent, nextNode, child, keyedNodes);
+    if (node !== nextNode && node.parentNode === parent) nextNode = removeUnkeyedBefore(nextNode, node);
+    if (node === nextNode) nextNode = node.nextSibling;
+    else parent.insertBefore(node, nextNode);
+    if (typeof child !== "string") patchElement(/** @type {Element} */ (node), child);
   }
-  while (next) {
-    const gone = next;
-    next = next.nextSibling;
-    gone.remove();
+  while (nextNode) {
+    const staleNode = nextNode;
+    nextNode = nextNode.nextSibling;
+    staleNode.remove();
   }
 }
 
 /**
- * Removes what has no key and stands before `wanted`: an element that is moved loses the focus, and with it what is being typed.
- * @param {ChildNode | null} next
- * @param {ChildNode} wanted
+ * Removes the unkeyed nodes before `target`, so that `target` need not be moved. A moved element loses its focus, and with it
+ * whatever is being typed.
+ * @param {ChildNode | null} nextNode
+ * @param {ChildNode} target
  */
-function skip(next, wanted) {
-  while (next && next !== wanted && told.get(next)?.props.key === undefined) {
-    const gone = next;
-    next = next.nextSibling;
-    gone.remove();
+function removeUnkeyedBefore(nextNode, target) {
+  while (nextNode && nextNode !== target && lastRendered.get(nextNode)?.props.key === undefined) {
+    const staleNode = nextNode;
+    nextNode = nextNode.nextSibling;
+    staleNode.remove();
   }
-  return next;
+  return nextNode;
 }
 
 /**
- * Removes the elements of `parent` whose key is no longer wanted. Returns those that stay, by their keys.
+ * Removes the children of `parent` whose key is no longer present, and returns the remaining keyed children by key.
  * @param {Element} parent
- * @param {(Piece | string)[]} wanted
+ * @param {(VirtualElement | string)[]} desiredChildren
  */
-function keep(parent, wanted) {
-  const keys = new Set(wanted.map((part) => (typeof part === "string" ? undefined : part.props.key)));
+function pruneKeyedChildren(parent, desiredChildren) {
+  const keys = new Set(desiredChildren.map((child) => (typeof child === "string" ? undefined : child.props.key)));
   /** @type {Map<unknown, Node>} */
-  const keyed = new Map();
+  const keyedNodes = new Map();
   for (const node of [...parent.childNodes]) {
-    const key = told.get(node)?.props.key;
+    const key = lastRendered.get(node)?.props.key;
     if (key === undefined) continue;
-    if (keys.has(key)) keyed.set(key, node);
+    if (keys.has(key)) keyedNodes.set(key, node);
     else /** @type {Element} */ (node).remove();
   }
-  return keyed;
+  return keyedNodes;
 }
 
 /**
- * @param {Part} part
- * @param {(Piece | string)[]} into
- * @returns {(Piece | string)[]}
+ * Appends the elements and texts of nested content to `output`, and returns `output`.
+ * @param {Content} child
+ * @param {(VirtualElement | string)[]} output
+ * @returns {(VirtualElement | string)[]}
  */
-function flat(part, into) {
-  if (Array.isArray(part)) for (const one of part) flat(one, into);
-  else if (typeof part === "string" || typeof part === "number") into.push(String(part));
-  else if (part && typeof part === "object") into.push(part);
-  return into;
+function flattenContent(child, output) {
+  if (Array.isArray(child)) for (const item of child) flattenContent(item, output);
+  else if (typeof child === "string" || typeof child === "number") output.push(String(child));
+  else if (child && typeof child === "object") output.push(child);
+  return output;
 }
 
 /**
- * @param {ChildNode | null} there
- * @param {string} wanted
+ * Returns a text node with `text`, reusing `existing` if that is a text node.
+ * @param {ChildNode | null} existing
+ * @param {string} text
  * @returns {ChildNode}
  */
-function text(there, wanted) {
-  if (!(there instanceof Text)) return document.createTextNode(wanted);
-  if (there.data !== wanted) there.data = wanted;
-  return there;
+function reuseOrCreateText(existing, text) {
+  if (!(existing instanceof Text)) return document.createTextNode(text);
+  if (existing.data !== text) existing.data = text;
+  return existing;
 }
 
 /**
- * The element for `piece`: the one that there is, or a new one.
+ * Returns the existing element that matches `virtualElement`, or creates a new one.
  * @param {Element} parent
- * @param {ChildNode | null} there
- * @param {Piece} piece
- * @param {Map<unknown, Node>} keyed
+ * @param {ChildNode | null} existing
+ * @param {VirtualElement} virtualElement
+ * @param {Map<unknown, Node>} keyedNodes
  * @returns {ChildNode}
  */
-function element(parent, there, piece, keyed) {
-  const { key } = piece.props;
-  const known = key === undefined ? there : keyed.get(key);
-  const before = known && told.get(known);
-  if (before && before.tag === piece.tag && before.props.key === key) return /** @type {ChildNode} */ (known);
-  const isSvg = piece.tag === "svg" || (parent.namespaceURI === SVG && parent.tagName !== "foreignObject");
-  return isSvg ? document.createElementNS(SVG, piece.tag) : document.createElement(piece.tag);
+function reuseOrCreateElement(parent, existing, virtualElement, keyedNodes) {
+  const { key } = virtualElement.props;
+  const candidate = key === undefined ? existing : keyedNodes.get(key);
+  const previous = candidate && lastRendered.get(candidate);
+  if (previous && previous.tag === virtualElement.tag && previous.props.key === key) return /** @type {ChildNode} */ (candidate);
+  const isSvg = virtualElement.tag === "svg" || (parent.namespaceURI === SVG_NAMESPACE && parent.tagName !== "foreignObject");
+  return isSvg ? document.createElementNS(SVG_NAMESPACE, virtualElement.tag) : document.createElement(virtualElement.tag);
 }
 
 /**
+ * Updates an element's children and props to match `virtualElement`.
  * @param {Element} node
- * @param {Piece} piece
+ * @param {VirtualElement} virtualElement
  */
-function update(node, piece) {
-  const before = told.get(node);
-  told.set(node, piece);
-  // What is in a list of choices has to be there before one of them can be chosen.
-  draw(node, piece.parts);
-  const old = before?.props ?? {};
-  for (const name of Object.keys(old)) if (!(name in piece.props)) set(node, name, undefined, old[name]);
-  for (const [name, value] of Object.entries(piece.props)) set(node, name, value, old[name]);
-  if (!before && piece.props.focus) /** @type {HTMLElement} */ (node).focus();
+function patchElement(node, virtualElement) {
+  const previous = lastRendered.get(node);
+  lastRendered.set(node, virtualElement);
+  // Children come first, because a `select` needs its options before its value can be set.
+  patchChildren(node, virtualElement.children);
+  const oldProps = previous?.props ?? {};
+  for (const name of Object.keys(oldProps)) if (!(name in virtualElement.props)) patchProp(node, name, undefined, oldProps[name]);
+  for (const [name, value] of Object.entries(virtualElement.props)) patchProp(node, name, value, oldProps[name]);
+  if (!previous && virtualElement.props.focus) /** @type {HTMLElement} */ (node).focus();
 }
 
 /**
+ * Applies one prop to an element, as a DOM property, a style, an event listener or an attribute.
  * @param {Element} node
  * @param {string} name
  * @param {unknown} value
- * @param {unknown} old
+ * @param {unknown} oldValue
  */
-function set(node, name, value, old) {
+function patchProp(node, name, value, oldValue) {
   if (name === "key" || name === "focus") return;
-  if (LIVE.has(name)) {
-    const live = /** @type {Record<string, unknown>} */ (/** @type {unknown} */ (node));
-    if (value !== undefined && live[name] !== value) live[name] = value;
+  if (DOM_PROPERTIES.has(name)) {
+    const properties = /** @type {Record<string, unknown>} */ (/** @type {unknown} */ (node));
+    if (value !== undefined && properties[name] !== value) properties[name] = value;
   } else if (name === "style") {
-    style(/** @type {HTMLElement} */ (node), value, old);
-  } else if (value === old) {
+    patchStyle(/** @type {HTMLElement} */ (node), value, oldValue);
+  } else if (value === oldValue) {
     return;
   } else if (name.startsWith("on")) {
-    if (old) node.removeEventListener(name.slice(2), /** @type {EventListener} */ (old));
+    if (oldValue) node.removeEventListener(name.slice(2), /** @type {EventListener} */ (oldValue));
     if (typeof value === "function") node.addEventListener(name.slice(2), /** @type {EventListener} */ (value));
   } else if (value === undefined || value === null || value === false) {
     node.removeAttribute(name);
@@ -170,12 +176,14 @@ function set(node, name, value, old) {
 }
 
 /**
+ * Updates an element's inline style from the old style object to the new one.
  * @param {HTMLElement} node
  * @param {unknown} value
- * @param {unknown} old
+ * @param {unknown} oldValue
  */
-function style(node, value, old) {
-  const [wanted, former] = [value ?? {}, old ?? {}].map((all) => /** @type {Record<string, string>} */ (all));
-  for (const name of Object.keys(former)) if (!(name in wanted)) node.style.removeProperty(name);
-  for (const [name, one] of Object.entries(wanted)) if (former[name] !== one) node.style.setProperty(name, one);
+function patchStyle(node, value, oldValue) {
+  const [newStyle, oldStyle] = [value ?? {}, oldValue ?? {}].map((style) => /** @type {Record<string, string>} */ (style));
+  for (const name of Object.keys(oldStyle)) if (!(name in newStyle)) node.style.removeProperty(name);
+  for (const [name, styleValue] of Object.entries(newStyle))
+    if (oldStyle[name] !== styleValue) node.style.setProperty(name, styleValue);
 }

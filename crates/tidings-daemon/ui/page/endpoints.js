@@ -1,12 +1,15 @@
-/** What the agent is asked beside its events, and where the answers go. */
+/**
+ * Defines the API endpoints that the page polls in addition to the event stream, the types of their responses, and where each
+ * response is stored in `App`. The polling itself is done by `poller.js`.
+ */
 
-import { confirm, read } from "./views.js";
+import { parseViews, recordConfirmedWrites } from "./views.js";
+
+/** @import { Evidence } from "./facts.js" */
+/** @import { App } from "./main.js" */
 
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./facts.js").Evidence} Evidence
- *
- * @typedef Member A node as `/v1/members` returns it. Earlier releases leave fields out.
+ * @typedef Member A node as `/v1/members` returns it. Earlier releases omit some fields.
  * @property {string} name
  * @property {string} address
  * @property {string} state
@@ -18,11 +21,11 @@ import { confirm, read } from "./views.js";
  * @property {string} [since]
  * @property {string} [suspected_since]
  * @property {number} [last_contact_ms]
- * @property {number} [contactAt] the time of the last contact, by the agent's clock
+ * @property {number} [lastContactAt] the time of the last contact by the agent's clock; computed by the page
  * @property {string} [release]
  * @property {string | null} [zone]
- * @property {string} [api] the address of its page
- * @property {number} [place]
+ * @property {string} [api] the address of the node's API and web page
+ * @property {number} [place] the node's position on the ring of node ids
  *
  * @typedef Instance An instance of a service.
  * @property {string} service
@@ -35,170 +38,222 @@ import { confirm, read } from "./views.js";
  * @property {string | null} zone
  * @property {"passing" | "failing" | "maintenance"} health
  * @property {boolean} live
- * @property {boolean} [doubtful] `true` if it was last known to pass, and that can't be confirmed now
+ * @property {boolean} [doubtful] `true` if the instance was last known to pass, but that cannot be confirmed now
  * @property {string} [reason]
  * @property {string} [since]
- * @property {boolean} [checked] `false` if it has no check
- * @property {Check} [check] only where it was asked for
+ * @property {boolean} [checked] `false` if the instance has no health check
+ * @property {CheckResult} [check] present only if the request asked for checks
  *
- * @typedef Check The last check of an instance.
- * @property {"answered" | "silent" | "none" | "older"} state whether its node said it
+ * @typedef CheckResult The latest health check of an instance.
+ * @property {"answered" | "silent" | "none" | "older"} state whether the instance's node reported the result
  * @property {string} [at]
  * @property {boolean} [passed]
  * @property {number} [took_ms]
- * @property {number} [failures] how many have failed in a row
+ * @property {number} [failures] the number of consecutive failures
  * @property {string} [output]
- * @property {string} [what] the check itself
+ * @property {string} [what] the check's target, such as its URL
  * @property {number} [every_ms]
  *
- * @typedef Change Something that happened to a node, or to an instance if there is a `service`.
+ * @typedef TimelineChange A state change of a node, or a health change of an instance if `service` is set.
  * @property {string} at
  * @property {string} node
  * @property {string} [state]
  * @property {string} [service]
  * @property {string} [id]
  * @property {string} [health]
- * @property {string} [was] the state or health before; absent if there was none
+ * @property {string} [was] the previous state or health; absent if there was none
  * @property {string} [reason]
  * @property {string | null} [zone]
  * @property {Record<string, string>} [tags]
  *
- * @typedef Timeline
+ * @typedef Timeline The recent changes and counters of the cluster, as `/v1/timeline` returns them.
  * @property {string} at
  * @property {string} began when the agent started
- * @property {Change[]} changes the oldest first
+ * @property {TimelineChange[]} changes oldest first
  * @property {number} omitted
  * @property {{every_ms: number, values: {at: string, writes: number, live: number, suspected: number, unreachable: number}[]}} counts
  *
  * @typedef Topic A topic on which nodes have published.
  * @property {string} topic
- * @property {{node: string, seq: number, at?: string, kept: number}[]} publishers the one of the last message first
+ * @property {{node: string, seq: number, at?: string, kept: number}[]} publishers ordered by their latest message, newest first
  *
- * @typedef Seed
+ * @typedef Seed A configured seed, and whether it answers.
  * @property {string} address
- * @property {number} attempts since the last answer
- * @property {string} [answered_at] the last answer; absent if there was none
- * @property {string} [source] where the setting comes from
+ * @property {number} attempts the number of attempts since the last answer
+ * @property {string} [answered_at] the time of the last answer; absent if the seed never answered
+ * @property {string} [source] where the seed was configured
  *
- * @typedef Reading What the agent had sent and dropped at some moment.
- * @property {number} at
+ * @typedef TrafficSample The agent's round, traffic and drop counters at one moment.
+ * @property {number} sampledAt
  * @property {number} rounds
- * @property {number} sent
+ * @property {number} sentBytes
  * @property {Record<string, number>} dropped
  *
- * @typedef Sample What spoke against the node on the screen at some moment.
- * @property {number} at
+ * @typedef EvidenceSample The failure evidence against the displayed node at one moment.
+ * @property {number} sampledAt
  * @property {Evidence} evidence
  *
- * @typedef Past A state that a node came to.
+ * @typedef HistoryEntry A state transition in a node's history.
  * @property {string} at
  * @property {string} state
  * @property {string} [cause]
  * @property {number} [phi]
  * @property {{name: string, failed: number}[]} [accusers]
  * @property {number} [quiet_ms]
- * @property {string} [heard_through] who heard from the node again
+ * @property {string} [heard_through] the node that first heard from this node again
  */
 
-/** Whether there are too many nodes to draw what all of them do. @param {App} app */
-const isLarge = (app) => app.state.scene.nodes.size > 140;
+/**
+ * Returns whether the cluster is too large to draw the activity of every node.
+ * @param {App} app
+ */
+const isLargeCluster = (app) => app.state.snapshot.nodes.size > 140;
 
 /**
+ * Returns the definitions of all polled endpoints, keyed by feed name.
  * @param {App} app
  * @returns {Record<string, import("./poller.js").Feed>}
  */
-export function questions(app) {
+// eslint-disable-next-line max-lines-per-function -- This is one table of all feeds.
+export function defineFeeds(app) {
   return {
-    status: { path: () => "v1/status", every: () => 2_000, take: (status) => takeStatus(app, status) },
+    status: { path: () => "v1/status", intervalMs: () => 2_000, onResponse: (status) => onStatus(app, status) },
     members: {
       path: () => "v1/members",
-      every: () => (isLarge(app) ? 10_000 : 5_000),
-      take: (all, asked) => takeMembers(app, all, asked),
+      intervalMs: () => (isLargeCluster(app) ? 10_000 : 5_000),
+      onResponse: (members, requestedAt) => onMembers(app, members, requestedAt),
     },
     services: {
       path: () => "v1/services",
-      every: () => (isLarge(app) ? 10_000 : 3_000),
-      take: (body) => void (app.services = body),
+      intervalMs: () => (isLargeCluster(app) ? 10_000 : 3_000),
+      onResponse: (body) => {
+        app.services = body;
+      },
     },
     timeline: {
       path: () => `v1/timeline?since=${app.route.params.span === "day" ? "24h" : "1h"}`,
-      every: () => 10_000,
-      take(body) {
-        // The last span is not over yet.
+      intervalMs: () => 10_000,
+      onResponse(body) {
+        // The last interval is still incomplete.
         if (body.counts.values.length > 1) body.counts.values.pop();
         app.timeline = body;
       },
-      lack: () => void (app.timeline = null),
+      onUnsupported: () => {
+        app.timeline = null;
+      },
     },
     checks: {
-      path: () => `v1/services/${encodeURIComponent(app.route.screen === "service" ? app.route.name : failing(app))}?checks=true`,
-      every: () => 3_000,
-      take: (body) => void (app.checks = body),
+      path: () =>
+        `v1/services/${encodeURIComponent(app.route.screen === "service" ? app.route.name : firstFailingService(app))}?checks=true`,
+      intervalMs: () => 3_000,
+      onResponse: (body) => {
+        app.checks = body;
+      },
     },
     evidence: {
       path: () => `v1/kv?prefix=tidings/none${app.route.screen === "node" ? `&owner=${encodeURIComponent(app.route.name)}` : ""}`,
-      every: () => (app.route.screen === "node" ? 300 : isLarge(app) ? 4_000 : 1_000),
-      take: (all) => takeEvidence(app, all),
+      intervalMs: () => (app.route.screen === "node" ? 300 : isLargeCluster(app) ? 4_000 : 1_000),
+      onResponse: (owners) => onEvidence(app, owners),
     },
     views: {
       path: () => "v1/views",
-      // Each node compares all that it holds for an answer.
-      every: () => (isLarge(app) ? 5_000 : 2_000),
-      take(body) {
-        app.views = read(body, app.views);
-        confirm(app.had, app.views, app.state);
+      // Polling is costly, because each node compares its whole state to answer.
+      intervalMs: () => (isLargeCluster(app) ? 5_000 : 2_000),
+      onResponse(body) {
+        app.views = parseViews(body, app.views);
+        recordConfirmedWrites(app.confirmedWrites, app.views, app.state);
       },
-      lack: () => void (app.views = null),
+      onUnsupported: () => {
+        app.views = null;
+      },
     },
     history: {
       path: () => `v1/members/${encodeURIComponent(app.route.name)}/history`,
-      every: () => 3_000,
-      take: (body) => void (app.history = body),
+      intervalMs: () => 3_000,
+      onResponse: (body) => {
+        app.history = body;
+      },
     },
-    topics: { path: () => "v1/topics", every: () => 3_000, take: (body) => void (app.topics = body) },
+    topics: {
+      path: () => "v1/topics",
+      intervalMs: () => 3_000,
+      onResponse: (body) => {
+        app.topics = body;
+      },
+    },
     exchanges: {
-      path: () => (app.demo && !isLarge(app) ? "v1/demo/exchanges" : "v1/exchanges"),
-      every: () => (app.demo && !isLarge(app) ? 200 : 1_000),
-      take: (body) => void (app.exchanges = body),
+      path: () => (app.demo && !isLargeCluster(app) ? "v1/demo/exchanges" : "v1/exchanges"),
+      intervalMs: () => (app.demo && !isLargeCluster(app) ? 200 : 1_000),
+      onResponse: (body) => {
+        app.exchanges = body;
+      },
     },
     demo: {
       path: () => "v1/demo",
-      every: () => (app.demo?.over ? 1_000 : 250),
-      take(demo) {
+      intervalMs: () => (app.demo?.over ? 1_000 : 250),
+      onResponse(demo) {
         app.demo = demo;
-        // The rounds of an agent have to be counted for a while.
-        app.interval = demo.interval_ms;
+        // The demo reports its round interval, which would otherwise take a while to estimate.
+        app.roundIntervalMs = demo.interval_ms;
       },
-      lack: () => void (app.demo = null),
+      onUnsupported: () => {
+        app.demo = null;
+      },
     },
   };
 }
 
-/** The service whose checks tell most: the first one that fails. @param {App} app */
-export const failing = (app) => app.services?.find((one) => one.health === "failing")?.service ?? "";
+/**
+ * Returns the name of the first service with a failing instance, whose checks are the most informative, or an empty string.
+ * @param {App} app
+ */
+export const firstFailingService = (app) => app.services?.find((instance) => instance.health === "failing")?.service ?? "";
 
-/** @param {App} app @param {Member[]} all @param {number} asked */
-function takeMembers(app, all, asked) {
-  const contact = (/** @type {Member} */ { last_contact_ms: ms }) => (ms === undefined ? undefined : asked + app.ahead - ms);
-  app.members = new Map(all.map((one) => [one.name, { ...one, contactAt: contact(one) }]));
+/**
+ * Stores the member list, converting each member's time since the last contact into a timestamp.
+ * @param {App} app
+ * @param {Member[]} members
+ * @param {number} requestedAt
+ */
+function onMembers(app, members, requestedAt) {
+  const lastContactTime = (/** @type {Member} */ { last_contact_ms: elapsedMs }) =>
+    elapsedMs === undefined ? undefined : requestedAt + app.clockOffset - elapsedMs;
+  app.members = new Map(members.map((member) => [member.name, { ...member, lastContactAt: lastContactTime(member) }]));
 }
 
-/** @param {App} app @param {any} status */
-function takeStatus(app, status) {
+/**
+ * Stores the agent's status, and estimates the round interval from the last minute of samples.
+ * @param {App} app
+ * @param {any} status
+ */
+function onStatus(app, status) {
   const { sent, dropped, rounds } = status;
-  const reading = { at: Date.now(), rounds, sent: sent.datagram_bytes + sent.stream_bytes, dropped };
-  const former = app.readings.filter((one) => one.at > reading.at - 60_000 && one.rounds <= rounds);
+  const latest = { sampledAt: Date.now(), rounds, sentBytes: sent.datagram_bytes + sent.stream_bytes, dropped };
+  const recentSamples = app.trafficSamples.filter(
+    (sample) => sample.sampledAt > latest.sampledAt - 60_000 && sample.rounds <= rounds,
+  );
   app.status = status;
-  app.readings = [...former, reading];
-  const first = app.readings[0];
-  if (!app.demo && rounds > first.rounds + 2) app.interval = (reading.at - first.at) / (rounds - first.rounds);
+  app.trafficSamples = [...recentSamples, latest];
+  const oldest = app.trafficSamples[0];
+  if (!app.demo && rounds > oldest.rounds + 2)
+    app.roundIntervalMs = (latest.sampledAt - oldest.sampledAt) / (rounds - oldest.rounds);
 }
 
-/** @param {App} app @param {{name: string, suspected: Evidence | null}[]} all */
-function takeEvidence(app, all) {
-  const known = all.flatMap(({ name, suspected }) => (suspected ? [/** @type {[string, Evidence]} */ ([name, suspected])] : []));
-  app.evidence = new Map(known);
-  const own = app.evidence.get(app.route.name);
-  const at = Date.now() + app.ahead;
-  if (own) app.samples = [...app.samples.filter((one) => one.at > at - 60_000), { at, evidence: own }];
+/**
+ * Stores the evidence against suspected nodes, and keeps one minute of samples for the displayed node.
+ * @param {App} app
+ * @param {{name: string, suspected: Evidence | null}[]} owners
+ */
+function onEvidence(app, owners) {
+  const evidenceByNode = owners.flatMap(({ name, suspected }) =>
+    suspected ? [/** @type {[string, Evidence]} */ ([name, suspected])] : [],
+  );
+  app.evidence = new Map(evidenceByNode);
+  const routeEvidence = app.evidence.get(app.route.name);
+  const now = Date.now() + app.clockOffset;
+  if (routeEvidence)
+    app.evidenceSamples = [
+      ...app.evidenceSamples.filter((sample) => sample.sampledAt > now - 60_000),
+      { sampledAt: now, evidence: routeEvidence },
+    ];
 }

@@ -1,105 +1,129 @@
-/** Draws which nodes had contact lately: a curve from node to node, the newest heaviest. */
+/** Draws recent gossip exchanges as curves between the nodes on the circle. Older exchanges fade out. */
 
 import { h } from "./dom.js";
-import { point } from "./geometry.js";
+import { pointOnCircle } from "./geometry.js";
+
+/** @import { App } from "./main.js" */
 
 /**
- * @typedef {import("./main.js").App} App
  * @typedef {{from: string, to?: string, at: string, answered: boolean}} Exchange
- * @typedef {{from: number, to: number, at: number, isLost: boolean}} Curve
+ * @typedef {{from: number, to: number, at: number, isUnanswered: boolean}} ExchangeCurve
  */
 
-/** For how long an exchange is shown: so many rounds if they are those of all nodes, and otherwise so many milliseconds. */
-const [ROUNDS, LONG] = [4, 30_000];
-/** How many steps there are from new to old, and how heavy the first and the last one are. */
-const [STEPS, HEAVY, LIGHT] = [6, 0.9, 0.2];
-/** How many curves can be told apart. */
-const MOST = 260;
-/** The space between the rim and the curves, in pixels. */
-const RIM = 12;
+/** An exchange stays visible for this many rounds when the exchanges of all nodes are shown. */
+const VISIBLE_ROUNDS = 4;
+/** An exchange stays visible for this long when only this agent's exchanges are shown. */
+const VISIBLE_MS = 30_000;
+/** An exchange fades out in this many steps. */
+const FADE_STEPS = 6;
+/** The newest exchanges have this opacity. */
+const MAX_OPACITY = 0.9;
+/** The oldest exchanges have this opacity. */
+const MIN_OPACITY = 0.2;
+/** At most this many curves are drawn, because more cannot be told apart. */
+const MAX_CURVES = 260;
+/** The curves end this far inside the rim. */
+const RIM_GAP_PX = 12;
 
 /**
- * A curve between two places on the rim. Between neighbours it stays near the rim.
+ * Returns the SVG path of a curve between two positions on the rim. A curve between neighbours stays near the rim.
  * @param {number} from
  * @param {number} to
  * @param {number} radius
  */
-export function curve(from, to, radius) {
-  const far = Math.abs(from - to) % 1;
-  const apart = Math.min(far, 1 - far);
-  const middle = (from + to) / 2 + (far > 0.5 ? 0.5 : 0);
-  const ends = [point(from, radius), point(middle, radius * (1 - 2 * apart) * 0.86), point(to, radius)];
-  const [a, b, c] = ends.map(([x, y]) => `${x.toFixed(1)} ${y.toFixed(1)}`);
-  return `M${a}Q${b} ${c}`;
+export function curvePath(from, to, radius) {
+  const distance = Math.abs(from - to) % 1;
+  const shortestDistance = Math.min(distance, 1 - distance);
+  const middle = (from + to) / 2 + (distance > 0.5 ? 0.5 : 0);
+  const points = [
+    pointOnCircle(from, radius),
+    pointOnCircle(middle, radius * (1 - 2 * shortestDistance) * 0.86),
+    pointOnCircle(to, radius),
+  ];
+  const [start, control, end] = points.map(([x, y]) => `${x.toFixed(1)} ${y.toFixed(1)}`);
+  return `M${start}Q${control} ${end}`;
 }
 
 /**
- * The exchanges that are shown, the oldest first: the last one of each pair. One without an answer shows after a round.
+ * Returns the latest exchange of each pair of nodes, oldest first. An unanswered exchange is included only after a full round.
  * @param {App} app
- * @param {{name: string}[]} order
- * @param {string} only the node to whose exchanges this is limited, or nothing
- * @returns {Curve[]}
+ * @param {{name: string}[]} orderedNodes
+ * @param {string} focusNode if not empty, only this node's exchanges are returned
+ * @returns {ExchangeCurve[]}
  */
-function lately(app, order, only) {
-  const seats = new Map(order.map((seat, i) => [seat.name, i]));
-  /** @type {Map<string, Curve>} */
+function latestExchanges(app, orderedNodes, focusNode) {
+  const indexByName = new Map(orderedNodes.map((node, i) => [node.name, i]));
+  /** @type {Map<string, ExchangeCurve>} */
   const pairs = new Map();
   for (const { from, to = "", at, answered } of app.exchanges ?? []) {
-    const [a, b, then] = [seats.get(from), seats.get(to), Date.parse(at)];
-    if (a === undefined || b === undefined || (only && from !== only && to !== only)) continue;
-    const pair = `${Math.min(a, b)} ${Math.max(a, b)}`;
-    const isOver = answered || app.now - then > app.interval;
-    if (isOver && (pairs.get(pair)?.at ?? 0) <= then) pairs.set(pair, { from: a, to: b, at: then, isLost: !answered });
+    const fromIndex = indexByName.get(from);
+    const toIndex = indexByName.get(to);
+    const exchangedAt = Date.parse(at);
+    if (fromIndex === undefined || toIndex === undefined || (focusNode && from !== focusNode && to !== focusNode)) continue;
+    const pair = `${Math.min(fromIndex, toIndex)} ${Math.max(fromIndex, toIndex)}`;
+    const isSettled = answered || app.now - exchangedAt > app.roundIntervalMs;
+    if (isSettled && (pairs.get(pair)?.at ?? 0) <= exchangedAt)
+      pairs.set(pair, { from: fromIndex, to: toIndex, at: exchangedAt, isUnanswered: !answered });
   }
-  return [...pairs.values()].sort((a, b) => a.at - b.at).slice(-MOST);
+  return [...pairs.values()].sort((a, b) => a.at - b.at).slice(-MAX_CURVES);
 }
 
 /**
+ * Renders the recent exchanges, with one path for each age and outcome.
  * @param {App} app
- * @param {{name: string}[]} order
- * @param {number} radius of the circle around them
- * @param {string} [only] the node to whose exchanges this is limited
+ * @param {{name: string}[]} orderedNodes
+ * @param {number} radius the radius of the surrounding circle
+ * @param {string} [focusNode] if given, only this node's exchanges are drawn
  */
-export function exchanges(app, order, radius, only = "") {
-  const span = app.demo && order.length <= 140 ? ROUNDS * app.interval : LONG;
-  const turn = (/** @type {number} */ seat) => (seat + 0.5) / order.length;
+export function renderExchanges(app, orderedNodes, radius, focusNode = "") {
+  const visibleMs = app.demo && orderedNodes.length <= 140 ? VISIBLE_ROUNDS * app.roundIntervalMs : VISIBLE_MS;
+  const turnsAt = (/** @type {number} */ index) => (index + 0.5) / orderedNodes.length;
   /** @type {Map<string, string[]>} */
   const paths = new Map();
-  for (const { from, to, at, isLost } of lately(app, order, only)) {
-    const age = Math.max(0, app.now - at) / span;
+  for (const { from, to, at, isUnanswered } of latestExchanges(app, orderedNodes, focusNode)) {
+    const age = Math.max(0, app.now - at) / visibleMs;
     if (age > 1) continue;
-    const key = `${isLost ? "lost" : "answered"} ${Math.floor(age * STEPS)}`;
-    paths.set(key, [...(paths.get(key) ?? []), curve(turn(from), turn(to), radius - RIM)]);
+    const key = `${isUnanswered ? "unanswered" : "answered"} ${Math.floor(age * FADE_STEPS)}`;
+    paths.set(key, [...(paths.get(key) ?? []), curvePath(turnsAt(from), turnsAt(to), radius - RIM_GAP_PX)]);
   }
-  const weight = (/** @type {string} */ key) => LIGHT + (HEAVY - LIGHT) * (1 - Number(key.split(" ")[1]) / (STEPS - 1)) ** 2;
+  const opacityFor = (/** @type {string} */ key) =>
+    MIN_OPACITY + (MAX_OPACITY - MIN_OPACITY) * (1 - Number(key.split(" ")[1]) / (FADE_STEPS - 1)) ** 2;
   return h(
     "g",
-    { key: "exchanges", class: order.length > 12 ? "exchanges many" : "exchanges" },
-    [...paths].map(([key, all]) =>
+    { key: "exchanges", class: orderedNodes.length > 12 ? "exchanges many" : "exchanges" },
+    [...paths].map(([key, curves]) =>
       h("path", {
         key,
-        class: key.startsWith("lost") ? "lost" : null,
-        d: all.join(""),
-        style: { opacity: weight(key).toFixed(2) },
+        class: key.startsWith("unanswered") ? "unanswered" : null,
+        d: curves.join(""),
+        style: { opacity: opacityFor(key).toFixed(2) },
       }),
     ),
   );
 }
 
 /**
- * To whom a node writes first: to those that stand 1, 4, 16, … places away on the ring, both ways.
+ * Renders curves to the nodes that a node sends rumors to first: those 1, 4, 16, … positions away on the ring, in both
+ * directions.
  * @param {Pick<App, "members">} app
- * @param {{name: string}[]} order
+ * @param {{name: string}[]} orderedNodes
  * @param {string} name
  * @param {number} radius
  */
-export function links({ members }, order, name, radius) {
-  const place = (/** @type {{name: string}} */ one) => members.get(one.name)?.place ?? 0;
-  const seats = order.map((one, seat) => ({ seat, place: place(one), name: one.name })).sort((a, b) => a.place - b.place);
-  const [own, all] = [seats.findIndex((one) => one.name === name), seats.length];
-  if (own < 0) return null;
-  const far = Array.from({ length: 12 }, (_, i) => 4 ** i).filter((places) => places <= all / 2);
-  const turn = (/** @type {number} */ index) => (seats[(index + all) % all].seat + 0.5) / all;
-  const ends = far.flatMap((places) => [own + places, own - places]);
-  return h("path", { key: "links", class: "links", d: ends.map((end) => curve(turn(own), turn(end), radius - RIM)).join("") });
+export function renderRumorTargets({ members }, orderedNodes, name, radius) {
+  const ringPosition = (/** @type {{name: string}} */ node) => members.get(node.name)?.place ?? 0;
+  const ringOrder = orderedNodes
+    .map((node, index) => ({ index, ringPosition: ringPosition(node), name: node.name }))
+    .sort((a, b) => a.ringPosition - b.ringPosition);
+  const ownIndex = ringOrder.findIndex((node) => node.name === name);
+  const nodeCount = ringOrder.length;
+  if (ownIndex < 0) return null;
+  const offsets = Array.from({ length: 12 }, (_, i) => 4 ** i).filter((offset) => offset <= nodeCount / 2);
+  const turnsAt = (/** @type {number} */ index) => (ringOrder[(index + nodeCount) % nodeCount].index + 0.5) / nodeCount;
+  const targets = offsets.flatMap((offset) => [ownIndex + offset, ownIndex - offset]);
+  return h("path", {
+    key: "links",
+    class: "rumor-targets",
+    d: targets.map((target) => curvePath(turnsAt(ownIndex), turnsAt(target), radius - RIM_GAP_PX)).join(""),
+  });
 }

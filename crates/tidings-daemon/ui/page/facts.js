@@ -1,69 +1,81 @@
-/** What the page knows, as the sentences about it need that. */
+/** Collects the facts about the cluster from which `verdict.js` and its helpers derive their findings. */
 
-import { nodes, services } from "./cluster.js";
-import { ago, brief, count, list } from "./format.js";
+import { groupByService, listNodes } from "./cluster.js";
+import { formatAgo, formatList, pluralise, shortName } from "./format.js";
 
 /**
- * @typedef Evidence What speaks against a node.
+ * @typedef Evidence The failure detector's evidence against a node.
  * @property {number} phi
  * @property {number} threshold
  * @property {number} quiet_ms
  * @property {{name: string, failed: number}[]} accusers
  *
- * @typedef Known What the page knows.
- * @property {import("./store.js").State} state
+ * @typedef ClusterKnowledge The part of `App` from which findings are derived.
+ * @property {import("./store.js").StoreState} state
  * @property {string} self
  * @property {number} now
- * @property {number} interval
- * @property {import("./views.js").Views | null | undefined} views
+ * @property {number} roundIntervalMs
+ * @property {import("./views.js").ClusterViews | null | undefined} views
  * @property {Map<string, Evidence>} evidence
  * @property {Map<string, Partial<import("./endpoints.js").Member>>} members
  * @property {any} status
  * @property {import("./endpoints.js").Instance[] | null} services
- * @property {import("./endpoints.js").Instance[] | null} [checks] the instances of the service that fails, with their checks
+ * @property {import("./endpoints.js").Instance[] | null} [checks] the instances of the failing service, with their checks
  * @property {import("./endpoints.js").Timeline | null} [timeline]
- * @property {import("./connection.js").Link} [link]
- * @property {number} [ahead]
+ * @property {import("./connection.js").ConnectionState} [connection]
+ * @property {number} [clockOffset]
  * @property {() => void} [reconnect]
  *
- * @typedef Facts All that the findings are made of.
- * @property {Known} known
- * @property {import("./cluster.js").Node[]} all without those that left
- * @property {import("./cluster.js").Node[]} lost
- * @property {import("./cluster.js").Node[]} live
+ * @typedef ClusterFacts The nodes and services of the cluster, classified for the findings.
+ * @property {ClusterKnowledge} knowledge
+ * @property {import("./cluster.js").ClusterNode[]} presentNodes all nodes that have not departed
+ * @property {import("./cluster.js").ClusterNode[]} unreachableNodes
+ * @property {import("./cluster.js").ClusterNode[]} liveNodes includes suspected nodes
  * @property {import("./cluster.js").Service[]} services
  */
 
-/** @param {Known} known @returns {Facts} */
-export function factsOf(known) {
-  const all = nodes(known).filter((node) => node.state !== "departed");
-  const lost = all.filter((node) => node.state === "unreachable");
-  return { known, all, lost, live: all.filter((node) => node.state !== "unreachable"), services: services(known.services ?? []) };
+/**
+ * Classifies the nodes and services in `knowledge`.
+ * @param {ClusterKnowledge} knowledge
+ * @returns {ClusterFacts}
+ */
+export function collectFacts(knowledge) {
+  const presentNodes = listNodes(knowledge).filter((node) => node.state !== "departed");
+  const unreachableNodes = presentNodes.filter((node) => node.state === "unreachable");
+  return {
+    knowledge,
+    presentNodes,
+    unreachableNodes,
+    liveNodes: presentNodes.filter((node) => node.state !== "unreachable"),
+    services: groupByService(knowledge.services ?? []),
+  };
 }
 
 /**
- * What the other nodes are, as far as they were asked.
- * @param {Facts} facts
+ * Returns "agree" if every live node has answered and is up to date, and otherwise the weaker claim "are live".
+ * @param {ClusterFacts} facts
  * @returns {"agree" | "are live"}
  */
-export function agreement({ known, live }) {
-  const isAsked = (/** @type {string} */ name) => name === known.self || known.views?.nodes.get(name)?.state === "answered";
-  return live.every((node) => !node.level && !node.isCatchingUp && isAsked(node.name)) ? "agree" : "are live";
+export function agreementPhrase({ knowledge, liveNodes }) {
+  const hasAnswered = (/** @type {string} */ name) =>
+    name === knowledge.self || knowledge.views?.nodes.get(name)?.state === "answered";
+  return liveNodes.every((node) => !node.severity && !node.isCatchingUp && hasAnswered(node.name)) ? "agree" : "are live";
 }
 
 /**
- * The last contact with a node, and the probes that failed since.
- * @param {Known} known
+ * Returns sentences about the last contact with a node and the probes that have failed since.
+ * @param {ClusterKnowledge} knowledge
  * @param {string} name
  * @returns {string[]}
  */
-export function probes({ evidence, members, now }, name) {
-  const [told, contact] = [evidence.get(name), members.get(name)?.contactAt];
-  const quiet = told?.quiet_ms ?? (contact === undefined ? undefined : now - contact);
-  const failed = (told?.accusers ?? []).reduce((all, one) => all + one.failed, 0);
-  const who = (told?.accusers ?? []).map((one) => brief(one.name));
+export function describeProbes({ evidence, members, now }, name) {
+  const nodeEvidence = evidence.get(name);
+  const lastContactAt = members.get(name)?.lastContactAt;
+  const quietMs = nodeEvidence?.quiet_ms ?? (lastContactAt === undefined ? undefined : now - lastContactAt);
+  const failedProbes = (nodeEvidence?.accusers ?? []).reduce((sum, accuser) => sum + accuser.failed, 0);
+  const accuserNames = (nodeEvidence?.accusers ?? []).map((accuser) => shortName(accuser.name));
   return [
-    quiet === undefined ? "" : `Last contact ${ago(quiet)}.`,
-    failed ? `Since then, ${count(failed, "probe")} by ${list(who)} failed.` : "",
+    quietMs === undefined ? "" : `Last contact ${formatAgo(quietMs)}.`,
+    failedProbes ? `Since then, ${pluralise(failedProbes, "probe")} by ${formatList(accuserNames)} failed.` : "",
   ].filter(Boolean);
 }

@@ -1,152 +1,183 @@
-/** What is known of services that lack live instances. */
+/** Produces the findings about services whose instances are failing or not live. */
 
 import { h } from "./dom.js";
-import { agreement } from "./facts.js";
-import { ago, brief, clock, count, figure, list, sentence, span } from "./format.js";
+import { agreementPhrase } from "./facts.js";
+import { formatAgo, formatDuration, formatList, formatNumber, formatTime, pluralise, shortName, toSentence } from "./format.js";
+
+/** @import { Content } from "./dom.js" */
+/** @import { Instance } from "./endpoints.js" */
+/** @import { ClusterFacts } from "./facts.js" */
+/** @import { Finding } from "./verdict.js" */
+
+/** A finding names at most this many instances. */
+const MAX_LISTED_INSTANCES = 4;
 
 /**
- * @typedef {import("./facts.js").Facts} Facts
- * @typedef {import("./verdict.js").Finding} Finding
- * @typedef {import("./endpoints.js").Instance} Instance
- * @typedef {import("./dom.js").Part} Part
+ * Returns the action that opens a service's screen.
+ * @param {string} name
  */
+const openServiceAction = (name) => ({ label: `Open ${name}`, href: `#/services/${encodeURIComponent(name)}` });
 
-/** How many instances are named. */
-const NAMED = 4;
-
-/** @param {string} name */
-const open = (name) => ({ label: `Open ${name}`, to: `#/services/${encodeURIComponent(name)}` });
-
-/** Instances that fail on nodes that are live. @param {Facts} facts */
-function ill({ live, services }) {
-  const names = new Set(live.map((node) => node.name));
+/**
+ * Returns the failing instances on live nodes, for services that still have a live instance.
+ * @param {ClusterFacts} facts
+ */
+function failingOnLiveNodes({ liveNodes, services }) {
+  const liveNames = new Set(liveNodes.map((node) => node.name));
   return services
-    .filter((group) => group.level === "warn")
-    .flatMap((group) => group.instances.filter((one) => one.health === "failing" && names.has(one.node)));
+    .filter((service) => service.severity === "warn")
+    .flatMap((service) => service.instances.filter((instance) => instance.health === "failing" && liveNames.has(instance.node)));
 }
 
-/** @param {Facts} facts @returns {Finding | null} */
-export function withoutInstance(facts) {
-  const gone = facts.services.filter((group) => group.level === "alarm");
-  if (!gone.length) return null;
-  const [first] = gone;
+/**
+ * Returns an alarm if any service has no live instance.
+ * @param {ClusterFacts} facts
+ * @returns {Finding | null}
+ */
+export function findServicesDown(facts) {
+  const downServices = facts.services.filter((service) => service.severity === "alarm");
+  if (!downServices.length) return null;
+  const [firstService] = downServices;
+  const downNames = downServices.map((service) => service.name);
   const text =
-    gone.length === 1 ? `${first.name} has no live instance.` : `${figure(gone.length)} services have no live instance.`;
+    downServices.length === 1
+      ? `${firstService.name} has no live instance.`
+      : `${formatNumber(downServices.length)} services have no live instance.`;
   return {
     text,
-    short: `${figure(gone.length)} without instance`,
-    level: "alarm",
-    say:
-      gone.length === 1
-        ? [where(facts, first)]
-        : [
-            `They are ${list(
-              gone.map((one) => one.name),
-              NAMED,
-            )}.`,
-          ],
-    rows: gone.length === 1 ? reasons(first.instances) : [],
-    actions: [gone.length === 1 ? open(first.name) : { label: "Show the services", to: "#/services" }],
+    tabTitle: `${formatNumber(downServices.length)} without instance`,
+    severity: "alarm",
+    details:
+      downServices.length === 1
+        ? [describeLocation(facts, firstService)]
+        : [`They are ${formatList(downNames, MAX_LISTED_INSTANCES)}.`],
+    adviceRows: downServices.length === 1 ? reasonRows(firstService.instances) : [],
+    actions: [
+      downServices.length === 1 ? openServiceAction(firstService.name) : { label: "Show the services", href: "#/services" },
+    ],
   };
 }
 
 /**
- * Where the instances of a service are.
- * @param {Facts} facts
+ * Returns a sentence that says in which zone or on which nodes a service's instances run.
+ * @param {ClusterFacts} facts
  * @param {import("./cluster.js").Service} service
  */
-function where({ lost }, { name, instances }) {
-  const zones = new Set(instances.map((one) => one.zone));
+function describeLocation({ unreachableNodes }, { name, instances }) {
+  const zones = new Set(instances.map((instance) => instance.zone));
   const [zone] = zones;
-  const number =
+  const subject =
     instances.length === 1
       ? `The only instance of ${name} is`
-      : `${instances.length === 2 ? "Both" : `All ${figure(instances.length)}`} instances of ${name} are`;
-  if (instances.length > 1 && zones.size === 1 && zone) return `${number} in ${zone}.`;
-  const isLost = instances.every((one) => lost.some((node) => node.name === one.node));
-  return `${number} on ${list([...new Set(instances.map((one) => brief(one.node)))], NAMED)}${isLost ? ", unreachable" : ""}.`;
+      : `${instances.length === 2 ? "Both" : `All ${formatNumber(instances.length)}`} instances of ${name} are`;
+  if (instances.length > 1 && zones.size === 1 && zone) return `${subject} in ${zone}.`;
+  const areAllUnreachable = instances.every((instance) => unreachableNodes.some((node) => node.name === instance.node));
+  return `${subject} on ${formatList([...new Set(instances.map((instance) => shortName(instance.node)))], MAX_LISTED_INSTANCES)}${areAllUnreachable ? ", unreachable" : ""}.`;
 }
 
-/** Why instances are not live. @param {Instance[]} instances @returns {[string, Part][]} */
-function reasons(instances) {
+/**
+ * Returns one row for each instance that is not live, with the reason.
+ * @param {Instance[]} instances
+ * @returns {[string, Content][]}
+ */
+function reasonRows(instances) {
   return instances
-    .filter((one) => !one.live)
-    .slice(0, NAMED)
-    .map((one) => [brief(one.node), sentence(one.reason ?? one.health)]);
+    .filter((instance) => !instance.live)
+    .slice(0, MAX_LISTED_INSTANCES)
+    .map((instance) => [shortName(instance.node), toSentence(instance.reason ?? instance.health)]);
 }
 
-/** @param {Facts} facts @returns {Finding | null} */
-export function failing(facts) {
-  const some = ill(facts);
-  if (!some.length) return null;
-  const [first] = some;
-  const names = [...new Set(some.map((one) => one.service))];
-  if (some.length > 1) {
-    const all = facts.services.find((group) => group.name === first.service)?.instances.length ?? 0;
+/**
+ * Returns a warning if instances on live nodes are failing their checks.
+ * @param {ClusterFacts} facts
+ * @returns {Finding | null}
+ */
+export function findFailingInstances(facts) {
+  const failingInstances = failingOnLiveNodes(facts);
+  if (!failingInstances.length) return null;
+  const [firstInstance] = failingInstances;
+  const serviceNames = [...new Set(failingInstances.map((instance) => instance.service))];
+  if (failingInstances.length > 1) {
+    const instanceCount = facts.services.find((service) => service.name === firstInstance.service)?.instances.length ?? 0;
     const text =
-      names.length === 1
-        ? `${figure(some.length)} of ${figure(all)} instances of ${first.service} are failing.`
-        : `${figure(some.length)} instances are failing.`;
-    const rows = some
-      .slice(0, NAMED)
+      serviceNames.length === 1
+        ? `${formatNumber(failingInstances.length)} of ${formatNumber(instanceCount)} instances of ${firstInstance.service} are failing.`
+        : `${formatNumber(failingInstances.length)} instances are failing.`;
+    const rows = failingInstances
+      .slice(0, MAX_LISTED_INSTANCES)
       .map(
-        (one) =>
-          /** @type {[string, Part]} */ ([`${one.service} on ${brief(one.node)}`, sentence(one.reason ?? "its check fails")]),
+        (instance) =>
+          /** @type {[string, Content]} */ ([
+            `${instance.service} on ${shortName(instance.node)}`,
+            toSentence(instance.reason ?? "its check fails"),
+          ]),
       );
     return {
       text,
-      short: `${figure(some.length)} failing`,
-      level: "warn",
-      say: some.length > NAMED ? [`These are ${NAMED} of them.`] : [],
-      rows,
-      actions: [names.length === 1 ? open(names[0]) : { label: "Show the services", to: "#/services" }],
+      tabTitle: `${formatNumber(failingInstances.length)} failing`,
+      severity: "warn",
+      details: failingInstances.length > MAX_LISTED_INSTANCES ? [`These are ${MAX_LISTED_INSTANCES} of them.`] : [],
+      adviceRows: rows,
+      actions: [
+        serviceNames.length === 1 ? openServiceAction(serviceNames[0]) : { label: "Show the services", href: "#/services" },
+      ],
     };
   }
-  const live = facts.services.find((group) => group.name === first.service)?.live ?? 0;
-  const began = Date.parse(first.since ?? "") || null;
+  const liveCount = facts.services.find((service) => service.name === firstInstance.service)?.liveCount ?? 0;
+  const failingSince = Date.parse(firstInstance.since ?? "") || null;
   return {
-    text: `${first.service} on ${brief(first.node)} is failing.`,
-    short: "1 failing",
-    level: "warn",
-    also: live === 1 ? "The other one serves." : `The other ${figure(live)} serve.`,
-    say: [began ? `Since ${clock(began, facts.known.now)}.` : "", rest(facts)].filter(Boolean),
-    rows: checkOf(facts, first),
-    actions: [open(first.service)],
-    began,
+    text: `${firstInstance.service} on ${shortName(firstInstance.node)} is failing.`,
+    tabTitle: "1 failing",
+    severity: "warn",
+    secondHeadline: liveCount === 1 ? "The other one serves." : `The other ${formatNumber(liveCount)} serve.`,
+    details: [failingSince ? `Since ${formatTime(failingSince, facts.knowledge.now)}.` : "", describeRestOfCluster(facts)].filter(
+      Boolean,
+    ),
+    adviceRows: checkRows(facts, firstInstance),
+    actions: [openServiceAction(firstInstance.service)],
+    problemSince: failingSince,
   };
 }
 
-/** How all else is. @param {Facts} facts */
-function rest(facts) {
-  const { live, lost, services } = facts;
-  const others = services.flatMap((group) => group.instances).filter((one) => one.live).length;
-  const isAnySuspected = live.some((node) => node.state === "suspected");
-  return lost.length || isAnySuspected || live.length < 2
+/**
+ * Returns a sentence saying that everything else is healthy, or an empty string if that cannot be claimed.
+ * @param {ClusterFacts} facts
+ */
+function describeRestOfCluster(facts) {
+  const { liveNodes, unreachableNodes, services } = facts;
+  const liveInstanceCount = services.flatMap((service) => service.instances).filter((instance) => instance.live).length;
+  const isAnySuspected = liveNodes.some((node) => node.state === "suspected");
+  return unreachableNodes.length || isAnySuspected || liveNodes.length < 2
     ? ""
-    : `All ${figure(live.length)} nodes ${agreement(facts)}, and ${count(others, "other instance is", "other instances are")} live.`;
+    : `All ${formatNumber(liveNodes.length)} nodes ${agreementPhrase(facts)}, and ${pluralise(liveInstanceCount, "other instance is", "other instances are")} live.`;
 }
 
 /**
- * The check of an instance, and what it said.
- * @param {Facts} facts
+ * Returns rows that show an instance's health check, its last output, and what to do.
+ * @param {ClusterFacts} facts
  * @param {Instance} instance
- * @returns {[string, Part][]}
+ * @returns {[string, Content][]}
  */
-function checkOf({ known }, instance) {
+function checkRows({ knowledge }, instance) {
   const { service, node, id } = instance;
-  const check = known.checks?.find((one) => one.service === service && one.node === node && one.id === id)?.check;
-  const advice = /** @type {[string, Part]} */ ([
+  const check = knowledge.checks?.find(
+    (instance) => instance.service === service && instance.node === node && instance.id === id,
+  )?.check;
+  const advice = /** @type {[string, Content]} */ ([
     "What to do",
-    `Callers that ask Tidings avoid it already. See the log of ${service} on ${brief(node)}.`,
+    `Callers that ask Tidings avoid it already. See the log of ${service} on ${shortName(node)}.`,
   ]);
   if (check?.state !== "answered" || check.output === undefined)
-    return [["Its check says", sentence(instance.reason ?? "it fails")], advice];
-  const [first, ...more] = check.output.split("\n").filter((line) => line.trim());
-  const every = check.every_ms ? ` every ${span(check.every_ms)}` : "";
-  const last = check.at ? `, ${ago(known.now - Date.parse(check.at))}` : "";
+    return [["Its check says", toSentence(instance.reason ?? "it fails")], advice];
+  const [firstLine, ...moreLines] = check.output.split("\n").filter((line) => line.trim());
+  const intervalText = check.every_ms ? ` every ${formatDuration(check.every_ms)}` : "";
+  const ageText = check.at ? `, ${formatAgo(knowledge.now - Date.parse(check.at))}` : "";
   return [
-    ...(check.what ? [/** @type {[string, Part]} */ (["Its check", `${check.what}${every}`])] : []),
-    [`Last result${last}`, [first, more.length ? [h("br", null), h("code", null, more.slice(0, 3).join("\n"))] : null]],
+    ...(check.what ? [/** @type {[string, Content]} */ (["Its check", `${check.what}${intervalText}`])] : []),
+    [
+      `Last result${ageText}`,
+      [firstLine, moreLines.length ? [h("br", null), h("code", null, moreLines.slice(0, 3).join("\n"))] : null],
+    ],
     advice,
   ];
 }

@@ -1,29 +1,32 @@
-/** Numbers, times and lists as people say them. */
+/** Formats numbers, durations, times, lists and node names for display. */
 
-const FIGURES = new Intl.NumberFormat("en");
-const TIME = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
-const DATE = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
-
-/** @param {number} number */
-export function figure(number) {
-  return number < 1_000 && Number.isInteger(number) && number >= 0 ? String(number) : FIGURES.format(number);
-}
+const NUMBER_FORMAT = new Intl.NumberFormat("en");
+const TIME_FORMAT = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
+const DATE_FORMAT = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
 
 /**
- * "1 node", "2 nodes".
+ * Formats a number with thousands separators.
  * @param {number} number
- * @param {string} one
- * @param {string} [many]
  */
-export function count(number, one, many = `${one}s`) {
-  return `${figure(number)} ${number === 1 ? one : many}`;
+export function formatNumber(number) {
+  return number < 1_000 && Number.isInteger(number) && number >= 0 ? String(number) : NUMBER_FORMAT.format(number);
 }
 
 /**
- * A span of time with its two largest units: "0.8 s", "14 s", "2 min 10 s".
+ * Formats a count with its noun, such as "1 node" or "2 nodes".
+ * @param {number} number
+ * @param {string} singular
+ * @param {string} [plural]
+ */
+export function pluralise(number, singular, plural = `${singular}s`) {
+  return `${formatNumber(number)} ${number === 1 ? singular : plural}`;
+}
+
+/**
+ * Formats a duration with its two largest units, such as "0.8 s", "14 s" or "2 min 10 s".
  * @param {number} ms
  */
-export function span(ms) {
+export function formatDuration(ms) {
   const seconds = Math.max(0, ms) / 1000;
   if (seconds < 0.95) return `${(Math.ceil(seconds * 10) / 10).toFixed(1)} s`;
   if (seconds < 60) return `${Math.round(seconds)} s`;
@@ -33,106 +36,116 @@ export function span(ms) {
     ["min", 60],
     ["s", 1],
   ]);
-  const first = units.findIndex(([, size]) => seconds >= size);
-  const [[large, size], [small, part]] = [units[first], units[first + 1]];
-  const whole = Math.floor(seconds / size);
-  const rest = Math.floor((seconds - whole * size) / part);
-  return rest ? `${whole} ${large} ${rest} ${small}` : `${whole} ${large}`;
+  const unitIndex = units.findIndex(([, unitSeconds]) => seconds >= unitSeconds);
+  const [largeUnit, unitSeconds] = units[unitIndex];
+  const [smallUnit, smallUnitSeconds] = units[unitIndex + 1];
+  const largeCount = Math.floor(seconds / unitSeconds);
+  const smallCount = Math.floor((seconds - largeCount * unitSeconds) / smallUnitSeconds);
+  return smallCount ? `${largeCount} ${largeUnit} ${smallCount} ${smallUnit}` : `${largeCount} ${largeUnit}`;
 }
 
 /**
- * A span of time with its largest unit, as columns have room for: "2 min".
+ * Formats a duration with only its largest unit, such as "2 min", to fit a table column.
  * @param {number} ms
  */
-export const rough = (ms) => span(ms).split(" ").slice(0, 2).join(" ");
+export const formatRoughDuration = (ms) => formatDuration(ms).split(" ").slice(0, 2).join(" ");
 
 /**
- * How long ago something was: "just now", "14 s ago".
+ * Formats an age, such as "just now" or "14 s ago".
  * @param {number} ms
  */
-export function ago(ms) {
-  return ms < 1500 ? "just now" : `${span(ms)} ago`;
+export function formatAgo(ms) {
+  return ms < 1500 ? "just now" : `${formatDuration(ms)} ago`;
 }
 
-/** @param {number} bytes */
-export function size(bytes) {
+/**
+ * Formats a size in binary units, such as "131 B" or "1.3 KiB".
+ * @param {number} bytes
+ */
+export function formatBytes(bytes) {
   if (bytes < 1024) return `${Math.round(bytes)} B`;
-  const [whole, unit] = bytes < 1024 * 1024 ? [bytes / 1024, "KiB"] : [bytes / 1024 / 1024, "MiB"];
-  return `${whole < 10 ? whole.toFixed(1) : Math.round(whole)} ${unit}`;
+  const [amount, unit] = bytes < 1024 * 1024 ? [bytes / 1024, "KiB"] : [bytes / 1024 / 1024, "MiB"];
+  return `${amount < 10 ? amount.toFixed(1) : Math.round(amount)} ${unit}`;
 }
 
 /**
- * The time of day, and before it the date if that is another one than today's.
+ * Formats a timestamp as the time of day, preceded by the date unless that is today.
  * @param {number} at
  * @param {number} now
  */
-export function clock(at, now) {
-  const [then, today] = [new Date(at), new Date(now)];
-  const time = TIME.format(then);
-  const isToday = then.getDate() === today.getDate() && Math.abs(now - at) < 86_400_000;
-  return isToday ? time : `${DATE.format(then)}, ${time.slice(0, 5)}`;
+export function formatTime(at, now) {
+  const date = new Date(at);
+  const today = new Date(now);
+  const time = TIME_FORMAT.format(date);
+  const isToday = date.getDate() === today.getDate() && Math.abs(now - at) < 86_400_000;
+  return isToday ? time : `${DATE_FORMAT.format(date)}, ${time.slice(0, 5)}`;
 }
 
 /**
- * "a", "a and b", "a, b and 3 more".
+ * Joins names into a list, such as "a", "a and b" or "a, b and 3 more".
  * @param {string[]} names
- * @param {number} [most] how many names to say
+ * @param {number} [maxNames] longer lists are abbreviated
  */
-export function list(names, most = 3) {
-  const said = names.length > most ? names.slice(0, most - 1) : names;
-  const rest = names.length - said.length;
-  const all = rest ? [...said, `${figure(rest)} more`] : said;
-  return all.length < 2 ? (all[0] ?? "") : `${all.slice(0, -1).join(", ")} and ${all[all.length - 1]}`;
+export function formatList(names, maxNames = 3) {
+  const shownNames = names.length > maxNames ? names.slice(0, maxNames - 1) : names;
+  const omittedCount = names.length - shownNames.length;
+  const items = omittedCount ? [...shownNames, `${formatNumber(omittedCount)} more`] : shownNames;
+  return items.length < 2 ? (items[0] ?? "") : `${items.slice(0, -1).join(", ")} and ${items[items.length - 1]}`;
 }
 
 /**
- * Cuts a text after so many letters.
+ * Truncates a text to `maxChars` characters, ending it with an ellipsis.
  * @param {string} text
- * @param {number} most
+ * @param {number} maxChars
  */
-export function clip(text, most) {
-  const letters = [...text.slice(0, most * 2 + 2)];
-  return letters.length > most ? `${letters.slice(0, most - 1).join("")}…` : text;
+export function truncate(text, maxChars) {
+  const chars = [...text.slice(0, maxChars * 2 + 2)];
+  return chars.length > maxChars ? `${chars.slice(0, maxChars - 1).join("")}…` : text;
 }
 
-/** What the names of all nodes end with, as the domain of their hosts: it tells nothing. */
-let domain = "";
+/** Holds the domain suffix that the node names share. It is omitted from displayed names, because it does not tell them apart. */
+let commonDomain = "";
 
 /**
- * Finds out what the names of all nodes end with.
+ * Sets `commonDomain` to the domain suffix that the node names share, provided that they stay unique without it.
  * @param {string[]} names
  */
-export function compare(names) {
-  const ends = new Set(
+export function detectCommonDomain(names) {
+  const domains = new Set(
     names.flatMap((name) => (name.includes(".") && /[a-z]/i.test(name) ? [name.slice(name.indexOf("."))] : [])),
   );
-  const [end] = ends;
-  const isOwn = ends.size === 1 && new Set(names.map((name) => cut(name, end))).size === names.length;
-  domain = isOwn && names.length > 1 ? end : "";
+  const [domain] = domains;
+  const staysUnique = domains.size === 1 && new Set(names.map((name) => stripSuffix(name, domain))).size === names.length;
+  commonDomain = staysUnique && names.length > 1 ? domain : "";
 }
 
-/** @param {string} name @param {string} end */
-const cut = (name, end) => (end && name.endsWith(end) ? name.slice(0, -end.length) : name);
-
 /**
- * The name of a node without the domain of all, and with its middle left out where it is longer than so many letters: names
- * mostly differ at their ends.
+ * Returns `name` without `suffix`, if it ends with that.
  * @param {string} name
- * @param {number} [most]
+ * @param {string} suffix
  */
-export function brief(name, most = 32) {
-  const letters = [...cut(name, domain)];
-  if (letters.length <= most) return letters.join("");
-  const end = Math.ceil((most - 1) / 2);
-  return `${letters.slice(0, most - 1 - end).join("")}…${letters.slice(-end).join("")}`;
+const stripSuffix = (name, suffix) => (suffix && name.endsWith(suffix) ? name.slice(0, -suffix.length) : name);
+
+/**
+ * Returns a node's name without the common domain. A name longer than `maxChars` loses its middle, because names mostly differ at
+ * their ends.
+ * @param {string} name
+ * @param {number} [maxChars]
+ */
+export function shortName(name, maxChars = 32) {
+  const chars = [...stripSuffix(name, commonDomain)];
+  if (chars.length <= maxChars) return chars.join("");
+  const tailLength = Math.ceil((maxChars - 1) / 2);
+  return `${chars.slice(0, maxChars - 1 - tailLength).join("")}…${chars.slice(-tailLength).join("")}`;
 }
 
 /**
- * A text of the agent as a sentence: with a capital and a full stop. Names keep their letters.
+ * Turns a message from the agent into a sentence with a capital letter and a full stop. A leading name such as api-1 is not
+ * capitalised.
  * @param {string} text
  */
-export function sentence(text) {
-  const first = text.split(" ", 1)[0];
-  const start = /^[a-z]+$/.test(first) ? text.charAt(0).toUpperCase() + text.slice(1) : text;
-  return /[.!?]$/.test(start) ? start : `${start}.`;
+export function toSentence(text) {
+  const firstWord = text.split(" ", 1)[0];
+  const capitalised = /^[a-z]+$/.test(firstWord) ? text.charAt(0).toUpperCase() + text.slice(1) : text;
+  return /[.!?]$/.test(capitalised) ? capitalised : `${capitalised}.`;
 }

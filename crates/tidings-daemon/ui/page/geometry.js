@@ -1,93 +1,98 @@
-/** Where nodes sit around a circle, and which parts of it are closed. */
-
-/** A run of neighbouring seats: the first one, and how many. @typedef {{from: number, length: number}} Run */
+/** Computes the geometry of the circular drawings: the order of nodes, runs of neighbours, points and arcs. */
 
 /**
- * The order of nodes around the circle: that of the ring of ids if the agent tells it, and of names otherwise. Nodes
- * that were lost together sit together.
+ * A run of adjacent positions on the circle, given by its first index and its length.
+ * @typedef {{from: number, length: number}} IndexRun
+ */
+
+/**
+ * Sorts nodes by their position on the ring of ids, or by name if the agent reports no positions. The nodes in `unreachableNames`
+ * are placed next to each other.
  * @template {{name: string, place?: number}} T
  * @param {T[]} nodes
- * @param {Set<string>} [lost]
+ * @param {Set<string>} [unreachableNames]
  * @returns {T[]}
  */
-export function seats(nodes, lost) {
+export function orderOnRing(nodes, unreachableNames) {
   const compare = new Intl.Collator("en", { numeric: true }).compare;
-  const all = [...nodes].sort((a, b) => (a.place ?? 0) - (b.place ?? 0) || compare(a.name, b.name));
-  if (!lost?.size) return all;
-  const first = all.findIndex((node) => lost.has(node.name));
-  const before = all.slice(0, first).filter((node) => !lost.has(node.name));
-  const after = all.slice(first).filter((node) => !lost.has(node.name));
-  return [...before, ...all.filter((node) => lost.has(node.name)), ...after];
+  const sorted = [...nodes].sort((a, b) => (a.place ?? 0) - (b.place ?? 0) || compare(a.name, b.name));
+  if (!unreachableNames?.size) return sorted;
+  const firstUnreachable = sorted.findIndex((node) => unreachableNames.has(node.name));
+  const before = sorted.slice(0, firstUnreachable).filter((node) => !unreachableNames.has(node.name));
+  const after = sorted.slice(firstUnreachable).filter((node) => !unreachableNames.has(node.name));
+  return [...before, ...sorted.filter((node) => unreachableNames.has(node.name)), ...after];
 }
 
 /**
- * The runs of seats for which `has` holds. A run may go on over the last seat to the first one.
- * @param {number} seats
- * @param {(seat: number) => boolean} has
- * @returns {Run[]}
+ * Returns the runs of adjacent indices that satisfy `predicate`. A run may wrap around from the last index to the first.
+ * @param {number} nodeCount
+ * @param {(index: number) => boolean} predicate
+ * @returns {IndexRun[]}
  */
-export function runs(seats, has) {
-  /** @type {Run[]} */
-  const all = [];
-  for (let seat = 0; seat < seats; seat++) {
-    if (!has(seat)) continue;
-    const last = all[all.length - 1];
-    if (last && last.from + last.length === seat) last.length++;
-    else all.push({ from: seat, length: 1 });
+export function findRuns(nodeCount, predicate) {
+  /** @type {IndexRun[]} */
+  const runs = [];
+  for (let index = 0; index < nodeCount; index++) {
+    if (!predicate(index)) continue;
+    const last = runs[runs.length - 1];
+    if (last && last.from + last.length === index) last.length++;
+    else runs.push({ from: index, length: 1 });
   }
-  const [first, last] = [all[0], all[all.length - 1]];
-  if (all.length > 1 && first.from === 0 && last.from + last.length === seats) {
+  const first = runs[0];
+  const last = runs[runs.length - 1];
+  if (runs.length > 1 && first.from === 0 && last.from + last.length === nodeCount) {
     last.length += first.length;
-    all.shift();
+    runs.shift();
   }
-  return all;
+  return runs;
 }
 
 /**
- * In which step news of one seat comes to each: it goes 1, 4, 16, … places away, both ways, and from there on the same.
- * @param {number} seats
- * @param {number} from
+ * Returns, for each ring position, how many hops a rumor from `origin` needs to get there. Each node forwards the rumor 1, 4, 16,
+ * … positions away in both directions.
+ * @param {number} nodeCount
+ * @param {number} origin
  * @returns {number[]}
  */
-export function steps(seats, from) {
-  const step = new Array(seats).fill(Infinity);
-  step[from] = 0;
-  for (let now = [from], n = 1; now.length; n++) {
-    const next = [];
-    for (const seat of now) {
-      for (let far = 1; far <= seats / 2; far *= 4) {
-        for (const other of [(seat + far) % seats, (seat - far + seats) % seats]) {
-          if (step[other] < Infinity) continue;
-          step[other] = n;
-          next.push(other);
+export function rumorHops(nodeCount, origin) {
+  const hops = new Array(nodeCount).fill(Infinity);
+  hops[origin] = 0;
+  for (let frontier = [origin], hop = 1; frontier.length; hop++) {
+    const nextFrontier = [];
+    for (const index of frontier) {
+      for (let offset = 1; offset <= nodeCount / 2; offset *= 4) {
+        for (const neighbour of [(index + offset) % nodeCount, (index - offset + nodeCount) % nodeCount]) {
+          if (hops[neighbour] < Infinity) continue;
+          hops[neighbour] = hop;
+          nextFrontier.push(neighbour);
         }
       }
     }
-    now = next;
+    frontier = nextFrontier;
   }
-  return step;
+  return hops;
 }
 
 /**
- * The point at a place of the circle: 0 is its top, and 1 the top again.
- * @param {number} turn
+ * Returns the point on a circle at an angle given in turns, clockwise from the top.
+ * @param {number} turns
  * @param {number} radius
  * @returns {[number, number]}
  */
-export function point(turn, radius) {
-  const angle = turn * 2 * Math.PI;
+export function pointOnCircle(turns, radius) {
+  const angle = turns * 2 * Math.PI;
   return [Math.sin(angle) * radius, -Math.cos(angle) * radius];
 }
 
 /**
- * The path of an arc.
+ * Returns the SVG path of a clockwise arc between two angles given in turns.
  * @param {number} from
  * @param {number} to
  * @param {number} radius
  */
-export function arc(from, to, radius) {
-  const [x1, y1] = point(from, radius);
-  const [x2, y2] = point(to, radius);
-  const large = to - from > 0.5 ? 1 : 0;
-  return `M${x1.toFixed(2)} ${y1.toFixed(2)}A${radius} ${radius} 0 ${large} 1 ${x2.toFixed(2)} ${y2.toFixed(2)}`;
+export function arcPath(from, to, radius) {
+  const [x1, y1] = pointOnCircle(from, radius);
+  const [x2, y2] = pointOnCircle(to, radius);
+  const largeArcFlag = to - from > 0.5 ? 1 : 0;
+  return `M${x1.toFixed(2)} ${y1.toFixed(2)}A${radius} ${radius} 0 ${largeArcFlag} 1 ${x2.toFixed(2)} ${y2.toFixed(2)}`;
 }

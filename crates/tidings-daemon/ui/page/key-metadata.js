@@ -1,101 +1,145 @@
-/** Asks for what the events don't tell of keys: when each was written, and how long it lives. */
+/** Fetches the details of keys that the event stream omits: the write time, the time to live, and the untruncated value. */
 
-import { fetchJson, pathOf } from "./api.js";
-import { entries } from "./store.js";
-import { rough } from "./format.js";
+import { fetchJson, keyPath } from "./api.js";
+import { formatRoughDuration } from "./format.js";
+import { allEntries } from "./store.js";
+
+/** @import { App } from "./main.js" */
+/** @import { KeyEntry } from "./store.js" */
 
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./store.js").Entry} Entry
- * @typedef {{version: number, generation: number, at: number | null, until: number | null, isEphemeral: boolean, value: string}} Whole
+ * @typedef KeyMetadata The details of one version of a key.
+ * @property {number} version
+ * @property {number} generation
+ * @property {number | null} writtenAt
+ * @property {number | null} expiresAt
+ * @property {boolean} isEphemeral
+ * @property {string} value
  */
 
-/** How many keys are asked for at a time, if all of them are longer than so many bytes. */
-const [AT_ONCE, LONG] = [4, 1 << 20];
-
-/** @param {{owner: string, key: string}} entry */
-export const idOf = (entry) => `${entry.owner} ${entry.key}`;
-
-/** @typedef {{all: Map<string, Whole | null>, isAsked: boolean, isKnown: boolean}} Memo `null` stands for what is being asked for */
-
-/** @param {App} app @returns {Memo} */
-const memoOf = (app) => (app.memo.lives ??= { all: new Map(), isAsked: false, isKnown: false });
+/** At most this many keys are fetched individually at the same time. */
+const MAX_CONCURRENT_FETCHES = 4;
+/** All keys are fetched in one request only if their total size is at most this. */
+const MAX_BULK_FETCH_BYTES = 1 << 20;
 
 /**
- * What is known of each key. All are asked for once, if that is not too much.
+ * Returns a string that identifies a key across all owners.
+ * @param {{owner: string, key: string}} entry
+ */
+export const entryId = (entry) => `${entry.owner} ${entry.key}`;
+
+/**
+ * The metadata fetched so far. A `null` value marks a request in flight.
+ * @typedef {{byEntryId: Map<string, KeyMetadata | null>, isRequested: boolean, isLoaded: boolean}} MetadataCache
+ */
+
+/**
+ * Returns the page's metadata cache, creating it on first use.
  * @param {App} app
- * @returns {(entry: Entry) => Whole | null}
+ * @returns {MetadataCache}
  */
-export function lives(app) {
-  const memo = memoOf(app);
-  if (app.link.isOpen && !memo.isAsked) askAll(app, memo);
-  return (entry) => memo.all.get(idOf(entry)) ?? null;
+const metadataCache = (app) => (app.uiState.keyMetadata ??= { byEntryId: new Map(), isRequested: false, isLoaded: false });
+
+/**
+ * Returns a function that looks up a key's metadata. The first call fetches the metadata of all keys, unless they are too large.
+ * @param {App} app
+ * @returns {(entry: KeyEntry) => KeyMetadata | null}
+ */
+export function metadataLookup(app) {
+  const cache = metadataCache(app);
+  if (app.connection.isOpen && !cache.isRequested) fetchAllMetadata(app, cache);
+  return (entry) => cache.byEntryId.get(entryId(entry)) ?? null;
 }
 
-/** @param {App} app @param {Memo} memo */
-function askAll(app, memo) {
-  memo.isAsked = true;
-  const done = () => ((memo.isKnown = true), app.redraw());
-  if (entries(app.state.scene).reduce((sum, entry) => sum + entry.size, 0) > LONG) return done();
-  const take = (/** @type {{body: {entries: any[]}[]}} */ { body }) => {
-    for (const entry of body.flatMap((node) => node.entries)) memo.all.set(idOf(entry), read(app, entry));
+/**
+ * Fetches the metadata of all keys in one request, unless their total size is too large.
+ * @param {App} app
+ * @param {MetadataCache} cache
+ */
+function fetchAllMetadata(app, cache) {
+  cache.isRequested = true;
+  const markLoaded = () => {
+    cache.isLoaded = true;
+    app.redraw();
   };
-  // What is missing is asked for one by one.
+  if (allEntries(app.state.snapshot).reduce((sum, entry) => sum + entry.sizeBytes, 0) > MAX_BULK_FETCH_BYTES) return markLoaded();
+  const storeAll = (/** @type {{body: {entries: any[]}[]}} */ { body }) => {
+    for (const entry of body.flatMap((node) => node.entries)) cache.byEntryId.set(entryId(entry), parseMetadata(app, entry));
+  };
+  // If this request fails, `refreshMetadata` fetches the keys one by one.
   fetchJson("v1/kv")
-    .then(take)
+    .then(storeAll)
     .catch(() => {})
-    .then(done);
+    .then(markLoaded);
 }
 
-/** @param {App} app @param {any} body @returns {Whole} */
-function read(app, { version, generation, at, ttl_ms: ttl, ephemeral, value, value_base64: bytes }) {
+/**
+ * Converts an entry from the API into metadata, turning its time to live into an expiry time.
+ * @param {App} app
+ * @param {any} body
+ * @returns {KeyMetadata}
+ */
+function parseMetadata(app, { version, generation, at, ttl_ms: ttlMs, ephemeral, value, value_base64: base64Value }) {
   return {
     version,
     generation,
-    at: Date.parse(at ?? "") || null,
-    until: ttl === undefined ? null : app.now + ttl,
+    writtenAt: Date.parse(at ?? "") || null,
+    expiresAt: ttlMs === undefined ? null : app.now + ttlMs,
     isEphemeral: ephemeral === true,
-    value: value ?? bytes,
+    value: value ?? base64Value,
   };
 }
 
 /**
- * Asks for keys that are on the screen, and were written since.
+ * Fetches the metadata of visible keys that are not cached or have been written since they were cached.
  * @param {App} app
- * @param {Entry[]} shown
+ * @param {KeyEntry[]} visibleEntries
  */
-export function look(app, shown) {
-  const { all, isKnown } = memoOf(app);
-  if (!isKnown || !app.link.isOpen) return;
-  const asked = [...all.values()].filter((whole) => whole === null).length;
-  const isNew = (/** @type {Entry} */ entry) => {
-    const whole = all.get(idOf(entry));
-    return whole === undefined || (whole !== null && (whole.version < entry.version || whole.generation < entry.generation));
+export function refreshMetadata(app, visibleEntries) {
+  const { byEntryId, isLoaded } = metadataCache(app);
+  if (!isLoaded || !app.connection.isOpen) return;
+  const pendingCount = [...byEntryId.values()].filter((metadata) => metadata === null).length;
+  const isStale = (/** @type {KeyEntry} */ entry) => {
+    const metadata = byEntryId.get(entryId(entry));
+    return (
+      metadata === undefined ||
+      (metadata !== null && (metadata.version < entry.version || metadata.generation < entry.generation))
+    );
   };
-  for (const entry of shown.filter(isNew).slice(0, Math.max(0, AT_ONCE - asked))) {
+  for (const entry of visibleEntries.filter(isStale).slice(0, Math.max(0, MAX_CONCURRENT_FETCHES - pendingCount))) {
     const { version, generation, text } = entry;
-    all.set(idOf(entry), null);
-    fetchJson(pathOf(entry.owner, entry.key))
-      .then(({ body }) => void all.set(idOf(entry), read(app, body)))
-      // The key is gone, and an event says so.
-      .catch(() => void all.set(idOf(entry), { version, generation, at: null, until: null, isEphemeral: false, value: text }))
+    byEntryId.set(entryId(entry), null);
+    fetchJson(keyPath(entry.owner, entry.key))
+      .then(({ body }) => void byEntryId.set(entryId(entry), parseMetadata(app, body)))
+      // The key has been deleted, which the event stream will report.
+      .catch(
+        () =>
+          void byEntryId.set(entryId(entry), {
+            version,
+            generation,
+            writtenAt: null,
+            expiresAt: null,
+            isEphemeral: false,
+            value: text,
+          }),
+      )
       .then(app.redraw);
   }
 }
 
 /**
- * When a key was written, if anybody knows.
- * @param {Entry} entry
- * @param {Whole | null} whole
+ * Returns when a key was written, or `null` if that is unknown.
+ * @param {KeyEntry} entry
+ * @param {KeyMetadata | null} metadata
  */
-export const writtenAt = (entry, whole) => entry.at ?? whole?.at ?? null;
+export const writtenAt = (entry, metadata) => entry.writtenAt ?? metadata?.writtenAt ?? null;
 
 /**
- * How long a key lives, if not for ever.
- * @param {Whole | null} whole
+ * Formats a key's remaining lifetime, or returns an empty string if the key never expires.
+ * @param {KeyMetadata | null} metadata
  * @param {number} now
  */
-export function left(whole, now) {
-  if (whole?.until) return `${rough(whole.until - now)} left`;
-  return whole?.isEphemeral ? "until restart" : "";
+export function formatTimeLeft(metadata, now) {
+  if (metadata?.expiresAt) return `${formatRoughDuration(metadata.expiresAt - now)} left`;
+  return metadata?.isEphemeral ? "until restart" : "";
 }

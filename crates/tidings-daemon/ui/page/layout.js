@@ -1,21 +1,25 @@
-/** What stands around each screen: the menu, who sees this, and what is shown while the agent can't be heard. */
-
-import { noSeed } from "./single-node.js";
-import { address, pageOf } from "./routes.js";
-import { byName, nodes, services, worst } from "./cluster.js";
-import { h } from "./dom.js";
-import { button, field, plate, title } from "./components.js";
-import { factsOf } from "./facts.js";
-import { verdict } from "./verdict.js";
-import { brief, figure } from "./format.js";
-
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./cluster.js").Level} Level
+ * Renders what surrounds every screen: the menu, the agent and theme pickers, the token prompt, and the notices shown while the
+ * agent is unreachable.
  */
 
-/** The screens, and whether a phone has them behind "More". @type {[string, string, boolean][]} */
-const MENU = [
+import { compareByName, groupByService, listNodes, worstSeverity } from "./cluster.js";
+import { button, labelledInput, renderHeadline, severityBadge } from "./components.js";
+import { h } from "./dom.js";
+import { collectFacts } from "./facts.js";
+import { formatNumber, shortName } from "./format.js";
+import { memberPageUrl, routeUrl } from "./routes.js";
+import { findSilentSeeds } from "./single-node.js";
+import { computeVerdict } from "./verdict.js";
+
+/** @import { Severity } from "./cluster.js" */
+/** @import { App } from "./main.js" */
+
+/**
+ * Each entry is a screen, its label, and whether a phone shows it under "More".
+ * @type {[string, string, boolean][]}
+ */
+const MENU_ITEMS = [
   ["", "Overview", false],
   ["nodes", "Nodes", false],
   ["services", "Services", false],
@@ -24,66 +28,81 @@ const MENU = [
   ["trace", "Trace", true],
   ["messages", "Messages", true],
 ];
-/** The screens of one thing stand under those of all. @type {Record<string, string>} */
-const UNDER = { node: "nodes", service: "services" };
-/** How many other agents the list behind "seen by" names. */
-const PAGES = 12;
+/**
+ * Maps each detail screen to the list screen that the menu highlights for it.
+ * @type {Record<string, string>}
+ */
+const PARENT_SCREENS = { node: "nodes", service: "services" };
+/** The list behind "seen by" links to at most this many other agents. */
+const MAX_AGENT_LINKS = 12;
 
-const THEME = "tidings theme";
+const THEME_STORAGE_KEY = "tidings theme";
 const THEMES = ["system", "light", "dark"];
 
-/** Whether nothing is wrong, as far as the page knows. @param {App} app */
-const isWell = (app) => app.link.isOpen && app.state.isSynced && verdict(app).isWell;
+/**
+ * Returns whether the page is connected and knows of no problem.
+ * @param {App} app
+ */
+const isHealthy = (app) => app.connection.isOpen && app.state.isSynced && computeVerdict(app).isHealthy;
 
 /**
- * How many are wrong, by screen.
+ * Returns the number and the worst severity of the problems on each screen, for the badges in the menu.
  * @param {App} app
- * @returns {Record<string, {count: string, level: Level}>}
+ * @returns {Record<string, {label: string, severity: Severity}>}
  */
-function wrong(app) {
-  const all = nodes(app);
-  const of = (/** @type {{level: Level}[]} */ some) => ({
-    count: figure(some.filter((one) => one.level).length),
-    level: worst(some),
+function problemBadges(app) {
+  const nodes = listNodes(app);
+  const badgeFor = (/** @type {{severity: Severity}[]} */ items) => ({
+    label: formatNumber(items.filter((item) => item.severity).length),
+    severity: worstSeverity(items),
   });
-  const own = all.map((node) => ({
-    level: /** @type {Level} */ (node.state === "unreachable" ? "alarm" : node.state === "suspected" ? "warn" : ""),
+  const stateSeverities = nodes.map((node) => ({
+    severity: /** @type {Severity} */ (node.state === "unreachable" ? "alarm" : node.state === "suspected" ? "warn" : ""),
   }));
-  const late = all.map((node) => ({ level: /** @type {Level} */ (node.behind ? "warn" : "") }));
-  const isApart = noSeed(factsOf(app)) !== null;
-  return { nodes: isApart ? { count: "!", level: "alarm" } : of(own), services: of(services(app.services ?? [])), lag: of(late) };
+  const lagSeverities = nodes.map((node) => ({ severity: /** @type {Severity} */ (node.missingWrites ? "warn" : "") }));
+  const areSeedsSilent = findSilentSeeds(collectFacts(app)) !== null;
+  return {
+    nodes: areSeedsSilent ? { label: "!", severity: "alarm" } : badgeFor(stateSeverities),
+    services: badgeFor(groupByService(app.services ?? [])),
+    lag: badgeFor(lagSeverities),
+  };
 }
 
-/** @param {App} app */
-export function frame(app) {
-  const { route, link, self } = app;
-  // Without its agent, the page does not know what is wrong now.
-  const counts = app.state.isSynced && link.isOpen ? wrong(app) : {};
-  const here = UNDER[route.screen] ?? route.screen;
-  const item = (/** @type {string} */ screen, /** @type {string} */ name, /** @type {string | null} */ kind) => {
-    const { count = "", level = /** @type {Level} */ ("") } = counts[screen] ?? {};
+/**
+ * Renders the header with the menu and its popovers.
+ * @param {App} app
+ */
+export function renderHeader(app) {
+  const { route, connection, self } = app;
+  // While disconnected, the page does not know the current problems.
+  const badges = app.state.isSynced && connection.isOpen ? problemBadges(app) : {};
+  const currentScreen = PARENT_SCREENS[route.screen] ?? route.screen;
+  const menuLink = (/** @type {string} */ screen, /** @type {string} */ name, /** @type {string | null} */ className) => {
+    const { label = "", severity = /** @type {Severity} */ ("") } = badges[screen] ?? {};
     return h(
       "a",
-      { key: screen, class: kind, href: address(screen), "aria-current": screen === here ? "page" : null },
+      { key: screen, class: className, href: routeUrl(screen), "aria-current": screen === currentScreen ? "page" : null },
       name,
-      level ? plate(level, count) : null,
+      severity ? severityBadge(severity, label) : null,
     );
   };
   return [
     h(
       "header",
-      { key: "header", class: `theme-${localStorage.getItem(THEME) ?? "system"}` },
-      h("a", { class: "logo", href: "#/", "aria-label": "tidings" }, logo(isWell(app)), h("span", null, "tidings")),
+      { key: "header", class: `theme-${localStorage.getItem(THEME_STORAGE_KEY) ?? "system"}` },
+      h("a", { class: "logo", href: "#/", "aria-label": "tidings" }, renderLogo(isHealthy(app)), h("span", null, "tidings")),
       h(
         "nav",
         { "aria-label": "Screens" },
-        MENU.map(([screen, name, isRare]) => item(screen, name, isRare ? "rare" : null)),
+        MENU_ITEMS.map(([screen, name, isInMoreMenu]) => menuLink(screen, name, isInMoreMenu ? "in-more-menu" : null)),
         h(
           "button",
           {
             key: "more",
             type: "button",
-            class: MENU.some(([screen, , isRare]) => isRare && screen === here) ? "more here" : "more",
+            class: MENU_ITEMS.some(([screen, , isInMoreMenu]) => isInMoreMenu && screen === currentScreen)
+              ? "more current"
+              : "more",
             popovertarget: "more",
           },
           "More",
@@ -91,12 +110,12 @@ export function frame(app) {
       ),
       h(
         "p",
-        { class: "seen" },
-        link.isOpen ? "seen by" : "no answer from",
+        { class: "seen-by" },
+        connection.isOpen ? "seen by" : "no answer from",
         h(
           "button",
           { type: "button", class: "plain", popovertarget: "agents" },
-          brief(self, app.width < 1000 ? 14 : 24) || "the agent",
+          shortName(self, app.width < 1000 ? 14 : 24) || "the agent",
         ),
       ),
     ),
@@ -106,15 +125,20 @@ export function frame(app) {
       h(
         "ul",
         null,
-        MENU.filter(([, , isRare]) => isRare).map(([screen, name]) => h("li", null, item(screen, name, null))),
+        MENU_ITEMS.filter(([, , isInMoreMenu]) => isInMoreMenu).map(([screen, name]) =>
+          h("li", null, menuLink(screen, name, null)),
+        ),
       ),
     ),
-    h("div", { key: "agents", id: "agents", popover: "auto" }, pages(app), themes(app)),
+    h("div", { key: "agents", id: "agents", popover: "auto" }, renderAgentLinks(app), renderThemePicker(app)),
   ];
 }
 
-/** A ring, which is open while anything is wrong. @param {boolean} isClosed */
-const logo = (isClosed) =>
+/**
+ * Renders the logo, a ring that is open while there is a problem.
+ * @param {boolean} isClosed
+ */
+const renderLogo = (isClosed) =>
   h(
     "svg",
     { viewBox: "0 0 20 20", "aria-hidden": "true" },
@@ -122,120 +146,142 @@ const logo = (isClosed) =>
   );
 
 /**
- * The pages of other agents.
+ * Renders links to the current screen on the pages of other live agents.
  * @param {App} app
  */
-function pages({ members, self, route }) {
-  const others = [...members.values()].filter((one) => pageOf(one) && one.state === "live" && one.name !== self).sort(byName);
-  if (!others.length) return null;
-  const here = address(UNDER[route.screen] ?? route.screen, route.name, route.params);
+function renderAgentLinks({ members, self, route }) {
+  const otherAgents = [...members.values()]
+    .filter((member) => memberPageUrl(member) && member.state === "live" && member.name !== self)
+    .sort(compareByName);
+  if (!otherAgents.length) return null;
+  const currentRoute = routeUrl(PARENT_SCREENS[route.screen] ?? route.screen, route.name, route.params);
   return [
     h("h2", null, "See it by another agent"),
     h(
       "ul",
       null,
-      others.slice(0, PAGES).map((one) => h("li", { key: one.name }, h("a", { href: `${pageOf(one)}${here}` }, brief(one.name)))),
+      otherAgents
+        .slice(0, MAX_AGENT_LINKS)
+        .map((member) =>
+          h("li", { key: member.name }, h("a", { href: `${memberPageUrl(member)}${currentRoute}` }, shortName(member.name))),
+        ),
     ),
-    others.length > PAGES
-      ? h("p", { class: "soft" }, `and ${figure(others.length - PAGES)} more: each node's page has a link`)
+    otherAgents.length > MAX_AGENT_LINKS
+      ? h("p", { class: "muted" }, `and ${formatNumber(otherAgents.length - MAX_AGENT_LINKS)} more: each node's page has a link`)
       : null,
   ];
 }
 
-/** @param {App} app */
-function themes(app) {
-  const chosen = localStorage.getItem(THEME) ?? "system";
-  const choose = (/** @type {string} */ theme) => () => (localStorage.setItem(THEME, theme), app.redraw());
+/**
+ * Renders the buttons that select the colour theme.
+ * @param {App} app
+ */
+function renderThemePicker(app) {
+  const currentTheme = localStorage.getItem(THEME_STORAGE_KEY) ?? "system";
+  const themeSetter = (/** @type {string} */ theme) => () => {
+    localStorage.setItem(THEME_STORAGE_KEY, theme);
+    app.redraw();
+  };
   return [
     h("h2", null, "Theme"),
     h(
       "p",
       { class: "actions" },
-      THEMES.map((theme) => button(theme, choose(theme), { isChosen: theme === chosen })),
+      THEMES.map((theme) => button(theme, themeSetter(theme), { isSelected: theme === currentTheme })),
     ),
   ];
 }
 
-/** A question that is answered sooner than this is not mentioned, in milliseconds. */
-const QUICK = 300;
+/** The loading message appears only after this delay, so that it does not flash when the agent answers quickly. */
+const LOADING_DELAY_MS = 300;
 
 /**
- * What is shown until the agent has said how its cluster is.
+ * Renders the placeholder that is shown until the first snapshot has arrived from the agent.
  * @param {App} app
  */
-export function waiting(app) {
-  const { link, asksToken, now, opened, self } = app;
-  if (asksToken) return [title([asked(asksToken)]), tokenForm(app)];
-  if (link.failed)
+export function renderLoading(app) {
+  const { connection, tokenPrompt, now, openedAt, self } = app;
+  if (tokenPrompt) return [renderHeadline([tokenPromptText(tokenPrompt)]), renderTokenForm(app)];
+  if (connection.failedAttempts)
     return [
-      title([{ text: "No answer from the agent.", level: "alarm" }], "large"),
+      renderHeadline([{ text: "No answer from the agent.", severity: "alarm" }], "large"),
       h("p", null, "This page can't reach its agent, and tries again. If the agent was stopped, start it again."),
-      h("p", { class: "actions" }, button("Try now", app.reconnect, { isMain: true })),
+      h("p", { class: "actions" }, button("Try now", app.reconnect, { isPrimary: true })),
     ];
-  if (now - opened < QUICK) app.later(QUICK);
-  return title([now - opened < QUICK ? "" : `Asking ${brief(self) || "the agent"}.`]);
+  if (now - openedAt < LOADING_DELAY_MS) app.redrawAfter(LOADING_DELAY_MS);
+  return renderHeadline([now - openedAt < LOADING_DELAY_MS ? "" : `Asking ${shortName(self) || "the agent"}.`]);
 }
 
-/** @param {{isWrong: boolean}} asksToken */
-const asked = ({ isWrong }) => (isWrong ? "That is none of the agent's tokens." : "This agent asks for its token.");
+/**
+ * Returns the text of the token prompt, which depends on whether a token has been rejected.
+ * @param {{wasRejected: boolean}} tokenPrompt
+ */
+const tokenPromptText = ({ wasRejected }) =>
+  wasRejected ? "That is none of the agent's tokens." : "This agent asks for its token.";
 
 /**
- * Asks for the token while the rest of the page goes on.
+ * Renders the token prompt as a dialog that leaves the rest of the page usable.
  * @param {App} app
  */
-export function wanted(app) {
-  if (!app.asksToken) return null;
+export function renderTokenDialog(app) {
+  if (!app.tokenPrompt) return null;
   return h(
     "aside",
     { key: "token", class: "token", role: "dialog", "aria-label": "A token is needed" },
-    h("p", null, asked(app.asksToken)),
-    tokenForm(app),
+    h("p", null, tokenPromptText(app.tokenPrompt)),
+    renderTokenForm(app),
   );
 }
 
-/** @param {App} app */
-function tokenForm(app) {
-  const { asksToken } = app;
-  if (!asksToken) return null;
-  const memo = (app.memo.token ??= { text: "" });
-  const give = (/** @type {Event} */ event) => {
+/**
+ * Renders the form in which the user enters the API token.
+ * @param {App} app
+ */
+function renderTokenForm(app) {
+  const { tokenPrompt } = app;
+  if (!tokenPrompt) return null;
+  const uiState = (app.uiState.token ??= { text: "" });
+  const onSubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    const { text } = memo;
-    memo.text = "";
-    if (text) asksToken.give(text);
+    const { text } = uiState;
+    uiState.text = "";
+    if (text) tokenPrompt.submit(text);
   };
   return h(
     "form",
     {
       key: "token",
-      onsubmit: give,
-      onkeydown: (/** @type {KeyboardEvent} */ event) =>
-        void (event.key === "Escape" && app.state.isSynced && asksToken.give(null)),
+      onsubmit: onSubmit,
+      onkeydown: (/** @type {KeyboardEvent} */ event) => {
+        if (event.key === "Escape" && app.state.isSynced) tokenPrompt.submit(null);
+      },
     },
-    field("Token", {
+    labelledInput("Token", {
       type: "password",
       focus: true,
-      value: memo.text,
-      oninput: (/** @type {Event} */ event) => void (memo.text = /** @type {HTMLInputElement} */ (event.target).value),
+      value: uiState.text,
+      oninput: (/** @type {Event} */ event) => {
+        uiState.text = /** @type {HTMLInputElement} */ (event.target).value;
+      },
     }),
     h(
       "p",
       { class: "actions" },
       h("button", { class: "main" }, "Go on"),
-      app.state.isSynced ? button("Cancel", () => asksToken.give(null)) : null,
+      app.state.isSynced ? button("Cancel", () => tokenPrompt.submit(null)) : null,
     ),
-    h("p", { class: "soft" }, "It is kept for this tab alone."),
+    h("p", { class: "muted" }, "It is kept for this tab alone."),
   );
 }
 
 /**
- * Says that the page has lost its agent, above what was known before.
+ * Renders a banner saying that the connection to the agent is lost and the screen below it may be stale.
  * @param {App} app
  */
-export function outdated(app) {
+export function renderStaleBanner(app) {
   const {
-    headline: [{ text, level }],
-    say: [from],
-  } = verdict(app);
-  return h("p", { key: "outdated", class: "outdated", role: "status" }, plate(level, text), " ", from);
+    headline: [{ text, severity }],
+    details: [staleSince],
+  } = computeVerdict(app);
+  return h("p", { key: "outdated", class: "stale-banner", role: "status" }, severityBadge(severity, text), " ", staleSince);
 }

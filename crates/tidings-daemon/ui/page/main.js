@@ -1,103 +1,119 @@
-/** Starts the page: which screen is shown, what the agent is asked for it, and when it is drawn anew. */
+/**
+ * Starts the page. This module owns the `App` state, feeds it from the event stream and the poller, selects the screen from the
+ * URL, and schedules redraws.
+ */
 
-import { askToken, change } from "./auth.js";
-import { address, parse } from "./routes.js";
-import { questions } from "./endpoints.js";
-import { CLUSTER } from "./demo.js";
-import { draw, h } from "./dom.js";
-import { feeds } from "./poller.js";
-import { frame, outdated, waiting, wanted } from "./layout.js";
-import { connect, unopened } from "./connection.js";
-import { share } from "./tab-leader.js";
-import { begin, take } from "./store.js";
-import { verdict } from "./verdict.js";
-import { voice } from "./announcer.js";
-import { brief, compare } from "./format.js";
-import * as keys from "./screens/keys.js";
-import * as lag from "./screens/lag.js";
-import * as messages from "./screens/messages.js";
-import * as missing from "./screens/not-found.js";
-import * as node from "./screens/node.js";
-import * as nodes from "./screens/nodes.js";
-import * as overview from "./screens/overview.js";
-import * as service from "./screens/service.js";
-import * as services from "./screens/services.js";
-import * as trace from "./screens/trace.js";
+import { createAnnouncer } from "./announcer.js";
+import { promptForToken, sendMutation } from "./auth.js";
+import { connectToEvents, initialConnectionState } from "./connection.js";
+import { DEMO_CLUSTER_NAME } from "./demo.js";
+import { h, patchChildren } from "./dom.js";
+import { defineFeeds } from "./endpoints.js";
+import { detectCommonDomain, shortName } from "./format.js";
+import { renderHeader, renderLoading, renderStaleBanner, renderTokenDialog } from "./layout.js";
+import { createPoller } from "./poller.js";
+import { parseRoute, routeUrl } from "./routes.js";
+import { applyEvents, createStore } from "./store.js";
+import { createTabGroup } from "./tab-leader.js";
+import { computeVerdict } from "./verdict.js";
+import * as keysScreen from "./screens/keys.js";
+import * as lagScreen from "./screens/lag.js";
+import * as messagesScreen from "./screens/messages.js";
+import * as notFoundScreen from "./screens/not-found.js";
+import * as nodeScreen from "./screens/node.js";
+import * as nodesScreen from "./screens/nodes.js";
+import * as overviewScreen from "./screens/overview.js";
+import * as serviceScreen from "./screens/service.js";
+import * as servicesScreen from "./screens/services.js";
+import * as traceScreen from "./screens/trace.js";
 
 /**
- * @typedef {import("./endpoints.js").Past} Past
- *
- * @typedef App What the screens draw from.
- * @property {import("./store.js").State} state
- * @property {import("./connection.js").Link} link
- * @property {string} self the agent's own node
- * @property {number} now the agent's time
- * @property {number} ahead how far the agent's clock is before the browser's, in milliseconds
- * @property {number} opened when the page was opened, by the agent's clock
- * @property {number} interval of the rounds, in milliseconds
+ * @typedef App The state and actions that every screen renders from.
+ * @property {import("./store.js").StoreState} state
+ * @property {import("./connection.js").ConnectionState} connection
+ * @property {string} self the name of the agent's own node
+ * @property {number} now the current time by the agent's clock
+ * @property {number} clockOffset how far the agent's clock is ahead of the browser's, in milliseconds
+ * @property {number} openedAt when the page was opened, by the agent's clock
+ * @property {number} roundIntervalMs the estimated duration of a gossip round
  * @property {any} status
- * @property {import("./endpoints.js").Reading[]} readings of the last minute
+ * @property {import("./endpoints.js").TrafficSample[]} trafficSamples the samples of the last minute
  * @property {Map<string, import("./endpoints.js").Member>} members
  * @property {Map<string, import("./facts.js").Evidence>} evidence
- * @property {import("./endpoints.js").Sample[]} samples
- * @property {import("./views.js").Views | null | undefined} views `null` if the agent can't ask the nodes
- * @property {Map<number, Set<string>>} had which nodes have said that they have which write
- * @property {import("./endpoints.js").Past[] | null} history
+ * @property {import("./endpoints.js").EvidenceSample[]} evidenceSamples
+ * @property {import("./views.js").ClusterViews | null | undefined} views `null` if the agent cannot query the other nodes
+ * @property {Map<number, Set<string>>} confirmedWrites the nodes that have confirmed each write batch, by batch id
+ * @property {import("./endpoints.js").HistoryEntry[] | null} history
  * @property {import("./endpoints.js").Topic[] | null} topics
  * @property {import("./endpoints.js").Instance[] | null} services
- * @property {import("./endpoints.js").Instance[] | null} checks the instances of the service that fails, with their checks
- * @property {import("./endpoints.js").Timeline | null | undefined} timeline `null` if the agent has none
+ * @property {import("./endpoints.js").Instance[] | null} checks the instances of the failing or displayed service, with their checks
+ * @property {import("./endpoints.js").Timeline | null | undefined} timeline `null` if the agent keeps no timeline
  * @property {import("./exchanges.js").Exchange[] | null} exchanges
- * @property {import("./demo.js").Demo | null} demo what the page of `tidings demo` shows beside that of an agent
+ * @property {import("./demo.js").DemoState | null} demo `null` unless the page is served by `tidings demo`
  * @property {import("./routes.js").Route} route
  * @property {number} width
  * @property {number} height
- * @property {boolean} isCalm whether little should move
- * @property {Record<string, any>} memo what the screens keep for themselves
- * @property {{isWrong: boolean, give: (text: string | null) => void} | null} asksToken
+ * @property {boolean} prefersReducedMotion whether animations should be skipped
+ * @property {Record<string, any>} uiState the state that screens and components keep between frames
+ * @property {{wasRejected: boolean, submit: (text: string | null) => void} | null} tokenPrompt
  * @property {() => void} redraw
- * @property {(params: Record<string, string>) => void} refine changes parameters of the address; an empty one is taken out
- * @property {(ms: number) => void} later draws again after a while
- * @property {(name: string) => void} hurry asks for something at once
+ * @property {(params: Record<string, string>) => void} setRouteParams updates parameters in the URL; an empty value removes its
+ *   parameter
+ * @property {(ms: number) => void} redrawAfter schedules a redraw after a delay
+ * @property {(name: string) => void} refreshFeed polls a feed immediately
  * @property {() => void} reconnect
- * @property {(method: string, path: string, body?: BodyInit, headers?: Record<string, string>) => Promise<any>} change
+ * @property {(method: string, path: string, body?: BodyInit, headers?: Record<string, string>) => Promise<any>} mutate
  *
- * @typedef Screen
- * @property {(app: App) => string[]} needs what it asks the agent for, beside the events
- * @property {(app: App) => import("./dom.js").Part} show
- * @property {(app: App) => void} [leave] ends what goes on for it
+ * @typedef Screen The exports of a module in `screens/`.
+ * @property {(app: App) => string[]} requiredFeeds returns the feeds to poll while the screen is shown
+ * @property {(app: App) => import("./dom.js").Content} render
+ * @property {(app: App) => void} [onLeave] stops the screen's background activity
  */
 
 /** @type {Record<string, Screen>} */
-const SCREENS = { "": overview, nodes, node, services, service, keys, lag, trace, messages, missing };
-/** The screens of one thing, by those of all. @type {Record<string, string>} */
-const OF_ONE = { nodes: "node", services: "service" };
+const SCREENS = {
+  "": overviewScreen,
+  nodes: nodesScreen,
+  node: nodeScreen,
+  services: servicesScreen,
+  service: serviceScreen,
+  keys: keysScreen,
+  lag: lagScreen,
+  trace: traceScreen,
+  messages: messagesScreen,
+  missing: notFoundScreen,
+};
+/**
+ * Maps each list screen to the screen that shows one of its items.
+ * @type {Record<string, string>}
+ */
+const DETAIL_SCREENS = { nodes: "node", services: "service" };
 
-const still = matchMedia("(prefers-reduced-motion: reduce)");
-const say = voice();
-/** Writes that come within this time are drawn at once, in milliseconds. */
-const TOGETHER = 100;
-let isPlanned = false;
-/** When the page was drawn last, and how long that took, in milliseconds. */
-let drawn = { at: 0, took: 0 };
-let shown = "";
+const reducedMotionQuery = matchMedia("(prefers-reduced-motion: reduce)");
+const announce = createAnnouncer();
+/** Writes that arrive within this time share one redraw. */
+const WRITE_REDRAW_DELAY_MS = 100;
+let isRedrawScheduled = false;
+/** Records when the last frame was drawn and how long that took, in milliseconds. */
+let lastFrame = { endedAt: 0, durationMs: 0 };
+let currentScreen = "";
 
 /** @type {App} */
 const app = {
-  state: begin(),
-  link: unopened(),
+  state: createStore(),
+  connection: initialConnectionState(),
   self: "",
   now: Date.now(),
-  ahead: 0,
-  opened: Date.now(),
-  interval: 1000,
+  clockOffset: 0,
+  openedAt: Date.now(),
+  roundIntervalMs: 1000,
   status: null,
-  readings: [],
+  trafficSamples: [],
   members: new Map(),
   evidence: new Map(),
-  samples: [],
+  evidenceSamples: [],
   views: undefined,
-  had: new Map(),
+  confirmedWrites: new Map(),
   history: null,
   topics: null,
   services: null,
@@ -108,173 +124,201 @@ const app = {
   route: { screen: "", name: "", params: {} },
   width: innerWidth,
   height: innerHeight,
-  isCalm: still.matches,
-  memo: {},
-  asksToken: null,
+  prefersReducedMotion: reducedMotionQuery.matches,
+  uiState: {},
+  tokenPrompt: null,
   redraw,
-  refine,
-  later: (ms) => void setTimeout(redraw, ms),
-  hurry: (name) => asking.hurry(name),
-  reconnect: () => tabs.hurry(),
-  change: (...what) => change(app, ...what),
+  setRouteParams,
+  redrawAfter: (ms) => void setTimeout(redraw, ms),
+  refreshFeed: (name) => poller.refresh(name),
+  reconnect: () => tabGroup.retryNow(),
+  mutate: (...args) => sendMutation(app, ...args),
 };
 
-const asking = feeds(questions(app), {
-  done: redraw,
-  refused: (refusal) => void (refusal.status === 401 && askToken(app, refusal)),
-  date(date) {
-    // The header has whole seconds. A proxy may have taken it away.
-    const far = date + 500 - Date.now();
-    app.ahead = Math.abs(far) >= 2_000 ? far : 0;
+const poller = createPoller(defineFeeds(app), {
+  onUpdate: redraw,
+  onError: (error) => {
+    if (error.status === 401) promptForToken(app, error);
+  },
+  onServerDate(date) {
+    // The `Date` header has a resolution of one second, and a proxy may have removed it.
+    const offsetMs = date + 500 - Date.now();
+    app.clockOffset = Math.abs(offsetMs) >= 2_000 ? offsetMs : 0;
   },
 });
 
-/** The part of this tab in reading the events. */
-const tabs = share("tidings", {
-  read: () => {
-    const connection = connect(app.link, {
-      id: () => app.state.id,
-      take(messages) {
+/** The tabs of one browser share a single connection to the event stream through this object. */
+const tabGroup = createTabGroup("tidings", {
+  startStreaming: () => {
+    const eventStream = connectToEvents(app.connection, {
+      lastEventId: () => app.state.lastEventId,
+      onMessages(messages) {
         const events = messages.flatMap(({ data }) => (data ? [JSON.parse(data)] : []));
-        const news = { events, id: messages[messages.length - 1].id, link: app.link };
-        hear(news);
-        tabs.tell(news);
+        const update = { events, id: messages[messages.length - 1].id, connection: app.connection };
+        onStreamUpdate(update);
+        tabGroup.broadcast(update);
       },
-      changed: () => (redraw(), tabs.tell({ events: [], id: app.state.id, link: app.link })),
-      refused: (refusal) => askToken(app, refusal),
+      onStateChange: () => {
+        redraw();
+        tabGroup.broadcast({ events: [], id: app.state.lastEventId, connection: app.connection });
+      },
+      onUnauthorised: (error) => promptForToken(app, error),
     });
-    hurryLink = connection.hurry;
-    return connection.end;
+    retryConnection = eventStream.retryNow;
+    return eventStream.close;
   },
-  state: () => ({ state: app.state, link: app.link }),
-  load({ state, link }) {
+  exportState: () => ({ state: app.state, connection: app.connection }),
+  importState({ state, connection }) {
     app.state = state;
-    Object.assign(app.link, link);
+    Object.assign(app.connection, connection);
     redraw();
   },
-  take: hear,
-  hurry: () => hurryLink(),
+  onUpdate: onStreamUpdate,
+  retryNow: () => retryConnection(),
 });
-let hurryLink = () => {};
+let retryConnection = () => {};
 
-/** @param {{events: import("./store.js").Event[], id: string, link: import("./connection.js").Link}} news */
-function hear({ events, id, link }) {
-  const wasOpen = app.memo.wasOpen;
-  Object.assign(app.link, link);
-  app.memo.wasOpen = link.isOpen;
-  // After a restart the agent may be another release.
-  if (link.isOpen && !wasOpen) asking.forget();
-  take(app.state, events);
-  app.state.id = id;
-  if (!events.length && link.isOpen === wasOpen) return;
-  const isOfNodes = events.some((event) => event.key === undefined);
-  if (isOfNodes) for (const name of ["members", "services", "timeline"]) asking.hurry(name);
-  if (events.some((event) => event.key !== undefined)) askWhoHasIt();
-  // Many writes are drawn together.
-  if (isOfNodes || !events.length) redraw();
-  else drawsWrites ??= setTimeout(() => ((drawsWrites = undefined), redraw()), TOGETHER);
+/**
+ * Applies events and the connection state, whether this tab read them or the leader tab forwarded them.
+ * @param {{events: import("./store.js").ClusterEvent[], id: string, connection: import("./connection.js").ConnectionState}} update
+ */
+function onStreamUpdate({ events, id, connection }) {
+  const wasOpen = app.uiState.wasOpen;
+  Object.assign(app.connection, connection);
+  app.uiState.wasOpen = connection.isOpen;
+  // After a restart, the agent may be running another release.
+  if (connection.isOpen && !wasOpen) poller.resetUnsupported();
+  applyEvents(app.state, events);
+  app.state.lastEventId = id;
+  if (!events.length && connection.isOpen === wasOpen) return;
+  const hasNodeEvents = events.some((event) => event.key === undefined);
+  if (hasNodeEvents) for (const name of ["members", "services", "timeline"]) poller.refresh(name);
+  if (events.some((event) => event.key !== undefined)) scheduleViewsPoll();
+  // Redraws for writes are batched, because writes can be frequent.
+  if (hasNodeEvents || !events.length) redraw();
+  else
+    writeRedrawTimer ??= setTimeout(() => {
+      writeRedrawTimer = undefined;
+      redraw();
+    }, WRITE_REDRAW_DELAY_MS);
 }
 /** @type {ReturnType<typeof setTimeout> | undefined} */
-let drawsWrites;
+let writeRedrawTimer;
 
-/** When the nodes are asked for the next time because of a write. */
-let asksAt = 0;
+/** This is the time of the next poll of the views that a write has triggered. */
+let nextViewsPollAt = 0;
 
-/** Has the nodes asked soon after a write: most have it within a moment. That is done once a second at most. */
-function askWhoHasIt() {
+/** Polls the nodes' views shortly after a write, when most nodes will have it. Such polls happen at most once per second. */
+function scheduleViewsPoll() {
   const now = Date.now();
-  if (asksAt > now || app.state.scene.nodes.size > 140) return;
-  asksAt = Math.max(now + 150, asksAt + 1_000);
-  setTimeout(() => asking.hurry("views"), asksAt - now);
+  if (nextViewsPollAt > now || app.state.snapshot.nodes.size > 140) return;
+  nextViewsPollAt = Math.max(now + 150, nextViewsPollAt + 1_000);
+  setTimeout(() => poller.refresh("views"), nextViewsPollAt - now);
 }
 
-/** Which screen the address names. */
-function route() {
-  const { screen, name, params } = parse(location.hash);
-  const found = name && screen in OF_ONE ? OF_ONE[screen] : screen in SCREENS ? screen : "missing";
-  const isSame = app.route.screen === found && app.route.name === name;
-  app.route = { screen: found, name, params };
-  if (isSame) return;
-  SCREENS[shown]?.leave?.(app);
-  shown = found;
-  Object.assign(app, { samples: [], history: null });
+/** Selects the screen that the URL names, and resets the per-screen state if the screen has changed. */
+function applyRoute() {
+  const { screen, name, params } = parseRoute(location.hash);
+  const screenName = name && screen in DETAIL_SCREENS ? DETAIL_SCREENS[screen] : screen in SCREENS ? screen : "missing";
+  const isSameScreen = app.route.screen === screenName && app.route.name === name;
+  app.route = { screen: screenName, name, params };
+  if (isSameScreen) return;
+  SCREENS[currentScreen]?.onLeave?.(app);
+  currentScreen = screenName;
+  Object.assign(app, { evidenceSamples: [], history: null });
   scrollTo(0, 0);
 }
 
-/** @type {App["refine"]} */
-function refine(params) {
-  const { screen, name } = parse(location.hash);
-  history.replaceState(null, "", address(screen, name, { ...app.route.params, ...params }));
-  route();
+/** @type {App["setRouteParams"]} */
+function setRouteParams(params) {
+  const { screen, name } = parseRoute(location.hash);
+  history.replaceState(null, "", routeUrl(screen, name, { ...app.route.params, ...params }));
+  applyRoute();
   redraw();
 }
 
-/** Draws soon. What takes long to draw is drawn less often, so that most of the time is left for the user. */
+/** Schedules a redraw. Slow frames are drawn less often, which leaves most of the time for handling user input. */
 function redraw() {
-  if (isPlanned || document.hidden) return;
-  isPlanned = true;
-  const wait = drawn.at + drawn.took * 3 - performance.now();
-  if (wait > 20) setTimeout(() => requestAnimationFrame(show), wait);
-  else requestAnimationFrame(show);
+  if (isRedrawScheduled || document.hidden) return;
+  isRedrawScheduled = true;
+  const delayMs = lastFrame.endedAt + lastFrame.durationMs * 3 - performance.now();
+  if (delayMs > 20) setTimeout(() => requestAnimationFrame(renderTimedFrame), delayMs);
+  else requestAnimationFrame(renderTimedFrame);
 }
 
-function show() {
-  const begun = performance.now();
-  isPlanned = false;
-  paint();
+/** Renders the page, and records how long that took so that `redraw` can pace later frames. */
+function renderTimedFrame() {
+  const startedAt = performance.now();
+  isRedrawScheduled = false;
+  renderPage();
   const now = performance.now();
-  drawn = { at: now, took: now - begun };
+  lastFrame = { endedAt: now, durationMs: now - startedAt };
 }
 
-/** Draws the screen that the address names, and asks for what it needs. */
-function paint() {
-  app.now = Date.now() + app.ahead;
+/** Renders the current screen, and starts polling the feeds that it needs. */
+function renderPage() {
+  app.now = Date.now() + app.clockOffset;
   app.self = app.state.self || app.status?.name || "";
-  compare([...app.state.scene.nodes.keys()]);
+  detectCommonDomain([...app.state.snapshot.nodes.keys()]);
   const screen = SCREENS[app.route.screen];
-  const isKnown = app.state.isSynced;
-  const name = isKnown ? app.route.screen || "overview" : "waiting";
-  const isOld = !app.link.isOpen && app.link.failed > 0;
+  const isSynced = app.state.isSynced;
+  const className = isSynced ? app.route.screen || "overview" : "waiting";
+  const isStale = !app.connection.isOpen && app.connection.failedAttempts > 0;
   const main = h(
     "main",
-    { key: "main", class: isOld ? `${name} old` : name },
-    isKnown ? [isOld && app.route.screen ? outdated(app) : null, screen.show(app)] : waiting(app),
+    { key: "main", class: isStale ? `${className} stale` : className },
+    isSynced ? [isStale && app.route.screen ? renderStaleBanner(app) : null, screen.render(app)] : renderLoading(app),
   );
-  const spoken = h("p", { key: "spoken", class: "spoken", role: "status" }, app.memo.spoken ?? "");
-  draw(document.body, [frame(app), main, isKnown ? wanted(app) : null, spoken]);
-  const headline = say(document.querySelector("h1")?.textContent?.trim() ?? "", performance.now());
-  if (headline !== app.memo.spoken) (Object.assign(app.memo, { spoken: headline }), redraw());
-  const wrong = isKnown ? verdict(app).short : "";
-  document.title = [wrong || brief(app.self), "tidings"].filter(Boolean).join(", ");
-  const icon = new URL(wrong ? "icon-open.svg" : "icon.svg", import.meta.url).href;
-  const link = /** @type {HTMLLinkElement} */ (document.querySelector("link[rel=icon]"));
-  if (link.href !== icon) link.href = icon;
-  // The menu depends on whether this agent can ask the others.
-  const views = app.views === undefined ? ["views"] : [];
-  const demo = app.status?.cluster === CLUSTER ? ["demo"] : [];
-  asking.want(
-    isKnown && app.link.isOpen ? ["status", "members", "services", "timeline", ...views, ...demo, ...screen.needs(app)] : [],
+  const liveRegion = h("p", { key: "spoken", class: "sr-only", role: "status" }, app.uiState.announcedHeadline ?? "");
+  patchChildren(document.body, [renderHeader(app), main, isSynced ? renderTokenDialog(app) : null, liveRegion]);
+  const headline = announce(document.querySelector("h1")?.textContent?.trim() ?? "", performance.now());
+  if (headline !== app.uiState.announcedHeadline) {
+    app.uiState.announcedHeadline = headline;
+    redraw();
+  }
+  const problemTitle = isSynced ? computeVerdict(app).tabTitle : "";
+  document.title = [problemTitle || shortName(app.self), "tidings"].filter(Boolean).join(", ");
+  const iconUrl = new URL(problemTitle ? "icon-open.svg" : "icon.svg", import.meta.url).href;
+  const iconLink = /** @type {HTMLLinkElement} */ (document.querySelector("link[rel=icon]"));
+  if (iconLink.href !== iconUrl) iconLink.href = iconUrl;
+  // The views are polled once on every screen, because the menu depends on whether this agent can query the other nodes.
+  const viewsFeed = app.views === undefined ? ["views"] : [];
+  const demoFeed = app.status?.cluster === DEMO_CLUSTER_NAME ? ["demo"] : [];
+  poller.setActiveFeeds(
+    isSynced && app.connection.isOpen
+      ? ["status", "members", "services", "timeline", ...viewsFeed, ...demoFeed, ...screen.requiredFeeds(app)]
+      : [],
   );
 }
 
-function look() {
+/** Stops all requests while the tab is hidden, and resumes them when it becomes visible. */
+function onVisibilityChange() {
   if (document.hidden) {
-    tabs.go();
-    asking.want([]);
-    SCREENS[app.route.screen].leave?.(app);
+    tabGroup.leave();
+    poller.setActiveFeeds([]);
+    SCREENS[app.route.screen].onLeave?.(app);
   } else {
-    tabs.come();
+    tabGroup.join();
     redraw();
   }
 }
 
-addEventListener("hashchange", () => (route(), redraw()));
-addEventListener("resize", () => (Object.assign(app, { width: innerWidth, height: innerHeight }), redraw()));
-addEventListener("pagehide", () => tabs.go());
-addEventListener("pageshow", look);
-document.addEventListener("visibilitychange", look);
-still.addEventListener("change", () => (Object.assign(app, { isCalm: still.matches }), redraw()));
-// Times that have passed are told anew. What is the same stays as it is, and nothing is painted.
+addEventListener("hashchange", () => {
+  applyRoute();
+  redraw();
+});
+addEventListener("resize", () => {
+  Object.assign(app, { width: innerWidth, height: innerHeight });
+  redraw();
+});
+addEventListener("pagehide", () => tabGroup.leave());
+addEventListener("pageshow", onVisibilityChange);
+document.addEventListener("visibilitychange", onVisibilityChange);
+reducedMotionQuery.addEventListener("change", () => {
+  app.prefersReducedMotion = reducedMotionQuery.matches;
+  redraw();
+});
+// Redrawing every second keeps relative times current. Unchanged elements are not touched, so this is cheap.
 setInterval(redraw, 1_000);
-route();
-look();
+applyRoute();
+onVisibilityChange();

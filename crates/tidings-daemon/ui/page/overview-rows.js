@@ -1,157 +1,197 @@
-/** The rows of the last hour on Overview: zones, services, and the seeds of a node that is alone. */
+/** Builds the rows of the Overview's timeline chart: zones, services, and the seeds of a node that is alone. */
 
-import { address } from "./routes.js";
-import { ATTEMPTS } from "./single-node.js";
-import { nodes, services, worst, zones } from "./cluster.js";
-import { judgeInstances, judgeNodes, lineOf, ofInstance, ofNode } from "./timeline.js";
-import { brief, count, figure, span } from "./format.js";
+import { groupByService, groupByZone, listNodes, worstSeverity } from "./cluster.js";
+import { formatDuration, formatNumber, pluralise, shortName } from "./format.js";
+import { routeUrl } from "./routes.js";
+import { SILENT_SEED_ATTEMPTS } from "./single-node.js";
+import { buildTrack, instanceHistory, nodeHistory, summariseInstances, summariseNodes } from "./timeline.js";
+
+/** @import { App } from "./main.js" */
+/** @import { ChartRow, ChartSection } from "./timeline-chart.js" */
+/** @import { SubjectHistory, TimeWindow } from "./timeline.js" */
 
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./timeline.js").Hour} Hour
- * @typedef {import("./timeline.js").Part} Part
- * @typedef {import("./timeline-chart.js").Row} Row
- * @typedef {import("./timeline-chart.js").Section} Section
- *
- * @typedef Group What has a row, if there is room for it.
+ * @typedef RowGroup A zone, service or node that gets its own row if there is space.
  * @property {string} name
- * @property {import("./cluster.js").Level} level
- * @property {Part[]} parts
- * @property {number} live
+ * @property {import("./cluster.js").Severity} severity
+ * @property {SubjectHistory[]} histories
+ * @property {number} liveCount
  * @property {boolean} isChecked
- * @property {string} [note] what is wrong, though none is unreachable
- * @property {number} [suspected] how many of the `live` nodes are suspected
- * @property {string} to
+ * @property {string} [note] describes a problem other than unreachability
+ * @property {number} [suspectedCount] how many of the live nodes are suspected
+ * @property {string} href
  */
 
-/** How many rows a section has at most. */
-const ROWS = 4;
+/** A section has at most this many rows. */
+const MAX_ROWS_PER_SECTION = 4;
 
-/** @param {App} app @param {Hour} hour @returns {Section[]} */
-export function sections(app, hour) {
-  const all = nodes(app);
-  const present = all.filter((node) => node.state !== "departed");
-  if (present.length < 2) return [{ name: "Nodes", rows: present.map((node) => lone(app, hour, node)) }, ...seeds(app, hour)];
-  const byNode = new Map(all.map((node) => [node.name, node]));
-  const groups = services(app.services ?? []).map((group) => ({
-    ...group,
-    parts: group.instances.map((one) => ofInstance(hour, one, byNode.get(one.node))),
-    to: address("services", group.name),
+/**
+ * Returns the sections of the Overview's timeline chart.
+ * @param {App} app
+ * @param {TimeWindow} timeWindow
+ * @returns {ChartSection[]}
+ */
+export function overviewSections(app, timeWindow) {
+  const nodes = listNodes(app);
+  const presentNodes = nodes.filter((node) => node.state !== "departed");
+  if (presentNodes.length < 2)
+    return [
+      { name: "Nodes", rows: presentNodes.map((node) => singleNodeRow(app, timeWindow, node)) },
+      ...seedSections(app, timeWindow),
+    ];
+  const nodeByName = new Map(nodes.map((node) => [node.name, node]));
+  const serviceGroups = groupByService(app.services ?? []).map((service) => ({
+    ...service,
+    histories: service.instances.map((instance) => instanceHistory(timeWindow, instance, nodeByName.get(instance.node))),
+    href: routeUrl("services", service.name),
   }));
-  const places = zones(all).map((zone) => ({
+  const zoneGroups = groupByZone(nodes).map((zone) => ({
     ...zone,
     name: zone.name || "no zone",
     isChecked: true,
-    note: noteOf(zone.nodes),
-    suspected: countSuspected(zone.nodes),
-    parts: zone.nodes.map((node) => ofNode(hour, node)),
-    to: address("nodes", "", { find: zone.name }),
+    note: describeWarnings(zone.nodes),
+    suspectedCount: countSuspected(zone.nodes),
+    histories: zone.nodes.map((node) => nodeHistory(timeWindow, node)),
+    href: routeUrl("nodes", "", { find: zone.name }),
   }));
-  // Of a few nodes without zones, each has a row.
-  const isPlain = places.length === 1 && places[0].name === "no zone";
-  const single = present.map((node) => ({
-    name: brief(node.name),
-    level: node.level,
-    parts: [ofNode(hour, node)],
-    live: node.state === "unreachable" ? 0 : 1,
+  // In a small cluster without zones, each node gets its own row.
+  const hasNoZones = zoneGroups.length === 1 && zoneGroups[0].name === "no zone";
+  const singleNodeGroups = presentNodes.map((node) => ({
+    name: shortName(node.name),
+    severity: node.severity,
+    histories: [nodeHistory(timeWindow, node)],
+    liveCount: node.state === "unreachable" ? 0 : 1,
     isChecked: true,
-    note: noteOf([node]),
-    to: address("nodes", node.name),
+    note: describeWarnings([node]),
+    href: routeUrl("nodes", node.name),
   }));
-  const left = all.filter((node) => node.state === "departed").map((node) => ofNode(hour, node));
-  const where = isPlain ? (present.length <= ROWS ? single : [{ ...places[0], name: "all", to: "#/nodes" }]) : places;
-  where[where.length - 1].parts.push(...left.filter(({ steps }) => steps.length > 1));
+  const departedHistories = nodes.filter((node) => node.state === "departed").map((node) => nodeHistory(timeWindow, node));
+  const nodeGroups = hasNoZones
+    ? presentNodes.length <= MAX_ROWS_PER_SECTION
+      ? singleNodeGroups
+      : [{ ...zoneGroups[0], name: "all", href: "#/nodes" }]
+    : zoneGroups;
+  nodeGroups[nodeGroups.length - 1].histories.push(...departedHistories.filter(({ steps }) => steps.length > 1));
   return [
-    { name: "Nodes", rows: rows(hour, where, judgeNodes, "#/nodes") },
-    ...(groups.length ? [{ name: "Services", rows: rows(hour, groups, judgeInstances, "#/services") }] : []),
+    { name: "Nodes", rows: groupRows(timeWindow, nodeGroups, summariseNodes, "#/nodes") },
+    ...(serviceGroups.length
+      ? [{ name: "Services", rows: groupRows(timeWindow, serviceGroups, summariseInstances, "#/services") }]
+      : []),
   ];
 }
 
 /**
- * Groups as rows: those with something to show have one each, and the others share one.
- * @param {Hour} hour
- * @param {Group[]} groups
- * @param {typeof judgeNodes} judge
- * @param {string} to where all are
- * @returns {Row[]}
+ * Turns groups into rows. If there are too many, groups with problems or events get their own rows and the rest share one.
+ * @param {TimeWindow} timeWindow
+ * @param {RowGroup[]} groups
+ * @param {typeof summariseNodes} summarise
+ * @param {string} href the link target of a shared row
+ * @returns {ChartRow[]}
  */
-function rows(hour, groups, judge, to) {
-  const own = groups.map((group) => ({ ...group, line: lineOf(hour, group.parts, judge) }));
-  if (own.length <= ROWS) return own.map((one) => row(one));
-  const busy = own.filter((one) => one.level || one.line.blocks.length || one.line.marks.length);
-  const calm = own.filter((one) => !busy.includes(one));
-  const room = calm.length ? ROWS - 1 : ROWS;
-  const shown = busy.length > room ? busy.slice(0, room - 1) : busy;
-  const share = (/** @type {typeof own} */ some) => {
-    if (some.length < 2) return some.map((one) => row(one));
-    const parts = some.flatMap((one) => one.parts);
-    const live = some.reduce((all, one) => all + one.live, 0);
-    const suspected = some.reduce((all, one) => all + (one.suspected ?? 0), 0);
+function groupRows(timeWindow, groups, summarise, href) {
+  const trackedGroups = groups.map((group) => ({ ...group, track: buildTrack(timeWindow, group.histories, summarise) }));
+  if (trackedGroups.length <= MAX_ROWS_PER_SECTION) return trackedGroups.map((group) => groupRow(group));
+  const eventfulGroups = trackedGroups.filter((group) => group.severity || group.track.blocks.length || group.track.marks.length);
+  const quietGroups = trackedGroups.filter((group) => !eventfulGroups.includes(group));
+  const availableRows = quietGroups.length ? MAX_ROWS_PER_SECTION - 1 : MAX_ROWS_PER_SECTION;
+  const shownGroups = eventfulGroups.length > availableRows ? eventfulGroups.slice(0, availableRows - 1) : eventfulGroups;
+  const mergeIntoRow = (/** @type {typeof trackedGroups} */ mergedGroups) => {
+    if (mergedGroups.length < 2) return mergedGroups.map((group) => groupRow(group));
+    const histories = mergedGroups.flatMap((group) => group.histories);
+    const liveCount = mergedGroups.reduce((sum, group) => sum + group.liveCount, 0);
+    const suspectedCount = mergedGroups.reduce((sum, group) => sum + (group.suspectedCount ?? 0), 0);
     return [
-      row({
-        name: `${figure(some.length)} more`,
-        level: worst(some),
-        parts,
-        live,
-        suspected,
+      groupRow({
+        name: `${formatNumber(mergedGroups.length)} more`,
+        severity: worstSeverity(mergedGroups),
+        histories,
+        liveCount,
+        suspectedCount,
         isChecked: true,
-        to,
-        line: lineOf(hour, parts, judge),
+        href,
+        track: buildTrack(timeWindow, histories, summarise),
       }),
     ];
   };
-  return [...shown.map((one) => row(one)), ...share(busy.slice(shown.length)), ...share(calm)];
+  return [
+    ...shownGroups.map((group) => groupRow(group)),
+    ...mergeIntoRow(eventfulGroups.slice(shownGroups.length)),
+    ...mergeIntoRow(quietGroups),
+  ];
 }
 
-/** @param {import("./cluster.js").Node[]} nodes */
+/**
+ * Returns how many of the nodes are suspected.
+ * @param {import("./cluster.js").ClusterNode[]} nodes
+ */
 const countSuspected = (nodes) => nodes.filter((node) => node.state === "suspected").length;
 
-/** What is wrong with nodes that are live. @param {import("./cluster.js").Node[]} nodes */
-function noteOf(nodes) {
-  const [suspected, late] = [countSuspected(nodes), nodes.filter((node) => node.behind).length];
-  return suspected ? `${figure(suspected)} suspected` : late ? `${figure(late)} behind` : undefined;
+/**
+ * Returns how many of the nodes are suspected or else behind, as text, or `undefined` if none are.
+ * @param {import("./cluster.js").ClusterNode[]} nodes
+ */
+function describeWarnings(nodes) {
+  const suspectedCount = countSuspected(nodes);
+  const laggingCount = nodes.filter((node) => node.missingWrites).length;
+  return suspectedCount
+    ? `${formatNumber(suspectedCount)} suspected`
+    : laggingCount
+      ? `${formatNumber(laggingCount)} behind`
+      : undefined;
 }
 
-/** @param {Group & {line: import("./timeline.js").Line}} group @returns {Row} */
-function row({ name, level, parts, live, suspected = 0, isChecked, note, to, line }) {
-  const present = parts.filter(({ steps }) => steps[steps.length - 1].how !== "absent").length;
-  const said =
-    !isChecked && live === present
-      ? count(present, "instance")
-      : live === present && note
-        ? note
-        : `${figure(live - suspected)} of ${figure(present)} live`;
-  return { name, level, state: level || (isChecked ? "live" : "unchecked"), count: said, to, line };
+/**
+ * Returns the chart row of a group, with a status such as "2 of 3 live".
+ * @param {RowGroup & {track: import("./timeline.js").Track}} group
+ * @returns {ChartRow}
+ */
+function groupRow({ name, severity, histories, liveCount, suspectedCount = 0, isChecked, note, href, track }) {
+  const presentCount = histories.filter(({ steps }) => steps[steps.length - 1].condition !== "absent").length;
+  let statusText = `${formatNumber(liveCount - suspectedCount)} of ${formatNumber(presentCount)} live`;
+  if (liveCount === presentCount && !isChecked) statusText = pluralise(presentCount, "instance");
+  else if (liveCount === presentCount && note) statusText = note;
+  return { name, severity, state: severity || (isChecked ? "live" : "unchecked"), statusText, href, track };
 }
 
-/** @param {App} app @param {Hour} hour @param {import("./cluster.js").Node} node @returns {Row} */
-function lone(app, hour, node) {
-  const began = Date.parse(app.timeline?.began ?? "") || null;
-  const line = lineOf(hour, [ofNode(hour, node)], judgeNodes);
+/**
+ * Returns the chart row of a node that is alone.
+ * @param {App} app
+ * @param {TimeWindow} timeWindow
+ * @param {import("./cluster.js").ClusterNode} node
+ * @returns {ChartRow}
+ */
+function singleNodeRow(app, timeWindow, node) {
+  const startedAt = Date.parse(app.timeline?.began ?? "") || null;
+  const track = buildTrack(timeWindow, [nodeHistory(timeWindow, node)], summariseNodes);
   return {
-    name: brief(node.name),
-    level: "",
+    name: shortName(node.name),
+    severity: "",
     state: "live",
-    count: began === null ? "live" : `live for ${span(app.now - began)}`,
-    to: address("nodes", node.name),
-    line,
+    statusText: startedAt === null ? "live" : `live for ${formatDuration(app.now - startedAt)}`,
+    href: routeUrl("nodes", node.name),
+    track,
   };
 }
 
-/** @param {App} app @param {Hour} hour @returns {Section[]} */
-function seeds({ status }, hour) {
-  const all = /** @type {import("./endpoints.js").Seed[]} */ (status?.seeds ?? []);
-  const rows = all.slice(0, ROWS).map(({ address: name, attempts, answered_at: at }) => {
-    const answered = at !== undefined && attempts < ATTEMPTS;
-    const level = /** @type {import("./cluster.js").Level} */ (answered ? "" : "alarm");
-    const texts = [`${count(attempts, "attempt")}, no answer`, "no answer"];
-    const blocks = answered ? [] : [{ from: hour.began, to: hour.to, level, texts }];
+/**
+ * Returns a section with one row per seed, or no section if there are no seeds.
+ * @param {App} app
+ * @param {TimeWindow} timeWindow
+ * @returns {ChartSection[]}
+ */
+function seedSections({ status }, timeWindow) {
+  const seeds = /** @type {import("./endpoints.js").Seed[]} */ (status?.seeds ?? []);
+  const rows = seeds.slice(0, MAX_ROWS_PER_SECTION).map(({ address: name, attempts, answered_at: answeredAt }) => {
+    const isAnswering = answeredAt !== undefined && attempts < SILENT_SEED_ATTEMPTS;
+    const severity = /** @type {import("./cluster.js").Severity} */ (isAnswering ? "" : "alarm");
+    const labels = [`${pluralise(attempts, "attempt")}, no answer`, "no answer"];
+    const blocks = isAnswering ? [] : [{ from: timeWindow.knownSince, to: timeWindow.to, severity, labels }];
     return {
       name,
-      level,
-      state: level || "live",
-      count: answered ? "answered" : "no answer",
-      line: { from: hour.began, blocks, marks: [] },
+      severity,
+      state: severity || "live",
+      statusText: isAnswering ? "answered" : "no answer",
+      track: { from: timeWindow.knownSince, blocks, marks: [] },
     };
   });
   return rows.length ? [{ name: "Seeds", rows }] : [];

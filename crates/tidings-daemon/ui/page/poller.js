@@ -1,79 +1,92 @@
-/** Asks the agent for what the events don't tell, again and again, as long as a screen needs it. */
+/** Polls the agent for data that the event stream does not carry, for as long as a screen needs it. */
 
-import { Refusal, fetchJson } from "./api.js";
+import { ApiError, fetchJson } from "./api.js";
 
 /**
- * @typedef Feed
+ * @typedef Feed An endpoint that is polled.
  * @property {() => string} path
- * @property {() => number} every how long to wait between an answer and the next question, in milliseconds
- * @property {(body: any, asked: number) => void} take
- * @property {() => void} [lack] the agent has no such route
+ * @property {() => number} intervalMs returns the delay between a response and the next request
+ * @property {(body: any, requestedAt: number) => void} onResponse
+ * @property {() => void} [onUnsupported] is called if the agent does not have this route
  */
 
-/** How soon to ask again for what has changed meanwhile, in milliseconds. */
-const SOON = 200;
+/** A refresh that was requested during a poll starts this long after the response. */
+const REFRESH_DELAY_MS = 200;
 
 /**
- * @param {Record<string, Feed>} all
- * @param {{done: () => void, refused: (refusal: Refusal) => void, date: (date: number) => void}} told
+ * Creates a poller for the given feeds. No feed is polled until `setActiveFeeds` names it.
+ * @param {Record<string, Feed>} feeds
+ * @param {{onUpdate: () => void, onError: (error: ApiError) => void, onServerDate: (date: number) => void}} callbacks
  */
-export function feeds(all, told) {
-  /** @type {Map<string, {stop: AbortController, path: string, isAgain: boolean, timer?: ReturnType<typeof setTimeout>}>} */
-  const running = new Map();
+export function createPoller(feeds, callbacks) {
+  /** @type {Map<string, {abortController: AbortController, path: string, isRefreshPending: boolean, timer?: ReturnType<typeof setTimeout>}>} */
+  const activePolls = new Map();
   /** @type {Set<string>} */
-  const lacking = new Set();
+  const unsupportedFeeds = new Set();
 
   /** @param {string} name */
-  function stop(name) {
-    const run = running.get(name);
-    clearTimeout(run?.timer);
-    run?.stop.abort();
-    running.delete(name);
+  function stopPolling(name) {
+    const activePoll = activePolls.get(name);
+    clearTimeout(activePoll?.timer);
+    activePoll?.abortController.abort();
+    activePolls.delete(name);
   }
 
   /** @param {string} name */
-  async function ask(name) {
-    stop(name);
-    const feed = all[name];
-    const run = { stop: new AbortController(), path: feed.path(), isAgain: false, timer: /** @type {any} */ (undefined) };
-    running.set(name, run);
+  async function poll(name) {
+    stopPolling(name);
+    const feed = feeds[name];
+    const activePoll = {
+      abortController: new AbortController(),
+      path: feed.path(),
+      isRefreshPending: false,
+      timer: /** @type {any} */ (undefined),
+    };
+    activePolls.set(name, activePoll);
     try {
-      const asked = Date.now();
-      const { body, date } = await fetchJson(run.path, run.stop.signal);
-      if (running.get(name) !== run) return;
-      told.date(date);
-      feed.take(body, asked);
-      told.done();
+      const requestedAt = Date.now();
+      const { body, date } = await fetchJson(activePoll.path, activePoll.abortController.signal);
+      if (activePolls.get(name) !== activePoll) return;
+      callbacks.onServerDate(date);
+      feed.onResponse(body, requestedAt);
+      callbacks.onUpdate();
     } catch (error) {
-      if (running.get(name) !== run) return;
-      if (error instanceof Refusal && error.kind === "no-such-route") {
-        lacking.add(name);
-        running.delete(name);
-        feed.lack?.();
-        told.done();
-      } else if (error instanceof Refusal) {
-        told.refused(error);
+      if (activePolls.get(name) !== activePoll) return;
+      if (error instanceof ApiError && error.kind === "no-such-route") {
+        unsupportedFeeds.add(name);
+        activePolls.delete(name);
+        feed.onUnsupported?.();
+        callbacks.onUpdate();
+      } else if (error instanceof ApiError) {
+        callbacks.onError(error);
       }
     }
-    if (running.get(name) === run) run.timer = setTimeout(() => ask(name), run.isAgain ? SOON : feed.every());
+    if (activePolls.get(name) === activePoll)
+      activePoll.timer = setTimeout(() => poll(name), activePoll.isRefreshPending ? REFRESH_DELAY_MS : feed.intervalMs());
   }
 
   return {
-    /** Has exactly these go on. @param {string[]} names */
-    want(names) {
-      for (const name of running.keys()) if (!names.includes(name)) stop(name);
+    /**
+     * Polls exactly the named feeds, and stops all others.
+     * @param {string[]} names
+     */
+    setActiveFeeds(names) {
+      for (const name of activePolls.keys()) if (!names.includes(name)) stopPolling(name);
       for (const name of names) {
-        const run = running.get(name);
-        if (!lacking.has(name) && run?.path !== all[name].path()) ask(name);
+        const activePoll = activePolls.get(name);
+        if (!unsupportedFeeds.has(name) && activePoll?.path !== feeds[name].path()) poll(name);
       }
     },
-    /** Asks at once, or soon after the answer that is on its way. @param {string} name */
-    hurry(name) {
-      const run = running.get(name);
-      if (run?.timer) ask(name);
-      else if (run) run.isAgain = true;
+    /**
+     * Polls a feed immediately, or soon after the response if a request is in flight.
+     * @param {string} name
+     */
+    refresh(name) {
+      const activePoll = activePolls.get(name);
+      if (activePoll?.timer) poll(name);
+      else if (activePoll) activePoll.isRefreshPending = true;
     },
-    /** The agent may be another one now, and have other routes. */
-    forget: () => lacking.clear(),
+    /** Forgets which routes were missing, because the agent may have restarted with another release. */
+    resetUnsupported: () => unsupportedFeeds.clear(),
   };
 }

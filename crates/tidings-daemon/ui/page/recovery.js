@@ -1,14 +1,13 @@
 /** Describes the most recent outage of a cluster that is healthy now: when it ended, what failed, and for how long. */
 
-import { TOGETHER } from "./timeline.js";
-import { ago, brief, count, rough, span } from "./format.js";
+import { formatAgo, formatDuration, formatRoughDuration, pluralise, shortName } from "./format.js";
+import { COINCIDENCE_MS } from "./timeline.js";
+
+/** @import { Timeline, TimelineChange } from "./endpoints.js" */
 
 /**
- * @typedef {import("./endpoints.js").Change} Change
- * @typedef {import("./endpoints.js").Timeline} Timeline
- *
  * @typedef Fault A period during which one node or instance was unreachable, suspected or failing.
- * @property {Change} change identifies the node or instance
+ * @property {TimelineChange} change identifies the node or instance
  * @property {string} state
  * @property {number | null} from `null` if the timeline does not contain the start
  * @property {number} to
@@ -16,28 +15,36 @@ import { ago, brief, count, rough, span } from "./format.js";
  */
 
 const HOUR = 3_600_000;
-/** The states that count as faults, the most severe first. */
-const FAULTS = ["unreachable", "suspected", "failing"];
-/** The ways in which a fault can end without a recovery. @type {Record<string, string>} */
-const REMOVALS = {
+/** These states count as faults. The most severe comes first. */
+const FAULT_STATES = ["unreachable", "suspected", "failing"];
+/**
+ * Maps each state that ends a fault without a recovery to the phrase that describes it.
+ * @type {Record<string, string>}
+ */
+const REMOVAL_PHRASES = {
   departed: "left",
   forgotten: "was removed",
   deregistered: "was deregistered",
   maintenance: "went into maintenance",
 };
-/** How long a starting agent takes to meet its peers, in milliseconds. */
-const STARTUP = 5_000;
-/** An instance is `failing` with this reason until its first check, which is no fault if the check passes promptly. */
-const [UNCHECKED, FIRST_CHECK] = ["it was not checked yet", 2_000];
-/** Faults whose durations differ by less than this are reported with one duration, in milliseconds. */
-const SIMILAR = 5_000;
-
-/** @param {Change} change */
-const subjectOf = ({ node, service, id }) => JSON.stringify([node, service, id]);
+/** A starting agent takes about this long to meet its peers. */
+const STARTUP_MS = 5_000;
+/** An instance is `failing` with this reason until its first check. */
+const NOT_CHECKED_REASON = "it was not checked yet";
+/** Waiting for the first check is not a fault if the check passes within this time. */
+const FIRST_CHECK_GRACE_MS = 2_000;
+/** Faults whose durations differ by less than this are reported with a single duration. */
+const SIMILAR_DURATION_MS = 5_000;
 
 /**
- * Says when the last outage ended and what it was, or else for how long nothing is known to have failed.
- * @param {Pick<import("./facts.js").Known, "timeline" | "now" | "self">} known
+ * Returns a string that identifies the node or instance that a change is about.
+ * @param {TimelineChange} change
+ */
+const faultSubjectKey = ({ node, service, id }) => JSON.stringify([node, service, id]);
+
+/**
+ * Describes the last outage and when it ended, or else says for how long nothing is known to have failed.
+ * @param {Pick<import("./facts.js").ClusterKnowledge, "timeline" | "now" | "self">} knowledge
  * @returns {string} empty if the agent cannot tell
  */
 export function describeRecovery({ timeline, now, self }) {
@@ -48,13 +55,15 @@ export function describeRecovery({ timeline, now, self }) {
     if (timeline.omitted) return "";
     const uptime = now - Date.parse(timeline.began);
     return uptime < HOUR
-      ? `Nothing has failed since ${brief(self)} started, ${ago(uptime)}.`
+      ? `Nothing has failed since ${shortName(self)} started, ${formatAgo(uptime)}.`
       : "Nothing has failed in the last hour.";
   }
   // Suspicion usually precedes unreachability, so such a node is reported only once.
-  const unreachable = new Set(outage.filter(({ state }) => state === "unreachable").map(({ change }) => change.node));
-  const reported = outage.filter(({ state, change }) => state !== "suspected" || !unreachable.has(change.node));
-  const groups = FAULTS.map((state) => reported.filter((fault) => fault.state === state)).filter((faults) => faults.length);
+  const unreachableNames = new Set(outage.filter(({ state }) => state === "unreachable").map(({ change }) => change.node));
+  const reportedFaults = outage.filter(({ state, change }) => state !== "suspected" || !unreachableNames.has(change.node));
+  const groups = FAULT_STATES.map((state) => reportedFaults.filter((fault) => fault.state === state)).filter(
+    (faults) => faults.length,
+  );
   return [describeEnd(outage, now), ...groups.map(describeFaults)].join(" ");
 }
 
@@ -69,35 +78,36 @@ function findFaults({ changes, began }, now) {
   /** @type {Fault[]} */
   const faults = [];
   /** @type {Map<string, Fault>} */
-  const open = new Map();
+  const openFaults = new Map();
   for (const change of changes) {
     const at = Date.parse(change.at);
     // An earlier run of the agent saved this change, and nobody watched the cluster between the two runs.
     if (at < startedAt) continue;
     const state = change.state ?? change.health ?? "";
-    const was = change.was ?? "";
+    const previousState = change.was ?? "";
     // Right after its start, the agent only learns that a fault from its earlier run ended at some unknown time.
-    if (!open.has(subjectOf(change)) && FAULTS.includes(was) && at - startedAt > STARTUP) {
-      faults.push({ change, state: was, from: null, to: at, outcome: state });
+    if (!openFaults.has(faultSubjectKey(change)) && FAULT_STATES.includes(previousState) && at - startedAt > STARTUP_MS) {
+      faults.push({ change, state: previousState, from: null, to: at, outcome: state });
     }
     // The instances of a node disappear with it, without changes of their own.
-    const isNodeGone = change.service === undefined && state in REMOVALS;
-    const ended = isNodeGone
-      ? [...open.values()].filter((fault) => fault.change.node === change.node)
-      : [open.get(subjectOf(change))];
-    for (const fault of ended) {
+    const isNodeGone = change.service === undefined && state in REMOVAL_PHRASES;
+    const endedFaults = isNodeGone
+      ? [...openFaults.values()].filter((fault) => fault.change.node === change.node)
+      : [openFaults.get(faultSubjectKey(change))];
+    for (const fault of endedFaults) {
       if (!fault) continue;
       Object.assign(fault, { to: at, outcome: state });
-      open.delete(subjectOf(fault.change));
+      openFaults.delete(faultSubjectKey(fault.change));
     }
-    if (FAULTS.includes(state)) {
+    if (FAULT_STATES.includes(state)) {
       const fault = { change, state, from: at, to: now, outcome: null };
       faults.push(fault);
-      open.set(subjectOf(change), fault);
+      openFaults.set(faultSubjectKey(change), fault);
     }
   }
   return faults.filter(
-    ({ change, from, to, outcome }) => change.reason !== UNCHECKED || (outcome !== null && to - (from ?? to) > FIRST_CHECK),
+    ({ change, from, to, outcome }) =>
+      change.reason !== NOT_CHECKED_REASON || (outcome !== null && to - (from ?? to) > FIRST_CHECK_GRACE_MS),
   );
 }
 
@@ -110,7 +120,7 @@ function findLastOutage(faults) {
   const outage = [];
   let start = Infinity;
   for (const fault of [...faults].sort((a, b) => b.to - a.to)) {
-    if (outage.length && fault.to < start - TOGETHER) break;
+    if (outage.length && fault.to < start - COINCIDENCE_MS) break;
     outage.push(fault);
     start = Math.min(start, fault.from ?? fault.to);
   }
@@ -126,27 +136,31 @@ function findLastOutage(faults) {
 function describeEnd(outage, now) {
   const [{ to, outcome }] = outage;
   if (outcome === null) return "The last failure ended moments ago.";
-  const when = now - to < 60_000 ? ago(now - to) : `${rough(now - to)} ago`;
-  return outage.some((fault) => (fault.outcome ?? "") in REMOVALS) ? `The last failure ended ${when}.` : `Recovered ${when}.`;
+  const ageText = now - to < 60_000 ? formatAgo(now - to) : `${formatRoughDuration(now - to)} ago`;
+  return outage.some((fault) => (fault.outcome ?? "") in REMOVAL_PHRASES)
+    ? `The last failure ended ${ageText}.`
+    : `Recovered ${ageText}.`;
 }
 
 /**
- * Says what was in one state, and for how long: "4 nodes were unreachable for 38 s."
+ * Describes which nodes or instances were in one state, and for how long: "4 nodes were unreachable for 38 s."
  * @param {Fault[]} faults all with the same state, the latest end first
  * @returns {string}
  */
 function describeFaults(faults) {
   const [{ change, state, outcome }] = faults;
-  const subjects = new Set(faults.map((fault) => subjectOf(fault.change))).size;
+  const subjectCount = new Set(faults.map((fault) => faultSubjectKey(fault.change))).size;
   const isNode = change.service === undefined;
-  if (subjects > 1) return `${count(subjects, isNode ? "node" : "instance")} were ${state}${describeDuration(faults)}.`;
-  const name = isNode ? brief(change.node) : `${change.service} on ${brief(change.node)}`;
-  const times = faults.length > 1 ? ` ${faults.length} times` : "";
-  const removal = REMOVALS[outcome ?? ""];
-  return `${name} was ${state}${times}${describeDuration(faults)}${removal ? `, and then ${removal}` : ""}.`;
+  if (subjectCount > 1)
+    return `${pluralise(subjectCount, isNode ? "node" : "instance")} were ${state}${describeDuration(faults)}.`;
+  const name = isNode ? shortName(change.node) : `${change.service} on ${shortName(change.node)}`;
+  const repeatText = faults.length > 1 ? ` ${faults.length} times` : "";
+  const removal = REMOVAL_PHRASES[outcome ?? ""];
+  return `${name} was ${state}${repeatText}${describeDuration(faults)}${removal ? `, and then ${removal}` : ""}.`;
 }
 
 /**
+ * Returns a phrase for how long the faults lasted.
  * @param {Fault[]} faults all with the same state
  * @returns {string} such as " for 38 s"; empty while the end of a fault is not known
  */
@@ -154,8 +168,8 @@ function describeDuration(faults) {
   if (faults.some(({ outcome }) => outcome === null)) return "";
   if (faults.some(({ from }) => from === null)) return " for an unknown time";
   const durations = faults.map(({ from, to }) => to - (from ?? to));
-  const longest = Math.max(...durations);
+  const longestMs = Math.max(...durations);
   // The agent samples suspicions, so it notices the end of one up to ten seconds late.
-  const isExact = faults[0].state !== "suspected" && longest - Math.min(...durations) < SIMILAR;
-  return ` for ${isExact ? "" : "up to "}${span(longest)}`;
+  const isExact = faults[0].state !== "suspected" && longestMs - Math.min(...durations) < SIMILAR_DURATION_MS;
+  return ` for ${isExact ? "" : "up to "}${formatDuration(longestMs)}`;
 }

@@ -1,45 +1,48 @@
-/** Addresses within the page: `#/nodes/api-1`, `#/nodes?state=unreachable&by=zone`. */
+/** Parses and builds the page's routes, which live in the URL fragment: `#/nodes/api-1`, `#/nodes?state=unreachable&by=zone`. */
 
 /** @typedef {{screen: string, name: string, params: Record<string, string>}} Route */
 
-/** @param {string} text */
-function decode(text) {
+/**
+ * Decodes percent-encoded text.
+ * @param {string} text
+ */
+function decodeOrKeep(text) {
   try {
     return decodeURIComponent(text);
   } catch {
-    // It is taken as it is.
+    // Malformed percent-encoding is kept as it is.
     return text;
   }
 }
 
 /**
- * What an address says. Which screens there are, others know.
+ * Parses a URL fragment into a route. The caller checks whether the screen exists.
  * @param {string} hash
  * @returns {Route}
  */
-export function parse(hash) {
-  const [path, ...search] = hash.replace(/^#\/?/, "").split("?");
-  const [screen = "", ...rest] = path.split("/");
-  return { screen, name: decode(rest.join("/")), params: Object.fromEntries(new URLSearchParams(search.join("?"))) };
+export function parseRoute(hash) {
+  const [path, ...query] = hash.replace(/^#\/?/, "").split("?");
+  const [screen = "", ...nameSegments] = path.split("/");
+  return { screen, name: decodeOrKeep(nameSegments.join("/")), params: Object.fromEntries(new URLSearchParams(query.join("?"))) };
 }
 
 /**
- * The address of a screen. Parameters that are empty are left out.
+ * Builds the URL fragment of a screen, omitting empty parameters.
  * @param {string} screen
  * @param {string} [name]
  * @param {Record<string, string>} [params]
  */
-export function address(screen, name = "", params = {}) {
-  const search = new URLSearchParams(Object.entries(params).filter(([, value]) => value)).toString();
-  return `#/${screen}${name && `/${encodeURIComponent(name)}`}${search && `?${search}`}`;
+export function routeUrl(screen, name = "", params = {}) {
+  const query = new URLSearchParams(Object.entries(params).filter(([, value]) => value)).toString();
+  return `#/${screen}${name && `/${encodeURIComponent(name)}`}${query && `?${query}`}`;
 }
 
 /**
- * The address of a node's page, if a browser that has opened this one may reach it.
+ * Returns the URL of a member's own web page, or `null` if it has none or serves it only on the loopback of another machine.
  * @param {Partial<import("./endpoints.js").Member> | undefined} member
  */
-export function pageOf(member) {
-  const isHere = (/** @type {string} */ address) => /^(127\.|\[::1\]|localhost)/.test(address);
-  if (!member?.api || (isHere(member.api) && !isHere(member.address ?? ""))) return null;
+export function memberPageUrl(member) {
+  const isLoopback = (/** @type {string} */ hostAndPort) => /^(127\.|\[::1\]|localhost)/.test(hostAndPort);
+  if (!member?.api || (isLoopback(member.api) && !isLoopback(member.address ?? ""))) return null;
   return `//${member.api}/`;
 }

@@ -1,87 +1,97 @@
-/** What is known of a node that knows no other one. */
+/** Produces the findings and advice for a node that knows no other node, including one whose seeds do not answer. */
 
 import { h } from "./dom.js";
-import { brief, clock, list, sentence, span } from "./format.js";
+import { formatDuration, formatList, formatTime, shortName, toSentence } from "./format.js";
+
+/** @import { Content } from "./dom.js" */
+/** @import { ClusterFacts } from "./facts.js" */
+/** @import { Finding } from "./verdict.js" */
+
+/** A seed counts as silent after this many unanswered attempts. */
+export const SILENT_SEED_ATTEMPTS = 3;
 
 /**
- * @typedef {import("./facts.js").Facts} Facts
- * @typedef {import("./verdict.js").Finding} Finding
- * @typedef {import("./dom.js").Part} Part
+ * Returns an alarm if this node is alone and all of its seeds are silent.
+ * @param {ClusterFacts} facts
+ * @returns {Finding | null}
  */
-
-/** After so many attempts without an answer, a seed counts as silent. */
-export const ATTEMPTS = 3;
-
-/** @param {Facts} facts @returns {Finding | null} */
-export function noSeed({ known, all }) {
-  const seeds = /** @type {import("./endpoints.js").Seed[]} */ (known.status?.seeds ?? []);
-  if (all.length > 1 || !seeds.length || seeds.some((seed) => seed.attempts < ATTEMPTS)) return null;
+export function findSilentSeeds({ knowledge, presentNodes }) {
+  const seeds = /** @type {import("./endpoints.js").Seed[]} */ (knowledge.status?.seeds ?? []);
+  if (presentNodes.length > 1 || !seeds.length || seeds.some((seed) => seed.attempts < SILENT_SEED_ATTEMPTS)) return null;
   const [{ address, source }] = seeds;
-  const began = Date.parse(known.timeline?.began ?? known.members.get(known.self)?.since ?? "") || null;
-  const since = began === null ? "" : ` since it started, ${span(known.now - began)} ago`;
-  const command = `tidings doctor --seed ${quoted(address)}`;
-  const [self, last] = [brief(known.self), seeds.find((seed) => seed.answered_at)];
+  const startedAt = Date.parse(knowledge.timeline?.began ?? knowledge.members.get(knowledge.self)?.since ?? "") || null;
+  const sinceStart = startedAt === null ? "" : ` since it started, ${formatDuration(knowledge.now - startedAt)} ago`;
+  const command = `tidings doctor --seed ${quoteForShell(address)}`;
+  const selfName = shortName(knowledge.self);
+  const answeredSeed = seeds.find((seed) => seed.answered_at);
   return {
     text: "No seed answers.",
-    level: "alarm",
-    also: `${self} is alone.`,
-    say: [
-      last
-        ? `${last.address} last answered at ${clock(Date.parse(last.answered_at ?? ""), known.now)}. ${self} goes on trying.`
+    severity: "alarm",
+    secondHeadline: `${selfName} is alone.`,
+    details: [
+      answeredSeed
+        ? `${answeredSeed.address} last answered at ${formatTime(Date.parse(answeredSeed.answered_at ?? ""), knowledge.now)}. ${selfName} goes on trying.`
         : [
             "It has tried ",
             h(
               "strong",
               null,
-              list(
+              formatList(
                 seeds.map((seed) => seed.address),
                 4,
               ),
             ),
-            `${since}, and goes on trying.`,
+            `${sinceStart}, and goes on trying.`,
           ],
     ],
-    rows: [
+    adviceRows: [
       [
         seeds.length === 1 ? "Is the address right?" : "Are they right?",
         source
-          ? ["It comes from ", marked(source), "."]
+          ? ["It comes from ", renderBackticks(source), "."]
           : ["This says where it comes from: ", h("code", null, "tidings config show")],
       ],
       [
         "Does an agent run there?",
         ["This looks at its port, cluster and encryption key:", h("br", null), h("code", null, command)],
       ],
-      ...loopbackCause(seeds),
+      ...loopbackAdvice(seeds),
       [
-        `Is ${self} the first node?`,
+        `Is ${selfName} the first node?`,
         [
           "Then restart it with its own address as the seed:",
           h("br", null),
-          h("code", null, `--seed ${quoted(known.status?.gossip ?? "ADDRESS")}`),
+          h("code", null, `--seed ${quoteForShell(knowledge.status?.gossip ?? "ADDRESS")}`),
         ],
       ],
     ],
-    actions: [{ label: "Copy the doctor command", copy: command }],
-    short: "alone",
+    actions: [{ label: "Copy the doctor command", copyText: command }],
+    tabTitle: "alone",
   };
 }
 
-/** Whether an address with a port is a loopback address. @param {string} address */
+/**
+ * Returns whether an address with a port is a loopback address.
+ * @param {string} address
+ */
 const isLoopback = (address) => /^(127\.|\[::1\]|localhost:)/.test(address);
 
-/** Quotes an IPv6 address, whose brackets a shell takes for a glob. @param {string} address */
-const quoted = (address) => (address.startsWith("[") ? `'${address}'` : address);
+/**
+ * Quotes an IPv6 address, because a shell would treat its brackets as a glob.
+ * @param {string} address
+ */
+const quoteForShell = (address) => (address.startsWith("[") ? `'${address}'` : address);
 
 /**
- * The most common reason why a running seed on another machine is silent. There is no row if all seeds are on this machine.
+ * Returns an advice row for the most common reason why a running seed on another machine is silent: it listens on loopback only.
+ * The result is empty if all seeds are on this machine.
  * @param {(import("./endpoints.js").Seed & {found?: string[]})[]} seeds
- * @returns {[string, Part][]}
+ * @returns {[string, Content][]}
  */
-function loopbackCause(seeds) {
-  const remote = seeds.flatMap((seed) => seed.found ?? [seed.address]).filter((address) => !isLoopback(address));
-  if (!remote.length) return [];
-  const address = remote.length === 1 ? quoted(remote[0].replace(/:8434$/, "")) : "ITS_ADDRESS";
+function loopbackAdvice(seeds) {
+  const remoteAddresses = seeds.flatMap((seed) => seed.found ?? [seed.address]).filter((address) => !isLoopback(address));
+  if (!remoteAddresses.length) return [];
+  const address = remoteAddresses.length === 1 ? quoteForShell(remoteAddresses[0].replace(/:8434$/, "")) : "ITS_ADDRESS";
   return [
     [
       "Can other machines join it?",
@@ -95,47 +105,63 @@ function loopbackCause(seeds) {
 }
 
 /**
- * Says that other machines cannot join, and which flag changes that. A user who chose loopback sees it only until a second node joins.
- * @param {{chosen: boolean, flags?: string, message: string} | undefined} loopback the field of the agent's status
+ * Renders a notice that other machines cannot join, with the flag that changes that. A user who chose loopback sees the notice
+ * only until a second node joins.
+ * @param {{chosen: boolean, flags?: string, message: string} | undefined} loopback the `loopback` field of the agent's status
  * @param {boolean} isAlone
- * @returns {Part}
+ * @returns {Content}
  */
 export function loopbackNotice(loopback, isAlone) {
   if (!loopback || (loopback.chosen && !isAlone)) return null;
-  const { chosen, flags, message } = loopback;
+  const { chosen: isChosenByUser, flags, message } = loopback;
   const [, cause = message, fix = ""] = /^(.*? cannot join): (.*)$/.exec(message) ?? [];
-  const advice = sentence(fix);
+  const advice = toSentence(fix);
   const parts = flags
     ? advice.split(flags).flatMap((text, i) => (i ? [h("code", { class: "flags" }, flags), text] : [text]))
     : [advice];
-  return h("p", { key: "loopback" }, chosen ? sentence(cause) : h("strong", null, sentence(cause)), fix ? [" ", parts] : null);
+  return h(
+    "p",
+    { key: "loopback" },
+    isChosenByUser ? toSentence(cause) : h("strong", null, toSentence(cause)),
+    fix ? [" ", parts] : null,
+  );
 }
 
-/** What stands between backticks is a name in a file. @param {string} text */
-const marked = (text) => text.split("`").map((part, i) => (i % 2 ? h("code", null, part) : part));
+/**
+ * Renders the parts of `text` between backticks, which name settings in a file, as code.
+ * @param {string} text
+ */
+const renderBackticks = (text) => text.split("`").map((part, i) => (i % 2 ? h("code", null, part) : part));
 
-/** A single node without anything wrong. @param {Facts} facts @returns {Finding | null} */
-export function alone({ known, all }) {
-  if (all.length > 1) return null;
-  const command = second(known);
-  const where = isLoopback(known.status?.gossip ?? "") ? "on this machine" : "that knows this one";
+/**
+ * Describes a healthy single-node cluster, or returns `null` if there are more nodes.
+ * @param {ClusterFacts} facts
+ * @returns {Finding | null}
+ */
+export function describeSingleNode({ knowledge, presentNodes }) {
+  if (presentNodes.length > 1) return null;
+  const command = secondNodeCommand(knowledge);
+  const locationHint = isLoopback(knowledge.status?.gossip ?? "") ? "on this machine" : "that knows this one";
   return {
     text: "One node, and no other yet.",
-    level: "",
-    say: [`Start a second one ${where}:`, ...(known.status?.notes ?? []).map(sentence)],
+    severity: "",
+    details: [`Start a second one ${locationHint}:`, ...(knowledge.status?.notes ?? []).map(toSentence)],
     note: h("pre", { tabindex: 0 }, command),
-    actions: [{ label: "Copy the command", copy: command }],
+    actions: [{ label: "Copy the command", copyText: command }],
   };
 }
 
-/** The command that starts a second node. @param {import("./facts.js").Known} known */
-function second({ self, status }) {
+/**
+ * Returns the shell command that starts a second node.
+ * @param {import("./facts.js").ClusterKnowledge} knowledge
+ */
+function secondNodeCommand({ self, status }) {
   const seed = status?.gossip ?? "127.0.0.1:8434";
-  const isHere = isLoopback(seed);
-  const own = /^(.*?)(\d+)$/.exec(self);
-  const name = own ? `${own[1]}${Number(own[2]) + 1}` : `${self}-2`;
-  const command = [`tidings agent --name ${name}`, `--seed ${quoted(seed)}`];
-  if (isHere) command.push("--listen 127.0.0.1:0", "--api 127.0.0.1:0");
+  const isSeedLocal = isLoopback(seed);
+  const numberedName = /^(.*?)(\d+)$/.exec(self);
+  const name = numberedName ? `${numberedName[1]}${Number(numberedName[2]) + 1}` : `${self}-2`;
+  const command = [`tidings agent --name ${name}`, `--seed ${quoteForShell(seed)}`];
+  if (isSeedLocal) command.push("--listen 127.0.0.1:0", "--api 127.0.0.1:0");
   if (status?.cluster && status.cluster !== "tidings") command.push(`--cluster '${status.cluster.replaceAll("'", "'\\''")}'`);
   if (status?.encrypted) command.push("--key-file FILE");
   return command.join(" \\\n  ");

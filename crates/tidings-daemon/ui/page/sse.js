@@ -1,76 +1,87 @@
-/** Reads server-sent events by `fetch`, since `EventSource` can't send a token. */
-
-/** @typedef {{id: string, data: string}} Message Without data, it only says the new id. */
+/** Reads server-sent events with `fetch`, because `EventSource` cannot send an `Authorization` header. */
 
 /**
- * Takes the text of a stream in any pieces, and gives the events in it. Those with a name are about the stream itself, so that only
- * their id counts.
- * @returns {(text: string) => Message[]}
+ * A server-sent event. A message with empty `data` only advances the event id.
+ * @typedef {{id: string, data: string}} SseMessage
  */
-export function parser() {
-  let rest = "";
+
+/**
+ * Creates a parser that accepts the stream's text in arbitrary chunks and returns the complete messages. Named events are about
+ * the stream itself, so only their id is kept.
+ * @returns {(text: string) => SseMessage[]}
+ */
+export function createSseParser() {
+  let partialLine = "";
   let id = "";
   /** @type {string[]} */
   let data = [];
-  let [isNew, isNamed] = [false, false];
+  let hasNewId = false;
+  let hasEventName = false;
   return (text) => {
-    const lines = (rest + text).split(/\r\n|\n|\r(?!$)/);
-    rest = lines.pop() ?? "";
-    /** @type {Message[]} */
+    const lines = (partialLine + text).split(/\r\n|\n|\r(?!$)/);
+    partialLine = lines.pop() ?? "";
+    /** @type {SseMessage[]} */
     const messages = [];
     for (const line of lines) {
       if (line === "") {
-        if (data.length || isNew) messages.push({ id, data: isNamed ? "" : data.join("\n") });
-        [data, isNew, isNamed] = [[], false, false];
+        if (data.length || hasNewId) messages.push({ id, data: hasEventName ? "" : data.join("\n") });
+        data = [];
+        hasNewId = false;
+        hasEventName = false;
         continue;
       }
       const colon = line.indexOf(":");
-      const [field, value] = colon < 0 ? [line, ""] : [line.slice(0, colon), line.slice(colon + 1).replace(/^ /, "")];
+      const field = colon < 0 ? line : line.slice(0, colon);
+      const value = colon < 0 ? "" : line.slice(colon + 1).replace(/^ /, "");
       if (field === "data") data.push(value);
-      if (field === "id") [id, isNew] = [value, true];
-      if (field === "event") isNamed = true;
+      if (field === "id") {
+        id = value;
+        hasNewId = true;
+      }
+      if (field === "event") hasEventName = true;
     }
     return messages;
   };
 }
 
-/** After how long without a word a connection counts as broken. The agent says something every ten seconds. */
-const SILENCE = 25_000;
+/** A connection that is silent for this long counts as broken. The agent sends a keep-alive every ten seconds. */
+const IDLE_TIMEOUT_MS = 25_000;
 
 /**
- * Reads one answer to its end. Gives the messages of each piece together.
- * @param {(signal: AbortSignal) => Promise<Response>} ask
+ * Reads one response to its end, calling `onMessages` with the messages of each chunk.
+ * @param {(signal: AbortSignal) => Promise<Response>} openStream
  * @param {AbortSignal} signal
- * @param {(messages: Message[]) => void} take
+ * @param {(messages: SseMessage[]) => void} onMessages
  */
-export async function read(ask, signal, take) {
-  const broken = new AbortController();
-  const stop = () => broken.abort();
-  signal.addEventListener("abort", stop);
-  let timer = setTimeout(stop, SILENCE);
+export async function readSseStream(openStream, signal, onMessages) {
+  const abortController = new AbortController();
+  const abort = () => abortController.abort();
+  signal.addEventListener("abort", abort);
+  let idleTimer = setTimeout(abort, IDLE_TIMEOUT_MS);
   try {
-    const response = await ask(broken.signal);
+    const response = await openStream(abortController.signal);
     const reader = response.body?.getReader();
-    const [parse, decoder] = [parser(), new TextDecoder()];
+    const parse = createSseParser();
+    const decoder = new TextDecoder();
     while (reader) {
       const { done, value } = await reader.read();
       if (done) break;
-      clearTimeout(timer);
-      timer = setTimeout(stop, SILENCE);
+      clearTimeout(idleTimer);
+      idleTimer = setTimeout(abort, IDLE_TIMEOUT_MS);
       const messages = parse(decoder.decode(value, { stream: true }));
-      if (messages.length) take(messages);
+      if (messages.length) onMessages(messages);
     }
   } finally {
-    clearTimeout(timer);
-    signal.removeEventListener("abort", stop);
-    broken.abort();
+    clearTimeout(idleTimer);
+    signal.removeEventListener("abort", abort);
+    abortController.abort();
   }
 }
 
 /**
- * How long to wait before the next attempt.
- * @param {number} failed how many attempts have failed in a row
+ * Returns the delay before the next connection attempt, in milliseconds.
+ * @param {number} failedAttempts the number of consecutive failed attempts
  */
-export function pause(failed) {
-  return Math.min(500 * 2 ** Math.max(0, failed - 1), 8_000);
+export function reconnectDelay(failedAttempts) {
+  return Math.min(500 * 2 ** Math.max(0, failedAttempts - 1), 8_000);
 }

@@ -1,245 +1,290 @@
-/** Holds what the event stream says: the nodes, their keys, the last writes, and what happened to whom. */
+/**
+ * Holds the state built from the agent's event stream: the nodes, their keys, the latest writes, and the nodes' state changes.
+ */
 
 /**
  * @typedef {"live" | "unreachable" | "departed"} NodeState
  *
- * @typedef Node What the stream says of a node.
+ * @typedef StreamNode A node as the event stream reports it.
  * @property {string} name
  * @property {NodeState} state
  * @property {number} generation
- * @property {number | null} since when it came to its state; `null` if that was before the page looked
+ * @property {number | null} since when the node entered its state; `null` if that was before the page connected
  *
- * @typedef Entry A key. Long values are cut: the agent has them whole.
+ * @typedef KeyEntry A key with its value. Long values are truncated, and can be fetched in full from the agent.
  * @property {string} owner
  * @property {string} key
  * @property {string} text
- * @property {number} size of key and value, in bytes
+ * @property {number} sizeBytes the size of the key and the value, in bytes
  * @property {boolean} isBinary
  * @property {number} version
  * @property {number} generation
- * @property {number | null} at when it was written; `null` if that was before the page looked
+ * @property {number | null} writtenAt when the key was written; `null` if that was before the page connected
  *
- * @typedef Circle One write, or all that were made within half a second.
+ * @typedef WriteBatch One write, or all writes made within half a second. The cluster circle draws each batch as a ring.
  * @property {number} id
  * @property {string} owner
  * @property {string} key
- * @property {boolean} isGone whether the key was deleted
- * @property {number} count
- * @property {number} size
- * @property {number | null} at
- * @property {Map<string, number>} writes the version of each owner that it shows
+ * @property {boolean} isRemoval whether the key was deleted
+ * @property {number} writeCount
+ * @property {number} totalBytes
+ * @property {number | null} writtenAt
+ * @property {Map<string, number>} versionByOwner the highest version of each owner in the batch
  *
- * @typedef Change Something that happened to a node.
+ * @typedef NodeChange A state change of a node.
  * @property {number} at
  * @property {string} node
  * @property {string} type
  * @property {number} [phi]
  * @property {string} [cause]
  *
- * @typedef Scene
- * @property {Map<string, Node>} nodes
- * @property {Map<string, Map<string, Entry>>} keys by owner
+ * @typedef ClusterSnapshot The nodes and keys of the cluster at one time.
+ * @property {Map<string, StreamNode>} nodes
+ * @property {Map<string, Map<string, KeyEntry>>} keys by owner
  *
- * @typedef State All that is known. It can be sent to another tab as it is.
- * @property {string} id of the last event
+ * @typedef StoreState The whole store. It holds plain data only, so that it can be posted to another tab.
+ * @property {string} lastEventId
  * @property {string} self the name of the agent's own node
- * @property {boolean} isSynced whether the state was told whole at least once
- * @property {Scene} scene
- * @property {Scene | null} next a state that is being told; it counts once it is whole
- * @property {Circle[]} circles the newest first
- * @property {Change[]} changes the newest first
- * @property {Map<string, [version: number, at: number][]>} recent the writes of each owner in the last seconds
+ * @property {boolean} isSynced whether at least one complete snapshot has arrived
+ * @property {ClusterSnapshot} snapshot
+ * @property {ClusterSnapshot | null} pendingSnapshot a snapshot that is still arriving; it replaces `snapshot` once complete
+ * @property {WriteBatch[]} writeBatches newest first
+ * @property {NodeChange[]} changes newest first
+ * @property {Map<string, [version: number, at: number][]>} recentWrites each owner's writes of the last few seconds
  *
  * @typedef {{type: string, node: string, generation: number, at: string, key?: string, value?: string,
- *   value_base64?: string, version?: number, changed?: boolean, phi?: number, cause?: string}} Event
+ *   value_base64?: string, version?: number, changed?: boolean, phi?: number, cause?: string}} ClusterEvent
  */
 
-const [CIRCLES, CHANGES, LETTERS] = [40, 500, 300];
-/** Writes that come within this time are one circle, in milliseconds. */
-const TOGETHER = 500;
-/** For how long it is remembered when an owner wrote what. */
-const RECENT = 10_000;
+/** The store keeps at most this many write batches. */
+const MAX_WRITE_BATCHES = 40;
+/** The store keeps at most this many node changes. */
+const MAX_CHANGES = 500;
+/** Values are truncated to this many characters. */
+const MAX_VALUE_CHARS = 300;
+/** Writes within this time form one batch. */
+const WRITE_BATCH_MS = 500;
+/** The times of an owner's writes are remembered for this long. */
+const RECENT_WRITES_MS = 10_000;
 
-/** @returns {Scene} */
-const nothing = () => ({ nodes: new Map(), keys: new Map() });
+/**
+ * Returns a snapshot without nodes or keys.
+ * @returns {ClusterSnapshot}
+ */
+const emptySnapshot = () => ({ nodes: new Map(), keys: new Map() });
 
-/** @returns {State} */
-export function begin() {
-  const [scene, next] = [nothing(), nothing()];
-  return { id: "", self: "", isSynced: false, scene, next, circles: [], changes: [], recent: new Map() };
+/**
+ * Creates an empty store that is waiting for its first snapshot.
+ * @returns {StoreState}
+ */
+export function createStore() {
+  const snapshot = emptySnapshot();
+  const pendingSnapshot = emptySnapshot();
+  return {
+    lastEventId: "",
+    self: "",
+    isSynced: false,
+    snapshot,
+    pendingSnapshot,
+    writeBatches: [],
+    changes: [],
+    recentWrites: new Map(),
+  };
 }
 
 /**
- * Takes events in, in their order.
- * @param {State} state
- * @param {Event[]} events
+ * Applies events to the store, in order.
+ * @param {StoreState} state
+ * @param {ClusterEvent[]} events
  */
-export function take(state, events) {
+export function applyEvents(state, events) {
   for (const event of events) {
     if (event.type === "gap" || event.type === "synced") state.self = event.node;
-    if (event.type === "gap") state.next = nothing();
-    else if (event.type === "synced") settle(state);
-    else if (state.next) apply(state.next, event, null);
-    else happen(state, event);
+    if (event.type === "gap") state.pendingSnapshot = emptySnapshot();
+    else if (event.type === "synced") commitSnapshot(state);
+    else if (state.pendingSnapshot) applyToSnapshot(state.pendingSnapshot, event, null);
+    else applyLiveEvent(state, event);
   }
 }
 
 /**
- * The state was told whole, so it takes the place of the former one.
- * @param {State} state
+ * Replaces the current snapshot with the pending one, which is now complete. Timestamps of unchanged nodes and keys are kept.
+ * @param {StoreState} state
  */
-function settle(state) {
-  if (!state.next) return;
-  const [before, now] = [state.scene, state.next];
-  for (const [name, node] of now.nodes) {
-    const former = before.nodes.get(name);
-    if (former?.state === node.state && former.generation === node.generation) node.since = former.since;
+function commitSnapshot(state) {
+  if (!state.pendingSnapshot) return;
+  const oldSnapshot = state.snapshot;
+  const newSnapshot = state.pendingSnapshot;
+  for (const [name, node] of newSnapshot.nodes) {
+    const previous = oldSnapshot.nodes.get(name);
+    if (previous?.state === node.state && previous.generation === node.generation) node.since = previous.since;
   }
-  const known = (/** @type {Entry} */ entry) => {
-    const former = before.keys.get(entry.owner)?.get(entry.key);
-    const isSame = former?.version === entry.version && former.generation === entry.generation;
-    if (isSame) entry.at = former.at;
-    return isSame;
+  const carryOverIfUnchanged = (/** @type {KeyEntry} */ entry) => {
+    const previous = oldSnapshot.keys.get(entry.owner)?.get(entry.key);
+    const isUnchanged = previous?.version === entry.version && previous.generation === entry.generation;
+    if (isUnchanged) entry.writtenAt = previous.writtenAt;
+    return isUnchanged;
   };
-  const news = entries(now).filter((entry) => !known(entry));
-  const age = rank(news);
-  news.sort((a, b) => (age.get(b) ?? 0) - (age.get(a) ?? 0));
-  for (const entry of news.slice(-CIRCLES)) circle(state, entry, null);
-  [state.scene, state.next, state.isSynced] = [now, null, true];
+  const newEntries = allEntries(newSnapshot).filter((entry) => !carryOverIfUnchanged(entry));
+  const laterKeyCounts = countLaterKeys(newEntries);
+  newEntries.sort((a, b) => (laterKeyCounts.get(b) ?? 0) - (laterKeyCounts.get(a) ?? 0));
+  for (const entry of newEntries.slice(-MAX_WRITE_BATCHES)) recordWrite(state, entry, null);
+  state.snapshot = newSnapshot;
+  state.pendingSnapshot = null;
+  state.isSynced = true;
 }
 
 /**
- * How many later keys the owner of each has: nothing else tells which of two owners wrote first.
- * @param {Entry[]} all
+ * Returns, for each entry, how many later keys its owner has. This count stands in for age, because nothing else orders the
+ * writes of different owners.
+ * @param {KeyEntry[]} entries
  */
-function rank(all) {
+function countLaterKeys(entries) {
   /** @type {Map<string, number>} */
-  const seen = new Map();
-  const byVersion = [...all].sort((a, b) => b.version - a.version);
+  const countByOwner = new Map();
+  const byVersion = [...entries].sort((a, b) => b.version - a.version);
   return new Map(
     byVersion.map((entry) => {
-      const later = seen.get(entry.owner) ?? 0;
-      seen.set(entry.owner, later + 1);
-      return [entry, later];
+      const laterCount = countByOwner.get(entry.owner) ?? 0;
+      countByOwner.set(entry.owner, laterCount + 1);
+      return [entry, laterCount];
     }),
   );
 }
 
 /**
- * Something happened just now.
- * @param {State} state
- * @param {Event} event
+ * Applies an event that has just happened, as opposed to one that is part of a snapshot.
+ * @param {StoreState} state
+ * @param {ClusterEvent} event
  */
-function happen(state, event) {
-  const at = Date.parse(event.at);
-  const gone = event.key === undefined ? undefined : state.scene.keys.get(event.node)?.get(event.key);
-  apply(state.scene, event, at);
+function applyLiveEvent(state, event) {
+  const timestamp = Date.parse(event.at);
+  const previousEntry = event.key === undefined ? undefined : state.snapshot.keys.get(event.node)?.get(event.key);
+  applyToSnapshot(state.snapshot, event, timestamp);
   if (event.key === undefined) {
-    state.changes.unshift({ at, node: event.node, type: event.type, phi: event.phi, cause: event.cause });
-    state.changes.length = Math.min(state.changes.length, CHANGES);
+    state.changes.unshift({ at: timestamp, node: event.node, type: event.type, phi: event.phi, cause: event.cause });
+    state.changes.length = Math.min(state.changes.length, MAX_CHANGES);
   } else if (event.changed !== false) {
-    const now = state.scene.keys.get(event.node)?.get(event.key);
+    const currentEntry = state.snapshot.keys.get(event.node)?.get(event.key);
     const version = event.version ?? 0;
-    const entry = now ?? { ...(gone ?? blank(event)), size: event.key.length, version };
-    const recent = (state.recent.get(event.node) ?? []).filter(([, then]) => then > at - RECENT);
-    state.recent.set(event.node, [...recent, [version, at]]);
-    circle(state, entry, at, !now);
+    const entry = currentEntry ?? { ...(previousEntry ?? entryFromEvent(event)), sizeBytes: event.key.length, version };
+    const recentWrites = (state.recentWrites.get(event.node) ?? []).filter(
+      ([, writtenAt]) => writtenAt > timestamp - RECENT_WRITES_MS,
+    );
+    state.recentWrites.set(event.node, [...recentWrites, [version, timestamp]]);
+    recordWrite(state, entry, timestamp, !currentEntry);
   }
 }
 
 /**
- * @param {Event} event
- * @returns {Entry}
+ * Builds a key entry from an event, without a write time.
+ * @param {ClusterEvent} event
+ * @returns {KeyEntry}
  */
-function blank(event) {
-  const [isBinary, whole] = [event.value === undefined && event.value_base64 !== undefined, event.value ?? ""];
-  const length = isBinary ? Math.floor(((event.value_base64 ?? "").length * 3) / 4) : whole.length;
+function entryFromEvent(event) {
+  const isBinary = event.value === undefined && event.value_base64 !== undefined;
+  const value = event.value ?? "";
+  const length = isBinary ? Math.floor(((event.value_base64 ?? "").length * 3) / 4) : value.length;
   return {
     owner: event.node,
     key: event.key ?? "",
-    text: whole.slice(0, LETTERS),
-    size: (event.key ?? "").length + length,
+    text: value.slice(0, MAX_VALUE_CHARS),
+    sizeBytes: (event.key ?? "").length + length,
     isBinary,
     version: event.version ?? 0,
     generation: event.generation,
-    at: null,
+    writtenAt: null,
   };
 }
 
 /**
- * @param {Scene} scene
- * @param {Event} event
- * @param {number | null} at
+ * Applies one event to a snapshot. `timestamp` is `null` for the events that make up the snapshot itself.
+ * @param {ClusterSnapshot} snapshot
+ * @param {ClusterEvent} event
+ * @param {number | null} timestamp
  */
-function apply(scene, event, at) {
+function applyToSnapshot(snapshot, event, timestamp) {
   const { node: name, generation } = event;
-  const node = scene.nodes.get(name);
+  const node = snapshot.nodes.get(name);
   switch (event.type) {
     case "joined":
     case "live":
     case "restarted":
-      // What joined and is live did both at once.
+      // A join or restart is followed by a `live` event, which changes nothing.
       if (node?.state === "live" && node.generation === generation) break;
-      scene.nodes.set(name, { name, state: "live", generation, since: at });
+      snapshot.nodes.set(name, { name, state: "live", generation, since: timestamp });
       break;
     case "unreachable":
     case "departed":
-      scene.nodes.set(name, { name, state: event.type, generation, since: at });
+      snapshot.nodes.set(name, { name, state: event.type, generation, since: timestamp });
       break;
     case "forgotten":
-      scene.nodes.delete(name);
-      scene.keys.delete(name);
+      snapshot.nodes.delete(name);
+      snapshot.keys.delete(name);
       break;
     case "set": {
-      const keys = scene.keys.get(name) ?? new Map();
-      scene.keys.set(name, keys.set(event.key, { ...blank(event), at }));
+      const keys = snapshot.keys.get(name) ?? new Map();
+      snapshot.keys.set(name, keys.set(event.key, { ...entryFromEvent(event), writtenAt: timestamp }));
       break;
     }
     case "deleted":
-      scene.keys.get(name)?.delete(event.key ?? "");
+      snapshot.keys.get(name)?.delete(event.key ?? "");
       break;
     default:
-    // An event of a later release.
+    // Event types from later releases are ignored.
   }
 }
 
 /**
- * @param {State} state
- * @param {Entry} entry
- * @param {number | null} at
- * @param {boolean} [isGone]
+ * Adds a write to the latest batch, or starts a new batch.
+ * @param {StoreState} state
+ * @param {KeyEntry} entry
+ * @param {number | null} timestamp
+ * @param {boolean} [isRemoval]
  */
-function circle(state, entry, at, isGone = false) {
-  const last = state.circles[0];
-  const { owner, key, size, version } = entry;
-  const isSame = last?.owner === owner && last.writes.get(owner) === version;
-  const isTogether = last && last.at !== null && at !== null && at - last.at < TOGETHER;
-  if (isSame || isTogether) {
-    last.writes.set(owner, Math.max(version, last.writes.get(owner) ?? 0));
-    Object.assign(last, { owner, key, isGone, count: last.count + 1, size: last.size + size });
+function recordWrite(state, entry, timestamp, isRemoval = false) {
+  const latestBatch = state.writeBatches[0];
+  const { owner, key, sizeBytes, version } = entry;
+  const isSameVersion = latestBatch?.owner === owner && latestBatch.versionByOwner.get(owner) === version;
+  const isWithinBatch =
+    latestBatch && latestBatch.writtenAt !== null && timestamp !== null && timestamp - latestBatch.writtenAt < WRITE_BATCH_MS;
+  if (isSameVersion || isWithinBatch) {
+    latestBatch.versionByOwner.set(owner, Math.max(version, latestBatch.versionByOwner.get(owner) ?? 0));
+    Object.assign(latestBatch, { owner, key, isRemoval });
+    latestBatch.writeCount += 1;
+    latestBatch.totalBytes += sizeBytes;
     return;
   }
-  const writes = new Map([[owner, version]]);
-  state.circles.unshift({ id: (last?.id ?? 0) + 1, owner, key, isGone, count: 1, size, at, writes });
-  state.circles.length = Math.min(state.circles.length, CIRCLES);
+  const versionByOwner = new Map([[owner, version]]);
+  state.writeBatches.unshift({
+    id: (latestBatch?.id ?? 0) + 1,
+    owner,
+    key,
+    isRemoval,
+    writeCount: 1,
+    totalBytes: sizeBytes,
+    writtenAt: timestamp,
+    versionByOwner,
+  });
+  state.writeBatches.length = Math.min(state.writeBatches.length, MAX_WRITE_BATCHES);
 }
 
 /**
- * All keys.
- * @param {Scene} scene
- * @returns {Entry[]}
+ * Returns the keys of all owners.
+ * @param {ClusterSnapshot} snapshot
+ * @returns {KeyEntry[]}
  */
-export function entries(scene) {
-  return [...scene.keys.values()].flatMap((keys) => [...keys.values()]);
+export function allEntries(snapshot) {
+  return [...snapshot.keys.values()].flatMap((keys) => [...keys.values()]);
 }
 
 /**
- * How many versions an owner has written since `time`.
- * @param {State} state
+ * Returns how many versions an owner has written since `time`.
+ * @param {StoreState} state
  * @param {string} owner
  * @param {number} time
  */
-export function writtenSince(state, owner, time) {
-  const recent = (state.recent.get(owner) ?? []).filter(([, at]) => at >= time);
-  return recent.length ? Math.max(...recent.map(([version]) => version)) - recent[0][0] + 1 : 0;
+export function versionsWrittenSince(state, owner, time) {
+  const recentWrites = (state.recentWrites.get(owner) ?? []).filter(([, writtenAt]) => writtenAt >= time);
+  return recentWrites.length ? Math.max(...recentWrites.map(([version]) => version)) - recentWrites[0][0] + 1 : 0;
 }

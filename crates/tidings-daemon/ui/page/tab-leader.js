@@ -1,109 +1,137 @@
 /**
- * Has one tab of a browser read the events, and tell the others: a browser opens few connections to one host.
+ * Elects one tab of the browser to read the event stream and forward it to the other tabs, because a browser opens only a few
+ * connections to each host.
  *
- * The tabs find each other by a `BroadcastChannel`. (Locks would do as well, but pages from another machine without TLS
- * have none.) A hidden tab takes no part. When the reader goes, another tab goes on where it was.
+ * The tabs find each other through a `BroadcastChannel`. Web Locks would also work, but they are unavailable to pages served from
+ * another machine without TLS. Hidden tabs do not take part. When the leader leaves, another tab resumes the stream where it
+ * stopped.
  */
 
 /**
- * What a tab does for the others.
- * @typedef Part
- * @property {() => () => void} read begins to read the events; returns what ends that
- * @property {() => unknown} state all that the tab knows
- * @property {(state: any) => void} load takes what another tab knows
- * @property {(news: any) => void} take takes what the reader has told
- * @property {() => void} hurry has the reader try again at once
+ * The callbacks through which the election controls a tab.
+ * @typedef TabCallbacks
+ * @property {() => () => void} startStreaming starts reading the event stream, and returns a function that stops it
+ * @property {() => unknown} exportState returns the tab's whole state, for a new follower
+ * @property {(state: any) => void} importState replaces the tab's state with the leader's
+ * @property {(update: any) => void} onUpdate applies an update from the leader
+ * @property {() => void} retryNow makes the leader reconnect immediately
  */
 
 /**
- * @typedef {"away" | "seeking" | "reading" | "listening"} Role
- * @typedef {{kind: "who" | "here" | "bye" | "hurry", from: string}
+ * @typedef {"inactive" | "seeking" | "leader" | "follower"} TabRole
+ * @typedef {{kind: "findLeader" | "heartbeat" | "resign" | "retryNow", from: string}
  *   | {kind: "state", from: string, to: string, state: unknown}
- *   | {kind: "news", from: string, news: unknown}} Message
+ *   | {kind: "update", from: string, update: unknown}} TabMessage
  */
 
-/** How often the reader says that it is there, and after how long without a word the others look for a new one. */
-const [HERE, LOST] = [2_000, 5_000];
+/** The leader announces itself at this interval. */
+const HEARTBEAT_INTERVAL_MS = 2_000;
+/** Followers start an election after this long without a message from the leader. */
+const LEADER_TIMEOUT_MS = 5_000;
 
 /**
- * @param {string} name of the channel
- * @param {Part} part
- * @param {number} [wait] how long another tab has to answer, in milliseconds
+ * Creates this tab's end of the election. The tab takes part once `join` is called.
+ * @param {string} channelName
+ * @param {TabCallbacks} callbacks
+ * @param {number} [replyTimeoutMs] how long to wait for a leader to reply
  */
-export function share(name, part, wait = 120) {
-  const channel = new BroadcastChannel(name);
-  const me = Math.random().toString(36).slice(2);
-  /** @type {Role} */
-  let role = "away";
-  /** The reader whose state this tab has, while it listens. News of another one would not fit it. */
-  let reader = "";
+// eslint-disable-next-line max-lines-per-function -- This is one state machine, whose handlers share the tab's role and timer.
+export function createTabGroup(channelName, callbacks, replyTimeoutMs = 120) {
+  const channel = new BroadcastChannel(channelName);
+  const tabId = Math.random().toString(36).slice(2);
+  /** @type {TabRole} */
+  let role = "inactive";
+  /** Identifies the leader whose state this follower has. Updates from another leader would not match that state. */
+  let leaderId = "";
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let timer;
-  let end = () => {};
-  const post = (/** @type {Message} */ message) => channel.postMessage(message);
+  let stopStreaming = () => {};
+  const post = (/** @type {TabMessage} */ message) => channel.postMessage(message);
 
   /**
-   * @param {Role} next
-   * @param {() => void} [then] what to do after `ms`
-   * @param {number} [ms]
+   * @param {TabRole} nextRole
+   * @param {() => void} [onTimeout] is called after `timeoutMs`, unless the role is set again first
+   * @param {number} [timeoutMs]
    */
-  function become(next, then, ms) {
+  function setRole(nextRole, onTimeout, timeoutMs) {
     clearTimeout(timer);
-    if (role === "reading" && next !== "reading") end();
-    role = next;
-    if (then) timer = setTimeout(then, ms);
+    if (role === "leader" && nextRole !== "leader") stopStreaming();
+    role = nextRole;
+    if (onTimeout) timer = setTimeout(onTimeout, timeoutMs);
   }
-  /** @param {number} [patience] how long to wait for the state of a reader before this tab reads itself */
-  function seek(patience = wait * (1 + Math.random())) {
-    become("seeking", lead, patience);
-    post({ kind: "who", from: me });
+  /**
+   * Asks for the leader's state, and becomes the leader if none arrives within `timeoutMs`.
+   * @param {number} [timeoutMs]
+   */
+  function seekLeader(timeoutMs = replyTimeoutMs * (1 + Math.random())) {
+    setRole("seeking", becomeLeader, timeoutMs);
+    post({ kind: "findLeader", from: tabId });
   }
-  function lead() {
-    if (role !== "reading") end = part.read();
-    become("reading", lead, HERE);
-    post({ kind: "here", from: me });
+  function becomeLeader() {
+    if (role !== "leader") stopStreaming = callbacks.startStreaming();
+    setRole("leader", becomeLeader, HEARTBEAT_INTERVAL_MS);
+    post({ kind: "heartbeat", from: tabId });
   }
-  const listen = () => become("listening", () => seek(), LOST);
+  const becomeFollower = () => setRole("follower", () => seekLeader(), LEADER_TIMEOUT_MS);
 
+  /** @param {TabMessage} message */
+  function onMessageAsLeader(message) {
+    if (message.kind === "findLeader") post({ kind: "state", from: tabId, to: message.from, state: callbacks.exportState() });
+    if (message.kind === "retryNow") callbacks.retryNow();
+    if (message.kind !== "heartbeat" && message.kind !== "update") return;
+    // If there are two leaders, the one with the lower id stays.
+    if (message.from < tabId) seekLeader(LEADER_TIMEOUT_MS);
+    else becomeLeader();
+  }
+  /** @param {TabMessage} message */
+  function onMessageWhileSeeking(message) {
+    // Another tab has become the leader since this one asked, and may be too busy to reply at once.
+    if (message.kind === "heartbeat") seekLeader(LEADER_TIMEOUT_MS);
+    if (message.kind === "resign") seekLeader();
+    if (message.kind !== "state" || message.to !== tabId) return;
+    leaderId = message.from;
+    callbacks.importState(message.state);
+    becomeFollower();
+  }
+  /** @param {TabMessage} message */
+  function onMessageAsFollower(message) {
+    const isFromLeader = message.from === leaderId;
+    if (message.kind === "resign" && isFromLeader) seekLeader();
+    if (message.kind !== "heartbeat" && message.kind !== "update") return;
+    // One of two leaders will step down, and this tab cannot know which.
+    if (!isFromLeader) return seekLeader(LEADER_TIMEOUT_MS);
+    becomeFollower();
+    if (message.kind === "update") callbacks.onUpdate(message.update);
+  }
   channel.onmessage = ({ data }) => {
-    const message = /** @type {Message} */ (data);
-    if (role === "reading") {
-      if (message.kind === "who") post({ kind: "state", from: me, to: message.from, state: part.state() });
-      else if (message.kind === "hurry") part.hurry();
-      // Two tabs read: the one with the lower name goes on.
-      else if (message.kind === "here" || message.kind === "news") message.from < me ? seek(LOST) : lead();
-    } else if (role === "seeking") {
-      // Another tab has begun to read since this one asked. It may be too busy to answer at once.
-      if (message.kind === "here") seek(LOST);
-      if (message.kind === "bye") seek();
-      if (message.kind !== "state" || message.to !== me) return;
-      reader = message.from;
-      part.load(message.state);
-      listen();
-    } else if (role === "listening") {
-      const isReaders = message.from === reader;
-      if (message.kind === "bye" && isReaders) seek();
-      if (message.kind !== "here" && message.kind !== "news") return;
-      // Of two readers one gives way, and this tab can't know which.
-      if (!isReaders) return seek(LOST);
-      listen();
-      if (message.kind === "news") part.take(message.news);
-    }
+    if (role === "leader") onMessageAsLeader(data);
+    else if (role === "seeking") onMessageWhileSeeking(data);
+    else if (role === "follower") onMessageAsFollower(data);
   };
 
   return {
-    /** Takes part. */
-    come: () => void (role === "away" && seek()),
-    /** Takes no part any more, as a hidden tab. */
-    go() {
-      if (role === "reading") post({ kind: "bye", from: me });
-      become("away");
+    /** Joins the election. */
+    join() {
+      if (role === "inactive") seekLeader();
     },
-    /** Tells the others, if this tab reads. @param {unknown} news */
-    tell: (news) => void (role === "reading" && post({ kind: "news", from: me, news })),
-    /** Has the reader try again at once. */
-    hurry: () => (role === "reading" ? part.hurry() : post({ kind: "hurry", from: me })),
-    close: () => (become("away"), channel.close()),
+    /** Leaves the election, for example because the tab is hidden. */
+    leave() {
+      if (role === "leader") post({ kind: "resign", from: tabId });
+      setRole("inactive");
+    },
+    /**
+     * Forwards an update to the followers, if this tab is the leader.
+     * @param {unknown} update
+     */
+    broadcast(update) {
+      if (role === "leader") post({ kind: "update", from: tabId, update });
+    },
+    /** Makes the leader reconnect immediately. */
+    retryNow: () => (role === "leader" ? callbacks.retryNow() : post({ kind: "retryNow", from: tabId })),
+    close() {
+      setRole("inactive");
+      channel.close();
+    },
     role: () => role,
   };
 }

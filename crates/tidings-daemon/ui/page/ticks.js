@@ -2,9 +2,22 @@
 
 /** @typedef {{at: number, label: string}} Tick */
 
-const [SECOND, MINUTE, HOUR] = [1_000, 60_000, 3_600_000];
-/** The possible distances between ticks. Each divides a day, so that the ticks fall on the same times every day. */
-const STEPS = [10 * SECOND, 30 * SECOND, MINUTE, 2 * MINUTE, 5 * MINUTE, 10 * MINUTE, 30 * MINUTE, HOUR, 2 * HOUR, 4 * HOUR];
+const SECOND = 1_000;
+const MINUTE = 60_000;
+const HOUR = 3_600_000;
+/** These are the possible intervals between ticks. Each divides a day, so that the ticks fall on the same times every day. */
+const TICK_INTERVALS = [
+  10 * SECOND,
+  30 * SECOND,
+  MINUTE,
+  2 * MINUTE,
+  5 * MINUTE,
+  10 * MINUTE,
+  30 * MINUTE,
+  HOUR,
+  2 * HOUR,
+  4 * HOUR,
+];
 const MAX_TICKS = 6;
 
 /**
@@ -14,16 +27,17 @@ const MAX_TICKS = 6;
  * @returns {Tick[]}
  */
 export function chooseTicks(from, to) {
-  const step = STEPS.find((candidate) => candidate * MAX_TICKS >= to - from) ?? STEPS[STEPS.length - 1];
+  const tickInterval =
+    TICK_INTERVALS.find((candidate) => candidate * MAX_TICKS >= to - from) ?? TICK_INTERVALS[TICK_INTERVALS.length - 1];
   // A round time in UTC need not be round locally, and the offset can change within the span, so each candidate is tested.
-  const stride = Math.min(step, MINUTE);
+  const stride = Math.min(tickInterval, MINUTE);
   const ticks = [];
   for (let at = Math.ceil(from / stride) * stride; at < to; at += stride) {
     const date = new Date(at);
-    const parts = [date.getHours(), date.getMinutes(), date.getSeconds()];
-    if ((parts[0] * HOUR + parts[1] * MINUTE + parts[2] * SECOND) % step !== 0) continue;
-    const shown = step < MINUTE ? parts : parts.slice(0, 2);
-    ticks.push({ at, label: shown.map((part) => String(part).padStart(2, "0")).join(":") });
+    const clockParts = [date.getHours(), date.getMinutes(), date.getSeconds()];
+    if ((clockParts[0] * HOUR + clockParts[1] * MINUTE + clockParts[2] * SECOND) % tickInterval !== 0) continue;
+    const labelParts = tickInterval < MINUTE ? clockParts : clockParts.slice(0, 2);
+    ticks.push({ at, label: labelParts.map((part) => String(part).padStart(2, "0")).join(":") });
   }
   return ticks;
 }

@@ -1,230 +1,290 @@
-/** Draws the last hour: a line for each zone, service, node or instance, which is whole while all is well. */
+/**
+ * Draws the timeline chart, with one track per zone, service, node or instance. A track is an unbroken line while its subject is
+ * healthy. The data comes from `timeline.js`.
+ */
 
+import { severityBadge, statusIcon } from "./components.js";
 import { h } from "./dom.js";
-import { plate, sign } from "./components.js";
-import { TOGETHER } from "./timeline.js";
+import { formatNumber, formatTime } from "./format.js";
 import { chooseTicks } from "./ticks.js";
-import { clock, figure } from "./format.js";
+import { COINCIDENCE_MS } from "./timeline.js";
+
+/** @import { App } from "./main.js" */
+/** @import { TimeWindow, Track } from "./timeline.js" */
 
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./dom.js").Part} Part
- * @typedef {import("./timeline.js").Line} Line
- * @typedef {import("./timeline.js").Hour} Hour
- *
- * @typedef Row
+ * @typedef ChartRow One row of the chart.
  * @property {string} name
- * @property {string} state a state or a level, for the sign
- * @property {import("./cluster.js").Level} level
- * @property {string} count "2 of 3 live"
- * @property {string} [to] where it leads
- * @property {Line} line
+ * @property {string} state a state or a severity, which selects the icon
+ * @property {import("./cluster.js").Severity} severity
+ * @property {string} statusText such as "2 of 3 live"
+ * @property {string} [href] the link target of the row
+ * @property {Track} track
  *
- * @typedef {{name: string, rows: Row[]}} Section
+ * @typedef {{name: string, rows: ChartRow[]}} ChartSection
  */
 
-/** The room beside the lines, and for a letter in them, in pixels. */
-const [BESIDE, LETTER] = [352, 7];
-/** How far apart bars are at least, in pixels. */
-const BAR = 5.5;
+/** The labels to the left of the tracks take up this width. */
+const LABEL_COLUMN_PX = 352;
+/** This is the estimated width of one character on a track. */
+const CHAR_WIDTH_PX = 7;
+/** The bars of the write rate are at least this far apart. */
+const MIN_BAR_SPACING_PX = 5.5;
 const MINUTE = 60_000;
-/** With more rows than this, they are lower. */
-const DENSE = 6;
-
-/** The time that is pointed at. @param {App} app */
-const memoOf = (app) => (app.memo.hour ??= { at: null });
-
-/** The width of a line, in pixels. @param {App} app */
-const room = ({ width }) => (width < 1000 ? 110 : width - 96 - BESIDE);
-
-/** @param {Hour} hour @param {number} at */
-const place = ({ from, to }, at) => `${(((Math.min(to, Math.max(from, at)) - from) / (to - from)) * 100).toFixed(2)}%`;
+/** A chart with more rows than this uses a smaller row height. */
+const DENSE_ROW_THRESHOLD = 6;
 
 /**
- * A line with what happened on it.
- * @param {Hour} hour
- * @param {Line} line
- * @param {number} width in pixels; without room for words, there are none
+ * Returns the chart's UI state, which holds the time under the pointer.
+ * @param {App} app
  */
-export function track(hour, line, width) {
-  const at = (/** @type {number} */ time) => place(hour, time);
-  const pixels = (/** @type {number} */ ms) => (ms / (hour.to - hour.from)) * width;
-  const long = (/** @type {string} */ text) => text.length * LETTER + 14;
-  /** What stands beside a block or a mark, where nothing else does. @type {[number, number][]} */
-  const taken = [
-    ...line.blocks.map((one) => /** @type {[number, number]} */ ([pixels(one.from - hour.from), pixels(one.to - hour.from)])),
-    ...line.marks.map(
-      (one) => /** @type {[number, number]} */ ([pixels(one.at - hour.from) - 7, pixels(one.at - hour.from) + 7]),
+const uiStateFor = (app) => (app.uiState.timelineChart ??= { hoveredTime: null });
+
+/**
+ * Returns the width of a track, in pixels.
+ * @param {App} app
+ */
+const trackWidth = ({ width }) => (width < 1000 ? 110 : width - 96 - LABEL_COLUMN_PX);
+
+/**
+ * Returns the position of a time within the window, as a CSS percentage.
+ * @param {TimeWindow} timeWindow
+ * @param {number} at
+ */
+const percentOffset = ({ from, to }, at) => `${(((Math.min(to, Math.max(from, at)) - from) / (to - from)) * 100).toFixed(2)}%`;
+
+/**
+ * Renders a track with its blocks and marks.
+ * @param {TimeWindow} timeWindow
+ * @param {Track} track
+ * @param {number} width in pixels; labels are omitted if they do not fit
+ */
+export function renderTrack(timeWindow, track, width) {
+  const offsetAt = (/** @type {number} */ time) => percentOffset(timeWindow, time);
+  const toPixels = (/** @type {number} */ ms) => (ms / (timeWindow.to - timeWindow.from)) * width;
+  const textWidth = (/** @type {string} */ text) => text.length * CHAR_WIDTH_PX + 14;
+  /**
+   * These pixel ranges are taken by blocks, marks and labels. A new label is placed only where it overlaps none of them.
+   * @type {[number, number][]}
+   */
+  const occupiedRanges = [
+    ...track.blocks.map(
+      (block) => /** @type {[number, number]} */ ([toPixels(block.from - timeWindow.from), toPixels(block.to - timeWindow.from)]),
+    ),
+    ...track.marks.map(
+      (mark) =>
+        /** @type {[number, number]} */ ([toPixels(mark.at - timeWindow.from) - 7, toPixels(mark.at - timeWindow.from) + 7]),
     ),
   ];
-  const beside = (/** @type {string} */ text, /** @type {number} */ from, /** @type {number} */ to) => {
-    const [after, before] = [pixels(to - hour.from) + 4, pixels(from - hour.from) - 4];
+  const placeLabel = (/** @type {string} */ text, /** @type {number} */ from, /** @type {number} */ to) => {
+    const rightEdge = toPixels(to - timeWindow.from) + 4;
+    const leftEdge = toPixels(from - timeWindow.from) - 4;
     const isFree = (/** @type {number} */ left) =>
-      left >= 0 && left + long(text) <= width && taken.every(([a, b]) => b <= left || a >= left + long(text));
-    const left = [after + 4, before - long(text) - 4].find(isFree);
+      left >= 0 &&
+      left + textWidth(text) <= width &&
+      occupiedRanges.every(([start, end]) => end <= left || start >= left + textWidth(text));
+    const left = [rightEdge + 4, leftEdge - textWidth(text) - 4].find(isFree);
     if (left === undefined || width < 300) return null;
-    taken.push([left, left + long(text)]);
-    return left > before
-      ? h("span", { class: "said", style: { left: `${left}px` } }, text)
-      : h("span", { class: "said", style: { right: `${width - before + 4}px` } }, text);
+    occupiedRanges.push([left, left + textWidth(text)]);
+    return left > leftEdge
+      ? h("span", { class: "side-label", style: { left: `${left}px` } }, text)
+      : h("span", { class: "side-label", style: { right: `${width - leftEdge + 4}px` } }, text);
   };
-  const blocks = line.blocks.map(({ from, to, level, texts, beside: aside = texts[0] }) => {
-    const wide = pixels(to - from);
-    const inside = level === "rest" ? undefined : texts.find((text) => long(text) <= wide);
-    const width = `max(${level === "rest" ? 0 : 5}px, ${((to - from) / (hour.to - hour.from)) * 100}%)`;
-    // One that has just begun is seen, too.
-    const where = to === hour.to ? { right: "0" } : { left: at(from) };
-    return [h("span", { class: `block ${level}`, style: { ...where, width } }, inside), inside ? null : beside(aside, from, to)];
+  const blocks = track.blocks.map(({ from, to, severity, labels, sideLabel = labels[0] }) => {
+    const blockWidth = toPixels(to - from);
+    const innerLabel = severity === "maintenance" ? undefined : labels.find((text) => textWidth(text) <= blockWidth);
+    const width = `max(${severity === "maintenance" ? 0 : 5}px, ${((to - from) / (timeWindow.to - timeWindow.from)) * 100}%)`;
+    // A block that is still open is anchored on the right, so that it is visible even if it has only just begun.
+    const position = to === timeWindow.to ? { right: "0" } : { left: offsetAt(from) };
+    return [
+      h("span", { class: `block ${severity}`, style: { ...position, width } }, innerLabel),
+      innerLabel ? null : placeLabel(sideLabel, from, to),
+    ];
   });
-  const marks = line.marks.map((mark) => [
-    h("span", { class: mark.isGone ? "mark gone" : "mark", style: { left: at(mark.at) } }),
-    beside(mark.text, mark.at, mark.at),
+  const marks = track.marks.map((mark) => [
+    h("span", { class: mark.isRemoval ? "mark removal" : "mark", style: { left: offsetAt(mark.at) } }),
+    placeLabel(mark.text, mark.at, mark.at),
   ]);
   return h(
     "span",
     { class: "track", "aria-hidden": "true" },
-    h("span", { class: "whole-line", style: { left: at(line.from) } }),
+    h("span", { class: "baseline", style: { left: offsetAt(track.from) } }),
     blocks,
     marks,
   );
 }
 
-/** @param {Hour} hour @param {number} width @param {Row} row */
-function drawn(hour, width, { name, state, level, count, to, line }) {
-  const parts = [
-    state ? sign(state) : h("span", null),
-    h("span", { class: level ? "what wrong" : "what" }, name),
-    h("span", { class: "count" }, plate(level, count)),
-    track(hour, line, width),
+/**
+ * Renders one row of the chart: its icon, name, status and track.
+ * @param {TimeWindow} timeWindow
+ * @param {number} width
+ * @param {ChartRow} row
+ */
+function renderChartRow(timeWindow, width, { name, state, severity, statusText, href, track }) {
+  const cells = [
+    state ? statusIcon(state) : h("span", null),
+    h("span", { class: severity ? "row-name problem" : "row-name" }, name),
+    h("span", { class: "count" }, severityBadge(severity, statusText)),
+    renderTrack(timeWindow, track, width),
   ];
-  return h(to ? "a" : "div", { key: name, class: "row", href: to }, parts);
+  return h(href ? "a" : "div", { key: name, class: "row", href }, cells);
 }
 
 /**
- * The path of bars for the writes a second.
+ * Returns the SVG path of the bar chart of writes per second.
  * @param {import("./endpoints.js").Timeline["counts"]} counts
- * @param {Hour} hour
+ * @param {TimeWindow} timeWindow
  * @param {number} width
  */
-function barsOf({ every_ms: every, values }, hour, width) {
-  const span = hour.to - hour.from;
-  const all = Math.max(1, Math.min(Math.floor(width / BAR), Math.floor(span / every)));
-  const [step, wide] = [span / all, width / all];
+function writeRateBarsPath({ every_ms: intervalMs, values }, timeWindow, width) {
+  const durationMs = timeWindow.to - timeWindow.from;
+  const barCount = Math.max(1, Math.min(Math.floor(width / MIN_BAR_SPACING_PX), Math.floor(durationMs / intervalMs)));
+  const msPerBar = durationMs / barCount;
+  const slotWidth = width / barCount;
   /** @type {Map<number, {sum: number, count: number, from: number}>} */
   const bars = new Map();
   for (const { at, writes } of values) {
-    const since = Date.parse(at) - hour.from;
-    // Where each count has a bar, that is where it began.
-    const bar = Math.floor(since / step);
-    const { sum, count, from } = bars.get(bar) ?? { sum: 0, count: 0, from: all * every > span - every ? since / step : bar };
-    if (bar >= 0) bars.set(bar, { sum: sum + (writes * 1000) / every, count: count + 1, from });
+    const offsetMs = Date.parse(at) - timeWindow.from;
+    // If every sample has its own bar, the bar starts at the sample's exact time.
+    const barIndex = Math.floor(offsetMs / msPerBar);
+    const { sum, count, from } = bars.get(barIndex) ?? {
+      sum: 0,
+      count: 0,
+      from: barCount * intervalMs > durationMs - intervalMs ? offsetMs / msPerBar : barIndex,
+    };
+    if (barIndex >= 0) bars.set(barIndex, { sum: sum + (writes * 1000) / intervalMs, count: count + 1, from });
   }
-  const rates = [...bars.values()].map(({ sum, count, from }) => ({ x: from * wide, rate: sum / count }));
-  const most = Math.max(0.1, ...rates.map(({ rate }) => rate));
+  const rates = [...bars.values()].map(({ sum, count, from }) => ({ x: from * slotWidth, rate: sum / count }));
+  const maxRate = Math.max(0.1, ...rates.map(({ rate }) => rate));
   return rates
-    .map(({ x, rate }) => `M${x.toFixed(1)} 46v${(-44 * (rate / most)).toFixed(1)}h${(wide * 0.64).toFixed(1)}V46z`)
+    .map(({ x, rate }) => `M${x.toFixed(1)} 46v${(-44 * (rate / maxRate)).toFixed(1)}h${(slotWidth * 0.64).toFixed(1)}V46z`)
     .join("");
 }
 
 /**
- * How many writes there were.
+ * Renders the row that shows the cluster's write rate.
  * @param {App} app
- * @param {Hour} hour
+ * @param {TimeWindow} timeWindow
  * @param {number} width
  */
-function writes({ timeline, memo }, hour, width) {
+function renderWriteRate({ timeline, uiState }, timeWindow, width) {
   if (!timeline?.counts.values.length) return null;
-  // They change once in ten seconds, and the page is drawn more often.
-  const drawn = JSON.stringify([timeline.at, hour.from, hour.to, width]);
-  if (memo.bars?.drawn !== drawn) memo.bars = { drawn, path: barsOf(timeline.counts, hour, width) };
-  const { every_ms: every, values } = timeline.counts;
-  const now = (values[values.length - 1].writes * 1000) / every;
+  // The path is cached, because the counts change only every ten seconds and the page is drawn more often.
+  const cacheKey = JSON.stringify([timeline.at, timeWindow.from, timeWindow.to, width]);
+  if (uiState.bars?.cacheKey !== cacheKey)
+    uiState.bars = { cacheKey, path: writeRateBarsPath(timeline.counts, timeWindow, width) };
+  const { every_ms: intervalMs, values } = timeline.counts;
+  const currentRate = (values[values.length - 1].writes * 1000) / intervalMs;
   return h(
     "div",
     { key: "writes", class: "section writes" },
-    h("span", { class: "kind" }, "Writes"),
+    h("span", { class: "section-name" }, "Writes"),
     h(
       "div",
       { class: "row" },
       h("span", null),
-      h("span", { class: "what" }, "a second"),
-      h("span", { class: "count" }, `${now < 10 ? Number(now.toFixed(1)) : figure(Math.round(now))} now`),
+      h("span", { class: "row-name" }, "a second"),
+      h(
+        "span",
+        { class: "count" },
+        `${currentRate < 10 ? Number(currentRate.toFixed(1)) : formatNumber(Math.round(currentRate))} now`,
+      ),
       h(
         "svg",
         { class: "bars", viewBox: `0 0 ${width} 46`, preserveAspectRatio: "none", "aria-hidden": "true" },
-        h("path", { d: memo.bars.path }),
+        h("path", { d: uiState.bars.path }),
       ),
     ),
   );
 }
 
 /**
- * The times above the lines, and the one upright line.
- * @param {Hour} hour
+ * Renders the time labels above the tracks, and the vertical cursor.
+ * @param {TimeWindow} timeWindow
  * @param {number} width
  * @param {number} now
- * @param {number | null} mark the beginning of what is wrong now, or the time that is pointed at
+ * @param {number | null} cursorTime the start of the current problem, or the time under the pointer
  */
-function axis(hour, width, now, mark) {
-  const span = hour.to - hour.from;
-  const far = (/** @type {number} */ pixels) => (pixels / width) * span;
+function renderTimeAxis(timeWindow, width, now, cursorTime) {
+  const durationMs = timeWindow.to - timeWindow.from;
+  const pixelsToMs = (/** @type {number} */ pixels) => (pixels / width) * durationMs;
   // A label at the very start would reach into the column beside the axis.
-  const ticks = chooseTicks(hour.from, hour.to).filter(({ at }) => at - hour.from > far(16));
-  // A time that would stand below another one is left out.
-  const isFree = (/** @type {number} */ at) => hour.to - at > far(54) && (mark === null || Math.abs(at - mark) > far(60));
+  const ticks = chooseTicks(timeWindow.from, timeWindow.to).filter(({ at }) => at - timeWindow.from > pixelsToMs(16));
+  // A label that would overlap "now" or the cursor's label is omitted.
+  const isFree = (/** @type {number} */ at) =>
+    timeWindow.to - at > pixelsToMs(54) && (cursorTime === null || Math.abs(at - cursorTime) > pixelsToMs(60));
   return h(
     "div",
     { key: "axis", class: "axis", "aria-hidden": "true" },
     ticks.map(({ at, label }) =>
-      h("span", { key: at, class: "time", style: { left: place(hour, at) } }, isFree(at) ? label : ""),
+      h("span", { key: at, class: "time", style: { left: percentOffset(timeWindow, at) } }, isFree(at) ? label : ""),
     ),
-    mark !== null && hour.to - mark < far(66) ? null : h("span", { key: "now", class: "now" }, "now"),
-    mark === null
+    cursorTime !== null && timeWindow.to - cursorTime < pixelsToMs(66) ? null : h("span", { key: "now", class: "now" }, "now"),
+    cursorTime === null
       ? null
       : h(
           "span",
-          { key: "mark", class: hour.to - mark < far(36) ? "upright last" : "upright", style: { left: place(hour, mark) } },
-          h("span", null, clock(mark, now)),
+          {
+            key: "mark",
+            class: timeWindow.to - cursorTime < pixelsToMs(36) ? "cursor last" : "cursor",
+            style: { left: percentOffset(timeWindow, cursorTime) },
+          },
+          h("span", null, formatTime(cursorTime, now)),
         ),
   );
 }
 
 /**
- * The last hour of some rows.
+ * Renders the timeline chart for the given sections.
  * @param {App} app
- * @param {Hour} hour
- * @param {Section[]} sections
- * @param {{began?: number | null, isWhole?: boolean}} [how] since when something is wrong; whether there are the writes of the cluster
+ * @param {TimeWindow} timeWindow
+ * @param {ChartSection[]} sections
+ * @param {{problemSince?: number | null, showsWriteRate?: boolean}} [options] `problemSince` is the default position of the cursor
  */
-export function hourOf(app, hour, sections, { began = null, isWhole = false } = {}) {
-  const [memo, width] = [memoOf(app), room(app)];
-  const point = (/** @type {number | null} */ at) => void (memo.at !== at && ((memo.at = at), app.redraw()));
-  const move = (/** @type {PointerEvent} */ event) => {
-    const box = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
-    const share = (event.clientX - box.left - BESIDE) / (box.width - BESIDE);
-    const at = hour.from + share * (hour.to - hour.from);
-    point(share < 0 || event.pointerType !== "mouse" ? null : Math.round(at / TOGETHER) * TOGETHER);
+export function renderTimelineChart(app, timeWindow, sections, { problemSince = null, showsWriteRate = false } = {}) {
+  const uiState = uiStateFor(app);
+  const width = trackWidth(app);
+  const setHoveredTime = (/** @type {number | null} */ at) => {
+    if (uiState.hoveredTime !== at) {
+      uiState.hoveredTime = at;
+      app.redraw();
+    }
   };
-  const names = { [MINUTE]: "minute", [10 * MINUTE]: "10 minutes", [60 * MINUTE]: "hour", [1440 * MINUTE]: "day" };
+  const onPointerMove = (/** @type {PointerEvent} */ event) => {
+    const bounds = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
+    const fraction = (event.clientX - bounds.left - LABEL_COLUMN_PX) / (bounds.width - LABEL_COLUMN_PX);
+    const at = timeWindow.from + fraction * (timeWindow.to - timeWindow.from);
+    setHoveredTime(fraction < 0 || event.pointerType !== "mouse" ? null : Math.round(at / COINCIDENCE_MS) * COINCIDENCE_MS);
+  };
+  const windowNames = { [MINUTE]: "minute", [10 * MINUTE]: "10 minutes", [60 * MINUTE]: "hour", [1440 * MINUTE]: "day" };
   return h(
     "section",
     {
       key: "hour",
-      class: sections.flatMap(({ rows }) => rows).length > DENSE ? "hour dense" : "hour",
+      class: sections.flatMap(({ rows }) => rows).length > DENSE_ROW_THRESHOLD ? "timeline dense" : "timeline",
       "aria-labelledby": "hour",
-      onpointermove: move,
-      onpointerleave: () => point(null),
+      onpointermove: onPointerMove,
+      onpointerleave: () => setHoveredTime(null),
     },
-    h("h2", { id: "hour" }, app.timeline === null ? "Since the page was opened" : `The last ${names[hour.to - hour.from]}`),
-    axis(hour, width, app.now, memo.at ?? (began !== null && began > hour.from ? began : null)),
+    h(
+      "h2",
+      { id: "hour" },
+      app.timeline === null ? "Since the page was opened" : `The last ${windowNames[timeWindow.to - timeWindow.from]}`,
+    ),
+    renderTimeAxis(
+      timeWindow,
+      width,
+      app.now,
+      uiState.hoveredTime ?? (problemSince !== null && problemSince > timeWindow.from ? problemSince : null),
+    ),
     sections.map(({ name, rows }) =>
       h(
         "div",
         { key: name, class: "section" },
-        h("span", { class: "kind" }, name),
-        rows.map((row) => drawn(hour, width, row)),
+        h("span", { class: "section-name" }, name),
+        rows.map((row) => renderChartRow(timeWindow, width, row)),
       ),
     ),
-    isWhole ? writes(app, hour, width) : null,
+    showsWriteRate ? renderWriteRate(app, timeWindow, width) : null,
   );
 }

@@ -1,282 +1,339 @@
-/** What the last hour was like for a node, a zone or a service: when something was wrong, and what came, went or changed. */
-
-import { changesOf } from "./changes.js";
-import { groups } from "./cluster.js";
-import { brief, figure } from "./format.js";
-
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./cluster.js").Level} Level
- * @typedef {import("./endpoints.js").Instance} Instance
- *
- * @typedef {"live" | "suspected" | "failing" | "away" | "resting" | "absent"} How `away` is unreachable, and `resting` in maintenance
- *
- * @typedef Part One of those that a line stands for, and how it was from some time on.
- * @property {string} name
- * @property {{at: number, how: How, reason?: string}[]} steps the oldest first
- * @property {Mark[]} marks
- *
- * @typedef Block A time when something was wrong, or in maintenance.
- * @property {number} from
- * @property {number} to
- * @property {Level | "rest"} level
- * @property {string[]} texts what it was, the longest first
- * @property {string} [beside] what stands beside it, where there is no room in it
- *
- * @typedef Mark Something that happened: a ring for what came, a dot for what left.
- * @property {number} at
- * @property {boolean} isGone
- * @property {string} name
- * @property {string} did
- *
- * @typedef Line
- * @property {number} from since when it is known
- * @property {Block[]} blocks
- * @property {{at: number, isGone: boolean, text: string}[]} marks
- *
- * @typedef Hour The time that is shown.
- * @property {number} from
- * @property {number} to
- * @property {number} began since when the agent, or this page, knows
- * @property {string} started the node whose agent started within that time, if one did
- * @property {Map<string, Change[]>} changes by node, and by node and service: `pay api-6`
- *
- * @typedef {{at: number, state?: string, health?: string, was?: string, reason?: string, id?: string}} Change
+ * Turns the agent's timeline into tracks for `timeline-chart.js`. A track shows when a node, zone or service had a problem, and
+ * when something joined, left or restarted.
  */
 
-const [SECOND, MINUTE, HOUR, DAY] = [1_000, 60_000, 3_600_000, 86_400_000];
-/** What is shorter than this is no block of its own beside another one. */
-const SHORT = 10 * SECOND;
-/** What happens within this time is one thing. */
-export const TOGETHER = 10 * SECOND;
+import { recentChanges } from "./changes.js";
+import { groupBy } from "./cluster.js";
+import { formatNumber, shortName } from "./format.js";
 
-/** How a node is in each state. @type {Record<string, How>} */
-const NODE = {
+/** @import { Severity } from "./cluster.js" */
+/** @import { Instance } from "./endpoints.js" */
+/** @import { App } from "./main.js" */
+
+/**
+ * @typedef {"live" | "suspected" | "failing" | "unreachable" | "maintenance" | "absent"} Condition
+ *
+ * @typedef SubjectHistory The conditions over time of one node or instance on a track.
+ * @property {string} name
+ * @property {{at: number, condition: Condition, reason?: string}[]} steps oldest first
+ * @property {TrackMark[]} marks
+ *
+ * @typedef TrackBlock A period during which there was a problem or maintenance.
+ * @property {number} from
+ * @property {number} to
+ * @property {Severity | "maintenance"} severity
+ * @property {string[]} labels alternative descriptions, longest first
+ * @property {string} [sideLabel] the label shown next to the block if none fits inside it
+ *
+ * @typedef TrackMark A point event, drawn as a ring for an arrival and as a dot for a departure.
+ * @property {number} at
+ * @property {boolean} isRemoval
+ * @property {string} name
+ * @property {string} verb
+ *
+ * @typedef Track The history of one chart row.
+ * @property {number} from the start of the known history
+ * @property {TrackBlock[]} blocks
+ * @property {{at: number, isRemoval: boolean, text: string}[]} marks
+ *
+ * @typedef TimeWindow The period that the chart shows, with the changes in it.
+ * @property {number} from
+ * @property {number} to
+ * @property {number} knownSince when the agent, or else this page, began observing
+ * @property {string} startedNode the name of the agent's node if the agent started within the window; otherwise empty
+ * @property {Map<string, TimedChange[]>} changes keyed by node name, or by service and node, such as `pay api-6`
+ *
+ * @typedef {{at: number, state?: string, health?: string, was?: string, reason?: string, id?: string}} TimedChange
+ */
+
+const SECOND = 1_000;
+const MINUTE = 60_000;
+const HOUR = 3_600_000;
+const DAY = 86_400_000;
+/** A block shorter than this is merged into an adjacent block. */
+const MIN_BLOCK_MS = 10 * SECOND;
+/** Events within this time of each other are treated as one event. */
+export const COINCIDENCE_MS = 10 * SECOND;
+
+/**
+ * Maps a node's state to its condition.
+ * @type {Record<string, Condition>}
+ */
+const CONDITION_BY_NODE_STATE = {
   joined: "live",
   live: "live",
   restarted: "live",
   suspected: "suspected",
-  unreachable: "away",
+  unreachable: "unreachable",
   departed: "absent",
   forgotten: "absent",
 };
-/** How an instance is with each health. @type {Record<string, How>} */
-const INSTANCE = { passing: "live", failing: "failing", maintenance: "resting", deregistered: "absent" };
-
-/** @param {import("./endpoints.js").Change} change */
-const subject = ({ service, node }) => (service === undefined ? node : `${service} ${node}`);
+/**
+ * Maps an instance's health to its condition.
+ * @type {Record<string, Condition>}
+ */
+const CONDITION_BY_HEALTH = { passing: "live", failing: "failing", maintenance: "maintenance", deregistered: "absent" };
 
 /**
- * The last hour, or the last day if that was chosen, or less if the agent has just started.
- * @param {App} app
- * @returns {Hour}
+ * Returns the key under which a change is stored in `TimeWindow.changes`.
+ * @param {import("./endpoints.js").TimelineChange} change
  */
-export function lastHour(app) {
-  // It moves on once in ten seconds.
-  const to = Math.ceil(app.now / TOGETHER) * TOGETHER;
-  const since = app.timeline ? Date.parse(app.timeline.began) : app.opened;
-  const chosen = app.route.params.span === "day" ? DAY : HOUR;
-  const span = [MINUTE, 10 * MINUTE, HOUR].find((one) => to - since <= one) ?? chosen;
-  const timed = (/** @type {import("./endpoints.js").Change[]} */ own) => own.map((one) => ({ ...one, at: Date.parse(one.at) }));
-  // An agent also tells what an earlier run of it has saved. Nobody knows how the others were between the two.
-  const all = groups(changesOf(app), subject).map(
-    ([name, own]) => /** @type {const} */ ([name, timed(own).filter(({ at }) => at >= since)]),
+const subjectKey = ({ service, node }) => (service === undefined ? node : `${service} ${node}`);
+
+/**
+ * Returns the window to show: the last hour, or the last day if the user chose that, or less if the agent started recently.
+ * @param {App} app
+ * @returns {TimeWindow}
+ */
+export function currentTimeWindow(app) {
+  // The window advances in steps of ten seconds.
+  const to = Math.ceil(app.now / COINCIDENCE_MS) * COINCIDENCE_MS;
+  const observedSince = app.timeline ? Date.parse(app.timeline.began) : app.openedAt;
+  const selectedMs = app.route.params.span === "day" ? DAY : HOUR;
+  const durationMs = [MINUTE, 10 * MINUTE, HOUR].find((candidateMs) => to - observedSince <= candidateMs) ?? selectedMs;
+  const parseTimes = (/** @type {import("./endpoints.js").TimelineChange[]} */ changes) =>
+    changes.map((change) => ({ ...change, at: Date.parse(change.at) }));
+  // Changes saved by an earlier run of the agent are dropped, because the states between the two runs are unknown.
+  const changesBySubject = groupBy(recentChanges(app), subjectKey).map(
+    ([name, changes]) => /** @type {const} */ ([name, parseTimes(changes).filter(({ at }) => at >= observedSince)]),
   );
   return {
-    from: to - span,
+    from: to - durationMs,
     to,
-    began: Math.max(since, to - span),
-    started: app.timeline && since > to - span ? app.self : "",
-    changes: new Map(all),
+    knownSince: Math.max(observedSince, to - durationMs),
+    startedNode: app.timeline && observedSince > to - durationMs ? app.self : "",
+    changes: new Map(changesBySubject),
   };
 }
 
 /**
- * How something was before its first change that is known.
- * @param {Change | undefined} first
- * @param {How} now
- * @param {number | null} since when it came to be as it is now
- * @param {number} began
- * @returns {How}
+ * Returns the condition of a node or instance before its first known change.
+ * @param {TimedChange | undefined} firstChange
+ * @param {Condition} currentCondition
+ * @param {number | null} since when the current condition began
+ * @param {number} knownSince
+ * @returns {Condition}
  */
-function before(first, now, since, began) {
-  if (first) return NODE[first.was ?? ""] ?? INSTANCE[first.was ?? ""] ?? "absent";
-  return since === null || since <= began ? now : now === "live" ? "absent" : "live";
+function initialCondition(firstChange, currentCondition, since, knownSince) {
+  if (firstChange)
+    return CONDITION_BY_NODE_STATE[firstChange.was ?? ""] ?? CONDITION_BY_HEALTH[firstChange.was ?? ""] ?? "absent";
+  if (since === null || since <= knownSince) return currentCondition;
+  return currentCondition === "live" ? "absent" : "live";
 }
 
 /**
- * @param {Hour} hour
- * @param {import("./cluster.js").Node} node
- * @returns {Part}
+ * Returns the history of a node within the window.
+ * @param {TimeWindow} timeWindow
+ * @param {import("./cluster.js").ClusterNode} node
+ * @returns {SubjectHistory}
  */
-export function ofNode({ changes, began, started }, node) {
-  const own = changes.get(node.name) ?? [];
-  const now = NODE[node.state];
-  /** @type {Part["steps"]} */
+export function nodeHistory({ changes, knownSince, startedNode }, node) {
+  const nodeChanges = changes.get(node.name) ?? [];
+  const currentCondition = CONDITION_BY_NODE_STATE[node.state];
+  /** @type {SubjectHistory["steps"]} */
   const steps = [
-    { at: began, how: before(own[0], now, node.since, began) },
-    ...own.map(({ at, state = "" }) => ({ at, how: NODE[state] ?? now })),
+    { at: knownSince, condition: initialCondition(nodeChanges[0], currentCondition, node.since, knownSince) },
+    ...nodeChanges.map(({ at, state = "" }) => ({ at, condition: CONDITION_BY_NODE_STATE[state] ?? currentCondition })),
   ];
-  // The events tell of a change before the timeline does.
-  if (steps[steps.length - 1].how !== now)
-    steps.push({ at: Math.max(node.since ?? began, steps[steps.length - 1].at), how: now });
-  const said = { joined: "joined", restarted: "restarted", departed: "left" };
-  const marks = own.flatMap(({ at, state }) => {
-    const did = said[/** @type {keyof typeof said} */ (state)];
-    return did && at > began ? [{ at, isGone: state === "departed", name: brief(node.name), did }] : [];
+  // The event stream reports a change before the polled timeline does.
+  if (steps[steps.length - 1].condition !== currentCondition)
+    steps.push({ at: Math.max(node.since ?? knownSince, steps[steps.length - 1].at), condition: currentCondition });
+  const markVerbs = { joined: "joined", restarted: "restarted", departed: "left" };
+  const marks = nodeChanges.flatMap(({ at, state }) => {
+    const verb = markVerbs[/** @type {keyof typeof markVerbs} */ (state)];
+    return verb && at > knownSince ? [{ at, isRemoval: state === "departed", name: shortName(node.name), verb }] : [];
   });
-  if (node.name === started) marks.push({ at: began, isGone: false, name: brief(node.name), did: "started" });
-  return { name: brief(node.name), steps, marks };
+  if (node.name === startedNode) marks.push({ at: knownSince, isRemoval: false, name: shortName(node.name), verb: "started" });
+  return { name: shortName(node.name), steps, marks };
 }
 
 /**
- * An instance is as its check says, and away while its node is.
- * @param {Hour} hour
+ * Returns the history of an instance, which follows its health check except while its node is unreachable.
+ * @param {TimeWindow} timeWindow
  * @param {Instance} instance
- * @param {import("./cluster.js").Node | undefined} node
- * @returns {Part}
+ * @param {import("./cluster.js").ClusterNode | undefined} node
+ * @returns {SubjectHistory}
  */
-export function ofInstance(hour, instance, node) {
-  const own = (hour.changes.get(`${instance.service} ${instance.node}`) ?? []).filter(
+export function instanceHistory(timeWindow, instance, node) {
+  const instanceChanges = (timeWindow.changes.get(`${instance.service} ${instance.node}`) ?? []).filter(
     ({ id }) => id === undefined || id === instance.id,
   );
-  const now = INSTANCE[instance.health];
+  const currentCondition = CONDITION_BY_HEALTH[instance.health];
   const since = Date.parse(instance.since ?? "") || null;
-  const checks = [
-    { at: hour.began, how: before(own[0], now, since, hour.began) },
-    ...own.map(({ at, health = "", reason }) => ({ at, how: INSTANCE[health] ?? now, reason })),
+  const checkSteps = [
+    {
+      at: timeWindow.knownSince,
+      condition: initialCondition(instanceChanges[0], currentCondition, since, timeWindow.knownSince),
+    },
+    ...instanceChanges.map(({ at, health = "", reason }) => ({
+      at,
+      condition: CONDITION_BY_HEALTH[health] ?? currentCondition,
+      reason,
+    })),
   ];
-  const last = checks[checks.length - 1];
-  if (last.how !== now) checks.push({ at: Math.max(since ?? hour.began, last.at), how: now, reason: instance.reason });
-  const isNew = (/** @type {Change} */ { at, health, was }) =>
-    health === "passing" && at > hour.began && (was === undefined || was === "deregistered");
-  const marks = own.filter(isNew).map(({ at }) => ({ at, isGone: false, name: brief(instance.node), did: "registered" }));
-  return { name: brief(instance.node), steps: node ? joint(checks, ofNode(hour, node).steps) : checks, marks };
-}
-
-/**
- * How an instance was, from how its check and its node were.
- * @param {Part["steps"]} checks
- * @param {Part["steps"]} node
- */
-function joint(checks, node) {
-  const all = [...checks.map((step) => ({ ...step, isNode: false })), ...node.map((step) => ({ ...step, isNode: true }))].sort(
-    (a, b) => a.at - b.at,
-  );
-  let [own, host] = [checks[0], node[0]];
-  return all.map((step) => {
-    if (step.isNode) host = step;
-    else own = step;
-    const isGone = host.how === "away" || (host.how === "absent" && own.how !== "absent");
-    return { at: step.at, how: /** @type {How} */ (isGone && own.how !== "resting" ? "away" : own.how), reason: own.reason };
-  });
-}
-
-/**
- * The line of several nodes or instances.
- * @param {Hour} hour
- * @param {Part[]} parts
- * @param {(wrong: Wrong) => Judged} judge what it means that some of them are not live
- * @returns {Line}
- */
-export function lineOf({ from, to, began }, parts, judge) {
-  const steps = parts
-    .flatMap((part) => part.steps.map((step) => ({ ...step, name: part.name, part })))
-    .sort((a, b) => a.at - b.at);
-  /** @type {Map<Part, typeof steps[number]>} */
-  const now = new Map();
-  const counts = { live: 0, suspected: 0, failing: 0, away: 0, resting: 0, absent: 0 };
-  /** @type {Block[]} */
-  const blocks = [];
-  steps.forEach((step, i) => {
-    const former = now.get(step.part);
-    if (former) counts[former.how]--;
-    counts[step.how]++;
-    now.set(step.part, step);
-    const until = Math.min(to, steps[i + 1]?.at ?? to);
-    if (until <= from || until === step.at) return;
-    const said = judge({
-      counts,
-      present: parts.length - counts.absent,
-      of: (how) => [...now.values()].filter((one) => one.how === how),
+  const previous = checkSteps[checkSteps.length - 1];
+  if (previous.condition !== currentCondition)
+    checkSteps.push({
+      at: Math.max(since ?? timeWindow.knownSince, previous.at),
+      condition: currentCondition,
+      reason: instance.reason,
     });
-    extend(blocks, { from: Math.max(from, step.at), to: until, ...said }, until === to);
-  });
+  const isRegistration = (/** @type {TimedChange} */ { at, health, was }) =>
+    health === "passing" && at > timeWindow.knownSince && (was === undefined || was === "deregistered");
+  const marks = instanceChanges
+    .filter(isRegistration)
+    .map(({ at }) => ({ at, isRemoval: false, name: shortName(instance.node), verb: "registered" }));
   return {
-    from: Math.max(from, began),
-    blocks: blocks.filter((block) => block.level),
-    marks: together(parts.flatMap((part) => part.marks).filter(({ at }) => at >= from)),
+    name: shortName(instance.node),
+    steps: node ? combineSteps(checkSteps, nodeHistory(timeWindow, node).steps) : checkSteps,
+    marks,
   };
 }
 
 /**
- * @typedef {Pick<Block, "level" | "texts" | "beside">} Judged
- *
- * @typedef Wrong How many are how.
- * @property {Record<How, number>} counts
- * @property {number} present
- * @property {(how: How) => {name: string, reason?: string}[]} of
+ * Combines the histories of an instance's check and of its node into the history of the instance.
+ * @param {SubjectHistory["steps"]} checkSteps
+ * @param {SubjectHistory["steps"]} nodeSteps
  */
-
-/**
- * Adds a block, as a part of the last one where that is about the same: some nodes fail, or come back, a moment after the others.
- * @param {Block[]} blocks
- * @param {Block} next
- * @param {boolean} isNow
- */
-function extend(blocks, next, isNow) {
-  const last = blocks[blocks.length - 1];
-  const isBrief = (/** @type {Block} */ block) => block.to - block.from < SHORT;
-  const isPassing = !isNow && isBrief(next);
-  const isOne = last && (last.level === next.level || (last.level && next.level && (isPassing || isBrief(last))));
-  if (!isOne) blocks.push(next);
-  else Object.assign(last, isPassing && !isBrief(last) ? { to: next.to } : { ...next, from: last.from });
-}
-
-/**
- * Marks that come together are one.
- * @param {Mark[]} marks
- */
-function together(marks) {
-  /** @type {(Mark & {names: string[]})[]} */
-  const all = [];
-  for (const mark of marks.sort((a, b) => a.at - b.at)) {
-    const last = all.findLast((one) => one.did === mark.did);
-    if (last && mark.at - last.at < TOGETHER) last.names.push(mark.name);
-    else all.push({ ...mark, names: [mark.name] });
-  }
-  return all.map(({ at, isGone, names, did }) => {
-    const who = [...new Set(names)];
-    return { at, isGone, text: `${who.length > 2 ? figure(who.length) : who.join(", ")} ${did}`.trim() };
+function combineSteps(checkSteps, nodeSteps) {
+  const mergedSteps = [
+    ...checkSteps.map((step) => ({ ...step, isNode: false })),
+    ...nodeSteps.map((step) => ({ ...step, isNode: true })),
+  ].sort((a, b) => a.at - b.at);
+  let checkStep = checkSteps[0];
+  let nodeStep = nodeSteps[0];
+  return mergedSteps.map((step) => {
+    if (step.isNode) nodeStep = step;
+    else checkStep = step;
+    const isNodeGone =
+      nodeStep.condition === "unreachable" || (nodeStep.condition === "absent" && checkStep.condition !== "absent");
+    return {
+      at: step.at,
+      condition: /** @type {Condition} */ (
+        isNodeGone && checkStep.condition !== "maintenance" ? "unreachable" : checkStep.condition
+      ),
+      reason: checkStep.reason,
+    };
   });
 }
 
-/** What it means that nodes are not live. @param {Wrong} wrong @returns {Judged} */
-export function judgeNodes({ counts, of }) {
-  const [how, word] = counts.away
-    ? /** @type {const} */ (["away", "unreachable"])
-    : /** @type {const} */ (["suspected", "suspected"]);
-  const number = counts[how];
-  if (!number) return { level: "", texts: [] };
-  const names =
-    number > 3
-      ? []
-      : [
-          `${of(how)
-            .map((one) => one.name)
-            .join(", ")} ${word}`,
-        ];
-  return { level: counts.away ? "alarm" : "warn", texts: [...names, `${figure(number)} ${word}`, word] };
+/**
+ * Builds one track from the histories of several nodes or instances.
+ * @param {TimeWindow} timeWindow
+ * @param {SubjectHistory[]} histories
+ * @param {(tally: ConditionTally) => BlockSummary} summarise returns the severity and labels for the conditions at one time
+ * @returns {Track}
+ */
+export function buildTrack({ from, to, knownSince }, histories, summarise) {
+  const steps = histories
+    .flatMap((history) => history.steps.map((step) => ({ ...step, name: history.name, history })))
+    .sort((a, b) => a.at - b.at);
+  /** @type {Map<SubjectHistory, typeof steps[number]>} */
+  const latestSteps = new Map();
+  const counts = { live: 0, suspected: 0, failing: 0, unreachable: 0, maintenance: 0, absent: 0 };
+  /** @type {TrackBlock[]} */
+  const blocks = [];
+  steps.forEach((step, i) => {
+    const previousStep = latestSteps.get(step.history);
+    if (previousStep) counts[previousStep.condition]--;
+    counts[step.condition]++;
+    latestSteps.set(step.history, step);
+    const stepEnd = Math.min(to, steps[i + 1]?.at ?? to);
+    if (stepEnd <= from || stepEnd === step.at) return;
+    const summary = summarise({
+      counts,
+      presentCount: histories.length - counts.absent,
+      subjectsIn: (condition) => [...latestSteps.values()].filter((step) => step.condition === condition),
+    });
+    appendBlock(blocks, { from: Math.max(from, step.at), to: stepEnd, ...summary }, stepEnd === to);
+  });
+  return {
+    from: Math.max(from, knownSince),
+    blocks: blocks.filter((block) => block.severity),
+    marks: mergeMarks(histories.flatMap((history) => history.marks).filter(({ at }) => at >= from)),
+  };
 }
 
-/** What it means that instances are not live. @param {Wrong} wrong @returns {Judged} */
-export function judgeInstances({ counts, present, of }) {
-  const live = counts.live + counts.suspected;
-  const wrong = counts.away + counts.failing;
-  if (!wrong) return { level: counts.resting ? "rest" : "", texts: [`${figure(counts.resting)} in maintenance`] };
-  const texts = [`${figure(live)} of ${figure(present)} live`];
-  const [beside] = texts;
-  const [first] = of("failing");
-  if (wrong === 1 && first?.reason) texts.unshift(`${first.name} fails: ${first.reason}`);
-  return { level: live ? "warn" : "alarm", beside, texts: live ? texts : ["no live instance", "none live"] };
+/**
+ * @typedef {Pick<TrackBlock, "severity" | "labels" | "sideLabel">} BlockSummary
+ *
+ * @typedef ConditionTally The number of nodes or instances in each condition at one time.
+ * @property {Record<Condition, number>} counts
+ * @property {number} presentCount
+ * @property {(condition: Condition) => {name: string, reason?: string}[]} subjectsIn
+ */
+
+/**
+ * Appends a block, or merges it into the previous one if they have the same severity or one of them is brief. Nodes often fail or
+ * recover a moment after each other.
+ * @param {TrackBlock[]} blocks
+ * @param {TrackBlock} block
+ * @param {boolean} isOngoing
+ */
+function appendBlock(blocks, block, isOngoing) {
+  const previous = blocks[blocks.length - 1];
+  const isBrief = (/** @type {TrackBlock} */ candidate) => candidate.to - candidate.from < MIN_BLOCK_MS;
+  const isTransient = !isOngoing && isBrief(block);
+  const shouldMerge =
+    previous &&
+    (previous.severity === block.severity || (previous.severity && block.severity && (isTransient || isBrief(previous))));
+  if (!shouldMerge) blocks.push(block);
+  else Object.assign(previous, isTransient && !isBrief(previous) ? { to: block.to } : { ...block, from: previous.from });
+}
+
+/**
+ * Merges marks of the same kind that occur at about the same time.
+ * @param {TrackMark[]} marks
+ */
+function mergeMarks(marks) {
+  /** @type {(TrackMark & {names: string[]})[]} */
+  const groups = [];
+  for (const mark of marks.sort((a, b) => a.at - b.at)) {
+    const previous = groups.findLast((group) => group.verb === mark.verb);
+    if (previous && mark.at - previous.at < COINCIDENCE_MS) previous.names.push(mark.name);
+    else groups.push({ ...mark, names: [mark.name] });
+  }
+  return groups.map(({ at, isRemoval, names, verb }) => {
+    const distinctNames = [...new Set(names)];
+    return {
+      at,
+      isRemoval,
+      text: `${distinctNames.length > 2 ? formatNumber(distinctNames.length) : distinctNames.join(", ")} ${verb}`.trim(),
+    };
+  });
+}
+
+/**
+ * Returns the severity and labels of a block for a group of nodes.
+ * @param {ConditionTally} tally
+ * @returns {BlockSummary}
+ */
+export function summariseNodes({ counts, subjectsIn }) {
+  const condition = counts.unreachable ? "unreachable" : "suspected";
+  const affectedCount = counts[condition];
+  if (!affectedCount) return { severity: "", labels: [] };
+  const names = affectedCount > 3 ? [] : subjectsIn(condition).map((node) => node.name);
+  const namedLabels = names.length ? [`${names.join(", ")} ${condition}`] : [];
+  return {
+    severity: counts.unreachable ? "alarm" : "warn",
+    labels: [...namedLabels, `${formatNumber(affectedCount)} ${condition}`, condition],
+  };
+}
+
+/**
+ * Returns the severity and labels of a block for a group of instances.
+ * @param {ConditionTally} tally
+ * @returns {BlockSummary}
+ */
+export function summariseInstances({ counts, presentCount, subjectsIn }) {
+  const liveCount = counts.live + counts.suspected;
+  const faultyCount = counts.unreachable + counts.failing;
+  if (!faultyCount)
+    return { severity: counts.maintenance ? "maintenance" : "", labels: [`${formatNumber(counts.maintenance)} in maintenance`] };
+  const labels = [`${formatNumber(liveCount)} of ${formatNumber(presentCount)} live`];
+  const [sideLabel] = labels;
+  const [firstFailing] = subjectsIn("failing");
+  if (faultyCount === 1 && firstFailing?.reason) labels.unshift(`${firstFailing.name} fails: ${firstFailing.reason}`);
+  return { severity: liveCount ? "warn" : "alarm", sideLabel, labels: liveCount ? labels : ["no live instance", "none live"] };
 }

@@ -1,77 +1,93 @@
-/** Reads the messages of a topic. */
+/** Subscribes to a topic and collects its messages for the Messages screen. */
 
-import { ask } from "./api.js";
-import { read } from "./sse.js";
-import { count } from "./format.js";
+import { apiFetch } from "./api.js";
+import { pluralise } from "./format.js";
+import { readSseStream } from "./sse.js";
+
+/** @import { App } from "./main.js" */
 
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {{id: string, node: string, at?: string, value: string}} Letter
+ * @typedef {{id: string, node: string, at?: string, value: string}} TopicMessage
  *
- * @typedef Reading
+ * @typedef Subscription The page's subscription to one topic.
  * @property {string} topic
- * @property {string} last the id of its last message
- * @property {Letter[]} letters the newest first
- * @property {AbortController | null} stop
+ * @property {string} lastEventId
+ * @property {TopicMessage[]} messages newest first
+ * @property {AbortController | null} abortController
  * @property {unknown} error
  */
 
-/** How many messages are kept. */
-const MOST = 100;
+/** A subscription keeps at most this many messages. */
+const MAX_MESSAGES = 100;
 
-/** @param {App} app @returns {Reading} */
-const readingOf = (app) => (app.memo.reading ??= { topic: "", last: "", letters: [], stop: null, error: null });
+/**
+ * Returns the page's subscription, creating an idle one on first use.
+ * @param {App} app
+ * @returns {Subscription}
+ */
+const currentSubscription = (app) =>
+  (app.uiState.subscription ??= { topic: "", lastEventId: "", messages: [], abortController: null, error: null });
 
-/** Ends to read. What was read stays. @param {App} app */
-export function end(app) {
-  const reading = readingOf(app);
-  reading.stop?.abort();
-  reading.stop = null;
+/**
+ * Stops reading the topic, but keeps the messages received so far.
+ * @param {App} app
+ */
+export function unsubscribe(app) {
+  const subscription = currentSubscription(app);
+  subscription.abortController?.abort();
+  subscription.abortController = null;
 }
 
 /**
- * What was read of a topic. Goes on to read it.
+ * Returns the subscription to `topic` with its messages, and starts or resumes reading if necessary.
  * @param {App} app
  * @param {string} topic
  */
-export function follow(app, topic) {
-  const reading = readingOf(app);
-  if (reading.topic !== topic) {
-    end(app);
-    Object.assign(reading, { topic, last: "", letters: [], error: null });
+export function followTopic(app, topic) {
+  const subscription = currentSubscription(app);
+  if (subscription.topic !== topic) {
+    unsubscribe(app);
+    Object.assign(subscription, { topic, lastEventId: "", messages: [], error: null });
   }
-  if (topic && !reading.stop && !reading.error && app.link.isOpen) subscribe(app, reading);
-  return reading;
+  if (topic && !subscription.abortController && !subscription.error && app.connection.isOpen) subscribe(app, subscription);
+  return subscription;
 }
 
 /**
- * Reads the topic from where it was left, or from a minute ago.
+ * Reads the topic, resuming after the last message or else starting one minute ago.
  * @param {App} app
- * @param {Reading} reading
+ * @param {Subscription} subscription
  */
-function subscribe(app, reading) {
-  const stop = (reading.stop = new AbortController());
-  const headers = reading.last ? { "Last-Event-ID": reading.last } : undefined;
-  const path = `v1/topics/${encodeURIComponent(reading.topic)}${reading.last ? "" : "?since=1m"}`;
-  const take = (/** @type {import("./sse.js").Message[]} */ messages) => {
-    if (reading.stop !== stop) return;
+function subscribe(app, subscription) {
+  const abortController = (subscription.abortController = new AbortController());
+  const headers = subscription.lastEventId ? { "Last-Event-ID": subscription.lastEventId } : undefined;
+  const path = `v1/topics/${encodeURIComponent(subscription.topic)}${subscription.lastEventId ? "" : "?since=1m"}`;
+  const onMessages = (/** @type {import("./sse.js").SseMessage[]} */ messages) => {
+    if (subscription.abortController !== abortController) return;
     for (const { id, data } of messages) {
-      reading.last = id;
-      if (data) reading.letters = [letter(id, JSON.parse(data)), ...reading.letters].slice(0, MOST);
+      subscription.lastEventId = id;
+      if (data) subscription.messages = [toTopicMessage(id, JSON.parse(data)), ...subscription.messages].slice(0, MAX_MESSAGES);
     }
     app.redraw();
   };
-  read((signal) => ask(path, { headers, signal }), stop.signal, take)
-    .catch((error) => void (!stop.signal.aborted && error.kind && (reading.error = error)))
+  readSseStream((signal) => apiFetch(path, { headers, signal }), abortController.signal, onMessages)
+    .catch((error) => {
+      if (!abortController.signal.aborted && error.kind) subscription.error = error;
+    })
     .then(() => {
-      if (reading.stop !== stop) return;
-      reading.stop = null;
-      app.later(1_000);
+      if (subscription.abortController !== abortController) return;
+      subscription.abortController = null;
+      app.redrawAfter(1_000);
     });
 }
 
-/** @param {string} id @param {{node: string, seq?: number, at?: string, value?: string, missed?: number | null}} data @returns {Letter} */
-function letter(id, { node, seq, at, value, missed }) {
-  const text = missed === undefined ? (value ?? "bytes") : `${missed === null ? "Some" : count(missed, "message")} missed`;
+/**
+ * Converts an event from a topic's stream into a message. A gap becomes a note about the missed messages.
+ * @param {string} id
+ * @param {{node: string, seq?: number, at?: string, value?: string, missed?: number | null}} data
+ * @returns {TopicMessage}
+ */
+function toTopicMessage(id, { node, seq, at, value, missed }) {
+  const text = missed === undefined ? (value ?? "bytes") : `${missed === null ? "Some" : pluralise(missed, "message")} missed`;
   return { id: `${node} ${seq ?? id}`, node, at, value: text };
 }

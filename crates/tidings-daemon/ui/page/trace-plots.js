@@ -1,260 +1,335 @@
-/** Draws one write: when each node had it, and how many had it when beside what is expected. */
+/**
+ * Draws the two plots of a traced write: when each node received it, and how the measured coverage compares with the expected
+ * one.
+ */
 
 import { h } from "./dom.js";
-import { point, seats } from "./geometry.js";
-import { brief, count, figure } from "./format.js";
+import { formatNumber, pluralise, shortName } from "./format.js";
+import { orderOnRing, pointOnCircle } from "./geometry.js";
+
+/** @import { App } from "./main.js" */
+/** @import { Trace, TracedNode } from "./screens/trace.js" */
 
 /**
- * @typedef {import("./main.js").App} App
- * @typedef {import("./screens/trace.js").Trace} Trace
- * @typedef {import("./screens/trace.js").Traced} Traced
- * @typedef {{width: number, height: number, most: number, now: number}} Box `most` is the end of the time axis, and `now` how far it is drawn
+ * @typedef {{width: number, height: number, maxMs: number, elapsedMs: number}} PlotFrame The size and time scale of a plot.
+ *   `maxMs` is the end of the time axis, and `elapsedMs` is how far the animation has got.
  */
 
-/** Up to so many nodes have a name, and up to so many a sign. */
-const [FEW, MANY] = [12, 140];
-/** Errors above this are drawn, in milliseconds. */
-const LARGE = 5;
-/** How many nodes without a place on the shape are named. */
-const NAMED = 8;
-
-/** @param {number} ms */
-export const time = (ms) =>
-  ms < 9.95 ? `${ms.toFixed(1)} ms` : ms < 9_950 ? `${figure(Math.round(ms))} ms` : `${(ms / 1000).toFixed(0)} s`;
-
-/** The nodes that had it, the first one first. @param {Trace} trace */
-export const reached = (trace) =>
-  trace.nodes.flatMap((node) => (node.after_ms === undefined ? [] : [{ ...node, after: node.after_ms }]));
+/** Nodes are labelled with their names in clusters of up to this size. */
+const MAX_LABELLED_NODES = 12;
+/** Nodes get individual markers in clusters of up to this size. */
+const MAX_MARKED_NODES = 140;
+/** Timing errors smaller than this get no error bar. */
+const MIN_ERROR_BAR_MS = 5;
+/** At most this many nodes that are off the scale or did not answer are labelled. */
+const MAX_LISTED_MISSING = 8;
 
 /**
- * The end of the time axis: a little after nearly all nodes had it.
+ * Formats a latency, such as "2.4 ms", "812 ms" or "12 s".
+ * @param {number} ms
+ */
+export const formatLatency = (ms) =>
+  ms < 9.95 ? `${ms.toFixed(1)} ms` : ms < 9_950 ? `${formatNumber(Math.round(ms))} ms` : `${(ms / 1000).toFixed(0)} s`;
+
+/**
+ * Returns the nodes that received the write, in order of arrival.
  * @param {Trace} trace
  */
-export function end(trace) {
-  const had = reached(trace);
-  const nearly = had[Math.max(1, Math.ceil(had.length * 0.98)) - 1]?.after ?? 0;
-  const usual = trace.expected[trace.expected.length - 1]?.after_ms ?? 0;
-  return Math.max(1, 1.1 * Math.max(nearly, usual));
-}
+export const reachedNodes = (trace) =>
+  trace.nodes.flatMap((node) => (node.after_ms === undefined ? [] : [{ ...node, afterMs: node.after_ms }]));
 
 /**
- * Where a scale has its marks: four to eight round numbers.
- * @param {number} most
+ * Returns the end of the time axis, which is slightly after nearly all nodes received the write.
+ * @param {Trace} trace
  */
-function marks(most) {
-  const unit = 10 ** Math.floor(Math.log10(most / 4));
-  const step = [1, 2, 5, 10].map((times) => times * unit).find((one) => most / one <= 7) ?? 10 * unit;
-  return Array.from({ length: Math.floor(most / step) }, (_, i) => (i + 1) * step);
+export function timeAxisEnd(trace) {
+  const reached = reachedNodes(trace);
+  const p98Ms = reached[Math.max(1, Math.ceil(reached.length * 0.98)) - 1]?.afterMs ?? 0;
+  const expectedMs = trace.expected[trace.expected.length - 1]?.after_ms ?? 0;
+  return Math.max(1, 1.1 * Math.max(p98Ms, expectedMs));
 }
 
-/** @param {Box} box @param {number} x @param {number} y the place of 0, 0 @param {string} label @param {...import("./dom.js").Part} parts */
-const plot = ({ width, height }, x, y, label, ...parts) =>
-  h("svg", { class: "plot", width, height, viewBox: `${-x} ${-y} ${width} ${height}`, role: "img", "aria-label": label }, parts);
+/**
+ * Returns up to seven round values for the ticks of a scale that ends at `maxMs`.
+ * @param {number} maxMs
+ */
+function scaleTicks(maxMs) {
+  const unit = 10 ** Math.floor(Math.log10(maxMs / 4));
+  const step = [1, 2, 5, 10].map((factor) => factor * unit).find((candidate) => maxMs / candidate <= 7) ?? 10 * unit;
+  return Array.from({ length: Math.floor(maxMs / step) }, (_, i) => (i + 1) * step);
+}
 
 /**
- * A name beside the circle.
+ * Renders the SVG element of a plot, with its origin at `x`, `y`.
+ * @param {PlotFrame} frame
+ * @param {number} x
+ * @param {number} y
+ * @param {string} ariaLabel
+ * @param {...import("./dom.js").Content} children
+ */
+const renderPlot = ({ width, height }, x, y, ariaLabel, ...children) =>
+  h(
+    "svg",
+    { class: "plot", width, height, viewBox: `${-x} ${-y} ${width} ${height}`, role: "img", "aria-label": ariaLabel },
+    children,
+  );
+
+/**
+ * Renders a node's name outside the circle.
  * @param {string} name
- * @param {number} turn
+ * @param {number} turns
  * @param {number} radius
- * @param {{note?: string, isLined?: boolean, letters: number}} how
+ * @param {{note?: string, hasLeaderLine?: boolean, maxChars: number}} options
  */
-function label(name, turn, radius, { note = "", isLined = false, letters }) {
-  const [[x, y], [nearX, nearY]] = [point(turn, radius + (isLined ? 26 : 16)), point(turn, radius + 4)];
-  const side = Math.abs(x) < 20 ? "middle" : x < 0 ? "end" : "start";
-  const far = isLined && side !== "middle" ? x + (x < 0 ? -18 : 18) : x;
-  const text = { x: far + (isLined ? (side === "end" ? -5 : side === "start" ? 5 : 0) : 0), "text-anchor": side };
+function renderNodeLabel(name, turns, radius, { note = "", hasLeaderLine = false, maxChars }) {
+  const [x, y] = pointOnCircle(turns, radius + (hasLeaderLine ? 26 : 16));
+  const [nearX, nearY] = pointOnCircle(turns, radius + 4);
+  const anchor = Math.abs(x) < 20 ? "middle" : x < 0 ? "end" : "start";
+  const labelX = hasLeaderLine && anchor !== "middle" ? x + (x < 0 ? -18 : 18) : x;
+  const textProps = {
+    x: labelX + (hasLeaderLine ? (anchor === "end" ? -5 : anchor === "start" ? 5 : 0) : 0),
+    "text-anchor": anchor,
+  };
   return h(
     "g",
     { key: `name ${name}` },
-    isLined
+    hasLeaderLine
       ? h("path", {
-          class: "hair",
-          d: `M${nearX.toFixed(1)} ${nearY.toFixed(1)}L${x.toFixed(1)} ${y.toFixed(1)}H${far.toFixed(1)}`,
+          class: "hairline",
+          d: `M${nearX.toFixed(1)} ${nearY.toFixed(1)}L${x.toFixed(1)} ${y.toFixed(1)}H${labelX.toFixed(1)}`,
         })
       : null,
-    h("text", { ...text, y: y + 5, class: "strong" }, brief(name, letters)),
-    note ? h("text", { ...text, y: y + 22 }, note) : null,
+    h("text", { ...textProps, y: y + 5, class: "strong" }, shortName(name, maxChars)),
+    note ? h("text", { ...textProps, y: y + 22 }, note) : null,
   );
 }
 
-/** How many letters of a name there is room for. @param {number} width */
-const lettersIn = (width) => (width < 500 ? 8 : 14);
-
-/** The radius that leaves room for names. @param {{width: number, height: number}} room @param {number} nodes */
-const radiusIn = ({ width, height }, nodes) =>
-  Math.max(40, Math.min(width / 2 - (width >= 500 ? 112 : nodes <= FEW ? 72 : 60), height / 2 - 44));
+/**
+ * Returns how many characters of a name fit in a plot of this width.
+ * @param {number} width
+ */
+const maxLabelChars = (width) => (width < 500 ? 8 : 14);
 
 /**
- * The nodes before anything is written: none has it yet.
- * @param {App} app
- * @param {{width: number, height: number}} room
+ * Returns the largest radius that leaves space for the labels.
+ * @param {{width: number, height: number}} size
+ * @param {number} nodeCount
  */
-export function waiting(app, room) {
-  const live = [...app.state.scene.nodes.values()].filter((node) => node.state === "live");
-  if (live.length < 2) return null;
-  const order = seats(live.map((node) => ({ ...node, place: app.members.get(node.name)?.place })));
-  const radius = radiusIn(room, order.length);
-  const seat = (/** @type {number} */ i) => {
-    const [x, y] = point(i / order.length, radius);
-    return h("circle", { key: `seat ${order[i].name}`, class: "waits", cx: x, cy: y, r: order.length > FEW ? 3 : 5.5 });
+const plotRadius = ({ width, height }, nodeCount) =>
+  Math.max(40, Math.min(width / 2 - (width >= 500 ? 112 : nodeCount <= MAX_LABELLED_NODES ? 72 : 60), height / 2 - 44));
+
+/**
+ * Renders the nodes before any write has been traced.
+ * @param {App} app
+ * @param {{width: number, height: number}} size
+ */
+export function renderEmptyPlot(app, size) {
+  const liveNodes = [...app.state.snapshot.nodes.values()].filter((node) => node.state === "live");
+  if (liveNodes.length < 2) return null;
+  const orderedNodes = orderOnRing(liveNodes.map((node) => ({ ...node, place: app.members.get(node.name)?.place })));
+  const radius = plotRadius(size, orderedNodes.length);
+  const renderPlaceholder = (/** @type {number} */ i) => {
+    const [x, y] = pointOnCircle(i / orderedNodes.length, radius);
+    return h("circle", {
+      key: `seat ${orderedNodes[i].name}`,
+      class: "placeholder",
+      cx: x,
+      cy: y,
+      r: orderedNodes.length > MAX_LABELLED_NODES ? 3 : 5.5,
+    });
   };
-  return plot(
-    { ...room, most: 0, now: 0 },
-    room.width / 2,
-    room.height / 2,
-    `${count(live.length, "node")} around ${app.self}`,
+  return renderPlot(
+    { ...size, maxMs: 0, elapsedMs: 0 },
+    size.width / 2,
+    size.height / 2,
+    `${pluralise(liveNodes.length, "node")} around ${app.self}`,
     h("circle", { class: "scale", r: radius }),
     h("circle", { r: 6 }),
-    h("text", { class: "strong", y: 26, "text-anchor": "middle" }, brief(app.self, 16)),
-    order.map(({ name }, i) =>
+    h("text", { class: "strong", y: 26, "text-anchor": "middle" }, shortName(app.self, 16)),
+    orderedNodes.map(({ name }, i) =>
       name === app.self
         ? null
         : [
-            order.length > MANY ? null : seat(i),
-            order.length > FEW ? null : label(name, i / order.length, radius, { letters: lettersIn(room.width) }),
+            orderedNodes.length > MAX_MARKED_NODES ? null : renderPlaceholder(i),
+            orderedNodes.length > MAX_LABELLED_NODES
+              ? null
+              : renderNodeLabel(name, i / orderedNodes.length, radius, { maxChars: maxLabelChars(size.width) }),
           ],
     ),
   );
 }
 
 /**
- * Each node at its place on the ring, and the further out, the later it had the write.
+ * Renders each node at its ring position, at a distance from the centre that is proportional to when it received the write.
  * @param {App} app
  * @param {Trace} trace
- * @param {Box} box
+ * @param {PlotFrame} frame
  */
-export function shape(app, trace, box) {
-  const { width, height, most, now } = box;
-  const radius = radiusIn(box, trace.nodes.length);
-  const far = (/** @type {number} */ ms) => (ms / most) * radius;
-  const order = seats(trace.nodes.map((node) => ({ ...node, place: app.members.get(node.name)?.place })));
-  const at = order.map((node, seat) => {
-    const isThere = node.after_ms !== undefined && node.after_ms <= most;
-    const [x, y] = point(seat / order.length, isThere ? far(Math.min(node.after_ms ?? 0, now)) : 0);
-    return { node, turn: seat / order.length, x, y, isThere, isDone: isThere && (node.after_ms ?? 0) <= now };
+export function renderRadialPlot(app, trace, frame) {
+  const { width, height, maxMs, elapsedMs } = frame;
+  const radius = plotRadius(frame, trace.nodes.length);
+  const radiusAt = (/** @type {number} */ ms) => (ms / maxMs) * radius;
+  const orderedNodes = orderOnRing(trace.nodes.map((node) => ({ ...node, place: app.members.get(node.name)?.place })));
+  const points = orderedNodes.map((node, index) => {
+    const isOnScale = node.after_ms !== undefined && node.after_ms <= maxMs;
+    const [x, y] = pointOnCircle(index / orderedNodes.length, isOnScale ? radiusAt(Math.min(node.after_ms ?? 0, elapsedMs)) : 0);
+    return {
+      node,
+      turns: index / orderedNodes.length,
+      x,
+      y,
+      isOnScale,
+      hasArrived: isOnScale && (node.after_ms ?? 0) <= elapsedMs,
+    };
   });
-  const done = at.filter(({ isDone, node }) => isDone && node.by !== "own");
-  const missing = at.filter(({ isThere }) => !isThere).slice(0, NAMED);
-  const letters = lettersIn(width);
-  return plot(
-    box,
+  const arrivedPoints = points.filter(({ hasArrived, node }) => hasArrived && node.by !== "own");
+  const missingPoints = points.filter(({ isOnScale }) => !isOnScale).slice(0, MAX_LISTED_MISSING);
+  const maxChars = maxLabelChars(width);
+  return renderPlot(
+    frame,
     width / 2,
     height / 2,
-    `When each of ${figure(order.length)} nodes had it, at its place on the ring`,
-    marks(most).map((ms) => h("circle", { key: `mark ${ms}`, class: "scale", r: far(ms) })),
-    h("path", { key: "shape", class: "shape", d: `M${at.map(({ x, y }) => `${x.toFixed(1)} ${y.toFixed(1)}`).join("L")}Z` }),
-    order.length > MANY ? null : done.map(({ node, turn, x, y }) => [whisker(node, turn, far), way(node, x, y)]),
-    marks(most).map((ms, i, all) => {
-      // Between two nodes, where no line of a single one runs.
-      const [x, y] = point(0.5 / order.length, far(ms));
+    `When each of ${formatNumber(orderedNodes.length)} nodes had it, at its place on the ring`,
+    scaleTicks(maxMs).map((ms) => h("circle", { key: `mark ${ms}`, class: "scale", r: radiusAt(ms) })),
+    h("path", { key: "shape", class: "shape", d: `M${points.map(({ x, y }) => `${x.toFixed(1)} ${y.toFixed(1)}`).join("L")}Z` }),
+    orderedNodes.length > MAX_MARKED_NODES
+      ? null
+      : arrivedPoints.map(({ node, turns, x, y }) => [renderErrorBar(node, turns, radiusAt), renderRouteMarker(node, x, y)]),
+    scaleTicks(maxMs).map((ms, i, ticks) => {
+      // The tick labels sit between two nodes, where they cannot cover a node's line.
+      const [x, y] = pointOnCircle(0.5 / orderedNodes.length, radiusAt(ms));
       return h(
         "text",
-        { key: `time ${ms}`, class: "over", x, y: y + 4, "text-anchor": "middle" },
-        i === all.length - 1 ? `${figure(ms)} ms` : figure(ms),
+        { key: `time ${ms}`, class: "haloed", x, y: y + 4, "text-anchor": "middle" },
+        i === ticks.length - 1 ? `${formatNumber(ms)} ms` : formatNumber(ms),
       );
     }),
-    order.length > FEW
+    orderedNodes.length > MAX_LABELLED_NODES
       ? null
-      : done.map(({ node, turn, x, y }) => label(node.name, turn, Math.max(Math.hypot(x, y), radius / 2), { letters })),
-    missing.map(({ node, turn }) =>
-      label(node.name, turn, radius, {
-        note: node.after_ms === undefined ? "no answer" : time(node.after_ms),
-        isLined: true,
-        letters,
+      : arrivedPoints.map(({ node, turns, x, y }) =>
+          renderNodeLabel(node.name, turns, Math.max(Math.hypot(x, y), radius / 2), { maxChars }),
+        ),
+    missingPoints.map(({ node, turns }) =>
+      renderNodeLabel(node.name, turns, radius, {
+        note: node.after_ms === undefined ? "no answer" : formatLatency(node.after_ms),
+        hasLeaderLine: true,
+        maxChars,
       }),
     ),
     h("circle", { key: "writer", r: 6 }),
-    h("text", { key: "owner", class: "strong over", y: 26, "text-anchor": "middle" }, brief(trace.owner, 16)),
+    h("text", { key: "owner", class: "strong haloed", y: 26, "text-anchor": "middle" }, shortName(trace.owner, 16)),
   );
 }
 
 /**
- * The sign of the way by which a write came.
- * @param {Traced} node
+ * Renders a marker whose shape shows how the write reached the node: by rumor, in a round, or by stream.
+ * @param {TracedNode} node
  * @param {number} x
  * @param {number} y
  */
-function way({ name, by }, x, y) {
-  const at = { key: `way ${name}`, transform: `translate(${x.toFixed(1)} ${y.toFixed(1)})` };
-  if (by === "round") return h("rect", { ...at, x: -4, y: -4, width: 8, height: 8 });
-  if (by === "stream") return h("path", { ...at, d: "M0 -5.5L5 4H-5Z" });
-  return h("circle", { ...at, r: 2.8 });
+function renderRouteMarker({ name, by }, x, y) {
+  const markerProps = { key: `way ${name}`, transform: `translate(${x.toFixed(1)} ${y.toFixed(1)})` };
+  if (by === "round") return h("rect", { ...markerProps, x: -4, y: -4, width: 8, height: 8 });
+  if (by === "stream") return h("path", { ...markerProps, d: "M0 -5.5L5 4H-5Z" });
+  return h("circle", { ...markerProps, r: 2.8 });
 }
 
 /**
- * How wrong the time of a node may be, if that is much.
- * @param {Traced} node
- * @param {number} turn
- * @param {(ms: number) => number} far
+ * Renders an error bar for a node's arrival time, if the error is large enough to matter.
+ * @param {TracedNode} node
+ * @param {number} turns
+ * @param {(ms: number) => number} radiusAt
  */
-function whisker({ name, after_ms = 0, error_ms = 0 }, turn, far) {
-  if (error_ms < LARGE) return null;
-  const [x1, y1] = point(turn, far(Math.max(0, after_ms - error_ms)));
-  const [x2, y2] = point(turn, far(after_ms + error_ms));
+function renderErrorBar({ name, after_ms = 0, error_ms = 0 }, turns, radiusAt) {
+  if (error_ms < MIN_ERROR_BAR_MS) return null;
+  const [x1, y1] = pointOnCircle(turns, radiusAt(Math.max(0, after_ms - error_ms)));
+  const [x2, y2] = pointOnCircle(turns, radiusAt(after_ms + error_ms));
   return h("path", {
     key: `error ${name}`,
-    class: "hair",
+    class: "hairline",
     d: `M${x1.toFixed(1)} ${y1.toFixed(1)}L${x2.toFixed(1)} ${y2.toFixed(1)}`,
   });
 }
 
 /**
- * How many nodes had it when: measured is thick, and expected broken, with the band of nearly all runs.
- * @param {Trace} trace
- * @param {Box} box
+ * Renders a curve's name, joined to the point `x`, `y` by a horizontal leader line.
+ * @param {string} name
+ * @param {number} x
+ * @param {number} y
+ * @param {number} direction -1 to put the name on the left, 1 to put it on the right
  */
-export function curve(trace, box) {
-  const { width, height, most, now } = box;
-  const [left, right, top, bottom] = [34, width - 8, 34, height - 34];
-  const all = trace.nodes.length;
-  const x = (/** @type {number} */ ms) => left + (Math.min(ms, most) / most) * (right - left);
-  const y = (/** @type {number} */ nodes) => bottom - (nodes / all) * (bottom - top);
-  const had = reached(trace).filter((node) => node.after <= now);
-  const steps = had
-    .map((node, i) => `${i ? "H" : "M"}${x(node.after).toFixed(1)}${i ? "V" : " "}${y(i + 1).toFixed(1)}`)
+function renderCurveLabel(name, x, y, direction) {
+  return h(
+    "g",
+    { key: name },
+    h("path", { class: "hairline", d: `M${x + direction * 4} ${y}H${x + direction * 70}` }),
+    h("text", { class: "strong", x: x + direction * 76, y: y + 5, "text-anchor": direction < 0 ? "end" : "start" }, name),
+  );
+}
+
+/**
+ * Renders the number of nodes that had the write over time. The measured curve is thick. The expected curve is dashed, with a
+ * band that covers nearly all runs.
+ * @param {Trace} trace
+ * @param {PlotFrame} frame
+ */
+export function renderCoverageCurve(trace, frame) {
+  const { width, height, maxMs, elapsedMs } = frame;
+  const left = 34;
+  const right = width - 8;
+  const top = 34;
+  const bottom = height - 34;
+  const nodeCount = trace.nodes.length;
+  const xAt = (/** @type {number} */ ms) => left + (Math.min(ms, maxMs) / maxMs) * (right - left);
+  const yAt = (/** @type {number} */ reachedCount) => bottom - (reachedCount / nodeCount) * (bottom - top);
+  const reached = reachedNodes(trace).filter((node) => node.afterMs <= elapsedMs);
+  const measuredPath = reached
+    .map((node, i) => `${i ? "H" : "M"}${xAt(node.afterMs).toFixed(1)}${i ? "V" : " "}${yAt(i + 1).toFixed(1)}`)
     .join("");
-  const line = (/** @type {"after_ms" | "least_ms" | "most_ms"} */ which) =>
-    trace.expected.map((at) => `${x(at[which]).toFixed(1)} ${y(at.nodes).toFixed(1)}`);
-  const levels = all > 3 ? [0, Math.round(all / 2), all] : [0, all];
-  const ends = marks(most);
-  const usual = trace.expected[Math.floor(trace.expected.length * 0.25)];
-  const half = had[Math.floor(had.length * 0.62)];
-  const named = (/** @type {string} */ name, /** @type {number} */ at, /** @type {number} */ level, /** @type {number} */ way) =>
-    h(
-      "g",
-      { key: name },
-      h("path", { class: "hair", d: `M${x(at) + way * 4} ${y(level)}H${x(at) + way * 70}` }),
-      h("text", { class: "strong", x: x(at) + way * 76, y: y(level) + 5, "text-anchor": way < 0 ? "end" : "start" }, name),
-    );
-  return plot(
-    box,
+  const expectedPoints = (/** @type {"after_ms" | "least_ms" | "most_ms"} */ field) =>
+    trace.expected.map((point) => `${xAt(point[field]).toFixed(1)} ${yAt(point.nodes).toFixed(1)}`);
+  const gridCounts = nodeCount > 3 ? [0, Math.round(nodeCount / 2), nodeCount] : [0, nodeCount];
+  const ticks = scaleTicks(maxMs);
+  const expectedAnchor = trace.expected[Math.floor(trace.expected.length * 0.25)];
+  const measuredAnchor = reached[Math.floor(reached.length * 0.62)];
+  return renderPlot(
+    frame,
     0,
     0,
-    `${count(had.length, "node")} of ${figure(all)} had it after ${time(had[had.length - 1]?.after ?? 0)}`,
+    `${pluralise(reached.length, "node")} of ${formatNumber(nodeCount)} had it after ${formatLatency(reached[reached.length - 1]?.afterMs ?? 0)}`,
     h("text", { class: "strong", x: left, y: 14 }, "Nodes that have it"),
-    levels.map((level) => [
-      h("path", { key: `level ${level}`, class: "scale", d: `M${left} ${y(level)}H${right}` }),
-      h("text", { key: `nodes ${level}`, x: left - 10, y: y(level) + 5, "text-anchor": "end" }, figure(level)),
+    gridCounts.map((count) => [
+      h("path", { key: `level ${count}`, class: "scale", d: `M${left} ${yAt(count)}H${right}` }),
+      h("text", { key: `nodes ${count}`, x: left - 10, y: yAt(count) + 5, "text-anchor": "end" }, formatNumber(count)),
     ]),
-    [0, ...ends].map((ms, i) =>
+    [0, ...ticks].map((ms, i) =>
       h(
         "text",
-        { key: `time ${ms}`, x: x(ms), y: bottom + 22, "text-anchor": i ? "middle" : "start" },
-        i === ends.length ? `${figure(ms)} ms` : figure(ms),
+        { key: `time ${ms}`, x: xAt(ms), y: bottom + 22, "text-anchor": i ? "middle" : "start" },
+        i === ticks.length ? `${formatNumber(ms)} ms` : formatNumber(ms),
       ),
     ),
     trace.expected.length
       ? [
-          h("path", { key: "band", class: "band", d: `M${[...line("least_ms"), ...line("most_ms").reverse()].join("L")}Z` }),
-          h("path", { key: "expected", class: "expected", d: `M${line("after_ms").join("L")}` }),
+          h("path", {
+            key: "band",
+            class: "band",
+            d: `M${[...expectedPoints("least_ms"), ...expectedPoints("most_ms").reverse()].join("L")}Z`,
+          }),
+          h("path", { key: "expected", class: "expected", d: `M${expectedPoints("after_ms").join("L")}` }),
         ]
       : null,
-    steps ? h("path", { key: "measured", class: "measured", d: `${steps}H${x(now).toFixed(1)}` }) : null,
-    width > 500 && now >= most && half && x(half.after) > left + 190
-      ? named("measured", half.after, had.indexOf(half) + 1, -1)
+    measuredPath ? h("path", { key: "measured", class: "measured", d: `${measuredPath}H${xAt(elapsedMs).toFixed(1)}` }) : null,
+    width > 500 && elapsedMs >= maxMs && measuredAnchor && xAt(measuredAnchor.afterMs) > left + 190
+      ? renderCurveLabel("measured", xAt(measuredAnchor.afterMs), yAt(reached.indexOf(measuredAnchor) + 1), -1)
       : null,
-    width > 500 && usual && all > FEW
-      ? named("expected", usual.after_ms, usual.nodes, x(usual.after_ms) < right - 150 ? 1 : -1)
+    width > 500 && expectedAnchor && nodeCount > MAX_LABELLED_NODES
+      ? renderCurveLabel(
+          "expected",
+          xAt(expectedAnchor.after_ms),
+          yAt(expectedAnchor.nodes),
+          xAt(expectedAnchor.after_ms) < right - 150 ? 1 : -1,
+        )
       : null,
   );
 }

@@ -1,220 +1,261 @@
-/** What is known of unreachable nodes. A crash, a power cut and a cut network look the same from one agent: it says how to tell them apart. */
-
-import { pageOf } from "./routes.js";
-import { byName, zones } from "./cluster.js";
-import { h } from "./dom.js";
-import { agreement, probes } from "./facts.js";
-import { TOGETHER } from "./timeline.js";
-import { brief, clock, count, figure, list } from "./format.js";
-
 /**
- * @typedef {import("./facts.js").Facts} Facts
- * @typedef {import("./verdict.js").Finding} Finding
- * @typedef {import("./cluster.js").Node} Node
- * @typedef {import("./dom.js").Part} Part
+ * Produces the finding about unreachable nodes. A crash, a power cut and a network partition look the same from one agent, so the
+ * finding explains how to tell them apart.
  */
 
-/** How many nodes are named, and how many links to their pages there are. */
-const [NAMED, LINKS] = [4, 3];
-/** The command that says how the agent of a host is. */
-const COMMAND = "systemctl status tidings";
+import { compareByName, groupByZone } from "./cluster.js";
+import { h } from "./dom.js";
+import { agreementPhrase, describeProbes } from "./facts.js";
+import { formatList, formatNumber, formatTime, pluralise, shortName } from "./format.js";
+import { memberPageUrl } from "./routes.js";
+import { COINCIDENCE_MS } from "./timeline.js";
 
-/** @param {Facts} facts @returns {Finding | null} */
-export function unreachable(facts) {
-  const { known, all, lost, live } = facts;
-  if (!lost.length) return null;
-  const parts = zones(all);
-  const gone = parts.filter(
+/** @import { ClusterNode } from "./cluster.js" */
+/** @import { Content } from "./dom.js" */
+/** @import { ClusterFacts } from "./facts.js" */
+/** @import { Finding } from "./verdict.js" */
+
+/** The finding names at most this many nodes. */
+const MAX_LISTED_NODES = 4;
+/** The finding links to the pages of at most this many nodes. */
+const MAX_PAGE_LINKS = 3;
+/** This command shows whether the agent on a host is running. */
+const STATUS_COMMAND = "systemctl status tidings";
+
+/**
+ * Returns an alarm if any node is unreachable.
+ * @param {ClusterFacts} facts
+ * @returns {Finding | null}
+ */
+export function findUnreachableNodes(facts) {
+  const { knowledge, presentNodes, unreachableNodes, liveNodes } = facts;
+  if (!unreachableNodes.length) return null;
+  const zones = groupByZone(presentNodes);
+  const unreachableZones = zones.filter(
     (zone) => zone.name && zone.nodes.length > 1 && zone.nodes.every((node) => node.state === "unreachable"),
   );
-  const isZone = gone.length > 0 && parts.length > gone.length;
-  // With as many nodes there as here, nobody knows which side is cut off.
-  const isMost = lost.length >= live.length;
-  const [[first], groups] = [lost, together(lost)];
-  const text = isZone
-    ? `All of ${list(gone.map((zone) => zone.name))} ${gone.length === 1 ? "is" : "are"} unreachable.`
-    : lost.length === 1
-      ? `${brief(first.name)} is unreachable.`
-      : `${figure(lost.length)} of ${figure(all.length)} nodes are unreachable.`;
-  const answering = live.filter((node) => node.state === "live").length;
-  const stillLive = `${figure(answering)} of ${count(all.length, "node")} ${answering === 1 ? "is" : "are"} still live.`;
-  const rest =
-    answering < live.length ? stillLive : live.length > 1 ? `The other ${figure(live.length)} ${agreement(facts)}.` : "";
-  const also = isMost && all.length > 2 ? stillLive : lost.length === 1 && rest;
-  const most = isMost
-    ? `That is ${lost.length > live.length ? "more than half" : "half of the nodes"}: perhaps it is this side that is cut off.`
+  const isZoneOutage = unreachableZones.length > 0 && zones.length > unreachableZones.length;
+  // If at least half of the nodes are unreachable, this side may be the one that is cut off.
+  const isHalfOrMore = unreachableNodes.length >= liveNodes.length;
+  const [firstNode] = unreachableNodes;
+  const groups = groupByFailureTime(unreachableNodes);
+  let text = `${formatNumber(unreachableNodes.length)} of ${formatNumber(presentNodes.length)} nodes are unreachable.`;
+  if (isZoneOutage) {
+    const zoneNames = formatList(unreachableZones.map((zone) => zone.name));
+    text = `All of ${zoneNames} ${unreachableZones.length === 1 ? "is" : "are"} unreachable.`;
+  } else if (unreachableNodes.length === 1) {
+    text = `${shortName(firstNode.name)} is unreachable.`;
+  }
+  const answeringCount = liveNodes.filter((node) => node.state === "live").length;
+  const stillLive = `${formatNumber(answeringCount)} of ${pluralise(presentNodes.length, "node")} ${answeringCount === 1 ? "is" : "are"} still live.`;
+  let othersText = "";
+  if (answeringCount < liveNodes.length) othersText = stillLive;
+  else if (liveNodes.length > 1) othersText = `The other ${formatNumber(liveNodes.length)} ${agreementPhrase(facts)}.`;
+  const secondHeadline = isHalfOrMore && presentNodes.length > 2 ? stillLive : unreachableNodes.length === 1 && othersText;
+  const minorityHint = isHalfOrMore
+    ? `That is ${unreachableNodes.length > liveNodes.length ? "more than half" : "half of the nodes"}: perhaps it is this side that is cut off.`
     : "";
-  const zone = isZone && gone.length === 1 ? gone[0].name : "";
+  const zoneName = isZoneOutage && unreachableZones.length === 1 ? unreachableZones[0].name : "";
   return {
     text,
-    short: `${figure(lost.length)} unreachable`,
-    level: "alarm",
-    isWhole: isMost,
-    also: also || undefined,
-    say: [
-      since(facts, groups, isZone),
-      isZone
-        ? besides(
-            lost,
-            gone.flatMap((zone) => zone.nodes),
+    tabTitle: `${formatNumber(unreachableNodes.length)} unreachable`,
+    severity: "alarm",
+    keepsSecondHeadline: isHalfOrMore,
+    secondHeadline: secondHeadline || undefined,
+    details: [
+      describeFailureTimes(facts, groups, isZoneOutage),
+      isZoneOutage
+        ? describeOutsideZones(
+            unreachableNodes,
+            unreachableZones.flatMap((zone) => zone.nodes),
           )
-        : mostly(lost),
-      lost.length === 1 ? probes(known, first.name) : "",
-      also === rest ? "" : rest,
-      most,
-      serving(facts),
+        : describeWorstZone(unreachableNodes),
+      unreachableNodes.length === 1 ? describeProbes(knowledge, firstNode.name) : "",
+      secondHeadline === othersText ? "" : othersText,
+      minorityHint,
+      describeServiceImpact(facts),
     ]
       .flat()
       .filter(Boolean),
-    rows: [...seenBy(facts), ...(isMost ? sides(facts, zone) : causes(facts, zone))],
-    note: isMost || zone ? null : "From here, these look the same.",
+    adviceRows: [...seenLiveByRows(facts), ...(isHalfOrMore ? partitionRows(facts, zoneName) : causeRows(facts, zoneName))],
+    note: isHalfOrMore || zoneName ? null : "From here, these look the same.",
     actions: [
-      lost.length === 1
-        ? { label: `Open ${brief(first.name, 16)}`, to: `#/nodes/${encodeURIComponent(first.name)}` }
-        : { label: `Show the ${figure(lost.length)} nodes`, to: "#/nodes?state=unreachable" },
+      unreachableNodes.length === 1
+        ? { label: `Open ${shortName(firstNode.name, 16)}`, href: `#/nodes/${encodeURIComponent(firstNode.name)}` }
+        : { label: `Show the ${formatNumber(unreachableNodes.length)} nodes`, href: "#/nodes?state=unreachable" },
       {
-        label: lost.length === 1 ? "Copy its address" : "Copy addresses",
-        copy: lost.map((node) => known.members.get(node.name)?.address ?? node.name).join("\n"),
+        label: unreachableNodes.length === 1 ? "Copy its address" : "Copy addresses",
+        copyText: unreachableNodes.map((node) => knowledge.members.get(node.name)?.address ?? node.name).join("\n"),
       },
     ],
-    began: groups[0].from,
+    problemSince: groups[0].from,
   };
 }
 
 /**
- * Nodes that became unreachable together, the latest first. Of an agent that keeps no times, those from before the page was opened have none.
- * @param {Node[]} lost
+ * Groups nodes that became unreachable at about the same time, latest group first. If the agent keeps no timestamps, nodes that
+ * failed before the page was opened form a group without times.
+ * @param {ClusterNode[]} unreachableNodes
  */
-function together(lost) {
-  /** @type {{nodes: Node[], from: number | null, to: number | null}[]} */
+function groupByFailureTime(unreachableNodes) {
+  /** @type {{nodes: ClusterNode[], from: number | null, to: number | null}[]} */
   const groups = [];
-  for (const node of [...lost].sort((a, b) => (b.since ?? 0) - (a.since ?? 0))) {
-    const [last, at] = [groups[groups.length - 1], node.since];
-    const isOne = last && (last.from === at || (last.from !== null && at !== null && last.from - at < TOGETHER));
-    if (isOne) Object.assign(last, { from: at, nodes: [...last.nodes, node] });
-    else groups.push({ nodes: [node], from: at, to: at });
+  for (const node of [...unreachableNodes].sort((a, b) => (b.since ?? 0) - (a.since ?? 0))) {
+    const lastGroup = groups[groups.length - 1];
+    const failedAt = node.since;
+    const belongsToLastGroup =
+      lastGroup &&
+      (lastGroup.from === failedAt ||
+        (lastGroup.from !== null && failedAt !== null && lastGroup.from - failedAt < COINCIDENCE_MS));
+    if (belongsToLastGroup) Object.assign(lastGroup, { from: failedAt, nodes: [...lastGroup.nodes, node] });
+    else groups.push({ nodes: [node], from: failedAt, to: failedAt });
   }
   return groups;
 }
 
 /**
- * Since when which nodes are unreachable.
- * @param {Facts} facts
- * @param {ReturnType<typeof together>} groups
- * @param {boolean} isZone
- * @returns {Part[]}
+ * Returns sentences that say which nodes have been unreachable since when, for the two latest groups.
+ * @param {ClusterFacts} facts
+ * @param {ReturnType<typeof groupByFailureTime>} groups
+ * @param {boolean} isZoneOutage
+ * @returns {Content[]}
  */
-function since({ known, all, lost }, groups, isZone) {
+function describeFailureTimes({ knowledge, presentNodes, unreachableNodes }, groups, isZoneOutage) {
   return groups.slice(0, 2).map(({ nodes, from, to }, i) => {
-    const time = from === null ? "before this page was opened" : clock(from, known.now);
-    if (lost.length === 1) return `Since ${time}.`;
-    const within =
+    const time = from === null ? "before this page was opened" : formatTime(from, knowledge.now);
+    if (unreachableNodes.length === 1) return `Since ${time}.`;
+    const spreadText =
       nodes.length > 1 && from !== null && to !== null
         ? `, within ${Math.max(1, Math.ceil((to - from) / 1000))} s of each other`
         : "";
-    const names = nodes.sort(byName).map((node) => brief(node.name));
-    if (!isZone && names.length === lost.length && names.length > NAMED) return `Since ${time}${within}.`;
-    const who =
-      isZone || names.length > NAMED
-        ? `${figure(names.length)} of ${count(all.length, "node")}`
-        : h("strong", null, list(names, NAMED));
-    const more = i === 1 && groups.length > 2 ? " Others are unreachable for longer." : "";
-    return [who, ` since ${time}${within}.${more}`];
+    const names = nodes.sort(compareByName).map((node) => shortName(node.name));
+    if (!isZoneOutage && names.length === unreachableNodes.length && names.length > MAX_LISTED_NODES)
+      return `Since ${time}${spreadText}.`;
+    const subject =
+      isZoneOutage || names.length > MAX_LISTED_NODES
+        ? `${formatNumber(names.length)} of ${pluralise(presentNodes.length, "node")}`
+        : h("strong", null, formatList(names, MAX_LISTED_NODES));
+    const olderFailuresText = i === 1 && groups.length > 2 ? " Others are unreachable for longer." : "";
+    return [subject, ` since ${time}${spreadText}.${olderFailuresText}`];
   });
 }
 
-/** The lost nodes that are not in a lost zone. @param {Node[]} lost @param {Node[]} zoned */
-function besides(lost, zoned) {
-  const others = lost.filter((node) => !zoned.includes(node)).map((node) => brief(node.name));
-  return others.length ? `${list(others, NAMED)} ${others.length === 1 ? "is" : "are"} unreachable, too.` : "";
-}
-
-/** The zone of most of many nodes. @param {Node[]} lost */
-function mostly(lost) {
-  const [most] = zones(lost).sort((a, b) => b.nodes.length - a.nodes.length);
-  return most.name && lost.length > NAMED && most.nodes.length * 2 > lost.length
-    ? `${figure(most.nodes.length)} of them are in ${most.name}.`
+/**
+ * Returns a sentence that names the unreachable nodes outside the fully unreachable zones.
+ * @param {ClusterNode[]} unreachableNodes
+ * @param {ClusterNode[]} nodesInUnreachableZones
+ */
+function describeOutsideZones(unreachableNodes, nodesInUnreachableZones) {
+  const otherNames = unreachableNodes
+    .filter((node) => !nodesInUnreachableZones.includes(node))
+    .map((node) => shortName(node.name));
+  return otherNames.length
+    ? `${formatList(otherNames, MAX_LISTED_NODES)} ${otherNames.length === 1 ? "is" : "are"} unreachable, too.`
     : "";
 }
 
-/** Whether the services go on. @param {Facts} facts */
-function serving({ lost, services }) {
-  const names = new Set(lost.map((node) => node.name));
-  const hit = services.filter((group) => group.instances.some((one) => names.has(one.node)));
-  return hit.length && services.every((group) => group.live) ? "Each service still has a live instance." : "";
+/**
+ * Returns a sentence that names the zone with the majority of the unreachable nodes, if there are too many nodes to list.
+ * @param {ClusterNode[]} unreachableNodes
+ */
+function describeWorstZone(unreachableNodes) {
+  const [worstZone] = groupByZone(unreachableNodes).sort((a, b) => b.nodes.length - a.nodes.length);
+  return worstZone.name && unreachableNodes.length > MAX_LISTED_NODES && worstZone.nodes.length * 2 > unreachableNodes.length
+    ? `${formatNumber(worstZone.nodes.length)} of them are in ${worstZone.name}.`
+    : "";
 }
 
 /**
- * Who still sees the node as live: then its agent runs.
- * @param {Facts} facts
- * @returns {[string, Part][]}
+ * Returns a reassuring sentence if services are affected but each still has a live instance.
+ * @param {ClusterFacts} facts
  */
-function seenBy({ known, lost }) {
-  if (lost.length > 1) return [];
-  const [{ name, since: at }] = lost;
-  const others = [...(known.views?.nodes.values() ?? [])].filter(
+function describeServiceImpact({ unreachableNodes, services }) {
+  const names = new Set(unreachableNodes.map((node) => node.name));
+  const affectedServices = services.filter((service) => service.instances.some((instance) => names.has(instance.node)));
+  return affectedServices.length && services.every((service) => service.liveCount)
+    ? "Each service still has a live instance."
+    : "";
+}
+
+/**
+ * Returns a row that names the nodes that still see the only unreachable node as live, which shows that its agent is running.
+ * @param {ClusterFacts} facts
+ * @returns {[string, Content][]}
+ */
+function seenLiveByRows({ knowledge, unreachableNodes }) {
+  if (unreachableNodes.length > 1) return [];
+  const [{ name, since: failedAt }] = unreachableNodes;
+  const dissentingViews = [...(knowledge.views?.nodes.values() ?? [])].filter(
     (view) => view.state === "answered" && !(name in (view.not_live ?? {})),
   );
-  // It takes a moment until all see it.
-  if (!others.length || at === null || known.now - at < 3 * TOGETHER) return [];
+  // The verdict takes a moment to reach all nodes.
+  if (!dissentingViews.length || failedAt === null || knowledge.now - failedAt < 3 * COINCIDENCE_MS) return [];
+  const names = dissentingViews.map((view) => shortName(view.name));
   return [
     [
-      `Live for ${list(
-        others.map((view) => brief(view.name)),
-        2,
-      )}`,
-      `If that lasts, ${brief(name)} runs, and UDP between it and ${brief(known.self)} does not get through.`,
+      `Live for ${formatList(names, 2)}`,
+      `If that lasts, ${shortName(name)} runs, and UDP between it and ${shortName(knowledge.self)} does not get through.`,
     ],
   ];
 }
 
-/** The port of gossip, where all have the same. @param {Facts} facts */
-function port({ known, lost }) {
-  const ports = new Set(lost.map((node) => known.members.get(node.name)?.address?.split(":").pop()));
+/**
+ * Returns "UDP" followed by the gossip port, if all unreachable nodes use the same port.
+ * @param {ClusterFacts} facts
+ */
+function gossipPortText({ knowledge, unreachableNodes }) {
+  const ports = new Set(unreachableNodes.map((node) => knowledge.members.get(node.name)?.address?.split(":").pop()));
   return ports.size === 1 && !ports.has(undefined) ? `UDP ${[...ports][0]}` : "UDP";
 }
 
 /**
- * How to tell the causes apart.
- * @param {Facts} facts
- * @param {string} zone
- * @returns {[string, Part][]}
+ * Returns rows that explain how to tell a stopped agent from a host or network failure.
+ * @param {ClusterFacts} facts
+ * @param {string} zoneName
+ * @returns {[string, Content][]}
  */
-function causes(facts, zone) {
-  const udp = port(facts);
-  const there = [h("br", null), "There: ", h("code", null, COMMAND)];
-  if (zone) {
+function causeRows(facts, zoneName) {
+  const portText = gossipPortText(facts);
+  const statusHint = [h("br", null), "There: ", h("code", null, STATUS_COMMAND)];
+  if (zoneName) {
     return [
-      [`If hosts of ${zone} answer`, `their agents don't run, or ${udp} to the zone is blocked.`],
+      [`If hosts of ${zoneName} answer`, `their agents don't run, or ${portText} to the zone is blocked.`],
       ["If none does", "the zone is down, or the network to it is: look at power and switches first."],
     ];
   }
-  if (facts.lost.length === 1) {
+  if (facts.unreachableNodes.length === 1) {
     return [
-      ["If its host answers", [`the agent does not run, or ${udp} is blocked.`, there]],
+      ["If its host answers", [`the agent does not run, or ${portText} is blocked.`, statusHint]],
       ["If it does not", "the host is down or paused, or the network to it is cut."],
     ];
   }
   return [
-    ["If their hosts answer", [`the agents don't run, or ${udp} is blocked.`, there]],
+    ["If their hosts answer", [`the agents don't run, or ${portText} is blocked.`, statusHint]],
     ["If they do not", "the hosts are down, or the network to them is. Look at power and at the switch first."],
   ];
 }
 
 /**
- * How to find out which side is cut off.
- * @param {Facts} facts
- * @param {string} zone
- * @returns {[string, Part][]}
+ * Returns rows that explain how to find out which side of a partition is cut off.
+ * @param {ClusterFacts} facts
+ * @param {string} zoneName
+ * @returns {[string, Content][]}
  */
-function sides({ known, all, lost, live }, zone) {
-  const pages = lost.flatMap((node) => {
-    const href = pageOf(known.members.get(node.name));
-    return href ? [h("a", { href }, brief(node.name))] : [];
+function partitionRows({ knowledge, presentNodes, unreachableNodes, liveNodes }, zoneName) {
+  const pageLinks = unreachableNodes.flatMap((node) => {
+    const href = memberPageUrl(knowledge.members.get(node.name));
+    return href ? [h("a", { href }, shortName(node.name))] : [];
   });
-  const links = pages.slice(0, LINKS).flatMap((link, i) => (i ? [", ", link] : [link]));
-  const here = zones(all).filter((one) => one.name && one.nodes.every((node) => node.state !== "unreachable"));
-  const own = zone && here.length === 1 ? here[0].name : live.length === 1 ? brief(known.self) : "this side";
+  const links = pageLinks.slice(0, MAX_PAGE_LINKS).flatMap((link, i) => (i ? [", ", link] : [link]));
+  const reachableZones = groupByZone(presentNodes).filter(
+    (zone) => zone.name && zone.nodes.every((node) => node.state !== "unreachable"),
+  );
+  const localSideName =
+    zoneName && reachableZones.length === 1
+      ? reachableZones[0].name
+      : liveNodes.length === 1
+        ? shortName(knowledge.self)
+        : "this side";
   return [
     [
       "To find out",
@@ -223,9 +264,12 @@ function sides({ known, all, lost, live }, zone) {
         : ["ask an agent over there: ", h("code", null, "tidings members")],
     ],
     [
-      `If it shows ${own} as lost`,
+      `If it shows ${localSideName} as lost`,
       "the network between the two sides is cut, or UDP is blocked. Both take writes, and merge later. Remove no node.",
     ],
-    ["If none answers", `${zone || (lost.length === 1 ? "the host" : "the hosts")} may be down, or cut off from you, too.`],
+    [
+      "If none answers",
+      `${zoneName || (unreachableNodes.length === 1 ? "the host" : "the hosts")} may be down, or cut off from you, too.`,
+    ],
   ];
 }

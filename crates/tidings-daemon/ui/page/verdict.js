@@ -1,228 +1,292 @@
-/** Says in a sentence what is wrong, and then what is known of it. It claims nothing that could be otherwise. */
-
-import { alone, noSeed } from "./single-node.js";
-import { CATCHES_UP } from "./cluster.js";
-import { agreement, factsOf, probes } from "./facts.js";
-import { failing, withoutInstance } from "./failing-services.js";
-import { unreachable } from "./unreachable.js";
-import { describeRecovery } from "./recovery.js";
-import { brief, clock, count, figure, list, sentence, span } from "./format.js";
-
 /**
- * @typedef {import("./facts.js").Evidence} Evidence
- * @typedef {import("./dom.js").Part} Part
- * @typedef {import("./cluster.js").Level} Level
- * @typedef {import("./facts.js").Known} Known
- * @typedef {import("./facts.js").Facts} Facts
- *
- * @typedef Action A button: it leads somewhere, or copies a text. None changes anything.
- * @property {string} label
- * @property {string} [to]
- * @property {string} [copy]
- * @property {() => void} [act]
- *
- * @typedef Finding Something that is known.
- * @property {string} text a sentence that can be the headline
- * @property {string} [short] the same for the title of a tab
- * @property {boolean} [isWhole] whether `also` says more than that something else is wrong
- * @property {Level} level
- * @property {string} [also] what may follow it as a headline
- * @property {Part[]} [say] sentences
- * @property {[string, Part][]} [rows] what it can be, and what to do
- * @property {Part} [note]
- * @property {Action[]} [actions]
- * @property {number | null} [began]
- *
- * @typedef Verdict
- * @property {{text: string, level: Level}[]} headline
- * @property {Part[]} say
- * @property {[string, Part][]} rows
- * @property {Part} note
- * @property {Action[]} actions
- * @property {number | null} began since when something is wrong, if that is known
- * @property {string} short what is wrong, for the title of a tab; the empty text if nothing is
- * @property {boolean} isWell
+ * Computes the cluster's verdict: a headline that names the worst problem, followed by what is known about it. The verdict claims
+ * only what the agent's observations prove.
  */
 
-/** How many buttons there are at most. */
-const BUTTONS = 3;
+import { CATCH_UP_GRACE_MS } from "./cluster.js";
+import { agreementPhrase, collectFacts, describeProbes } from "./facts.js";
+import { findFailingInstances, findServicesDown } from "./failing-services.js";
+import { formatDuration, formatList, formatNumber, formatTime, pluralise, shortName, toSentence } from "./format.js";
+import { describeRecovery } from "./recovery.js";
+import { describeSingleNode, findSilentSeeds } from "./single-node.js";
+import { findUnreachableNodes } from "./unreachable.js";
 
-/** @param {Known} known @returns {Verdict} */
-export function verdict(known) {
-  const facts = factsOf(known);
-  const found = [noAnswer, noSeed, unreachable, withoutInstance, failing, suspected, unanswered, late, warnings].flatMap(
-    (find) => find(facts) ?? [],
-  );
-  const [first, ...rest] = found.length ? found : [alone(facts) ?? calm(facts)];
-  const second = first.isWhole ? undefined : rest.find((one) => one.level === "alarm" && first.level === "alarm");
-  const headline = [{ text: first.text, level: first.level }];
-  if (second) headline.push({ text: second.text, level: second.level });
-  else if (first.also) headline.push({ text: first.also, level: "" });
-  // Without its agent, the page knows nothing else.
-  const others = first.short === "no answer" ? [] : rest.flatMap((one) => (one === second ? (one.say ?? []) : [one.text]));
+/** @import { Severity } from "./cluster.js" */
+/** @import { Content } from "./dom.js" */
+/** @import { ClusterFacts, ClusterKnowledge } from "./facts.js" */
+
+/**
+ * @typedef FindingAction A button that navigates, copies a text, or reconnects. No action changes the cluster.
+ * @property {string} label
+ * @property {string} [href]
+ * @property {string} [copyText]
+ * @property {() => void} [onClick]
+ *
+ * @typedef Finding One observation about the cluster, usually a problem.
+ * @property {string} text a sentence that can be the headline
+ * @property {string} [tabTitle] a short form of `text` for the browser tab
+ * @property {boolean} [keepsSecondHeadline] whether `secondHeadline` takes precedence over a second alarm
+ * @property {Severity} severity
+ * @property {string} [secondHeadline] a sentence that may follow `text` in the headline
+ * @property {Content[]} [details] sentences shown below the headline
+ * @property {[string, Content][]} [adviceRows] possible causes, and what to do about each
+ * @property {Content} [note]
+ * @property {FindingAction[]} [actions]
+ * @property {number | null} [problemSince]
+ *
+ * @typedef Verdict The findings combined for display.
+ * @property {{text: string, severity: Severity}[]} headline
+ * @property {Content[]} details
+ * @property {[string, Content][]} adviceRows
+ * @property {Content} note
+ * @property {FindingAction[]} actions
+ * @property {number | null} problemSince when the main problem began, if known
+ * @property {string} tabTitle a short description of the problem for the browser tab; empty if there is none
+ * @property {boolean} isHealthy
+ */
+
+/** The verdict shows at most this many buttons. */
+const MAX_ACTIONS = 3;
+
+/**
+ * Collects all findings in order of importance, and combines them into the verdict.
+ * @param {ClusterKnowledge} knowledge
+ * @returns {Verdict}
+ */
+export function computeVerdict(knowledge) {
+  const facts = collectFacts(knowledge);
+  const findings = [
+    findLostConnection,
+    findSilentSeeds,
+    findUnreachableNodes,
+    findServicesDown,
+    findFailingInstances,
+    findSuspectedNodes,
+    findUnansweredNodes,
+    findLaggingNodes,
+    findAgentWarnings,
+  ].flatMap((findProblem) => findProblem(facts) ?? []);
+  const [primary, ...otherFindings] = findings.length ? findings : [describeSingleNode(facts) ?? describeHealthyCluster(facts)];
+  const secondAlarm = primary.keepsSecondHeadline
+    ? undefined
+    : otherFindings.find((finding) => finding.severity === "alarm" && primary.severity === "alarm");
+  const headline = [{ text: primary.text, severity: primary.severity }];
+  if (secondAlarm) headline.push({ text: secondAlarm.text, severity: secondAlarm.severity });
+  else if (primary.secondHeadline) headline.push({ text: primary.secondHeadline, severity: "" });
+  // While the page is disconnected, all other findings may be stale.
+  const otherDetails =
+    primary.tabTitle === "no answer"
+      ? []
+      : otherFindings.flatMap((finding) => (finding === secondAlarm ? (finding.details ?? []) : [finding.text]));
   return {
     headline,
-    say: [...(first.say ?? []), ...others],
-    rows: first.rows ?? [],
-    note: first.note ?? null,
-    actions: [...(first.actions ?? []), ...(second?.actions ?? [])].slice(0, BUTTONS),
-    began: first.began ?? null,
-    short: first.short ?? (found.length ? "warning" : ""),
-    isWell: !found.length,
+    details: [...(primary.details ?? []), ...otherDetails],
+    adviceRows: primary.adviceRows ?? [],
+    note: primary.note ?? null,
+    actions: [...(primary.actions ?? []), ...(secondAlarm?.actions ?? [])].slice(0, MAX_ACTIONS),
+    problemSince: primary.problemSince ?? null,
+    tabTitle: primary.tabTitle ?? (findings.length ? "warning" : ""),
+    isHealthy: !findings.length,
   };
 }
 
-/** The page has lost its agent. @param {Facts} facts @returns {Finding | null} */
-function noAnswer({ known: { link, self, now, ahead = 0, reconnect } }) {
-  if (!link || link.isOpen || !link.failed) return null;
-  const wait = link.retryAt === null ? 0 : Math.ceil((link.retryAt + ahead - now) / 1000);
-  const heard = link.heardAt === null ? null : link.heardAt + ahead;
+/**
+ * Returns an alarm if the page has lost its connection to the agent.
+ * @param {ClusterFacts} facts
+ * @returns {Finding | null}
+ */
+function findLostConnection({ knowledge: { connection, self, now, clockOffset = 0, reconnect } }) {
+  if (!connection || connection.isOpen || !connection.failedAttempts) return null;
+  const retrySeconds = connection.retryAt === null ? 0 : Math.ceil((connection.retryAt + clockOffset - now) / 1000);
+  const lastHeardAt = connection.lastHeardAt === null ? null : connection.lastHeardAt + clockOffset;
   return {
-    text: `No answer from ${brief(self) || "the agent"}.`,
-    short: "no answer",
-    level: "alarm",
-    isWhole: true,
-    say: [
-      heard === null
+    text: `No answer from ${shortName(self) || "the agent"}.`,
+    tabTitle: "no answer",
+    severity: "alarm",
+    keepsSecondHeadline: true,
+    details: [
+      lastHeardAt === null
         ? "This page can't reach its agent."
-        : `What you see is from ${clock(heard, now)}, ${span(now - heard)} ago, and may have changed.`,
-      wait > 0 ? `Trying again in ${wait} s.` : "Trying again.",
+        : `What you see is from ${formatTime(lastHeardAt, now)}, ${formatDuration(now - lastHeardAt)} ago, and may have changed.`,
+      retrySeconds > 0 ? `Trying again in ${retrySeconds} s.` : "Trying again.",
       "If the agent was stopped, start it again: the page goes on by itself.",
     ],
-    actions: [{ label: "Try now", act: reconnect }],
+    actions: [{ label: "Try now", onClick: reconnect }],
   };
 }
 
-/** @param {Facts} facts @returns {Finding | null} */
-function suspected(facts) {
-  const { known, all } = facts;
-  const some = all.filter((node) => node.state === "suspected");
-  if (!some.length) return null;
-  const names = some.map((node) => brief(node.name));
-  const [first] = some;
-  const rest = all.length - some.length;
+/**
+ * Returns a warning if any node is suspected.
+ * @param {ClusterFacts} facts
+ * @returns {Finding | null}
+ */
+function findSuspectedNodes(facts) {
+  const { knowledge, presentNodes } = facts;
+  const suspectedNodes = presentNodes.filter((node) => node.state === "suspected");
+  if (!suspectedNodes.length) return null;
+  const names = suspectedNodes.map((node) => shortName(node.name));
+  const [firstNode] = suspectedNodes;
+  const otherCount = presentNodes.length - suspectedNodes.length;
   const text =
-    some.length > 2
-      ? `${figure(some.length)} nodes are suspected.`
-      : `${list(names)} ${some.length === 1 ? "is" : "are"} suspected.`;
-  const isMost = some.length >= rest;
+    suspectedNodes.length > 2
+      ? `${formatNumber(suspectedNodes.length)} nodes are suspected.`
+      : `${formatList(names)} ${suspectedNodes.length === 1 ? "is" : "are"} suspected.`;
+  const isHalfOrMore = suspectedNodes.length >= otherCount;
   return {
     text,
-    short: `${figure(some.length)} suspected`,
-    level: "warn",
-    also: rest > 1 ? `The other ${figure(rest)} nodes are live.` : undefined,
-    say:
-      some.length === 1
-        ? probes(known, first.name)
+    tabTitle: `${formatNumber(suspectedNodes.length)} suspected`,
+    severity: "warn",
+    secondHeadline: otherCount > 1 ? `The other ${formatNumber(otherCount)} nodes are live.` : undefined,
+    details:
+      suspectedNodes.length === 1
+        ? describeProbes(knowledge, firstNode.name)
         : [
-            `${list(names, 4)} did not answer.`,
-            isMost ? "That is half of the nodes or more: perhaps it is this machine or its network." : "",
+            `${formatList(names, 4)} did not answer.`,
+            isHalfOrMore ? "That is half of the nodes or more: perhaps it is this machine or its network." : "",
           ],
     actions: [
       {
-        label: some.length === 1 ? `Open ${names[0]}` : "Show them",
-        to: some.length === 1 ? `#/nodes/${encodeURIComponent(first.name)}` : "#/nodes?state=suspected",
+        label: suspectedNodes.length === 1 ? `Open ${names[0]}` : "Show them",
+        href: suspectedNodes.length === 1 ? `#/nodes/${encodeURIComponent(firstNode.name)}` : "#/nodes?state=suspected",
       },
     ],
-    began: Date.parse(known.members.get(first.name)?.suspected_since ?? "") || null,
+    problemSince: Date.parse(knowledge.members.get(firstNode.name)?.suspected_since ?? "") || null,
   };
 }
 
 /**
- * Nodes that run, and whose last answers did not arrive. Once that can't be chance, the agent warns of their links instead.
- * @param {Facts} facts
+ * Returns a warning about live nodes whose latest answers did not arrive. Once that can no longer be chance, the agent warns
+ * about their links instead.
+ * @param {ClusterFacts} facts
  * @returns {Finding | null}
  */
-function unanswered(facts) {
+function findUnansweredNodes(facts) {
   const {
-    known: { self, status },
-    live,
+    knowledge: { self, status },
+    liveNodes,
   } = facts;
-  const isLive = (/** @type {string} */ name) => live.some((node) => node.name === name && node.state === "live");
-  const some = /** @type {{name: string, answers: number, since: string}[]} */ (status?.unanswered ?? []).filter((one) =>
-    isLive(one.name),
+  const isLive = (/** @type {string} */ name) => liveNodes.some((node) => node.name === name && node.state === "live");
+  const unansweredNodes = /** @type {{name: string, answers: number, since: string}[]} */ (status?.unanswered ?? []).filter(
+    (node) => isLive(node.name),
   );
-  if (!some.length || warned(facts).some((text) => text.includes("not answer this node"))) return null;
-  const [first] = some;
-  const names = some.map((one) => brief(one.name));
+  if (!unansweredNodes.length || relevantWarnings(facts).some((text) => text.includes("not answer this node"))) return null;
+  const [firstNode] = unansweredNodes;
+  const names = unansweredNodes.map((node) => shortName(node.name));
   return {
     text:
-      some.length === 1
-        ? `${figure(first.answers)} answers in a row from ${names[0]} did not arrive.`
-        : `The last answers of ${figure(some.length)} nodes did not arrive.`,
-    short: "answers missing",
-    level: "warn",
-    also: `Others reach ${some.length === 1 ? "it" : "them"}.`,
-    rows: [["If that lasts", `UDP between ${list(names)} and ${brief(self)} does not get through.`]],
-    began: Date.parse(first.since) || null,
+      unansweredNodes.length === 1
+        ? `${formatNumber(firstNode.answers)} answers in a row from ${names[0]} did not arrive.`
+        : `The last answers of ${formatNumber(unansweredNodes.length)} nodes did not arrive.`,
+    tabTitle: "answers missing",
+    severity: "warn",
+    secondHeadline: `Others reach ${unansweredNodes.length === 1 ? "it" : "them"}.`,
+    adviceRows: [["If that lasts", `UDP between ${formatList(names)} and ${shortName(self)} does not get through.`]],
+    problemSince: Date.parse(firstNode.since) || null,
   };
 }
 
-/** @param {Facts} facts @returns {Finding | null} */
-function late(facts) {
-  const some = facts.all.filter((node) => node.behind).sort((a, b) => b.behind - a.behind);
-  if (!some.length) return null;
-  const [first] = some;
-  const lacks = Object.entries(facts.known.views?.nodes.get(first.name)?.behind ?? {}).sort(([, a], [, b]) => b - a);
+/**
+ * Returns a warning if any node lacks writes that should have reached it.
+ * @param {ClusterFacts} facts
+ * @returns {Finding | null}
+ */
+function findLaggingNodes(facts) {
+  const laggingNodes = facts.presentNodes.filter((node) => node.missingWrites).sort((a, b) => b.missingWrites - a.missingWrites);
+  if (!laggingNodes.length) return null;
+  const [firstNode] = laggingNodes;
+  const lagByOwner = Object.entries(facts.knowledge.views?.nodes.get(firstNode.name)?.behind ?? {}).sort(([, a], [, b]) => b - a);
   const text =
-    some.length === 1
-      ? `${brief(first.name)} is ${count(first.behind, "write")} behind.`
-      : `${figure(some.length)} nodes are behind.`;
-  const [[owner, number] = ["", 0], ...others] = lacks;
-  const most = `${some.length === 1 ? "It" : brief(first.name)} lacks ${list([`${count(number, "write")} of ${brief(owner)}`, ...others.map(([name, own]) => `${figure(own)} of ${brief(name)}`)])}.`;
+    laggingNodes.length === 1
+      ? `${shortName(firstNode.name)} is ${pluralise(firstNode.missingWrites, "write")} behind.`
+      : `${formatNumber(laggingNodes.length)} nodes are behind.`;
+  const [[worstOwner, worstCount] = ["", 0], ...otherOwners] = lagByOwner;
+  const lagPhrases = [
+    `${pluralise(worstCount, "write")} of ${shortName(worstOwner)}`,
+    ...otherOwners.map(([owner, count]) => `${formatNumber(count)} of ${shortName(owner)}`),
+  ];
+  const lagText = `${laggingNodes.length === 1 ? "It" : shortName(firstNode.name)} lacks ${formatList(lagPhrases)}.`;
   return {
     text,
-    short: `${figure(some.length)} behind`,
-    level: "warn",
-    say: lacks.length ? [most] : [],
-    actions: [{ label: "Show who is behind", to: "#/lag" }],
+    tabTitle: `${formatNumber(laggingNodes.length)} behind`,
+    severity: "warn",
+    details: lagByOwner.length ? [lagText] : [],
+    actions: [{ label: "Show who is behind", href: "#/lag" }],
   };
 }
 
-/** What the agent warns of, without what is said in another way. @param {Facts} facts @returns {string[]} */
-function warned({ known, all, live }) {
-  // An agent talks to each node once in about as many rounds as there are nodes. What it says of one that came back lately is older.
-  const back = known.now - Math.max(CATCHES_UP, 2 * live.length * known.interval);
-  const isOld = (/** @type {string} */ text) => live.some((node) => text.startsWith(`${node.name} `) && (node.since ?? 0) > back);
-  const isDoubted = all.some((node) => ["suspected", "unreachable"].includes(node.state));
-  const isSaid = (/** @type {string} */ text) =>
-    (isDoubted && / do(es)? not answer: check whether|^no other node answers/.test(text)) ||
-    (all.length === 1 && known.status?.seeds && text.startsWith("no seed has answered")) ||
-    (known.services ?? []).some((one) => one.health === "failing" && text.startsWith(`${one.service} ${one.id} fails its check`));
-  return /** @type {string[]} */ (known.status?.warnings ?? []).filter((text) => !isOld(text) && !isSaid(text));
+/**
+ * Returns the agent's warnings, except those that are outdated or that another finding already covers.
+ * @param {ClusterFacts} facts
+ * @returns {string[]}
+ */
+function relevantWarnings({ knowledge, presentNodes, liveNodes }) {
+  // An agent contacts each node about once in as many rounds as there are nodes, so a warning about a node that has just come
+  // back may predate its return.
+  const recentThreshold = knowledge.now - Math.max(CATCH_UP_GRACE_MS, 2 * liveNodes.length * knowledge.roundIntervalMs);
+  const isOutdated = (/** @type {string} */ text) =>
+    liveNodes.some((node) => text.startsWith(`${node.name} `) && (node.since ?? 0) > recentThreshold);
+  const isAnyNodeDown = presentNodes.some((node) => ["suspected", "unreachable"].includes(node.state));
+  const isCoveredElsewhere = (/** @type {string} */ text) =>
+    (isAnyNodeDown && / do(es)? not answer: check whether|^no other node answers/.test(text)) ||
+    (presentNodes.length === 1 && knowledge.status?.seeds && text.startsWith("no seed has answered")) ||
+    (knowledge.services ?? []).some(
+      (instance) => instance.health === "failing" && text.startsWith(`${instance.service} ${instance.id} fails its check`),
+    );
+  return /** @type {string[]} */ (knowledge.status?.warnings ?? []).filter(
+    (text) => !isOutdated(text) && !isCoveredElsewhere(text),
+  );
 }
 
-/** @param {Facts} facts @returns {Finding[]} */
-function warnings(facts) {
-  return warned(facts).map((text) => {
-    const [fact, fix] = text.split(/: (?=[^:]*$)/);
-    // A name keeps its small letter.
-    const isNamed = facts.all.some((node) => fact.startsWith(`${node.name} `));
-    return { text: isNamed ? `${fact}.` : sentence(fact), level: "warn", rows: fix ? [["What to do", sentence(fix)]] : [] };
+/**
+ * Turns each relevant warning of the agent into a finding, with the text after its last colon as the advice.
+ * @param {ClusterFacts} facts
+ * @returns {Finding[]}
+ */
+function findAgentWarnings(facts) {
+  return relevantWarnings(facts).map((text) => {
+    const [problem, fix] = text.split(/: (?=[^:]*$)/);
+    // A node name at the start of the sentence must not be capitalised.
+    const startsWithNodeName = facts.presentNodes.some((node) => problem.startsWith(`${node.name} `));
+    return {
+      text: startsWithNodeName ? `${problem}.` : toSentence(problem),
+      severity: "warn",
+      adviceRows: fix ? [["What to do", toSentence(fix)]] : [],
+    };
   });
 }
 
-/** Nothing is wrong. @param {Facts} facts @returns {Finding} */
-function calm(facts) {
-  const { known, live, services: groups } = facts;
-  const instances = groups.flatMap((group) => group.instances);
-  const resting = instances.filter((one) => one.health === "maintenance");
-  const rest = instances.length - resting.length;
-  const verb = instances.every((one) => one.checked) ? (rest === 1 ? "passes" : "pass") : rest === 1 ? "is live" : "are live";
-  const all = (/** @type {number} */ number, /** @type {string} */ what) =>
-    number === 1 ? `The only ${what}` : number === 2 ? `Both ${what}s` : `All ${figure(number)} ${what}s`;
-  const which = resting.length ? count(rest, "instance") : all(rest, "instance");
-  const back = live.filter((node) => node.isCatchingUp).map((node) => brief(node.name));
-  const older = live.filter((node) => known.views?.nodes.get(node.name)?.state === "older").length;
+/**
+ * Describes a cluster in which no problem was found.
+ * @param {ClusterFacts} facts
+ * @returns {Finding}
+ */
+function describeHealthyCluster(facts) {
+  const { knowledge, liveNodes, services } = facts;
+  const instances = services.flatMap((service) => service.instances);
+  const inMaintenance = instances.filter((instance) => instance.health === "maintenance");
+  const activeCount = instances.length - inMaintenance.length;
+  const [singularVerb, pluralVerb] = instances.every((instance) => instance.checked)
+    ? ["passes", "pass"]
+    : ["is live", "are live"];
+  const verb = activeCount === 1 ? singularVerb : pluralVerb;
+  const quantify = (/** @type {number} */ count, /** @type {string} */ noun) =>
+    count === 1 ? `The only ${noun}` : count === 2 ? `Both ${noun}s` : `All ${formatNumber(count)} ${noun}s`;
+  const subject = inMaintenance.length ? pluralise(activeCount, "instance") : quantify(activeCount, "instance");
+  const catchingUpNames = liveNodes.filter((node) => node.isCatchingUp).map((node) => shortName(node.name));
+  const olderReleaseCount = liveNodes.filter((node) => knowledge.views?.nodes.get(node.name)?.state === "older").length;
   return {
-    text: `${all(live.length, "node")} ${live.length === 1 ? "is live" : agreement(facts)}.`,
-    level: "",
-    also: rest ? `${which} ${verb}.` : undefined,
-    say: [
-      describeRecovery(known),
-      resting.length ? `In maintenance: ${list(resting.map((one) => `${one.service} on ${brief(one.node)}`))}.` : "",
-      back.length ? `Catching up: ${list(back)}.` : "",
-      older ? `${count(older, "node runs", "nodes run")} a release that can't be asked what it has.` : "",
+    text: `${quantify(liveNodes.length, "node")} ${liveNodes.length === 1 ? "is live" : agreementPhrase(facts)}.`,
+    severity: "",
+    secondHeadline: activeCount ? `${subject} ${verb}.` : undefined,
+    details: [
+      describeRecovery(knowledge),
+      inMaintenance.length
+        ? `In maintenance: ${formatList(inMaintenance.map((instance) => `${instance.service} on ${shortName(instance.node)}`))}.`
+        : "",
+      catchingUpNames.length ? `Catching up: ${formatList(catchingUpNames)}.` : "",
+      olderReleaseCount
+        ? `${pluralise(olderReleaseCount, "node runs", "nodes run")} a release that can't be asked what it has.`
+        : "",
     ].filter(Boolean),
   };
 }

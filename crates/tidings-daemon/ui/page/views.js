@@ -1,123 +1,127 @@
-/** What the nodes hold, as they say themselves: who has which write, and who is behind on whom. */
+/**
+ * Interprets `/v1/views`, in which each node reports its own state, to work out which nodes have which writes and which are
+ * behind.
+ */
 
-import { writtenSince } from "./store.js";
+import { versionsWrittenSince } from "./store.js";
+
+/** @import { StoreState, WriteBatch } from "./store.js" */
 
 /**
- * @typedef {import("./store.js").State} State
- * @typedef {import("./store.js").Circle} Circle
- *
- * @typedef View What one node answered.
+ * @typedef NodeView One node's answer.
  * @property {string} name
- * @property {"answered" | "silent" | "older"} state `older` is a release that can't be asked
+ * @property {"answered" | "silent" | "older"} state `older` means that the node's release does not support the query
  * @property {boolean} [agrees]
- * @property {Record<string, number>} [behind] how many versions it lacks of which owner
- * @property {Record<string, string>} [not_live] whom it does not take for live
- * @property {number} [heardAt] when it answered
+ * @property {Record<string, number>} [behind] the number of versions that the node lacks, by owner
+ * @property {Record<string, string>} [not_live] the states of the nodes that this node does not consider live
+ * @property {number} [lastHeardAt] when the node answered
  *
- * @typedef Views
- * @property {number} at when the agent began to ask
- * @property {Map<string, View>} nodes
+ * @typedef ClusterViews The answers of all nodes to one query.
+ * @property {number} requestedAt when the agent sent the query
+ * @property {Map<string, NodeView>} nodes
  *
- * @typedef Lag That a node lacks something of an owner.
+ * @typedef ReplicaLag The versions of one owner that a node lacks.
  * @property {string} node
  * @property {string} owner
  * @property {number} versions
- * @property {boolean} isNews whether all of it was written a moment ago
+ * @property {boolean} isRecent whether all missing versions are recent enough to be still in flight
  */
 
-/** Up to this age a write is on its way, and nobody is behind for lacking it, in milliseconds. */
-export const MOMENT = 2_000;
+/** A write younger than this is still propagating, so a node that lacks it does not count as behind. */
+export const PROPAGATION_GRACE_MS = 2_000;
 
-/** For how long an answer stands for a node that is silent after it: one datagram may be lost, in milliseconds. */
-const STANDS = 7_000;
+/** A node's previous answer stays valid for this long if the node is silent, because a single datagram may be lost. */
+const VIEW_VALIDITY_MS = 7_000;
 
 /**
- * @param {{at: string, nodes: View[]}} body
- * @param {Views | null} [former]
- * @returns {Views}
+ * Parses a response, keeping the recent previous answer of each node that was silent.
+ * @param {{at: string, nodes: NodeView[]}} body
+ * @param {ClusterViews | null} [previousViews]
+ * @returns {ClusterViews}
  */
-export function read(body, former) {
-  const at = Date.parse(body.at);
+export function parseViews(body, previousViews) {
+  const requestedAt = Date.parse(body.at);
   const nodes = body.nodes.map((view) => {
-    const before = former?.nodes.get(view.name);
-    if (view.state === "silent" && before?.heardAt && at - before.heardAt < STANDS) return before;
-    return view.state === "silent" ? view : { ...view, heardAt: at };
+    const previousView = previousViews?.nodes.get(view.name);
+    if (view.state === "silent" && previousView?.lastHeardAt && requestedAt - previousView.lastHeardAt < VIEW_VALIDITY_MS)
+      return previousView;
+    return view.state === "silent" ? view : { ...view, lastHeardAt: requestedAt };
   });
-  return { at, nodes: new Map(nodes.map((view) => [view.name, view])) };
+  return { requestedAt, nodes: new Map(nodes.map((view) => [view.name, view])) };
 }
 
 /**
- * All that any node lacks.
- * @param {Views} views
- * @param {State} state
- * @returns {Lag[]}
+ * Returns one lag for each node and each owner whose versions that node lacks.
+ * @param {ClusterViews} views
+ * @param {StoreState} state
+ * @returns {ReplicaLag[]}
  */
-export function lags(views, state) {
+export function listLags(views, state) {
   return [...views.nodes.values()].flatMap((view) =>
     Object.entries(view.behind ?? {}).map(([owner, versions]) => {
-      const isNews = versions <= writtenSince(state, owner, views.at - MOMENT);
-      return { node: view.name, owner, versions, isNews };
+      const isRecent = versions <= versionsWrittenSince(state, owner, views.requestedAt - PROPAGATION_GRACE_MS);
+      return { node: view.name, owner, versions, isRecent };
     }),
   );
 }
 
 /**
- * How many versions each node lacks that is behind.
- * @param {Views | null | undefined} views
- * @param {State} state
+ * Returns the total number of missing versions for each node that is behind.
+ * @param {ClusterViews | null | undefined} views
+ * @param {StoreState} state
  * @returns {Map<string, number>}
  */
-export function behind(views, state) {
-  const all = new Map();
-  for (const lag of views ? lags(views, state) : []) {
-    if (!lag.isNews) all.set(lag.node, (all.get(lag.node) ?? 0) + lag.versions);
+export function versionsBehindByNode(views, state) {
+  const totals = new Map();
+  for (const lag of views ? listLags(views, state) : []) {
+    if (!lag.isRecent) totals.set(lag.node, (totals.get(lag.node) ?? 0) + lag.versions);
   }
-  return all;
+  return totals;
 }
 
 /**
- * Notes which nodes have said that they have which write.
- * @param {Map<number, Set<string>>} had by the id of the circle
- * @param {Views} views
- * @param {State} state
+ * Records which nodes have confirmed each write batch, and forgets batches that are no longer shown.
+ * @param {Map<number, Set<string>>} confirmedWrites node names by batch id
+ * @param {ClusterViews} views
+ * @param {StoreState} state
  */
-export function confirm(had, views, state) {
-  const ids = new Set(state.circles.map((circle) => circle.id));
-  for (const id of had.keys()) if (!ids.has(id)) had.delete(id);
-  const top = new Map(
-    [...state.scene.keys].map(([owner, keys]) => {
+export function recordConfirmedWrites(confirmedWrites, views, state) {
+  const batchIds = new Set(state.writeBatches.map((batch) => batch.id));
+  for (const id of confirmedWrites.keys()) if (!batchIds.has(id)) confirmedWrites.delete(id);
+  const maxVersionByOwner = new Map(
+    [...state.snapshot.keys].map(([owner, keys]) => {
       const versions = [...keys.values()].map((entry) => entry.version);
-      const recent = (state.recent.get(owner) ?? []).map(([version]) => version);
-      return [owner, [...versions, ...recent].reduce((most, version) => Math.max(most, version), 0)];
+      const recentVersions = (state.recentWrites.get(owner) ?? []).map(([version]) => version);
+      return [owner, [...versions, ...recentVersions].reduce((max, version) => Math.max(max, version), 0)];
     }),
   );
-  for (const circle of state.circles) {
-    const names = had.get(circle.id) ?? new Set();
-    had.set(circle.id, names);
-    // Nobody knows what a node has after a crash until it says that.
-    for (const name of names) if (state.scene.nodes.get(name)?.state !== "live") names.delete(name);
+  for (const batch of state.writeBatches) {
+    const confirmedNodes = confirmedWrites.get(batch.id) ?? new Set();
+    confirmedWrites.set(batch.id, confirmedNodes);
+    // A node may lose writes in a crash, so it has to confirm them again.
+    for (const name of confirmedNodes) if (state.snapshot.nodes.get(name)?.state !== "live") confirmedNodes.delete(name);
     for (const view of views.nodes.values()) {
-      if (view.state !== "answered" || names.has(view.name)) continue;
-      // What was written since the node was asked is not in its answer.
-      if ((circle.at ?? 0) > (view.heardAt ?? 0)) continue;
-      const has = (/** @type {[string, number]} */ [owner, version]) => {
-        const behind = view.behind?.[owner] ?? 0;
-        return behind === 0 || version <= (top.get(owner) ?? 0) - behind;
+      if (view.state !== "answered" || confirmedNodes.has(view.name)) continue;
+      // An answer says nothing about writes made after it.
+      if ((batch.writtenAt ?? 0) > (view.lastHeardAt ?? 0)) continue;
+      const hasVersion = (/** @type {[string, number]} */ [owner, version]) => {
+        const versionsBehind = view.behind?.[owner] ?? 0;
+        return versionsBehind === 0 || version <= (maxVersionByOwner.get(owner) ?? 0) - versionsBehind;
       };
-      if ([...circle.writes].every(has)) names.add(view.name);
+      if ([...batch.versionByOwner].every(hasVersion)) confirmedNodes.add(view.name);
     }
   }
 }
 
 /**
- * Whether a node has a write. One that is not live has none: nobody can ask it, nor read there. Where nodes can't be asked, each that
- * is live counts as having all.
- * @param {{state: State, self: string, views: Views | null | undefined, had: Map<number, Set<string>>}} app
- * @param {Circle} circle
+ * Returns whether a node has a write batch. A node that is not live has none, because it can be neither queried nor read from. A
+ * live node that does not support the query is assumed to have everything.
+ * @param {{state: StoreState, self: string, views: ClusterViews | null | undefined, confirmedWrites: Map<number, Set<string>>}} app
+ * @param {WriteBatch} batch
  * @param {string} name
  */
-export function holds({ state, self, views, had }, circle, name) {
-  if (state.scene.nodes.get(name)?.state !== "live") return false;
-  if (name === self || name === circle.owner || !views || views.nodes.get(name)?.state === "older") return true;
-  return had.get(circle.id)?.has(name) ?? false;
+export function nodeHasWrite({ state, self, views, confirmedWrites }, batch, name) {
+  if (state.snapshot.nodes.get(name)?.state !== "live") return false;
+  if (name === self || name === batch.owner || !views || views.nodes.get(name)?.state === "older") return true;
+  return confirmedWrites.get(batch.id)?.has(name) ?? false;
 }

@@ -1,8 +1,8 @@
 import js from "@eslint/js";
 import globals from "globals";
 
-/** What would take text for markup, or for a program. */
-const MARKUP = ["innerHTML", "outerHTML", "insertAdjacentHTML", "srcdoc"];
+/** These properties are forbidden, because they would interpret text as markup or script. */
+const HTML_INJECTION_PROPERTIES = ["innerHTML", "outerHTML", "insertAdjacentHTML", "srcdoc"];
 
 export default [
   js.configs.recommended,
@@ -16,7 +16,7 @@ export default [
       "prefer-const": "error",
       "no-restricted-properties": [
         "error",
-        ...MARKUP.map((property) => ({ property })),
+        ...HTML_INJECTION_PROPERTIES.map((property) => ({ property })),
         { object: "document", property: "write" },
       ],
       "max-lines-per-function": ["error", { max: 70, skipComments: true }],

@@ -1,70 +1,75 @@
-/** What a page knows of a cluster, for tests of what it says. */
+/** Builds the page's knowledge of a cluster, for unit tests of the texts derived from it. */
 
-import { begin, take } from "../page/store.js";
-import { read } from "../page/views.js";
+import { applyEvents, createStore } from "../page/store.js";
+import { parseViews } from "../page/views.js";
+
+/** @import { Member } from "../page/endpoints.js" */
 
 export const NOW = Date.parse("2026-01-01T00:01:00Z");
 
-/** @typedef {import("../page/endpoints.js").Member} Member */
-
 /**
- * A cluster whose first node serves the page. What is not live came to that twenty seconds ago, each a second after the one before it.
- * @param {Record<string, string>} states `live`, `suspected`, `unreachable` or `departed`
- * @param {object} [more]
- * @param {import("../page/views.js").View[]} [more.views] what the nodes answered; without it, all agree
- * @param {Record<string, string>} [more.zones]
- * @param {string[]} [more.services] instances: `pay b failing`
- * @param {object} [more.status]
- * @param {Record<string, Partial<Member>>} [more.members]
- * @param {boolean} [more.isOlder] whether the nodes can't be asked
+ * Builds the knowledge of a page served by the first node. Nodes that are not live failed about twenty seconds ago, one second
+ * apart.
+ * @param {Record<string, string>} nodeStates `live`, `suspected`, `unreachable` or `departed`, by node name
+ * @param {object} [options]
+ * @param {import("../page/views.js").NodeView[]} [options.views] the nodes' answers; by default, all nodes agree
+ * @param {Record<string, string>} [options.zones]
+ * @param {string[]} [options.services] instances, written as in `pay b failing`
+ * @param {object} [options.status]
+ * @param {Record<string, Partial<Member>>} [options.members]
+ * @param {boolean} [options.isFirstRelease] whether the agent is too old to query the other nodes
  */
-export function known(states, { views, zones = {}, services = [], status = {}, members = {}, isOlder = false } = {}) {
-  const state = begin();
-  const event = (/** @type {object} */ fields, at = NOW - 60_000) => ({
+export function buildKnowledge(
+  nodeStates,
+  { views, zones = {}, services = [], status = {}, members = {}, isFirstRelease = false } = {},
+) {
+  const state = createStore();
+  const buildEvent = (/** @type {object} */ fields, at = NOW - 60_000) => ({
     type: "",
     node: "a",
     generation: 1,
     at: new Date(at).toISOString(),
     ...fields,
   });
-  const names = Object.keys(states);
-  take(state, [
-    ...names.map((node) => event({ type: "live", node })),
-    event({ type: "set", key: "k", version: 5, value: "" }),
-    event({ type: "synced", node: names[0] }),
+  const names = Object.keys(nodeStates);
+  applyEvents(state, [
+    ...names.map((node) => buildEvent({ type: "live", node })),
+    buildEvent({ type: "set", key: "k", version: 5, value: "" }),
+    buildEvent({ type: "synced", node: names[0] }),
   ]);
-  names.forEach(
-    (node, i) =>
-      ["unreachable", "departed"].includes(states[node]) &&
-      take(state, [event({ type: states[node], node }, NOW - 20_000 + i * 1_000)]),
-  );
-  const member = (/** @type {string} */ name, /** @type {number} */ i) => ({
+  for (const [i, node] of names.entries()) {
+    if (!["unreachable", "departed"].includes(nodeStates[node])) continue;
+    applyEvents(state, [buildEvent({ type: nodeStates[node], node }, NOW - 20_000 + i * 1_000)]);
+  }
+  const buildMember = (/** @type {string} */ name, /** @type {number} */ i) => ({
     name,
     address: `10.0.0.${i + 1}:8434`,
-    answers: states[name] === "live",
+    answers: nodeStates[name] === "live",
     zone: zones[name] ?? null,
     ...members[name],
   });
-  const answers =
+  const nodeViews =
     views ??
     names
       .slice(1)
-      .filter((name) => states[name] === "live")
+      .filter((name) => nodeStates[name] === "live")
       .map((name) => ({
         name,
         state: /** @type {const} */ ("answered"),
         behind: {},
-        not_live: Object.fromEntries(names.filter((one) => states[one] === "unreachable").map((one) => [one, "unreachable"])),
+        not_live: Object.fromEntries(
+          names.filter((peer) => nodeStates[peer] === "unreachable").map((peer) => [peer, "unreachable"]),
+        ),
       }));
-  const instances = services.map((said) => {
-    const [service, node, health = "passing", reason] = said.split(" ");
+  const instances = services.map((description) => {
+    const [service, node, health = "passing", reason] = description.split(" ");
     return /** @type {any} */ ({
       service,
       node,
       id: "1",
       health,
       reason,
-      live: health === "passing" && states[node] === "live",
+      live: health === "passing" && nodeStates[node] === "live",
       zone: zones[node] ?? null,
       checked: true,
       tags: {},
@@ -74,23 +79,23 @@ export function known(states, { views, zones = {}, services = [], status = {}, m
     state,
     self: names[0],
     now: NOW,
-    interval: 1_000,
+    roundIntervalMs: 1_000,
     evidence: new Map(),
-    members: new Map(names.map((name, i) => [name, member(name, i)])),
+    members: new Map(names.map((name, i) => [name, buildMember(name, i)])),
     status: { warnings: /** @type {string[]} */ ([]), ...status },
-    had: new Map(),
+    confirmedWrites: new Map(),
     services: /** @type {import("../page/endpoints.js").Instance[]} */ (instances),
-    views: isOlder ? null : read({ at: new Date(NOW).toISOString(), nodes: answers }),
+    views: isFirstRelease ? null : parseViews({ at: new Date(NOW).toISOString(), nodes: nodeViews }),
   };
 }
 
 /**
- * The text of what a page shows.
- * @param {import("../page/dom.js").Part} part
+ * Returns the plain text of virtual DOM content.
+ * @param {import("../page/dom.js").Content} content
  * @returns {string}
  */
-export function textOf(part) {
-  if (Array.isArray(part)) return part.map(textOf).join("");
-  if (part && typeof part === "object") return part.tag === "br" ? " " : textOf(part.parts);
-  return typeof part === "string" || typeof part === "number" ? String(part) : "";
+export function textContent(content) {
+  if (Array.isArray(content)) return content.map(textContent).join("");
+  if (content && typeof content === "object") return content.tag === "br" ? " " : textContent(content.children);
+  return typeof content === "string" || typeof content === "number" ? String(content) : "";
 }

@@ -1,4 +1,4 @@
-/** Real agents, and a browser, for tests and pictures. */
+/** Starts real agents and a browser for the browser tests and the screenshots, and provides helpers that wait for the page. */
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -16,126 +16,130 @@ import { serve } from "./serve.js";
 
 process.setMaxListeners(100);
 
-const PROGRAM = process.env.TIDINGS ?? fileURLToPath(new URL("../../../../target/debug/tidings", import.meta.url));
-const SYSTEMS = "/usr/bin/chromium";
-/** Whether the page comes from its folder, and not from the agent: then a change needs no build. */
-const IS_FROM_FOLDER = process.env.PAGE === "folder";
+const AGENT_BINARY = process.env.TIDINGS ?? fileURLToPath(new URL("../../../../target/debug/tidings", import.meta.url));
+const SYSTEM_CHROMIUM = "/usr/bin/chromium";
+/** If this is set, the page is served from its folder rather than by the agent, so a change needs no rebuild. */
+const SERVES_PAGE_FROM_DISK = process.env.PAGE === "folder";
 
-/** @typedef {Awaited<ReturnType<typeof start>>} Agent */
+/** @typedef {Awaited<ReturnType<typeof startAgent>>} Agent */
 
 /** @type {(() => unknown)[]} */
-const ends = [];
+const cleanups = [];
 
-/** Ends all that was started here. */
-export async function endAll() {
-  for (const end of ends.splice(0).reverse()) await end();
+/** Stops everything that this module has started, in reverse order. */
+export async function cleanUpAll() {
+  for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
 }
 
 /**
- * Serves the page from its folder, and what it asks by `answer`.
- * @param {Parameters<typeof serve>[0]} answer
+ * Serves the page from its folder with `backend` answering its API requests, and returns the URL.
+ * @param {Parameters<typeof serve>[0]} backend
  */
-export async function pageOf(answer) {
-  const { url, close } = await serve(answer);
-  ends.push(close);
+export async function servePage(backend) {
+  const { url, close } = await serve(backend);
+  cleanups.push(close);
   return url;
 }
 
 /**
  * Starts an agent, and returns once it is ready.
  * @param {string} name
- * @param {{seed?: Agent, api?: string, interval?: string, args?: string[]}} [how]
+ * @param {{seed?: Agent, api?: string, interval?: string, args?: string[]}} [options]
  */
-export async function start(name, { seed, api = "127.0.0.1:0", interval = "100ms", args = [] } = {}) {
-  const others = seed ? ["--seed", seed.gossip] : [];
+export async function startAgent(name, { seed, api = "127.0.0.1:0", interval = "100ms", args = [] } = {}) {
+  const seedArgs = seed ? ["--seed", seed.gossip] : [];
   const env = { PATH: process.env.PATH, TIDINGS_CLUSTER: `page ${process.pid}`, TIDINGS_LOG: "error" };
   const child = spawn(
-    PROGRAM,
-    ["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api, "--interval", interval, ...others, ...args],
+    AGENT_BINARY,
+    ["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api, "--interval", interval, ...seedArgs, ...args],
     { env, stdio: ["ignore", "pipe", "inherit"] },
   );
-  const ended = once(child, "exit");
-  // Also where a test or a picture breaks off.
+  const exited = once(child, "exit");
+  // The agent must also be killed if a test or a screenshot run aborts.
   process.once("exit", () => child.kill("SIGKILL"));
   const kill = async () => {
     child.kill("SIGKILL");
-    await ended;
+    await exited;
   };
-  ends.push(kill);
-  const [line] = await Promise.race([
+  cleanups.push(kill);
+  const [readyLine] = await Promise.race([
     once(createInterface(child.stdout), "line"),
-    ended.then(() => Promise.reject(new Error(`${name} did not start`))),
+    exited.then(() => Promise.reject(new Error(`${name} did not start`))),
   ]);
-  const ready = /** @type {{api: string, gossip: string}} */ (JSON.parse(line));
-  const url = `http://${ready.api}`;
-  const page = IS_FROM_FOLDER ? await pageOf(url) : url;
-  const ask = async (/** @type {string} */ method, /** @type {string} */ path, /** @type {string} */ body) => {
+  const readyMessage = /** @type {{api: string, gossip: string}} */ (JSON.parse(readyLine));
+  const url = `http://${readyMessage.api}`;
+  const pageUrl = SERVES_PAGE_FROM_DISK ? await servePage(url) : url;
+  const request = async (/** @type {string} */ method, /** @type {string} */ path, /** @type {string} */ body) => {
     const response = await fetch(`${url}${path}`, { method, body });
     if (!response.ok) throw new Error(await response.text());
   };
-  return { name, api: ready.api, gossip: ready.gossip, page, kill, ask };
+  return { name, api: readyMessage.api, gossip: readyMessage.gossip, pageUrl, kill, request };
 }
 
 /**
- * Starts so many agents that know each other.
- * @param {number} number
+ * Starts a cluster of `size` agents, with the first one as the seed.
+ * @param {number} size
  */
-export async function cluster(number) {
-  const first = await start("api-1");
-  const others = Array.from({ length: number - 1 }, (_, i) => start(`api-${i + 2}`, { seed: first }));
-  return [first, ...(await Promise.all(others))];
+export async function startCluster(size) {
+  const firstAgent = await startAgent("api-1");
+  const otherAgents = Array.from({ length: size - 1 }, (_, i) => startAgent(`api-${i + 2}`, { seed: firstAgent }));
+  return [firstAgent, ...(await Promise.all(otherAgents))];
 }
 
-/** Starts the demo with a short story, after which its cluster runs on. Returns once its page is served. */
-export async function demo() {
-  const child = spawn(PROGRAM, ["demo", "--stay", "--seconds", "10"], {
+/** Starts the demo with a short narration, after which its cluster keeps running. Returns once its page is served. */
+export async function startDemo() {
+  const child = spawn(AGENT_BINARY, ["demo", "--stay", "--seconds", "10"], {
     env: { PATH: process.env.PATH },
     stdio: ["ignore", "pipe", "inherit"],
   });
-  const ended = once(child, "exit");
+  const exited = once(child, "exit");
   process.once("exit", () => child.kill("SIGKILL"));
-  ends.push(async () => {
+  cleanups.push(async () => {
     child.kill("SIGKILL");
-    await ended;
+    await exited;
   });
-  let told = "";
+  let output = "";
   const url = await new Promise((resolve, reject) => {
     child.stdout.on("data", (text) => {
-      told += text;
-      const found = /http:\S+\n/.exec(told);
-      if (found) resolve(found[0].trim());
+      output += text;
+      const urlMatch = /http:\S+\n/.exec(output);
+      if (urlMatch) resolve(urlMatch[0].trim());
     });
-    ended.then(() => reject(new Error(`the demo ended: ${told}`)));
+    exited.then(() => reject(new Error(`the demo ended: ${output}`)));
   });
-  const page = IS_FROM_FOLDER ? url.replace(/http:..[^/]+/, await pageOf(url)) : url;
-  return { page, told: () => told };
+  const pageUrl = SERVES_PAGE_FROM_DISK ? url.replace(/http:..[^/]+/, await servePage(url)) : url;
+  return { pageUrl, output: () => output };
 }
 
-/** A file with a token in it. */
-export async function tokenFile(/** @type {string} */ token) {
+/**
+ * Writes a token to a temporary file, and returns the file's path.
+ * @param {string} token
+ */
+export async function createTokenFile(token) {
   const folder = await mkdtemp(join(tmpdir(), "tidings-page-"));
-  ends.push(() => rm(folder, { recursive: true }));
+  cleanups.push(() => rm(folder, { recursive: true }));
   const file = join(folder, "token");
   await writeFile(file, token, { mode: 0o600 });
   return file;
 }
 
-export async function browser() {
-  // Without the system's browser, `check` has installed Playwright's own.
-  const executablePath = process.env.CHROMIUM ?? (existsSync(SYSTEMS) ? SYSTEMS : undefined);
-  const running = await chromium.launch({ executablePath, args: ["--no-sandbox"] });
-  ends.push(() => running.close());
-  return running;
+/** Launches a headless Chromium, which `cleanUpAll` closes. */
+export async function launchBrowser() {
+  // If the system has no browser, the `check` script has installed Playwright's own.
+  const executablePath = process.env.CHROMIUM ?? (existsSync(SYSTEM_CHROMIUM) ? SYSTEM_CHROMIUM : undefined);
+  const browser = await chromium.launch({ executablePath, args: ["--no-sandbox"] });
+  cleanups.push(() => browser.close());
+  return browser;
 }
 
 /**
- * Opens a screen. Whatever goes wrong in the page fails the test.
+ * Opens a screen in a new page. Any uncaught error in the page fails the test.
  * @param {import("playwright-core").Browser} browser
  * @param {string} url
  * @param {string} [screen]
  * @param {import("playwright-core").BrowserContextOptions} [options]
  */
-export async function open(browser, url, screen = "", options = {}) {
+export async function openScreen(browser, url, screen = "", options = {}) {
   const page = await browser.newPage(options);
   page.setDefaultTimeout(20_000);
   page.on("pageerror", (error) => assert.fail(error));
@@ -143,25 +147,36 @@ export async function open(browser, url, screen = "", options = {}) {
   return page;
 }
 
-/** Closes all pages: one that stays open goes on to ask and draw, and slows the tests after it. @param {import("playwright-core").Browser} browser */
-export async function closeAll(browser) {
+/**
+ * Closes all pages. A page left open keeps polling and drawing, which slows down later tests.
+ * @param {import("playwright-core").Browser} browser
+ */
+export async function closeAllPages(browser) {
   await Promise.all(browser.contexts().map((context) => context.close()));
 }
 
-/** Waits for a headline. @param {import("playwright-core").Page} page @param {string | RegExp} name */
-export const headline = (page, name) => page.getByRole("heading", { level: 1, name }).waitFor();
-
-/** Waits for a text. @param {import("playwright-core").Page} page @param {string | RegExp} text */
-export const sees = (page, text) => page.getByText(text).first().waitFor();
+/**
+ * Waits until the page's headline matches `name`.
+ * @param {import("playwright-core").Page} page
+ * @param {string | RegExp} name
+ */
+export const waitForHeadline = (page, name) => page.getByRole("heading", { level: 1, name }).waitFor();
 
 /**
- * The faults that keep people from reading or using a page, as axe finds them.
+ * Waits until `text` appears on the page.
+ * @param {import("playwright-core").Page} page
+ * @param {string | RegExp} text
+ */
+export const waitForText = (page, text) => page.getByText(text).first().waitFor();
+
+/**
+ * Returns the accessibility violations that axe finds on the page.
  * @param {import("playwright-core").Page} page
  */
-export async function faults(page) {
+export async function accessibilityViolations(page) {
   await page.evaluate(await readFile(new URL("node_modules/axe-core/axe.min.js", import.meta.url), "utf8"));
-  const found = /** @type {{violations: {id: string, nodes: {html: string, failureSummary: string}[]}[]}} */ (
+  const results = /** @type {{violations: {id: string, nodes: {html: string, failureSummary: string}[]}[]}} */ (
     await page.evaluate("axe.run()")
   );
-  return found.violations.flatMap(({ id, nodes }) => nodes.map((node) => `${id}: ${node.html}: ${node.failureSummary}`));
+  return results.violations.flatMap(({ id, nodes }) => nodes.map((node) => `${id}: ${node.html}: ${node.failureSummary}`));
 }

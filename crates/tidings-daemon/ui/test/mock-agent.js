@@ -1,41 +1,39 @@
-/** An agent of an invented cluster: for sizes that no machine runs, and for states that are hard to bring about. */
+/** Implements a mock agent, for cluster sizes that one machine cannot run and for states that are hard to produce. */
 
-import { DAY, pick, routes } from "./mock-routes.js";
+import { DAY, mockRoutes, seededRandom } from "./mock-routes.js";
+
+/** @import { Seed, TimelineChange } from "../page/endpoints.js" */
+/** @import { ServerResponse } from "node:http" */
 
 /**
- * @typedef {import("../page/endpoints.js").Change} Change
- * @typedef {import("../page/endpoints.js").Seed} Seed
- *
- * @typedef Plan All times are milliseconds before now.
- * @property {number | string[]} nodes how many, or their names; the first one serves the page
- * @property {Record<string, string[]>} [zones] nodes by zone; without it, they are in a few zones by their order
- * @property {string[]} [lost] who is unreachable
- * @property {number} [lostFor]
- * @property {string[]} [left]
+ * @typedef Scenario The description of a mock cluster. All times are in milliseconds before now.
+ * @property {number | string[]} nodes the number of nodes, or their names; the first node serves the page
+ * @property {Record<string, string[]>} [zones] node names by zone; by default, the nodes are split into a few zones in order
+ * @property {string[]} [unreachable]
+ * @property {number} [unreachableFor]
+ * @property {string[]} [departed]
  * @property {string[]} [suspected]
- * @property {Record<string, Record<string, number>>} [behind] who lacks how many versions of whom
+ * @property {Record<string, Record<string, number>>} [behind] the number of missing versions, by node and then by owner
  * @property {Record<string, string[]>} [services] the nodes of each service
- * @property {Record<string, string>} [failing] what the check of an instance says, by service and node: `pay api-6`
+ * @property {Record<string, string>} [failing] the output of each failing check, keyed by service and node, such as `pay api-6`
  * @property {number} [failingFor]
- * @property {string[]} [maintenance] instances, as above
+ * @property {string[]} [maintenance] the instances in maintenance, named as in `failing`
  * @property {string[]} [unchecked] services without checks
- * @property {(Omit<Change, "at"> & {ago: number})[]} [changes] what happened before, the oldest first
+ * @property {(Omit<TimelineChange, "at"> & {ago: number})[]} [changes] earlier changes, oldest first
  * @property {Omit<Seed, "answered_at">[]} [seeds] seeds that never answered
  * @property {string[]} [warnings]
- * @property {number} [startedFor] how long the agent runs
- * @property {number} [rate] writes a second
- * @property {boolean} [isOlder] whether it is an agent of the first release
+ * @property {number} [uptime] how long the agent has been running
+ * @property {number} [writesPerSecond]
+ * @property {boolean} [isFirstRelease] whether the agent has only the routes and fields of the first release
  *
- * @typedef {Required<Omit<Plan, "nodes" | "zones">> & {all: string[], began: number, zoneOf: (name: string) => string, entries: Entry[]}} Cluster
- * @typedef {{owner: string, key: string, value: string, version: number, generation: number, at: string}} Entry
- *
- * @typedef {import("node:http").ServerResponse} Response
+ * @typedef {Required<Omit<Scenario, "nodes" | "zones">> & {nodeNames: string[], createdAt: number, zoneForNode: (name: string) => string, entries: MockEntry[]}} MockCluster
+ * @typedef {{owner: string, key: string, value: string, version: number, generation: number, at: string}} MockEntry
  */
 
-const KINDS = ["api", "web", "db", "cache", "edge", "auth", "queue", "mail"];
-const SIZES = [10, 20, 600, 100, 10, 1_500, 30, 9_000, 12, 90];
-/** What nodes have written. */
-const ENTRIES = [
+const NAME_PREFIXES = ["api", "web", "db", "cache", "edge", "auth", "queue", "mail"];
+const WRITE_SIZES = [10, 20, 600, 100, 10, 1_500, 30, 9_000, 12, 90];
+/** The mock nodes have written these keys and values. */
+const SAMPLE_ENTRIES = [
   ["config/limits", '{"rps": 400, "burst": 40}'],
   ["load/cpu", "0.41"],
   ["release/notes", "Checks have a time limit. ".repeat(30)],
@@ -48,30 +46,40 @@ const ENTRIES = [
   ["config/routes", '{"/pay": "pay", "/search": "search"} '.repeat(130)],
 ];
 
-/** @param {number} nodes */
-const names = (nodes) =>
-  Array.from({ length: nodes }, (_, i) => `${KINDS[i % KINDS.length]}-${Math.floor(i / KINDS.length) + 1}`);
+/**
+ * Returns node names such as api-1, web-1 and db-1.
+ * @param {number} nodeCount
+ */
+const generateNodeNames = (nodeCount) =>
+  Array.from(
+    { length: nodeCount },
+    (_, i) => `${NAME_PREFIXES[i % NAME_PREFIXES.length]}-${Math.floor(i / NAME_PREFIXES.length) + 1}`,
+  );
 
 /**
- * The zone of each node.
- * @param {string[]} all
+ * Returns a function that gives the zone of a node.
+ * @param {string[]} nodeNames
  * @param {Record<string, string[]>} [zones]
  */
-function zoned(all, zones) {
-  const by = new Map(
-    Object.entries(zones ?? {}).flatMap(([zone, own]) => own.map((name) => /** @type {const} */ ([name, zone]))),
+function zoneLookup(nodeNames, zones) {
+  const zoneByNode = new Map(
+    Object.entries(zones ?? {}).flatMap(([zone, zoneNodes]) => zoneNodes.map((name) => /** @type {const} */ ([name, zone]))),
   );
-  const many = all.length > 200 ? 12 : all.length > 12 ? 3 : 2;
+  const zoneCount = nodeNames.length > 200 ? 12 : nodeNames.length > 12 ? 3 : 2;
   return (/** @type {string} */ name) =>
-    by.get(name) ?? `zone ${"abcdefghijkl"[Math.floor((all.indexOf(name) * many) / all.length)]}`;
+    zoneByNode.get(name) ?? `zone ${"abcdefghijkl"[Math.floor((nodeNames.indexOf(name) * zoneCount) / nodeNames.length)]}`;
 }
 
-/** @param {Plan} plan @returns {Cluster} */
-function complete({ nodes, zones, ...plan }) {
-  const all = typeof nodes === "number" ? names(nodes) : nodes;
-  const none = {
-    lost: [],
-    left: [],
+/**
+ * Fills in the defaults of a scenario.
+ * @param {Scenario} scenario
+ * @returns {MockCluster}
+ */
+function buildMockCluster({ nodes, zones, ...scenario }) {
+  const nodeNames = typeof nodes === "number" ? generateNodeNames(nodes) : nodes;
+  const emptyDefaults = {
+    unreachable: [],
+    departed: [],
     suspected: [],
     behind: {},
     services: {},
@@ -82,81 +90,101 @@ function complete({ nodes, zones, ...plan }) {
     seeds: [],
     warnings: [],
   };
-  const times = { lostFor: 14_000, failingFor: 14_000, startedFor: 3 * DAY, rate: 0 };
-  const cluster = { ...none, ...times, isOlder: false, ...plan, all, began: Date.now(), zoneOf: zoned(all, zones) };
-  return { ...cluster, entries: written(cluster) };
+  const timeDefaults = { unreachableFor: 14_000, failingFor: 14_000, uptime: 3 * DAY, writesPerSecond: 0 };
+  const cluster = {
+    ...emptyDefaults,
+    ...timeDefaults,
+    isFirstRelease: false,
+    ...scenario,
+    nodeNames,
+    createdAt: Date.now(),
+    zoneForNode: zoneLookup(nodeNames, zones),
+  };
+  return { ...cluster, entries: initialEntries(cluster) };
 }
 
 /**
- * What nodes had written before, each some minutes after the one before it.
- * @param {Omit<Cluster, "entries">} cluster
- * @returns {Entry[]}
+ * Returns the keys that the nodes wrote before the mock started, a few minutes apart.
+ * @param {Omit<MockCluster, "entries">} cluster
+ * @returns {MockEntry[]}
  */
-function written({ all, left, began, lostFor, startedFor }) {
-  const owners = all.filter((name) => !left.includes(name)).slice(0, 32);
-  return Array.from({ length: all.length > 1 ? 40 : 0 }, (_, i) => {
-    const [key, value] = ENTRIES[i % ENTRIES.length];
-    const at = new Date(began - lostFor - (40 - i) * 7 * 60_000).toISOString();
+function initialEntries({ nodeNames, departed, createdAt, unreachableFor, uptime }) {
+  const owners = nodeNames.filter((name) => !departed.includes(name)).slice(0, 32);
+  return Array.from({ length: nodeNames.length > 1 ? 40 : 0 }, (_, i) => {
+    const [key, value] = SAMPLE_ENTRIES[i % SAMPLE_ENTRIES.length];
+    const at = new Date(createdAt - unreachableFor - (40 - i) * 7 * 60_000).toISOString();
     return {
       owner: owners[i % owners.length],
       key,
       value,
       version: Math.floor(i / owners.length) + 1,
-      generation: began - startedFor,
+      generation: createdAt - uptime,
       at,
     };
   });
 }
 
-/** @param {Plan} plan */
-export function invent(plan) {
-  const cluster = complete(plan);
-  const { all, lost, left, began, startedFor, rate, entries } = cluster;
-  const answers = routes(cluster);
-  /** @type {Set<Response>} */
-  const readers = new Set();
+/**
+ * Creates a mock agent for a scenario. Its `handleRequest` serves the API, including the event stream.
+ * @param {Scenario} scenario
+ */
+export function createMockAgent(scenario) {
+  const cluster = buildMockCluster(scenario);
+  const { nodeNames, unreachable, departed, createdAt, uptime, writesPerSecond, entries } = cluster;
+  const routes = mockRoutes(cluster);
+  /** @type {Set<ServerResponse>} */
+  const subscribers = new Set();
   /** @type {Map<string, number>} */
   const versions = new Map(entries.map(({ owner, version }) => [owner, version]));
   let seq = 1;
-  const data = (/** @type {object} */ event) =>
-    `id: x-${seq}\ndata: ${JSON.stringify({ seq, at: new Date().toISOString(), generation: began - startedFor, ...event })}\n\n`;
-  const next = (/** @type {string} */ node) => versions.set(node, (versions.get(node) ?? 0) + 1).get(node);
+  const formatEvent = (/** @type {object} */ event) =>
+    `id: x-${seq}\ndata: ${JSON.stringify({ seq, at: new Date().toISOString(), generation: createdAt - uptime, ...event })}\n\n`;
+  const nextVersion = (/** @type {string} */ node) => versions.set(node, (versions.get(node) ?? 0) + 1).get(node);
 
-  /** Has a node write a key. @param {string} node @param {string} key @param {number} size */
-  function write(node, key, size) {
+  /**
+   * Sends the event for a node's write to all subscribers.
+   * @param {string} node
+   * @param {string} key
+   * @param {number} size
+   */
+  function emitWrite(node, key, size) {
     seq++;
-    const event = data({ type: "set", node, key, value: "v".repeat(size), version: next(node) });
-    for (const reader of readers) reader.write(event);
+    const event = formatEvent({ type: "set", node, key, value: "v".repeat(size), version: nextVersion(node) });
+    for (const subscriber of subscribers) subscriber.write(event);
   }
 
-  const writers = all.filter((name) => !lost.includes(name) && !left.includes(name)).slice(0, 32);
-  /** @param {Response} reader */
-  function tell(reader) {
-    reader.writeHead(200, { "content-type": "text/event-stream" });
-    for (const node of all) {
-      const type = lost.includes(node) ? "unreachable" : left.includes(node) ? "departed" : "live";
-      reader.write(data({ type: "joined", node }) + data({ type, node }));
+  const writers = nodeNames.filter((name) => !unreachable.includes(name) && !departed.includes(name)).slice(0, 32);
+  /** @param {ServerResponse} subscriber */
+  function streamEvents(subscriber) {
+    subscriber.writeHead(200, { "content-type": "text/event-stream" });
+    for (const node of nodeNames) {
+      const type = unreachable.includes(node) ? "unreachable" : departed.includes(node) ? "departed" : "live";
+      subscriber.write(formatEvent({ type: "joined", node }) + formatEvent({ type, node }));
     }
     for (const { owner: node, ...entry } of entries)
-      reader.write(data({ type: "set", node, ...entry, at: new Date().toISOString() }));
-    reader.write(data({ type: "synced", node: all[0] }));
-    readers.add(reader);
-    reader.on("close", () => readers.delete(reader));
+      subscriber.write(formatEvent({ type: "set", node, ...entry, at: new Date().toISOString() }));
+    subscriber.write(formatEvent({ type: "synced", node: nodeNames[0] }));
+    subscribers.add(subscriber);
+    subscriber.on("close", () => subscribers.delete(subscriber));
   }
-  // Most of them are small, and now and then there are larger ones.
-  const size = () => SIZES[Math.floor(Date.now() / 500) % SIZES.length] / rate;
-  if (rate) setInterval(() => write(writers[pick(seq, writers.length)], `load/${seq % 20}`, size()), 1000 / rate).unref();
+  // Most writes are small, with an occasional large one.
+  const nextWriteSize = () => WRITE_SIZES[Math.floor(Date.now() / 500) % WRITE_SIZES.length] / writesPerSecond;
+  if (writesPerSecond)
+    setInterval(
+      () => emitWrite(writers[seededRandom(seq, writers.length)], `load/${seq % 20}`, nextWriteSize()),
+      1000 / writesPerSecond,
+    ).unref();
 
-  /** @type {import("./serve.js").Answer} */
-  function answer(request, response) {
+  /** @type {import("./serve.js").RequestHandler} */
+  function handleRequest(request, response) {
     const url = new URL(request.url ?? "/", "http://localhost");
-    if (url.pathname === "/v1/events") return tell(response);
+    if (url.pathname === "/v1/events") return streamEvents(response);
     const path = decodeURIComponent(url.pathname);
-    const isKnown = path in answers;
-    response.writeHead(isKnown ? 200 : 404, { "content-type": "application/json" });
+    const hasRoute = path in routes;
+    response.writeHead(hasRoute ? 200 : 404, { "content-type": "application/json" });
     response.end(
-      JSON.stringify(isKnown ? answers[path](url) : { type: "urn:tidings:problem:no-such-route", detail: "there is none" }),
+      JSON.stringify(hasRoute ? routes[path](url) : { type: "urn:tidings:problem:no-such-route", detail: "there is none" }),
     );
   }
-  return { answer, write, all };
+  return { handleRequest, emitWrite, nodeNames };
 }

@@ -1,236 +1,272 @@
-/** What the agent of an invented cluster answers, by route. */
+/** Builds the API responses of the mock agent, route by route. */
 
-/** @typedef {import("./mock-agent.js").Cluster} Cluster */
+/** @import { MockCluster } from "./mock-agent.js" */
 
 const HOUR = 3_600_000;
 export const DAY = 24 * HOUR;
-const iso = (/** @type {number} */ at) => new Date(at).toISOString();
+const toIsoTime = (/** @type {number} */ at) => new Date(at).toISOString();
 
 /**
- * A number below `end` that looks random, and is the same each time.
+ * Returns a pseudo-random integer below `limit` that depends only on `seed`.
  * @param {number} seed
- * @param {number} end
+ * @param {number} limit
  */
-export const pick = (seed, end) => Math.floor(((((Math.sin(seed * 12.9898) * 43_758.5453) % 1) + 1) % 1) * end);
+export const seededRandom = (seed, limit) => Math.floor(((((Math.sin(seed * 12.9898) * 43_758.5453) % 1) + 1) % 1) * limit);
 
 /**
- * A write of the first node. The fourth one gets it late, in a round.
- * @param {Cluster} cluster
+ * Returns the trace of a write by the first node. The fourth node receives the write late, in a round.
+ * @param {MockCluster} cluster
  */
-function traced({ all, lost }) {
-  const number = (/** @type {number} */ i) => Math.log(1 + i) * 5 + 20;
-  const had = all
-    .filter((name) => !lost.includes(name))
+function mockTrace({ nodeNames, unreachable }) {
+  const expectedMs = (/** @type {number} */ i) => Math.log(1 + i) * 5 + 20;
+  const reached = nodeNames
+    .filter((name) => !unreachable.includes(name))
     .map((name, i) => ({
       name,
-      after_ms: number(i) + pick(i, 60) / 10,
+      after_ms: expectedMs(i) + seededRandom(i, 60) / 10,
       by: "rumor",
       state: "answered",
       error_ms: 0.4,
       copies: 1,
       bytes: 24,
     }));
-  Object.assign(had[0], { by: "own", after_ms: 0, copies: 0 });
-  if (had[3]) Object.assign(had[3], { by: "round", after_ms: 812 });
-  const expected = all.map((_, i) => ({
+  Object.assign(reached[0], { by: "own", after_ms: 0, copies: 0 });
+  if (reached[3]) Object.assign(reached[3], { by: "round", after_ms: 812 });
+  const expected = nodeNames.map((_, i) => ({
     nodes: i + 1,
-    after_ms: number(i) + 3,
-    least_ms: number(i) - 4,
-    most_ms: number(i) + 10,
+    after_ms: expectedMs(i) + 3,
+    least_ms: expectedMs(i) - 4,
+    most_ms: expectedMs(i) + 10,
   }));
-  const nodes = [...had.sort((a, b) => a.after_ms - b.after_ms), ...lost.map((name) => ({ name, state: "silent" }))];
+  const nodes = [...reached.sort((a, b) => a.after_ms - b.after_ms), ...unreachable.map((name) => ({ name, state: "silent" }))];
   return {
-    owner: all[0],
+    owner: nodeNames[0],
     key: "trace",
     generation: 1,
     version: 9,
-    copies: had.length - 1,
-    bytes: 24 * (had.length - 1),
+    copies: reached.length - 1,
+    bytes: 24 * (reached.length - 1),
     link_ms: 0.5,
     nodes,
     expected,
   };
 }
 
-/** When a node was lost: they fail within two seconds. @param {Cluster} cluster @param {string} name */
-const lostAt = ({ began, lost, lostFor }, name) => began - lostFor + Math.min(2_000, lost.indexOf(name) * 700);
+/**
+ * Returns when a node became unreachable. All unreachable nodes fail within two seconds.
+ * @param {MockCluster} cluster
+ * @param {string} name
+ */
+const unreachableSince = ({ createdAt, unreachable, unreachableFor }, name) =>
+  createdAt - unreachableFor + Math.min(2_000, unreachable.indexOf(name) * 700);
 
-/** The state of a node, as `/v1/members` returns it. @param {Cluster} cluster @param {string} name */
-const stateOf = ({ lost, left }, name) => (lost.includes(name) ? "unreachable" : left.includes(name) ? "departed" : "live");
+/**
+ * Returns a node's state as `/v1/members` reports it.
+ * @param {MockCluster} cluster
+ * @param {string} name
+ */
+const memberState = ({ unreachable, departed }, name) =>
+  unreachable.includes(name) ? "unreachable" : departed.includes(name) ? "departed" : "live";
 
-/** @param {Cluster} cluster */
-function members(cluster) {
-  const { all, began, suspected, startedFor, isOlder, zoneOf } = cluster;
-  const order = all.map((name, i) => ({ name, at: pick(i + 1, 1e9) })).sort((a, b) => a.at - b.at);
-  const places = new Map(order.map(({ name }, place) => [name, place]));
-  return all.map((name, i) => {
-    const state = stateOf(cluster, name);
+/**
+ * Returns the response of `/v1/members`.
+ * @param {MockCluster} cluster
+ */
+function mockMembers(cluster) {
+  const { nodeNames, createdAt, suspected, uptime, isFirstRelease, zoneForNode } = cluster;
+  const ringOrder = nodeNames.map((name, i) => ({ name, at: seededRandom(i + 1, 1e9) })).sort((a, b) => a.at - b.at);
+  const ringPositions = new Map(ringOrder.map(({ name }, place) => [name, place]));
+  return nodeNames.map((name, i) => {
+    const state = memberState(cluster, name);
     const isSuspected = suspected.includes(name);
-    const known = {
+    const baseMember = {
       name,
       address: `10.0.${i >> 8}.${(i + 7) % 256}:8434`,
       state,
       answers: state === "live" && !isSuspected,
-      generation: began - startedFor,
+      generation: createdAt - uptime,
       self: i === 0 || undefined,
     };
-    if (isOlder) return known;
-    const since = state === "unreachable" ? lostAt(cluster, name) : began - startedFor;
-    const contact =
-      state === "unreachable"
-        ? Date.now() - since + 2_000
-        : isSuspected
-          ? Date.now() - began + 4_000
-          : pick(Date.now() + i, 1_900);
-    const more = isSuspected ? { suspected_since: iso(began - 2_000) } : {};
+    if (isFirstRelease) return baseMember;
+    const since = state === "unreachable" ? unreachableSince(cluster, name) : createdAt - uptime;
+    let lastContactMs = seededRandom(Date.now() + i, 1_900);
+    if (state === "unreachable") lastContactMs = Date.now() - since + 2_000;
+    else if (isSuspected) lastContactMs = Date.now() - createdAt + 4_000;
+    const suspicion = isSuspected ? { suspected_since: toIsoTime(createdAt - 2_000) } : {};
     return {
-      ...known,
-      ...more,
-      place: places.get(name),
-      since: iso(since),
-      zone: zoneOf(name),
+      ...baseMember,
+      ...suspicion,
+      place: ringPositions.get(name),
+      since: toIsoTime(since),
+      zone: zoneForNode(name),
       release: "0.2.0",
-      last_contact_ms: i ? contact : 0,
+      last_contact_ms: i ? lastContactMs : 0,
       api: `10.0.${i >> 8}.${(i + 7) % 256}:8435`,
     };
   });
 }
 
-/** @param {Cluster} cluster */
-function instances(cluster) {
-  const { services, failing, failingFor, maintenance, unchecked, all, began, startedFor, isOlder, zoneOf } = cluster;
-  return Object.entries(services).flatMap(([service, nodes], port) =>
+/**
+ * Returns the response of `/v1/services`.
+ * @param {MockCluster} cluster
+ */
+function mockInstances(cluster) {
+  const { services, failing, failingFor, maintenance, unchecked, nodeNames, createdAt, uptime, isFirstRelease, zoneForNode } =
+    cluster;
+  return Object.entries(services).flatMap(([service, nodes], serviceIndex) =>
     nodes.map((node) => {
-      const [output, state] = [failing[`${service} ${node}`], stateOf(cluster, node)];
+      const output = failing[`${service} ${node}`];
+      const state = memberState(cluster, node);
       const health = output ? "failing" : maintenance.includes(`${service} ${node}`) ? "maintenance" : "passing";
-      const reason =
-        state === "live"
-          ? output
-            ? output.split("\n")[0]
-            : health === "passing"
-              ? undefined
-              : "it is in maintenance"
-          : `its node is ${state}`;
-      const known = {
+      let reason;
+      if (state !== "live") reason = `its node is ${state}`;
+      else if (output) reason = output.split("\n")[0];
+      else if (health !== "passing") reason = "it is in maintenance";
+      const baseInstance = {
         service,
         id: "1",
         node,
-        address: `10.0.0.${(all.indexOf(node) + 7) % 256}`,
-        port: 8080 + port,
+        address: `10.0.0.${(nodeNames.indexOf(node) + 7) % 256}`,
+        port: 8080 + serviceIndex,
         tags: { version: "41" },
         weight: 1,
-        zone: zoneOf(node),
+        zone: zoneForNode(node),
         health,
         live: !reason,
         reason,
       };
-      const since = output ? began - failingFor : began - startedFor + 120_000;
-      return isOlder ? known : { ...known, since: iso(since), checked: !unchecked.includes(service) };
+      const since = output ? createdAt - failingFor : createdAt - uptime + 120_000;
+      return isFirstRelease ? baseInstance : { ...baseInstance, since: toIsoTime(since), checked: !unchecked.includes(service) };
     }),
   );
 }
 
 /**
- * The instances of a service with their last checks.
- * @param {Cluster} cluster
+ * Returns the instances of a service with their latest checks.
+ * @param {MockCluster} cluster
  * @param {string} service
  */
-function checked(cluster, service) {
-  return instances(cluster)
-    .filter((one) => one.service === service)
-    .map((one, i) => {
-      const output = cluster.failing[`${service} ${one.node}`];
-      const state = stateOf(cluster, one.node) !== "live" ? "silent" : cluster.unchecked.includes(service) ? "none" : "answered";
+function mockCheckedInstances(cluster, service) {
+  return mockInstances(cluster)
+    .filter((instance) => instance.service === service)
+    .map((instance, i) => {
+      const output = cluster.failing[`${service} ${instance.node}`];
+      const state =
+        memberState(cluster, instance.node) !== "live" ? "silent" : cluster.unchecked.includes(service) ? "none" : "answered";
       const result = {
-        at: iso(Date.now() - 1_000 * (i + 2)),
+        at: toIsoTime(Date.now() - 1_000 * (i + 2)),
         passed: !output,
         took_ms: 41,
         failures: output ? 204 : 0,
         output: output ?? "200 OK",
-        what: `http://${one.address}:${one.port}/health`,
+        what: `http://${instance.address}:${instance.port}/health`,
         every_ms: 5_000,
       };
-      return { ...one, check: { state, ...(state === "answered" ? result : {}) } };
+      return { ...instance, check: { state, ...(state === "answered" ? result : {}) } };
     });
 }
 
-/** @param {Cluster} cluster */
-function timeline(cluster) {
-  const { all, lost, left, suspected, failing, failingFor, changes, began, startedFor, rate, zoneOf } = cluster;
-  const failed = Object.entries(failing).map(([name, output]) => {
+/**
+ * Returns the response of `/v1/timeline`.
+ * @param {MockCluster} cluster
+ */
+function mockTimeline(cluster) {
+  const {
+    nodeNames,
+    unreachable,
+    departed,
+    suspected,
+    failing,
+    failingFor,
+    changes,
+    createdAt,
+    uptime,
+    writesPerSecond,
+    zoneForNode,
+  } = cluster;
+  const failureChanges = Object.entries(failing).map(([name, output]) => {
     const [service, node] = name.split(" ");
     return {
-      at: iso(began - failingFor),
+      at: toIsoTime(createdAt - failingFor),
       node,
       service,
       id: "1",
       health: "failing",
       was: "passing",
       reason: output.split("\n")[0],
-      zone: zoneOf(node),
+      zone: zoneForNode(node),
       tags: {},
     };
   });
-  const past = changes.map(({ ago, ...change }) => ({ at: iso(began - ago), ...change }));
-  const gone = [
-    ...lost.map((node) => ({ at: iso(lostAt(cluster, node)), node, state: "unreachable", was: "live" })),
-    ...suspected.map((node) => ({ at: iso(began - 2_000), node, state: "suspected", was: "live" })),
+  const earlierChanges = changes.map(({ ago, ...change }) => ({ at: toIsoTime(createdAt - ago), ...change }));
+  const livenessChanges = [
+    ...unreachable.map((node) => ({ at: toIsoTime(unreachableSince(cluster, node)), node, state: "unreachable", was: "live" })),
+    ...suspected.map((node) => ({ at: toIsoTime(createdAt - 2_000), node, state: "suspected", was: "live" })),
   ];
-  const begin = Math.max(Date.now() - HOUR, began - startedFor);
-  const values = Array.from({ length: Math.floor((Date.now() - begin) / 10_000) }, (_, i) => {
-    const at = begin + i * 10_000;
-    const away = lost.filter((name) => lostAt(cluster, name) <= at).length;
-    const share = 1 - away / all.length;
-    const writes = Math.round((rate || 4) * 10 * share * (0.7 + 0.25 * Math.sin(i / 17) + pick(i, 40) / 100));
-    return { at: iso(at), writes, live: all.length - left.length - away, suspected: 0, unreachable: away };
+  const windowStart = Math.max(Date.now() - HOUR, createdAt - uptime);
+  const values = Array.from({ length: Math.floor((Date.now() - windowStart) / 10_000) }, (_, i) => {
+    const at = windowStart + i * 10_000;
+    const unreachableCount = unreachable.filter((name) => unreachableSince(cluster, name) <= at).length;
+    const liveFraction = 1 - unreachableCount / nodeNames.length;
+    const writes = Math.round(
+      (writesPerSecond || 4) * 10 * liveFraction * (0.7 + 0.25 * Math.sin(i / 17) + seededRandom(i, 40) / 100),
+    );
+    return {
+      at: toIsoTime(at),
+      writes,
+      live: nodeNames.length - departed.length - unreachableCount,
+      suspected: 0,
+      unreachable: unreachableCount,
+    };
   });
   return {
-    at: iso(Date.now()),
-    began: iso(began - startedFor),
-    changes: [...past, ...failed, ...gone].sort((a, b) => (a.at < b.at ? -1 : 1)),
+    at: toIsoTime(Date.now()),
+    began: toIsoTime(createdAt - uptime),
+    changes: [...earlierChanges, ...failureChanges, ...livenessChanges].sort((a, b) => (a.at < b.at ? -1 : 1)),
     omitted: 0,
     counts: { every_ms: 10_000, values },
   };
 }
 
 /**
- * @param {Cluster} cluster
+ * Returns the handlers of the mock agent, keyed by path.
+ * @param {MockCluster} cluster
  * @returns {Record<string, (url: URL) => unknown>}
  */
 // eslint-disable-next-line max-lines-per-function -- This is one table of all routes.
-export function routes(cluster) {
-  const { all, lost, suspected, behind, seeds, warnings, began, startedFor, isOlder, entries } = cluster;
-  const isLive = (/** @type {string} */ name) => stateOf(cluster, name) === "live";
-  const accusers = all
+export function mockRoutes(cluster) {
+  const { nodeNames, unreachable, suspected, behind, seeds, warnings, createdAt, uptime, isFirstRelease, entries } = cluster;
+  const isLive = (/** @type {string} */ name) => memberState(cluster, name) === "live";
+  const accusers = nodeNames
     .filter(isLive)
     .slice(0, 7)
     .map((name, i) => ({ name, failed: 7 - (i % 4) }));
-  const evidence = (/** @type {string} */ name) =>
+  const mockEvidence = (/** @type {string} */ name) =>
     isLive(name) && !suspected.includes(name)
-      ? { phi: 0, threshold: 8, quiet_ms: pick(Date.now() + all.indexOf(name), 1_900), accusers: [] }
+      ? { phi: 0, threshold: 8, quiet_ms: seededRandom(Date.now() + nodeNames.indexOf(name), 1_900), accusers: [] }
       : {
           phi: 14,
           threshold: 8,
-          quiet_ms: Date.now() - (isLive(name) ? began - 4_000 : lostAt(cluster, name) - 2_000),
-          accusers: accusers.filter((one) => one.name !== name),
+          quiet_ms: Date.now() - (isLive(name) ? createdAt - 4_000 : unreachableSince(cluster, name) - 2_000),
+          accusers: accusers.filter((accuser) => accuser.name !== name),
         };
-  const view = (/** @type {string} */ name) => {
+  const mockView = (/** @type {string} */ name) => {
     if (!isLive(name)) return { name, state: "silent" };
     return {
       name,
       state: "answered",
       agrees: !behind[name],
       behind: behind[name] ?? {},
-      not_live: Object.fromEntries(lost.map((one) => [one, "unreachable"])),
+      not_live: Object.fromEntries(unreachable.map((peer) => [peer, "unreachable"])),
     };
   };
-  const told = {
+  const firstReleaseRoutes = {
     "/v1/status"() {
-      const rounds = Math.floor((Date.now() - began + startedFor) / 1000);
+      const rounds = Math.floor((Date.now() - createdAt + uptime) / 1000);
       const sent = { datagrams: rounds, datagram_bytes: rounds * 131, streams: 0, stream_bytes: 0 };
-      const asked = seeds.map((seed) => ({ ...seed, attempts: rounds }));
+      const seedStatuses = seeds.map((seed) => ({ ...seed, attempts: rounds }));
       return {
-        name: all[0],
+        name: nodeNames[0],
         gossip: "10.0.0.7:8434",
         rounds,
         sent,
@@ -238,35 +274,33 @@ export function routes(cluster) {
         dropped: {},
         warnings,
         reasons: warnings,
-        ...(isOlder ? {} : { seeds: asked }),
+        ...(isFirstRelease ? {} : { seeds: seedStatuses }),
       };
     },
-    "/v1/members": () => members(cluster),
+    "/v1/members": () => mockMembers(cluster),
     "/v1/kv"(/** @type {URL} */ { searchParams }) {
-      const wanted = all.filter((name) => [null, name].includes(searchParams.get("owner")));
-      return wanted.map((name) => ({
+      const owners = nodeNames.filter((name) => [null, name].includes(searchParams.get("owner")));
+      return owners.map((name) => ({
         name,
-        state: stateOf(cluster, name),
-        suspected: name === all[0] ? null : evidence(name),
-        entries: entries.filter((one) => one.owner === name && one.key.startsWith(searchParams.get("prefix") ?? "")),
+        state: memberState(cluster, name),
+        suspected: name === nodeNames[0] ? null : mockEvidence(name),
+        entries: entries.filter((entry) => entry.owner === name && entry.key.startsWith(searchParams.get("prefix") ?? "")),
       }));
     },
-    "/v1/services": () => instances(cluster),
+    "/v1/services": () => mockInstances(cluster),
   };
-  if (isOlder) return told;
-  const exchange = (/** @type {number} */ second) => {
-    const [now, to] = [
-      Math.floor(Date.now() / 1000) - second,
-      all[1 + pick(Math.floor(Date.now() / 1000) - second, all.length - 1)],
-    ];
-    return { from: all[0], to, address: "10.0.0.7:8434", at: iso(now * 1000), answered: isLive(to) };
+  if (isFirstRelease) return firstReleaseRoutes;
+  const mockExchange = (/** @type {number} */ secondsAgo) => {
+    const epochSeconds = Math.floor(Date.now() / 1000) - secondsAgo;
+    const to = nodeNames[1 + seededRandom(Math.floor(Date.now() / 1000) - secondsAgo, nodeNames.length - 1)];
+    return { from: nodeNames[0], to, address: "10.0.0.7:8434", at: toIsoTime(epochSeconds * 1000), answered: isLive(to) };
   };
-  const past = (/** @type {string} */ name) => [
-    { at: iso(began - 3 * DAY), state: "joined" },
-    ...(lost.includes(name)
+  const mockHistory = (/** @type {string} */ name) => [
+    { at: toIsoTime(createdAt - 3 * DAY), state: "joined" },
+    ...(unreachable.includes(name)
       ? [
           {
-            at: iso(lostAt(cluster, name)),
+            at: toIsoTime(unreachableSince(cluster, name)),
             state: "unreachable",
             cause: "unanswered attempts",
             phi: 14,
@@ -277,23 +311,26 @@ export function routes(cluster) {
       : []),
   ];
   return {
-    ...told,
-    "/v1/timeline": () => timeline(cluster),
-    "/v1/trace/trace": () => traced(cluster),
+    ...firstReleaseRoutes,
+    "/v1/timeline": () => mockTimeline(cluster),
+    "/v1/trace/trace": () => mockTrace(cluster),
     "/v1/topics": () => [
-      { topic: "releases", publishers: [{ node: all[0], seq: 7, at: iso(Date.now() - 14_000), kept: 2 }] },
-      { topic: "alarms/disk", publishers: all.slice(0, 5).map((node, i) => ({ node, seq: 9 + i, kept: 0 })) },
+      { topic: "releases", publishers: [{ node: nodeNames[0], seq: 7, at: toIsoTime(Date.now() - 14_000), kept: 2 }] },
+      { topic: "alarms/disk", publishers: nodeNames.slice(0, 5).map((node, i) => ({ node, seq: 9 + i, kept: 0 })) },
     ],
-    "/v1/exchanges": () => (all.length < 2 ? [] : Array.from({ length: 30 }, (_, second) => exchange(30 - second))),
+    "/v1/exchanges": () =>
+      nodeNames.length < 2 ? [] : Array.from({ length: 30 }, (_, secondsAgo) => mockExchange(30 - secondsAgo)),
     "/v1/views": () => ({
-      at: iso(Date.now()),
-      asker: all[0],
-      nodes: all
+      at: toIsoTime(Date.now()),
+      asker: nodeNames[0],
+      nodes: nodeNames
         .slice(1)
-        .filter((name) => stateOf(cluster, name) !== "departed")
-        .map(view),
+        .filter((name) => memberState(cluster, name) !== "departed")
+        .map(mockView),
     }),
-    ...Object.fromEntries(all.map((name) => [`/v1/members/${name}/history`, () => past(name)])),
-    ...Object.fromEntries(Object.keys(cluster.services).map((name) => [`/v1/services/${name}`, () => checked(cluster, name)])),
+    ...Object.fromEntries(nodeNames.map((name) => [`/v1/members/${name}/history`, () => mockHistory(name)])),
+    ...Object.fromEntries(
+      Object.keys(cluster.services).map((name) => [`/v1/services/${name}`, () => mockCheckedInstances(cluster, name)]),
+    ),
   };
 }

@@ -1,57 +1,62 @@
-/** Takes the pictures for the documentation, of invented clusters and of the demo: `node screenshots.js FOLDER`. */
+/** Takes the screenshots for the documentation, from mock clusters and from the demo. Run it as `node screenshots.js FOLDER`. */
 
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
 
-import { browser, demo, endAll, pageOf } from "./harness.js";
-import { invent } from "./mock-agent.js";
-import { SCENES } from "./scenarios.js";
+import { cleanUpAll, launchBrowser, servePage, startDemo } from "./harness.js";
+import { createMockAgent } from "./mock-agent.js";
+import { SCENARIOS } from "./scenarios.js";
 
-/** @typedef {import("playwright-core").Page} Page */
+/** @import { Page } from "playwright-core" */
 
 const folder = process.argv[2] ?? ".";
 await mkdir(folder, { recursive: true });
-const chromium = await browser();
+const chromium = await launchBrowser();
 
 /**
+ * Opens `url`, lets `prepare` interact with the page, and saves a screenshot as `file`.
  * @param {string} file
  * @param {string} url
- * @param {{colorScheme?: "light" | "dark", viewport?: {width: number, height: number}, then?: (page: Page) => Promise<unknown>}} how
+ * @param {{colorScheme?: "light" | "dark", viewport?: {width: number, height: number}, prepare?: (page: Page) => Promise<unknown>}} options
  */
-async function shot(file, url, { colorScheme = "light", viewport = { width: 1440, height: 900 }, then } = {}) {
+async function captureScreenshot(file, url, { colorScheme = "light", viewport = { width: 1440, height: 900 }, prepare } = {}) {
   const page = await chromium.newPage({ colorScheme, viewport });
   page.setDefaultTimeout(30_000);
   await page.goto(url);
   await page.getByRole("heading", { level: 1, name: /\d|is|Write/ }).waitFor();
-  // Nodes say what they have a moment after they were asked.
+  // The nodes' views arrive a moment after the page has loaded.
   await page.waitForTimeout(4_000);
-  await then?.(page);
+  await prepare?.(page);
   await page.screenshot({ path: join(folder, file), type: "jpeg", quality: 82 });
   await page.close();
 }
 
-/** The page of an invented cluster. @param {import("./mock-agent.js").Plan} plan @param {string} [screen] */
-const of = async (plan, screen = "") => `${await pageOf(invent(plan).answer)}/#/${screen}`;
+/**
+ * Serves the page for a mock cluster, and returns the URL of one of its screens.
+ * @param {import("./mock-agent.js").Scenario} scenario
+ * @param {string} [screen]
+ */
+const mockPageUrl = async (scenario, screen = "") => `${await servePage(createMockAgent(scenario).handleRequest)}/#/${screen}`;
 
-await shot("overview.jpg", await of(SCENES.crash));
-await shot("nodes.jpg", await of(SCENES.zone, "nodes"), { colorScheme: "dark" });
-await shot("node.jpg", await of(SCENES.crash, "nodes/api-6"));
-await shot("service.jpg", await of(SCENES.service, "services/pay"));
-await shot("phone.jpg", await of(SCENES.crash), { viewport: { width: 390, height: 844 } });
-await shot("trace.jpg", await of({ nodes: 100, lost: ["auth-5"] }, "trace"), {
-  async then(page) {
+await captureScreenshot("overview.jpg", await mockPageUrl(SCENARIOS.crash));
+await captureScreenshot("nodes.jpg", await mockPageUrl(SCENARIOS.zone, "nodes"), { colorScheme: "dark" });
+await captureScreenshot("node.jpg", await mockPageUrl(SCENARIOS.crash, "nodes/api-6"));
+await captureScreenshot("service.jpg", await mockPageUrl(SCENARIOS.service, "services/pay"));
+await captureScreenshot("phone.jpg", await mockPageUrl(SCENARIOS.crash), { viewport: { width: 390, height: 844 } });
+await captureScreenshot("trace.jpg", await mockPageUrl({ nodes: 100, unreachable: ["auth-5"] }, "trace"), {
+  async prepare(page) {
     await page.getByRole("button", { name: "Write" }).click();
     await page.getByRole("heading", { name: /had it/ }).waitFor();
-    // It is drawn slower than it was.
+    // The trace is replayed in slow motion.
     await page.waitForTimeout(5_000);
   },
 });
-const { page: url } = await demo();
-await shot("demo.jpg", url, {
-  async then(page) {
+const { pageUrl: url } = await startDemo();
+await captureScreenshot("demo.jpg", url, {
+  async prepare(page) {
     await page.getByRole("button", { name: "Cut in two" }).click();
     await page.getByRole("heading", { name: "3 of 5 nodes are unreachable." }).waitFor();
     await page.waitForTimeout(2_000);
   },
 });
-await endAll();
+await cleanUpAll();

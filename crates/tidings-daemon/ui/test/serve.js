@@ -1,9 +1,9 @@
 /**
- * Serves the page from its folder, so that a change needs no build. What it asks comes from a real agent:
+ * Serves the page from its folder, so that a change needs no rebuild. API requests go to a real agent:
  *
  *     node serve.js http://127.0.0.1:8435
  *
- * or is invented, for so many nodes, or as one of the scenes:
+ * or to a mock agent, given a number of nodes or the name of a scenario:
  *
  *     node serve.js 100
  *     node serve.js crash
@@ -14,71 +14,78 @@ import { createServer, request } from "node:http";
 import { extname } from "node:path";
 import { fileURLToPath } from "node:url";
 
-import { invent } from "./mock-agent.js";
-import { SCENES } from "./scenarios.js";
+import { createMockAgent } from "./mock-agent.js";
+import { SCENARIOS } from "./scenarios.js";
 
-const FOLDER = new URL("../page/", import.meta.url);
+const PAGE_FOLDER = new URL("../page/", import.meta.url);
 /** @type {Record<string, string>} */
-const TYPES = { ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
-/** The same as the agent's. */
-const POLICY =
+const CONTENT_TYPES = { ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
+/** This is the same policy that the agent sends. */
+const CONTENT_SECURITY_POLICY =
   "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; " +
   "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /**
- * @typedef {(request: import("node:http").IncomingMessage, response: import("node:http").ServerResponse) => void} Answer
+ * @typedef {(request: import("node:http").IncomingMessage, response: import("node:http").ServerResponse) => void} RequestHandler
  */
 
 /**
- * Passes requests on to an agent.
- * @param {string} agent
- * @returns {Answer}
+ * Returns a handler that proxies requests to an agent.
+ * @param {string} agentUrl
+ * @returns {RequestHandler}
  */
-function passTo(agent) {
-  return (from, to) => {
-    const headers = { ...from.headers, host: new URL(agent).host };
+function proxyTo(agentUrl) {
+  return (incoming, response) => {
+    const headers = { ...incoming.headers, host: new URL(agentUrl).host };
     delete headers.origin;
-    const passed = request(new URL(from.url ?? "/", agent), { method: from.method, headers }, (answer) => {
-      to.writeHead(answer.statusCode ?? 500, answer.headers);
-      answer.pipe(to);
-      answer.on("close", () => to.destroy());
-    });
-    passed.on("error", () => to.destroy());
-    to.on("close", () => passed.destroy());
-    from.pipe(passed);
+    const upstreamRequest = request(
+      new URL(incoming.url ?? "/", agentUrl),
+      { method: incoming.method, headers },
+      (upstreamResponse) => {
+        response.writeHead(upstreamResponse.statusCode ?? 500, upstreamResponse.headers);
+        upstreamResponse.pipe(response);
+        upstreamResponse.on("close", () => response.destroy());
+      },
+    );
+    upstreamRequest.on("error", () => response.destroy());
+    response.on("close", () => upstreamRequest.destroy());
+    incoming.pipe(upstreamRequest);
   };
 }
 
 /**
- * Serves the page at a free port, or at `port`.
- * @param {string | Answer} answer an agent, or what answers in its place
+ * Serves the page on `port`, or on a free port by default.
+ * @param {string | RequestHandler} backend the URL of an agent, or a handler that stands in for one
  * @param {number} [port]
  * @returns {Promise<{url: string, close: () => void}>}
  */
-export async function serve(answer, port = 0) {
-  const api = typeof answer === "string" ? passTo(answer) : answer;
-  const server = createServer(async (from, to) => {
-    const path = new URL(from.url ?? "/", "http://localhost").pathname;
-    if (path !== "/" && !path.startsWith("/ui/")) return api(from, to);
-    const name = path === "/" ? "index.html" : path.replace("/ui/RELEASE/", "");
-    const text = await readFile(new URL(name, FOLDER)).catch(() => null);
-    const type = TYPES[extname(name)] ?? "text/html";
-    to.writeHead(text ? 200 : 404, {
-      "content-type": `${type}; charset=utf-8`,
-      "content-security-policy": POLICY,
+export async function serve(backend, port = 0) {
+  const handleApi = typeof backend === "string" ? proxyTo(backend) : backend;
+  const server = createServer(async (incoming, response) => {
+    const path = new URL(incoming.url ?? "/", "http://localhost").pathname;
+    if (path !== "/" && !path.startsWith("/ui/")) return handleApi(incoming, response);
+    const fileName = path === "/" ? "index.html" : path.replace("/ui/RELEASE/", "");
+    const contents = await readFile(new URL(fileName, PAGE_FOLDER)).catch(() => null);
+    const contentType = CONTENT_TYPES[extname(fileName)] ?? "text/html";
+    response.writeHead(contents ? 200 : 404, {
+      "content-type": `${contentType}; charset=utf-8`,
+      "content-security-policy": CONTENT_SECURITY_POLICY,
       "cache-control": "no-store",
     });
-    to.end(text);
+    response.end(contents);
   });
   await new Promise((resolve) => server.listen(port, "127.0.0.1", () => resolve(undefined)));
   const address = /** @type {import("node:net").AddressInfo} */ (server.address());
-  const close = () => (server.closeAllConnections(), server.close());
+  const close = () => {
+    server.closeAllConnections();
+    server.close();
+  };
   return { url: `http://127.0.0.1:${address.port}`, close };
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  const [what = "100", port = "8080"] = process.argv.slice(2);
-  const plan = /^\d+$/.test(what) ? { nodes: Number(what) } : SCENES[what];
-  const { url } = await serve(plan ? invent(plan).answer : what, Number(port));
+  const [target = "100", port = "8080"] = process.argv.slice(2);
+  const scenario = /^\d+$/.test(target) ? { nodes: Number(target) } : SCENARIOS[target];
+  const { url } = await serve(scenario ? createMockAgent(scenario).handleRequest : target, Number(port));
   console.log(url);
 }

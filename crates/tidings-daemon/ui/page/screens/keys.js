@@ -1,198 +1,277 @@
-/** The keys of all nodes: search, and write those of the agent's own node. */
+/** Implements the Keys screen, which searches the keys of all nodes and edits those of the agent's own node. */
 
-import { address } from "../routes.js";
-import { pathOf } from "../api.js";
-import { destroys } from "../confirmation.js";
+import { keyPath } from "../api.js";
+import { button, labelledInput, nodeUrl, renderError, renderHeadline, runRequest } from "../components.js";
+import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
-import { idOf, lives, look } from "../key-metadata.js";
-import { button, field, perform, title, toNode, trouble } from "../components.js";
-import { entries } from "../store.js";
-import { columns } from "../tables/key-columns.js";
-import { byText, found, widths } from "../tables/columns.js";
-import { anew, heads, isNarrow, settled, table } from "../tables/table.js";
-import { search } from "../tables/toolbar.js";
-import { timesOf } from "../tables/timestamps.js";
-import { brief, clip, count, figure, size } from "../format.js";
+import { formatBytes, formatNumber, pluralise, shortName, truncate } from "../format.js";
+import { entryId, metadataLookup, refreshMetadata } from "../key-metadata.js";
+import { routeUrl } from "../routes.js";
+import { allEntries } from "../store.js";
+import { columnWidths, compareNaturally, searchRows } from "../tables/columns.js";
+import { keyColumns } from "../tables/key-columns.js";
+import { isNarrowScreen, renderTable, resortButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
+import { timeContext } from "../tables/timestamps.js";
+import { searchField } from "../tables/toolbar.js";
+
+/** @import { Content } from "../dom.js" */
+/** @import { App } from "../main.js" */
+/** @import { KeyRow } from "../tables/key-columns.js" */
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../dom.js").Part} Part
- * @typedef {import("../tables/key-columns.js").Row} Row
- * @typedef {{key: string, value: string, ttl: string, isEphemeral: boolean, isOpen: boolean, said?: string, isBusy?: boolean, error?: unknown}} Form
+ * @typedef KeyFormState The contents and status of the form that writes a key.
+ * @property {string} key
+ * @property {string} value
+ * @property {string} ttl
+ * @property {boolean} isEphemeral
+ * @property {boolean} isOpen
+ * @property {string} [statusMessage]
+ * @property {boolean} [isBusy]
+ * @property {unknown} [error]
  */
 
-/** How many keys are in the table, and of how many more is asked for than the events tell. */
-const [MOST, LOOKED_UP] = [1_000, 60];
+/** The table shows at most this many keys. */
+const MAX_ROWS = 1_000;
+/** Metadata is fetched for at most this many rows from the top. */
+const MAX_METADATA_ROWS = 60;
 
-export const needs = () => [];
+export const requiredFeeds = () => [];
 
-/** @param {App} app */
-export function show(app) {
+/**
+ * Renders the Keys screen.
+ * @param {App} app
+ */
+export function render(app) {
   const { name, params } = app.route;
-  // What is searched for stood in the path once.
-  if (name) location.replace(address("keys", "", { find: name }));
-  const { find = "", sort = "-written" } = params;
-  /** @type {{opened: string, form: Form}} */
-  const memo = (app.memo.keys ??= { opened: "", form: { key: "", value: "", ttl: "", isEphemeral: false, isOpen: false } });
-  const [all, own] = [entries(app.state.scene), columns(timesOf(app))];
-  const whole = lives(app);
-  const known = all.map((entry) => ({ ...entry, whole: whole(entry) })).sort((a, b) => byText(a.key, b.key));
-  const { rows, moved } = settled(app, "keys", found(known, own, find), own, sort, idOf);
-  const shown = rows.slice(0, MOST);
-  look(app, shown.slice(0, LOOKED_UP));
-  const owners = new Set(all.map((entry) => entry.owner)).size;
-  const open = () => (Object.assign(memo.form, { isOpen: !memo.form.isOpen, said: "" }), app.redraw());
-  const writes = h(
+  // Older links carry the search text in the path.
+  if (name) location.replace(routeUrl("keys", "", { find: name }));
+  const { find: query = "", sort = "-written" } = params;
+  /** @type {{expandedId: string, form: KeyFormState}} */
+  const uiState = (app.uiState.keys ??= {
+    expandedId: "",
+    form: { key: "", value: "", ttl: "", isEphemeral: false, isOpen: false },
+  });
+  const entries = allEntries(app.state.snapshot);
+  const columns = keyColumns(timeContext(app));
+  const lookUpMetadata = metadataLookup(app);
+  const allRows = entries
+    .map((entry) => ({ ...entry, metadata: lookUpMetadata(entry) }))
+    .sort((a, b) => compareNaturally(a.key, b.key));
+  const { rows, movedCount } = sortRowsStably(app, "keys", searchRows(allRows, columns, query), columns, sort, entryId);
+  const shownRows = rows.slice(0, MAX_ROWS);
+  refreshMetadata(app, shownRows.slice(0, MAX_METADATA_ROWS));
+  const ownerCount = new Set(entries.map((entry) => entry.owner)).size;
+  const toggleForm = () => {
+    Object.assign(uiState.form, { isOpen: !uiState.form.isOpen, statusMessage: "" });
+    app.redraw();
+  };
+  const writeButton = h(
     "button",
-    { type: "button", class: "small", "aria-expanded": String(memo.form.isOpen), onclick: open },
+    { type: "button", class: "small", "aria-expanded": String(uiState.form.isOpen), onclick: toggleForm },
     "Write a key",
   );
   return [
-    title([
-      find
-        ? `${figure(rows.length)} of ${count(all.length, "key")}`
-        : `${count(all.length, "key")}${owners ? ` of ${count(owners, "node")}` : ""}`,
+    renderHeadline([
+      query
+        ? `${formatNumber(rows.length)} of ${pluralise(entries.length, "key")}`
+        : `${pluralise(entries.length, "key")}${ownerCount ? ` of ${pluralise(ownerCount, "node")}` : ""}`,
     ]),
     h(
       "div",
-      { class: "tools" },
-      search(app, "Key, owner, value"),
-      anew(app, "keys", moved),
-      isNarrow(app) ? null : h("p", { class: "by" }, writes),
+      { class: "toolbar" },
+      searchField(app, "Key, owner, value"),
+      resortButton(app, "keys", movedCount),
+      isNarrowScreen(app) ? null : h("p", { class: "grouping" }, writeButton),
     ),
-    memo.form.isOpen ? form(app, memo.form) : null,
-    memo.form.said ? h("p", { role: "status" }, memo.form.said) : null,
-    shown.length
-      ? listed(app, shown, own, sort, memo)
-      : h("p", { class: "soft" }, all.length ? "No key has that." : "Nobody has written anything yet."),
-    rows.length > shown.length
-      ? h("p", { class: "soft" }, `and ${figure(rows.length - shown.length)} more: search for them`)
+    uiState.form.isOpen ? renderKeyForm(app, uiState.form) : null,
+    uiState.form.statusMessage ? h("p", { role: "status" }, uiState.form.statusMessage) : null,
+    shownRows.length
+      ? renderKeyTable(app, shownRows, columns, sort, uiState)
+      : h("p", { class: "muted" }, entries.length ? "No key has that." : "Nobody has written anything yet."),
+    rows.length > shownRows.length
+      ? h("p", { class: "muted" }, `and ${formatNumber(rows.length - shownRows.length)} more: search for them`)
       : null,
-    isNarrow(app) ? h("p", { class: "actions" }, writes) : null,
+    isNarrowScreen(app) ? h("p", { class: "actions" }, writeButton) : null,
   ];
 }
 
 /**
+ * Renders the table of keys, with a detail row below the expanded key.
  * @param {App} app
- * @param {Row[]} rows
- * @param {import("../tables/columns.js").Column<Row>[]} own
+ * @param {KeyRow[]} rows
+ * @param {import("../tables/columns.js").Column<KeyRow>[]} columns
  * @param {string} sort
- * @param {{opened: string, form: Form}} memo
+ * @param {{expandedId: string, form: KeyFormState}} uiState
  */
-function listed(app, rows, own, sort, memo) {
-  const lines = rows.flatMap((row) => {
-    const id = idOf(row);
-    const isOpen = memo.opened === id;
-    const toggle = () => (Object.assign(memo, { opened: isOpen ? "" : id }), app.redraw());
-    const opens = () =>
-      h("button", { type: "button", class: "opens", "aria-expanded": String(isOpen), onclick: toggle }, clip(row.key, 60));
-    /** @type {Record<string, () => Part>} */
-    const cells = { key: opens, owner: () => h("a", { href: toNode(row.owner), title: row.owner }, brief(row.owner, 24)) };
-    const cell = (/** @type {typeof own[0]} */ { id, text, isNumber }) =>
-      h("td", { key: id, class: isNumber ? "number" : null }, cells[id]?.() ?? text(row));
-    const text = Object.fromEntries(own.map((column) => [column.id, column.text(row)]));
-    const small = () => [
-      h("td", null, opens(), h("span", { class: "second" }, `${text.owner}: ${clip(text.value, 34)}`)),
-      h("td", null, `version ${text.version}`, h("span", { class: "second" }, text.left || text.written || "\u00a0")),
+function renderKeyTable(app, rows, columns, sort, uiState) {
+  const tableRows = rows.flatMap((row) => {
+    const id = entryId(row);
+    const isOpen = uiState.expandedId === id;
+    const toggle = () => {
+      uiState.expandedId = isOpen ? "" : id;
+      app.redraw();
+    };
+    const toggleButton = () =>
+      h(
+        "button",
+        { type: "button", class: "expand-toggle", "aria-expanded": String(isOpen), onclick: toggle },
+        truncate(row.key, 60),
+      );
+    /** @type {Record<string, () => Content>} */
+    const cellRenderers = {
+      key: toggleButton,
+      owner: () => h("a", { href: nodeUrl(row.owner), title: row.owner }, shortName(row.owner, 24)),
+    };
+    const renderCell = (/** @type {typeof columns[0]} */ { id, text, isNumber }) =>
+      h("td", { key: id, class: isNumber ? "number" : null }, cellRenderers[id]?.() ?? text(row));
+    const textByColumn = Object.fromEntries(columns.map((column) => [column.id, column.text(row)]));
+    const phoneCells = () => [
+      h(
+        "td",
+        null,
+        toggleButton(),
+        h("span", { class: "secondary-line" }, `${textByColumn.owner}: ${truncate(textByColumn.value, 34)}`),
+      ),
+      h(
+        "td",
+        null,
+        `version ${textByColumn.version}`,
+        h("span", { class: "secondary-line" }, textByColumn.left || textByColumn.written || "\u00a0"),
+      ),
     ];
-    const line = { key: id, kind: isOpen ? "open" : "", cells: () => (isNarrow(app) ? small() : own.map(cell)) };
-    const more = { key: `${id} more`, kind: "more", cells: () => h("td", { colspan: own.length }, details(app, memo.form, row)) };
-    return isOpen ? [line, more] : [line];
+    const mainRow = {
+      key: id,
+      className: isOpen ? "open" : "",
+      cells: () => (isNarrowScreen(app) ? phoneCells() : columns.map(renderCell)),
+    };
+    const detailRow = {
+      key: `${id} more`,
+      className: "more",
+      cells: () => h("td", { colspan: columns.length }, renderKeyDetails(app, uiState.form, row)),
+    };
+    return isOpen ? [mainRow, detailRow] : [mainRow];
   });
-  const head = isNarrow(app)
-    ? heads(
+  const headers = isNarrowScreen(app)
+    ? sortableHeaders(
         app,
-        own.filter(({ id }) => id === "key" || id === "written"),
+        columns.filter(({ id }) => id === "key" || id === "written"),
         sort,
         "-written",
       )
-    : heads(app, own, sort, "-written");
-  return table(app, { id: "keys", label: "Keys", head, widths: isNarrow(app) ? [68, 32] : widths(rows, own), lines });
+    : sortableHeaders(app, columns, sort, "-written");
+  return renderTable(app, {
+    id: "keys",
+    label: "Keys",
+    headers,
+    widths: isNarrowScreen(app) ? [68, 32] : columnWidths(rows, columns),
+    rows: tableRows,
+  });
 }
 
 /**
+ * Renders a key's full value, with buttons to edit or delete it if this agent owns it.
  * @param {App} app
- * @param {Form} form
- * @param {Row} row
+ * @param {KeyFormState} form
+ * @param {KeyRow} row
  */
-function details(app, form, { owner, key, text, isBinary, whole, size: bytes }) {
-  const value = whole?.value ?? text;
-  const left = whole?.until ? `${Math.max(1, Math.round((whole.until - app.now) / 1000))}s` : "";
-  const edit = () => (
-    Object.assign(form, { key, value, ttl: left, isEphemeral: whole?.isEphemeral ?? false, isOpen: true, said: "" }),
-    app.redraw(),
-    scrollTo(0, 0)
-  );
-  const said = h("div", null, h("pre", { tabindex: 0, role: "group", "aria-label": "Value" }, value));
+function renderKeyDetails(app, form, { owner, key, text, isBinary, metadata, sizeBytes }) {
+  const value = metadata?.value ?? text;
+  const remainingTtl = metadata?.expiresAt ? `${Math.max(1, Math.round((metadata.expiresAt - app.now) / 1000))}s` : "";
+  const startEditing = () => {
+    Object.assign(form, {
+      key,
+      value,
+      ttl: remainingTtl,
+      isEphemeral: metadata?.isEphemeral ?? false,
+      isOpen: true,
+      statusMessage: "",
+    });
+    app.redraw();
+    scrollTo(0, 0);
+  };
+  const valueView = h("div", null, h("pre", { tabindex: 0, role: "group", "aria-label": "Value" }, value));
   if (owner !== app.self)
     return h(
       "div",
       { class: "details" },
-      said,
-      h("p", null, "It can be changed at its own node, ", h("a", { href: toNode(owner) }, brief(owner)), "."),
+      valueView,
+      h("p", null, "It can be changed at its own node, ", h("a", { href: nodeUrl(owner) }, shortName(owner)), "."),
     );
-  const remove = destroys(app, `delete ${owner} ${key}`, {
-    opens: "Delete…",
-    title: `Delete ${clip(key, 60)}?`,
-    goes: [
-      `All nodes delete this key, and its value of ${size(bytes - key.length)}.`,
+  const deleteButton = renderDestructiveButton(app, `delete ${owner} ${key}`, {
+    openLabel: "Delete…",
+    title: `Delete ${truncate(key, 60)}?`,
+    consequences: [
+      `All nodes delete this key, and its value of ${formatBytes(sizeBytes - key.length)}.`,
       "It does not come back.",
       isBinary ? "" : "To change it, edit it.",
     ].filter(Boolean),
-    does: "Delete",
-    act: () => app.change("DELETE", pathOf(owner, key)),
-    ...(isBinary ? {} : { mild: { label: "Edit", act: async () => edit() } }),
+    confirmLabel: "Delete",
+    run: () => app.mutate("DELETE", keyPath(owner, key)),
+    ...(isBinary ? {} : { alternative: { label: "Edit", run: async () => startEditing() } }),
   });
-  return h("div", { class: "details" }, said, remove);
+  return h("div", { class: "details" }, valueView, deleteButton);
 }
 
 /**
+ * Renders the form that writes a key of the agent's own node.
  * @param {App} app
- * @param {Form} memo
+ * @param {KeyFormState} form
  */
-function form(app, memo) {
-  const text = (/** @type {"key" | "value" | "ttl"} */ name) => ({
-    value: memo[name],
-    oninput: (/** @type {Event} */ event) => void (memo[name] = /** @type {HTMLInputElement} */ (event.target).value),
+function renderKeyForm(app, form) {
+  const bindInput = (/** @type {"key" | "value" | "ttl"} */ name) => ({
+    value: form[name],
+    oninput: (/** @type {Event} */ event) => {
+      form[name] = /** @type {HTMLInputElement} */ (event.target).value;
+    },
   });
-  const write = (/** @type {Event} */ event) => {
+  const onSubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    const { key, value, ttl, isEphemeral } = memo;
-    const life = new URLSearchParams({
+    const { key, value, ttl, isEphemeral } = form;
+    const lifetimeParams = new URLSearchParams({
       ...(ttl.trim() ? { ttl: ttl.trim() } : {}),
       ...(isEphemeral ? { ephemeral: "true" } : {}),
     });
-    perform(app, memo, async () => {
-      const { version } = await app.change("PUT", `${pathOf(app.self, key)}?${life}`, value);
-      Object.assign(memo, {
+    runRequest(app, form, async () => {
+      const { version } = await app.mutate("PUT", `${keyPath(app.self, key)}?${lifetimeParams}`, value);
+      Object.assign(form, {
         key: "",
         value: "",
         ttl: "",
         isEphemeral: false,
         isOpen: false,
-        said: `${key} is written, version ${version}.`,
+        statusMessage: `${key} is written, version ${version}.`,
       });
     });
   };
-  const mark = (/** @type {Event} */ event) => void (memo.isEphemeral = /** @type {HTMLInputElement} */ (event.target).checked);
+  const onEphemeralChange = (/** @type {Event} */ event) => {
+    form.isEphemeral = /** @type {HTMLInputElement} */ (event.target).checked;
+  };
   return h(
     "form",
-    { class: "fields", "aria-label": `Write a key of ${brief(app.self)}`, onsubmit: write },
-    field("Key", { ...text("key"), required: true, focus: true }),
-    h("label", { class: "field" }, h("span", null, "Value"), h("textarea", { rows: 1, spellcheck: "false", ...text("value") })),
-    field("Time to live, as 30s or 1h", { ...text("ttl"), placeholder: "none" }),
+    { class: "fields", "aria-label": `Write a key of ${shortName(app.self)}`, onsubmit: onSubmit },
+    labelledInput("Key", { ...bindInput("key"), required: true, focus: true }),
+    h(
+      "label",
+      { class: "field" },
+      h("span", null, "Value"),
+      h("textarea", { rows: 1, spellcheck: "false", ...bindInput("value") }),
+    ),
+    labelledInput("Time to live, as 30s or 1h", { ...bindInput("ttl"), placeholder: "none" }),
     h(
       "label",
       { class: "check" },
-      h("input", { type: "checkbox", checked: memo.isEphemeral, onchange: mark }),
-      `Delete it when ${brief(app.self, 24)} stops`,
+      h("input", { type: "checkbox", checked: form.isEphemeral, onchange: onEphemeralChange }),
+      `Delete it when ${shortName(app.self, 24)} stops`,
     ),
     h(
       "p",
       { class: "actions" },
-      h("button", { class: "main", disabled: !app.link.isOpen || memo.isBusy }, "Write"),
-      button("Cancel", () => (Object.assign(memo, { isOpen: false, error: null }), app.redraw())),
+      h("button", { class: "main", disabled: !app.connection.isOpen || form.isBusy }, "Write"),
+      button("Cancel", () => {
+        Object.assign(form, { isOpen: false, error: null });
+        app.redraw();
+      }),
     ),
-    trouble(memo.error),
+    renderError(form.error),
   );
 }

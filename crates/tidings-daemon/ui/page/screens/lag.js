@@ -1,68 +1,88 @@
-/** Who is behind, and about whom the nodes disagree. */
+/** Implements the Lag screen, which shows the nodes that are behind and the nodes whose liveness is disputed. */
 
-import { groups, nodes } from "../cluster.js";
+import { groupBy, listNodes } from "../cluster.js";
+import { nodeUrl, renderHeadline, severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
-import { plate, sign, title, toNode } from "../components.js";
-import { describeAgreement, disputed, headline, late, oldest, owners, unasked } from "../tables/lag-analysis.js";
-import { sheet } from "../tables/lag-matrix.js";
-import { isNarrow, table } from "../tables/table.js";
-import { lags } from "../views.js";
-import { brief, count, figure, list } from "../format.js";
+import { formatList, formatNumber, pluralise, shortName } from "../format.js";
+import {
+  describeAgreement,
+  disputedNodes,
+  formatLagByOwner,
+  formatOldestMissing,
+  lagHeadline,
+  laggingNodes,
+  unansweredNodes,
+} from "../tables/lag-analysis.js";
+import { renderLagMatrix } from "../tables/lag-matrix.js";
+import { isNarrowScreen, renderTable } from "../tables/table.js";
+import { listLags } from "../views.js";
+
+/** @import { Content } from "../dom.js" */
+/** @import { App } from "../main.js" */
+/** @import { TableRow } from "../tables/table.js" */
+
+/** Clusters with at least this many nodes also get a matrix of all pairs. */
+const MIN_MATRIX_NODES = 13;
+/** Up to this many nodes that did not answer get a row each. */
+const MAX_UNANSWERED_ROWS = 8;
+/** A row that groups nodes that did not answer names at most this many. */
+const MAX_LISTED_NAMES = 12;
+/** The screen gives advice once a node has been the furthest behind for this long. */
+const ADVICE_DELAY_MS = 30_000;
+
+export const requiredFeeds = () => ["views"];
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../cluster.js").Node} Node
- * @typedef {import("../tables/table.js").Line} Line
- * @typedef {import("../dom.js").Part} Part
+ * Renders column headers that do not sort the table.
+ * @param {string[]} titles
  */
+const plainHeaders = (...titles) => titles.map((title) => h("th", { key: title, scope: "col" }, title));
 
-/** From so many nodes on, there is a sheet of all pairs. */
-const MANY = 13;
-/** Up to how many nodes that could not be asked have a row each, and how many are named otherwise. */
-const [ROWS, NAMED] = [8, 12];
-/** How long a node has to be behind before there is advice, in milliseconds. */
-const LONG = 30_000;
+/**
+ * Renders a node's name as a link to its screen.
+ * @param {string} name
+ */
+const nodeLink = (name) => h("a", { class: "name", href: nodeUrl(name), title: name }, shortName(name, 24));
 
-export const needs = () => ["views"];
-
-/** @param {string[]} titles */
-const heads = (...titles) => titles.map((title) => h("th", { key: title, scope: "col" }, title));
-
-/** @param {string} name */
-const link = (name) => h("a", { class: "name", href: toNode(name), title: name }, brief(name, 24));
-
-/** @param {App} app */
-export function show(app) {
+/**
+ * Renders the Lag screen.
+ * @param {App} app
+ */
+export function render(app) {
   const { views } = app;
-  if (views === null) return [title(["This agent can't ask who is behind."]), h("p", null, "Agents of a later release can.")];
-  if (!views) return title(["Asking all nodes."]);
-  const present = nodes(app).filter((node) => node.state !== "departed");
-  const [behind, mute, differ] = [late(app), unasked(app, present), disputed(app, present)];
-  const agree = present.length - mute.length - behind.filter(({ name }) => !mute.some((one) => one.name === name)).length;
-  const pairs = lags(views, app.state).filter((lag) => !lag.isNews);
+  if (views === null)
+    return [renderHeadline(["This agent can't ask who is behind."]), h("p", null, "Agents of a later release can.")];
+  if (!views) return renderHeadline(["Asking all nodes."]);
+  const presentNodes = listNodes(app).filter((node) => node.state !== "departed");
+  const lagging = laggingNodes(app);
+  const unanswered = unansweredNodes(app, presentNodes);
+  const disputed = disputedNodes(app, presentNodes);
+  const upToDateCount =
+    presentNodes.length - unanswered.length - lagging.filter(({ name }) => !unanswered.some((node) => node.name === name)).length;
+  const lags = listLags(views, app.state).filter((lag) => !lag.isRecent);
   return [
-    title(headline(behind, mute, agree)),
-    said(app, behind),
-    behind.length || mute.length
-      ? missing(app, behind, mute, agree)
+    renderHeadline(lagHeadline(lagging, unanswered, upToDateCount)),
+    renderWorstLag(app, lagging),
+    lagging.length || unanswered.length
+      ? renderLagTable(app, lagging, unanswered, upToDateCount)
       : h("p", null, "Each has all writes that are older than 2 s."),
-    differ.length
-      ? disagreement(app, differ)
-      : present.length > 1
-        ? h("p", { class: "soft" }, describeAgreement(present.length - mute.length, mute.length))
+    disputed.length
+      ? renderDisputeTable(app, disputed)
+      : presentNodes.length > 1
+        ? h("p", { class: "muted" }, describeAgreement(presentNodes.length - unanswered.length, unanswered.length))
         : null,
-    pairs.length && present.length >= MANY
+    lags.length && presentNodes.length >= MIN_MATRIX_NODES
       ? [
           h("h2", null, "Who lacks writes of whom"),
           h(
             "p",
-            { class: "soft" },
+            { class: "muted" },
             "A row is what one node has, and a column what one wrote. A square lacks writes, and a large one lacks many.",
           ),
-          sheet(
+          renderLagMatrix(
             app,
-            present.map((node) => node.name),
-            pairs,
+            presentNodes.map((node) => node.name),
+            lags,
           ),
         ]
       : null,
@@ -70,58 +90,75 @@ export function show(app) {
 }
 
 /**
- * On whose writes the first one is furthest behind, and what to do if that lasts.
+ * Renders which owner's writes the worst node lacks most, with advice if the lag persists.
  * @param {App} app
- * @param {import("../tables/lag-analysis.js").Late[]} behind
+ * @param {import("../tables/lag-analysis.js").LaggingNode[]} lagging
  */
-function said(app, behind) {
-  const memo = (app.memo.lag ??= { name: "", since: 0 });
-  const [first] = behind;
-  if (memo.name !== (first?.name ?? "")) Object.assign(memo, { name: first?.name ?? "", since: app.now });
-  if (!first) return null;
-  const [[owner, writes]] = first.owners;
-  const most =
-    first.owners.length > 1 || behind.length > 1
-      ? `${brief(first.name)} is furthest behind on ${brief(owner)}, by ${count(writes, "write")}.`
-      : `All of them are of ${brief(owner)}.`;
-  return h("p", null, most, app.now - memo.since > LONG ? " That lasts: look at its load, and at lost datagrams." : "");
+function renderWorstLag(app, lagging) {
+  const uiState = (app.uiState.lag ??= { name: "", since: 0 });
+  const [worstNode] = lagging;
+  if (uiState.name !== (worstNode?.name ?? "")) Object.assign(uiState, { name: worstNode?.name ?? "", since: app.now });
+  if (!worstNode) return null;
+  const [[owner, writeCount]] = worstNode.owners;
+  const lagText =
+    worstNode.owners.length > 1 || lagging.length > 1
+      ? `${shortName(worstNode.name)} is furthest behind on ${shortName(owner)}, by ${pluralise(writeCount, "write")}.`
+      : `All of them are of ${shortName(owner)}.`;
+  return h(
+    "p",
+    null,
+    lagText,
+    app.now - uiState.since > ADVICE_DELAY_MS ? " That lasts: look at its load, and at lost datagrams." : "",
+  );
 }
 
 /**
+ * Renders the table of nodes that are behind or did not answer.
  * @param {App} app
- * @param {import("../tables/lag-analysis.js").Late[]} behind
- * @param {import("../tables/lag-analysis.js").Unasked[]} mute
- * @param {number} agree
+ * @param {import("../tables/lag-analysis.js").LaggingNode[]} lagging
+ * @param {import("../tables/lag-analysis.js").UnansweredNode[]} unanswered
+ * @param {number} upToDateCount
  */
-function missing(app, behind, mute, agree) {
-  const isSmall = isNarrow(app);
-  /** @type {(key: string, cells: Part[]) => Line} */
-  const line = (key, cells) => ({
+function renderLagTable(app, lagging, unanswered, upToDateCount) {
+  const isPhone = isNarrowScreen(app);
+  /** @type {(key: string, cells: Content[]) => TableRow} */
+  const tableRow = (key, cells) => ({
     key,
-    cells: () => (isSmall ? [cells[0], cells[1]] : cells).map((cell, i) => h("td", { key: i }, cell)),
+    cells: () => (isPhone ? [cells[0], cells[1]] : cells).map((cell, i) => h("td", { key: i }, cell)),
   });
-  const shown = mute.filter(({ name }) => !behind.some((one) => one.name === name));
-  const lines = [
-    ...behind.map((one) =>
-      line(one.name, [[sign("behind"), link(one.name)], plate("warn", count(one.writes, "write")), owners(one), oldest(one)]),
+  const unansweredOnly = unanswered.filter(({ name }) => !lagging.some((node) => node.name === name));
+  /** @type {(state: string, nodes: {name: string}[]) => TableRow} */
+  const stateGroupRow = (state, nodes) => {
+    const names = nodes.map(({ name }) => shortName(name));
+    const description = `${state === "silent" ? "no answer" : state}: ${formatList(names, MAX_LISTED_NAMES)}`;
+    return tableRow(state, [
+      [statusIcon(state), pluralise(nodes.length, "node")],
+      isPhone ? state : "not known",
+      description,
+      "",
+    ]);
+  };
+  const rows = [
+    ...lagging.map((node) =>
+      tableRow(node.name, [
+        [statusIcon("behind"), nodeLink(node.name)],
+        severityBadge("warn", pluralise(node.missingWrites, "write")),
+        formatLagByOwner(node),
+        formatOldestMissing(node),
+      ]),
     ),
-    ...(shown.length > ROWS
-      ? groups(shown, (one) => one.state).map(([state, all]) =>
-          line(state, [
-            [sign(state), count(all.length, "node")],
-            isSmall ? state : "not known",
-            `${state === "silent" ? "no answer" : state}: ${list(
-              all.map(({ name }) => brief(name)),
-              NAMED,
-            )}`,
-            "",
-          ]),
-        )
-      : shown.map(({ name, state, why }) => line(name, [[sign(state), link(name)], isSmall ? why : "not known", why, ""]))),
-    ...(agree
+    ...(unansweredOnly.length > MAX_UNANSWERED_ROWS
+      ? groupBy(unansweredOnly, (node) => node.state).map(([state, nodes]) => stateGroupRow(state, nodes))
+      : unansweredOnly.map(({ name, state, reason }) =>
+          tableRow(name, [[statusIcon(state), nodeLink(name)], isPhone ? reason : "not known", reason, ""]),
+        )),
+    ...(upToDateCount
       ? [
-          line("agree", [
-            [sign("live"), behind.length || shown.length ? `${figure(agree)} more` : figure(agree)],
+          tableRow("agree", [
+            [
+              statusIcon("live"),
+              lagging.length || unansweredOnly.length ? `${formatNumber(upToDateCount)} more` : formatNumber(upToDateCount),
+            ],
             "nothing",
             "",
             "",
@@ -133,45 +170,55 @@ function missing(app, behind, mute, agree) {
   return h(
     "div",
     { class: "narrow" },
-    table(app, {
+    renderTable(app, {
       id: "behind",
       label: "Nodes that are behind",
-      head: heads(...(isSmall ? titles.slice(0, 2) : titles)),
-      widths: isSmall ? undefined : [17, 17, 44, 22],
-      lines,
+      headers: plainHeaders(...(isPhone ? titles.slice(0, 2) : titles)),
+      widths: isPhone ? undefined : [17, 17, 44, 22],
+      rows,
     }),
   );
 }
 
 /**
+ * Renders the table of nodes that some see as unreachable and others as live.
  * @param {App} app
- * @param {import("../tables/lag-analysis.js").Disputed[]} differ
+ * @param {import("../tables/lag-analysis.js").DisputedNode[]} disputed
  */
-function disagreement(app, differ) {
-  const names = (/** @type {string[]} */ all) =>
-    list(
-      all.map((name) => brief(name)),
+function renderDisputeTable(app, disputed) {
+  const formatNames = (/** @type {string[]} */ names) =>
+    formatList(
+      names.map((name) => shortName(name)),
       6,
     );
-  const lines = differ.map(({ name, lost, live }) => ({
+  const rows = disputed.map(({ name, seenUnreachableBy, seenLiveBy }) => ({
     key: name,
-    cells: () => [h("td", null, link(name)), h("td", null, names(lost)), h("td", null, names(live))],
+    cells: () => [
+      h("td", null, nodeLink(name)),
+      h("td", null, formatNames(seenUnreachableBy)),
+      h("td", null, formatNames(seenLiveBy)),
+    ],
   }));
-  const [{ name, lost }] = differ;
-  const who = lost.length === 1 ? brief(lost[0]) : `the other ${figure(lost.length)}`;
+  const [{ name, seenUnreachableBy }] = disputed;
+  const observers =
+    seenUnreachableBy.length === 1 ? shortName(seenUnreachableBy[0]) : `the other ${formatNumber(seenUnreachableBy.length)}`;
   return h(
     "div",
     { class: "narrow" },
     h("h2", null, "Nodes that others disagree about"),
-    table(app, {
+    renderTable(app, {
       id: "disputed",
       label: "Nodes that others disagree about",
-      head: heads("Node", "Seen as unreachable by", "Seen as live by"),
-      widths: isNarrow(app) ? undefined : [17, 50, 33],
-      lines,
+      headers: plainHeaders("Node", "Seen as unreachable by", "Seen as live by"),
+      widths: isNarrowScreen(app) ? undefined : [17, 50, 33],
+      rows,
     }),
-    differ.length === 1
-      ? h("p", { class: "soft" }, `If that lasts, ${brief(name)} runs, and the network between it and ${who} is at fault.`)
+    disputed.length === 1
+      ? h(
+          "p",
+          { class: "muted" },
+          `If that lasts, ${shortName(name)} runs, and the network between it and ${observers} is at fault.`,
+        )
       : null,
   );
 }

@@ -1,138 +1,161 @@
-/** The messages of a topic: read them as they come, and publish. */
+/** Implements the Messages screen, which shows a topic's messages as they arrive and publishes new ones. */
 
-import { address } from "../routes.js";
+import { labelledInput, nodeUrl, renderError, renderHeadline, runRequest } from "../components.js";
 import { h } from "../dom.js";
-import { field, perform, title, toNode, trouble } from "../components.js";
-import { byText } from "../tables/columns.js";
-import { isNarrow, table } from "../tables/table.js";
-import { end, follow } from "../topics.js";
-import { ago, brief, clock, count, figure, list } from "../format.js";
+import { formatAgo, formatList, formatNumber, formatTime, pluralise, shortName } from "../format.js";
+import { routeUrl } from "../routes.js";
+import { compareNaturally } from "../tables/columns.js";
+import { isNarrowScreen, renderTable } from "../tables/table.js";
+import { followTopic, unsubscribe } from "../topics.js";
+
+/** @import { Topic } from "../endpoints.js" */
+/** @import { App } from "../main.js" */
+/** @import { TopicMessage } from "../topics.js" */
+
+export const requiredFeeds = () => ["topics"];
+
+/** Stops reading the topic while the screen is not visible. */
+export const onLeave = unsubscribe;
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../topics.js").Letter} Letter
- * @typedef {import("../endpoints.js").Topic} Topic
+ * Renders the Messages screen, and subscribes to the topic in the URL.
+ * @param {App} app
  */
-
-export const needs = () => ["topics"];
-
-/** Reads no topic while nobody looks. */
-export const leave = end;
-
-/** @param {App} app */
-export function show(app) {
+export function render(app) {
   const topic = app.route.name;
-  const memo = (app.memo.messages ??= { topic, text: "", from: topic });
-  if (memo.from !== topic) Object.assign(memo, { topic, from: topic });
-  const { letters, error } = follow(app, topic);
+  const uiState = (app.uiState.messages ??= { topic, text: "", routeTopic: topic });
+  if (uiState.routeTopic !== topic) Object.assign(uiState, { topic, routeTopic: topic });
+  const { messages, error } = followTopic(app, topic);
   return [
-    title([topic ? `Messages on ${topic}` : "Read a topic, or publish on it."]),
+    renderHeadline([topic ? `Messages on ${topic}` : "Read a topic, or publish on it."]),
     topic ? null : h("p", null, "A message goes to all who subscribe to its topic, at any node."),
-    forms(app, memo),
-    trouble(memo.error ?? error),
-    topic ? listed(app, letters) : null,
-    inUse(app, topic),
+    renderTopicForms(app, uiState),
+    renderError(uiState.error ?? error),
+    topic ? renderMessageTable(app, messages) : null,
+    renderTopicTable(app, topic),
   ];
 }
 
-/** The topics on which nodes have published, the last message first. @param {App} app @param {string} chosen */
-function inUse(app, chosen) {
-  const last = (/** @type {Topic} */ { publishers }) => publishers[0].at ?? "";
-  const all = (app.topics ?? [])
-    .filter((one) => one.topic !== chosen)
-    .sort((a, b) => (last(a) < last(b) ? 1 : last(a) > last(b) ? -1 : byText(a.topic, b.topic)));
-  if (!all.length) return app.topics && !chosen ? h("p", { class: "soft" }, "Nobody has published anything yet.") : null;
-  const name = (/** @type {Topic} */ { topic }) => h("a", { class: "name", href: address("messages", topic) }, topic);
-  const said = (/** @type {Topic} */ one) => (last(one) ? ago(app.now - Date.parse(last(one))) : "earlier");
-  const kept = (/** @type {Topic} */ { publishers }) => figure(publishers.reduce((sum, one) => sum + one.kept, 0));
-  const nodes = (/** @type {Topic} */ { publishers }) => list(publishers.map((one) => brief(one.node, 24)));
-  const isSmall = isNarrow(app);
-  const lines = all.map((one) => ({
-    key: one.topic,
+/**
+ * Renders the topics on which nodes have published, ordered by their latest message.
+ * @param {App} app
+ * @param {string} currentTopic
+ */
+function renderTopicTable(app, currentTopic) {
+  const lastPublishedAt = (/** @type {Topic} */ { publishers }) => publishers[0].at ?? "";
+  const topics = (app.topics ?? [])
+    .filter((topic) => topic.topic !== currentTopic)
+    .sort((a, b) =>
+      lastPublishedAt(a) < lastPublishedAt(b)
+        ? 1
+        : lastPublishedAt(a) > lastPublishedAt(b)
+          ? -1
+          : compareNaturally(a.topic, b.topic),
+    );
+  if (!topics.length)
+    return app.topics && !currentTopic ? h("p", { class: "muted" }, "Nobody has published anything yet.") : null;
+  const topicLink = (/** @type {Topic} */ { topic }) => h("a", { class: "name", href: routeUrl("messages", topic) }, topic);
+  const lastMessageAge = (/** @type {Topic} */ topic) =>
+    lastPublishedAt(topic) ? formatAgo(app.now - Date.parse(lastPublishedAt(topic))) : "earlier";
+  const retainedCount = (/** @type {Topic} */ { publishers }) =>
+    formatNumber(publishers.reduce((sum, publisher) => sum + publisher.kept, 0));
+  const publisherNames = (/** @type {Topic} */ { publishers }) =>
+    formatList(publishers.map((publisher) => shortName(publisher.node, 24)));
+  const isPhone = isNarrowScreen(app);
+  const rows = topics.map((topic) => ({
+    key: topic.topic,
     cells: () =>
-      isSmall
-        ? [h("td", null, name(one), h("span", { class: "second" }, nodes(one))), h("td", null, said(one))]
+      isPhone
+        ? [
+            h("td", null, topicLink(topic), h("span", { class: "secondary-line" }, publisherNames(topic))),
+            h("td", null, lastMessageAge(topic)),
+          ]
         : [
-            h("td", null, name(one)),
-            h("td", null, said(one)),
-            h("td", { class: "number" }, kept(one)),
-            h("td", null, nodes(one)),
+            h("td", null, topicLink(topic)),
+            h("td", null, lastMessageAge(topic)),
+            h("td", { class: "number" }, retainedCount(topic)),
+            h("td", null, publisherNames(topic)),
           ],
   }));
-  const heads = (isSmall ? ["Topic", "Last message"] : ["Topic", "Last message", "Kept", "Published by"]).map((text) =>
+  const headers = (isPhone ? ["Topic", "Last message"] : ["Topic", "Last message", "Kept", "Published by"]).map((text) =>
     h("th", { key: text, scope: "col", class: text === "Kept" ? "number" : null }, text),
   );
   return [
-    h("h2", null, chosen ? "Other topics" : "Topics in use"),
-    table(app, { id: "topics", label: "Topics", head: heads, widths: isSmall ? [66, 34] : [34, 18, 8, 40], lines }),
+    h("h2", null, currentTopic ? "Other topics" : "Topics in use"),
+    renderTable(app, { id: "topics", label: "Topics", headers, widths: isPhone ? [66, 34] : [34, 18, 8, 40], rows }),
   ];
 }
 
 /**
+ * Renders the forms for subscribing to a topic and for publishing on it.
  * @param {App} app
- * @param {{topic: string, text: string, isBusy?: boolean, error?: unknown}} memo
+ * @param {{topic: string, text: string, isBusy?: boolean, error?: unknown}} uiState
  */
-function forms(app, memo) {
-  const keep = (/** @type {"topic" | "text"} */ name) => ({
-    value: memo[name],
+function renderTopicForms(app, uiState) {
+  const bindInput = (/** @type {"topic" | "text"} */ name) => ({
+    value: uiState[name],
     oninput(/** @type {Event} */ event) {
-      memo[name] = /** @type {HTMLInputElement} */ (event.target).value;
+      uiState[name] = /** @type {HTMLInputElement} */ (event.target).value;
       app.redraw();
     },
   });
-  const read = (/** @type {Event} */ event) => {
+  const onSubscribe = (/** @type {Event} */ event) => {
     event.preventDefault();
-    location.hash = address("messages", memo.topic);
+    location.hash = routeUrl("messages", uiState.topic);
   };
-  const publish = (/** @type {Event} */ event) => {
+  const onPublish = (/** @type {Event} */ event) => {
     event.preventDefault();
-    const { text, topic } = memo;
-    perform(app, memo, async () => {
-      await app.change("POST", `v1/topics/${encodeURIComponent(topic)}`, text);
-      memo.text = "";
+    const { text, topic } = uiState;
+    runRequest(app, uiState, async () => {
+      await app.mutate("POST", `v1/topics/${encodeURIComponent(topic)}`, text);
+      uiState.text = "";
     });
   };
-  const off = !app.link.isOpen || !memo.topic;
+  const isDisabled = !app.connection.isOpen || !uiState.topic;
   return h(
     "div",
     { class: "pair" },
     h(
       "form",
-      { key: "read", class: "line", onsubmit: read },
-      field("Topic", { ...keep("topic"), required: true }),
-      h("button", { class: "main", disabled: off }, "Subscribe"),
+      { key: "read", class: "line", onsubmit: onSubscribe },
+      labelledInput("Topic", { ...bindInput("topic"), required: true }),
+      h("button", { class: "main", disabled: isDisabled }, "Subscribe"),
     ),
     h(
       "form",
-      { key: "publish", class: "line", onsubmit: publish },
-      field("Message", keep("text")),
-      h("button", { disabled: off || memo.isBusy }, "Publish"),
+      { key: "publish", class: "line", onsubmit: onPublish },
+      labelledInput("Message", bindInput("text")),
+      h("button", { disabled: isDisabled || uiState.isBusy }, "Publish"),
     ),
   );
 }
 
 /**
+ * Renders the messages received on the topic, newest first.
  * @param {App} app
- * @param {Letter[]} letters
+ * @param {TopicMessage[]} messages
  */
-function listed(app, letters) {
-  if (!letters.length) return h("p", { class: "soft" }, "None in the last minute. New ones appear here.");
-  const isSmall = isNarrow(app);
-  const time = (/** @type {Letter} */ { at }) => (at ? clock(Date.parse(at), app.now) : "");
-  const from = (/** @type {Letter} */ { node }) => h("a", { href: toNode(node), title: node }, brief(node, 24));
-  const lines = letters.map((letter) => ({
-    key: letter.id,
+function renderMessageTable(app, messages) {
+  if (!messages.length) return h("p", { class: "muted" }, "None in the last minute. New ones appear here.");
+  const isPhone = isNarrowScreen(app);
+  const messageTime = (/** @type {TopicMessage} */ { at }) => (at ? formatTime(Date.parse(at), app.now) : "");
+  const senderLink = (/** @type {TopicMessage} */ { node }) => h("a", { href: nodeUrl(node), title: node }, shortName(node, 24));
+  const rows = messages.map((message) => ({
+    key: message.id,
     cells: () =>
-      isSmall
-        ? [h("td", null, letter.value, h("span", { class: "second" }, from(letter))), h("td", null, time(letter))]
-        : [h("td", null, time(letter)), h("td", null, from(letter)), h("td", null, letter.value)],
+      isPhone
+        ? [
+            h("td", null, message.value, h("span", { class: "secondary-line" }, senderLink(message))),
+            h("td", null, messageTime(message)),
+          ]
+        : [h("td", null, messageTime(message)), h("td", null, senderLink(message)), h("td", null, message.value)],
   }));
-  const heads = (isSmall ? ["Message", "Time"] : ["Time", "From", "Message"]).map((name) =>
+  const headers = (isPhone ? ["Message", "Time"] : ["Time", "From", "Message"]).map((name) =>
     h("th", { key: name, scope: "col" }, name),
   );
-  const nodes = list([...new Set(letters.map((letter) => brief(letter.node)))]);
+  const senderNames = formatList([...new Set(messages.map((message) => shortName(message.node)))]);
   return [
-    h("p", { class: "spoken", role: "status" }, `${count(letters.length, "message")} of ${nodes}`),
-    table(app, { id: "letters", label: "Messages", head: heads, widths: isSmall ? [74, 26] : [12, 18, 70], lines }),
+    h("p", { class: "sr-only", role: "status" }, `${pluralise(messages.length, "message")} of ${senderNames}`),
+    renderTable(app, { id: "letters", label: "Messages", headers, widths: isPhone ? [74, 26] : [12, 18, 70], rows }),
   ];
 }

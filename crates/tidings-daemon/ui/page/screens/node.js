@@ -1,134 +1,177 @@
-/** One node: its state and since when, what speaks for that, what it has, and its last hour. */
+/** Implements the screen of one node: its state, the evidence for that state, its services and keys, and its timeline. */
 
-import { address, pageOf } from "../routes.js";
-import { nodes } from "../cluster.js";
-import { controlsOf } from "../demo.js";
-import { belongings, destroys } from "../confirmation.js";
+import { listNodes } from "../cluster.js";
+import { copyButton, definitionList, renderHeadline } from "../components.js";
+import { describeOwnedData, renderDestructiveButton } from "../confirmation.js";
+import { renderNodeDemoControls } from "../demo.js";
 import { h } from "../dom.js";
-import { hourOf } from "../timeline-chart.js";
-import { copying, facts, title } from "../components.js";
-import { judgeNodes, lastHour, lineOf, ofInstance, ofNode } from "../timeline.js";
-import { earlier } from "../tables/node-history.js";
-import { WORDS } from "../tables/node-columns.js";
-import { judgeOne } from "../tables/timeline-column.js";
-import { keysOf, servicesOf } from "../tables/node-resources.js";
-import { healthOf } from "../tables/service-columns.js";
-import { agreement, evidence } from "../tables/evidence.js";
-import { brief, clock, count, span } from "../format.js";
+import { formatDuration, formatTime, pluralise, shortName } from "../format.js";
+import { memberPageUrl, routeUrl } from "../routes.js";
+import { describeStateAgreement, evidenceRows } from "../tables/evidence.js";
+import { STATE_LABELS } from "../tables/node-columns.js";
+import { renderNodeHistory } from "../tables/node-history.js";
+import { renderNodeKeys, renderNodeServices } from "../tables/node-resources.js";
+import { displayHealth } from "../tables/service-columns.js";
+import { summariseSingleInstance } from "../tables/timeline-column.js";
+import { renderTimelineChart } from "../timeline-chart.js";
+import { buildTrack, currentTimeWindow, instanceHistory, nodeHistory, summariseNodes } from "../timeline.js";
+
+/** @import { ClusterNode } from "../cluster.js" */
+/** @import { App } from "../main.js" */
+
+/** The timeline shows at most this many of the node's services. */
+const MAX_SERVICE_TRACKS = 6;
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../cluster.js").Node} Node
+ * Returns the feeds to poll. A forgotten node has only a history.
+ * @param {App} app
  */
+export const requiredFeeds = (app) => ["history", ...(app.state.snapshot.nodes.has(app.route.name) ? ["evidence", "views"] : [])];
 
-/** How many services have a line in the last hour. */
-const LINES = 6;
-
-/** @param {App} app */
-export const needs = (app) => ["history", ...(app.state.scene.nodes.has(app.route.name) ? ["evidence", "views"] : [])];
-
-/** @param {App} app */
-export function show(app) {
+/**
+ * Renders the screen of the node named in the URL.
+ * @param {App} app
+ */
+export function render(app) {
   const { name } = app.route;
-  const all = nodes(app);
-  const node = all.find((one) => one.name === name);
-  const place = node?.zone ? h("a", { href: address("nodes", "", { find: node.zone }) }, node.zone) : brief(name);
-  const path = h("p", { class: "path" }, h("a", { href: "#/nodes" }, "Nodes"), " / ", place);
+  const nodes = listNodes(app);
+  const node = nodes.find((node) => node.name === name);
+  const lastCrumb = node?.zone ? h("a", { href: routeUrl("nodes", "", { find: node.zone }) }, node.zone) : shortName(name);
+  const breadcrumbs = h("p", { class: "breadcrumbs" }, h("a", { href: "#/nodes" }, "Nodes"), " / ", lastCrumb);
   if (!node) {
-    const said = app.history?.length ? "It was forgotten, or removed." : `${brief(app.self)} has never met it.`;
+    const explanation = app.history?.length ? "It was forgotten, or removed." : `${shortName(app.self)} has never met it.`;
     return [
-      path,
-      title([`There is no node ${name}.`], "name"),
-      h("p", null, said),
-      h("footer", { class: "foot" }, earlier(app, name)),
+      breadcrumbs,
+      renderHeadline([`There is no node ${name}.`], "name"),
+      h("p", null, explanation),
+      h("footer", { class: "foot" }, renderNodeHistory(app, name)),
     ];
   }
   return [
-    path,
+    breadcrumbs,
     h(
       "div",
-      { class: "halves" },
+      { class: "two-columns" },
       h(
         "div",
         null,
-        title([headline(node)], "name"),
-        h("p", null, lasted(app, node, all)),
-        facts(evidence(app, node, all)),
-        actions(app, node),
-        app.demo ? controlsOf(app, app.demo, name) : null,
+        renderHeadline([nodeHeadline(node)], "name"),
+        h("p", null, describeState(app, node, nodes)),
+        definitionList(evidenceRows(app, node, nodes)),
+        renderNodeActions(app, node),
+        app.demo ? renderNodeDemoControls(app, app.demo, name) : null,
       ),
-      h("div", null, servicesOf(app, node), keysOf(app, node)),
+      h("div", null, renderNodeServices(app, node), renderNodeKeys(app, node)),
     ),
-    past(app, node),
-    h("footer", { class: "foot" }, earlier(app, name), node.state === "live" || name === app.self ? null : removal(app, node)),
+    renderNodeTimeline(app, node),
+    h(
+      "footer",
+      { class: "foot" },
+      renderNodeHistory(app, name),
+      node.state === "live" || name === app.self ? null : renderRemoveButton(app, node),
+    ),
   ];
 }
 
-/** @param {Node} node */
-function headline({ name, state, behind, level }) {
-  if (state === "departed") return `${brief(name)} left.`;
-  if (state === "live" && behind) return { text: `${brief(name)} is ${count(behind, "write")} behind.`, level };
-  return { text: `${brief(name)} is ${WORDS[state]}.`, level };
+/**
+ * Returns the headline that states a node's state, or how far it is behind.
+ * @param {ClusterNode} node
+ */
+function nodeHeadline({ name, state, missingWrites, severity }) {
+  if (state === "departed") return `${shortName(name)} left.`;
+  if (state === "live" && missingWrites)
+    return { text: `${shortName(name)} is ${pluralise(missingWrites, "write")} behind.`, severity };
+  return { text: `${shortName(name)} is ${STATE_LABELS[state]}.`, severity };
 }
 
-/** Since when that is, and who sees it so. @param {App} app @param {Node} node @param {Node[]} all */
-function lasted(app, node, all) {
-  const since = node.since === null ? "" : `Since ${clock(node.since, app.now)}, for ${span(app.now - node.since)}.`;
-  return [since, agreement(app, node, all), node.name === app.self ? "This page is served by it." : ""].filter(Boolean).join(" ");
+/**
+ * Returns sentences that say since when the node has been in its state, and which other nodes agree.
+ * @param {App} app
+ * @param {ClusterNode} node
+ * @param {ClusterNode[]} nodes
+ */
+function describeState(app, node, nodes) {
+  const sinceText =
+    node.since === null ? "" : `Since ${formatTime(node.since, app.now)}, for ${formatDuration(app.now - node.since)}.`;
+  return [sinceText, describeStateAgreement(app, node, nodes), node.name === app.self ? "This page is served by it." : ""]
+    .filter(Boolean)
+    .join(" ");
 }
 
-/** @param {App} app @param {Node} node */
-function actions(app, { name, state }) {
+/**
+ * Renders the buttons that copy a node's address and open its own page.
+ * @param {App} app
+ * @param {ClusterNode} node
+ */
+function renderNodeActions(app, { name, state }) {
   const member = app.members.get(name);
-  const page = name === app.self || state !== "live" ? null : pageOf(member);
+  const pageUrl = name === app.self || state !== "live" ? null : memberPageUrl(member);
   if (!member) return null;
   return h(
     "p",
     { class: "actions" },
-    copying(app, "Copy its address", member.address, true),
-    page ? h("a", { class: "button", href: `${page}${address("")}` }, "Open its page") : null,
+    copyButton(app, "Copy its address", member.address, true),
+    pageUrl ? h("a", { class: "button", href: `${pageUrl}${routeUrl("")}` }, "Open its page") : null,
   );
 }
 
-/** The last hour of the node, and of its services. @param {App} app @param {Node} node */
-function past(app, node) {
-  const hour = lastHour(app);
-  const own = (app.services ?? []).filter((one) => one.node === node.name).slice(0, LINES);
-  const states = new Map([[node.name, node.state]]);
-  const services = own.map((one) => {
-    const { state, word, level } = healthOf(one, states);
+/**
+ * Renders the timeline chart of the node and its services.
+ * @param {App} app
+ * @param {ClusterNode} node
+ */
+function renderNodeTimeline(app, node) {
+  const timeWindow = currentTimeWindow(app);
+  const instances = (app.services ?? []).filter((instance) => instance.node === node.name).slice(0, MAX_SERVICE_TRACKS);
+  const nodeStates = new Map([[node.name, node.state]]);
+  const serviceRows = instances.map((instance) => {
+    const { state, label, severity } = displayHealth(instance, nodeStates);
     return {
-      name: one.service,
+      name: instance.service,
       state,
-      level,
-      count: word,
-      to: address("services", one.service),
-      line: lineOf(hour, [ofInstance(hour, one, node)], judgeOne),
+      severity,
+      statusText: label,
+      href: routeUrl("services", instance.service),
+      track: buildTrack(timeWindow, [instanceHistory(timeWindow, instance, node)], summariseSingleInstance),
     };
   });
-  const line = lineOf(hour, [ofNode(hour, node)], judgeNodes);
-  const rows = [{ name: brief(node.name), state: node.state, level: node.level, count: WORDS[node.state], line }];
-  const began = node.level && node.since !== null ? node.since : null;
-  return hourOf(app, hour, [{ name: "Node", rows }, ...(services.length ? [{ name: "Services", rows: services }] : [])], {
-    began,
-  });
+  const track = buildTrack(timeWindow, [nodeHistory(timeWindow, node)], summariseNodes);
+  const rows = [
+    { name: shortName(node.name), state: node.state, severity: node.severity, statusText: STATE_LABELS[node.state], track },
+  ];
+  const problemSince = node.severity && node.since !== null ? node.since : null;
+  return renderTimelineChart(
+    app,
+    timeWindow,
+    [{ name: "Node", rows }, ...(serviceRows.length ? [{ name: "Services", rows: serviceRows }] : [])],
+    {
+      problemSince,
+    },
+  );
 }
 
-/** The button that has all nodes forget one that is gone. @param {App} app @param {Node} node */
-function removal(app, { name }) {
-  const keys = [...(app.state.scene.keys.get(name)?.keys() ?? [])].filter((key) => !key.startsWith("service/")).length;
-  const own = belongings({ keys, services: (app.services ?? []).filter((one) => one.node === name).length });
-  const forgotten = app.members.get(name)?.forgotten_in_ms;
-  return destroys(app, `remove ${name}`, {
+/**
+ * Renders the button that makes all nodes forget a node that is no longer live.
+ * @param {App} app
+ * @param {ClusterNode} node
+ */
+function renderRemoveButton(app, { name }) {
+  const keyCount = [...(app.state.snapshot.keys.get(name)?.keys() ?? [])].filter((key) => !key.startsWith("service/")).length;
+  const ownedData = describeOwnedData({
+    keys: keyCount,
+    services: (app.services ?? []).filter((instance) => instance.node === name).length,
+  });
+  const forgottenInMs = app.members.get(name)?.forgotten_in_ms;
+  return renderDestructiveButton(app, `remove ${name}`, {
     isLink: true,
-    opens: "Gone for good? Remove it…",
-    title: `Remove ${brief(name)}?`,
-    goes: [
-      own ? `All nodes forget it, with its ${own}.` : "All nodes forget it.",
+    openLabel: "Gone for good? Remove it…",
+    title: `Remove ${shortName(name)}?`,
+    consequences: [
+      ownedData ? `All nodes forget it, with its ${ownedData}.` : "All nodes forget it.",
       "If it still runs, it joins again.",
-      forgotten === undefined ? "" : `Without this, they forget it in ${span(forgotten)}.`,
+      forgottenInMs === undefined ? "" : `Without this, they forget it in ${formatDuration(forgottenInMs)}.`,
     ].filter(Boolean),
-    does: "Remove",
-    act: () => app.change("DELETE", `v1/members/${encodeURIComponent(name)}`),
+    confirmLabel: "Remove",
+    run: () => app.mutate("DELETE", `v1/members/${encodeURIComponent(name)}`),
   });
 }

@@ -1,178 +1,233 @@
-/** All nodes in a table: in their zones if there are many. */
+/** Implements the Nodes screen, a table of all nodes that is grouped by zone in larger clusters. */
 
-import { controls, story } from "../demo.js";
+import { renderHeadline } from "../components.js";
+import { renderDemoControls, renderStory } from "../demo.js";
 import { h } from "../dom.js";
-import { title } from "../components.js";
-import { judgeNodes, lastHour, lineOf, ofNode } from "../timeline.js";
-import { aside, asks } from "../tables/nodes-sidebar.js";
-import { folding, isOpen, sections } from "../tables/grouping.js";
-import { hours } from "../tables/timeline-column.js";
-import { WORDS, columns, headline, rowsOf, tried, zoneColumn } from "../tables/node-columns.js";
-import { found, widths } from "../tables/columns.js";
-import { line, narrowed, together } from "../tables/node-rows.js";
-import { anew, heads, isNarrow, settled, table } from "../tables/table.js";
-import { filters, grouping, search } from "../tables/toolbar.js";
-import * as zones from "../tables/zone-rows.js";
-import { figure } from "../format.js";
+import { columnWidths, searchRows } from "../tables/columns.js";
+import { groupRowsByName, groupingMode, isGroupExpanded } from "../tables/grouping.js";
+import { STATE_LABELS, describeFailedProbes, nodeColumns, nodeRows, nodesHeadline, zoneColumn } from "../tables/node-columns.js";
+import { mergeFailedRuns, nodeTableRow, phoneColumns } from "../tables/node-rows.js";
+import { renderSidebar, sidebarFeeds } from "../tables/nodes-sidebar.js";
+import { isNarrowScreen, renderTable, resortButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
+import { timelineColumn } from "../tables/timeline-column.js";
+import { filterButtons, groupingToggle, searchField } from "../tables/toolbar.js";
+import { buildTrack, currentTimeWindow, nodeHistory, summariseNodes } from "../timeline.js";
+import * as zoneRows from "../tables/zone-rows.js";
+import { formatNumber } from "../format.js";
+
+/** @import { App } from "../main.js" */
+/** @import { NodeColumn, NodeRow } from "../tables/node-columns.js" */
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../tables/node-columns.js").Row} Row
- * @typedef {import("../tables/columns.js").Column<Row>} Column
- *
- * @typedef Listed
- * @property {Row[]} all
- * @property {Row[]} rows those that are searched for, in their order
- * @property {Column[]} own
+ * @typedef NodeListing The rows and columns that the screen shows.
+ * @property {NodeRow[]} allRows
+ * @property {NodeRow[]} rows the rows that match the filter, sorted
+ * @property {NodeColumn[]} columns
  * @property {string} sort
- * @property {boolean} isChosen whether some are searched for
+ * @property {boolean} isFiltered whether a search or a state filter is active
  */
 
-/** @param {App} app */
-export const needs = (app) => ["views", ...(isDoubted(app) ? ["evidence"] : []), ...asks(app)];
+/**
+ * Returns the feeds that the Nodes screen has to poll.
+ * @param {App} app
+ */
+export const requiredFeeds = (app) => ["views", ...(needsEvidence(app) ? ["evidence"] : []), ...sidebarFeeds(app)];
 
-/** Whether there is evidence to ask for. Earlier releases tell the last contact only there. @param {App} app */
-const isDoubted = ({ members, self }) =>
-  [...members.values()].some((one) => one.name !== self && (!one.answers || one.last_contact_ms === undefined));
+/**
+ * Returns whether the evidence has to be polled: some node does not answer, or the agent is of an earlier release that reports
+ * the last contact only there.
+ * @param {App} app
+ */
+const needsEvidence = ({ members, self }) =>
+  [...members.values()].some((member) => member.name !== self && (!member.answers || member.last_contact_ms === undefined));
 
-/** @param {App} app */
-export function show(app) {
-  const all = rowsOf(app);
-  const { state = "", find = "", by = "zone", sort = "name" } = app.route.params;
-  const hour = lastHour(app);
-  const isLong = folding(all.length) !== "flat";
-  const hasZones = all.some((row) => row.zone);
-  const isGrouped = isLong && hasZones && by === "zone";
-  const [name, ...details] = columns(app.now);
-  const own = [
-    name,
+/**
+ * Renders the Nodes screen.
+ * @param {App} app
+ */
+export function render(app) {
+  const allRows = nodeRows(app);
+  const { state = "", find: query = "", by: grouping = "zone", sort = "name" } = app.route.params;
+  const timeWindow = currentTimeWindow(app);
+  const isLargeTable = groupingMode(allRows.length) !== "flat";
+  const hasZones = allRows.some((row) => row.zone);
+  const isGrouped = isLargeTable && hasZones && grouping === "zone";
+  const [nameColumn, ...detailColumns] = nodeColumns(app.now);
+  const columns = [
+    nameColumn,
     ...(hasZones && !isGrouped ? [zoneColumn] : []),
-    ...details,
-    hours(hour, (/** @type {Row} */ row) => lineOf(hour, [ofNode(hour, row)], judgeNodes)),
+    ...detailColumns,
+    timelineColumn(timeWindow, (/** @type {NodeRow} */ row) =>
+      buildTrack(timeWindow, [nodeHistory(timeWindow, row)], summariseNodes),
+    ),
   ];
-  const chosen = all.filter((row) => !state || WORDS[row.state] === state);
-  const { rows, moved } = settled(app, "nodes", found(chosen, own, find), own, sort, (row) => row.name);
-  const isChosen = Boolean(state || find);
-  const worst = all.filter((row) => row.state === "unreachable" || row.state === "suspected");
-  const states = ["unreachable", "suspected", "left"].map(
-    (word) => /** @type {const} */ ([word, all.filter((row) => WORDS[row.state] === word).length]),
+  const rowsInState = allRows.filter((row) => !state || STATE_LABELS[row.state] === state);
+  const { rows, movedCount } = sortRowsStably(
+    app,
+    "nodes",
+    searchRows(rowsInState, columns, query),
+    columns,
+    sort,
+    (row) => row.name,
   );
-  const what = { all, rows, own, sort, isChosen };
-  // Before the agent has said in which zones they are, rows would only jump.
-  const listed = () => (isGrouped ? inZones(app, what) : flat(app, what));
+  const isFiltered = Boolean(state || query);
+  const troubledRows = allRows.filter((row) => row.state === "unreachable" || row.state === "suspected");
+  const stateCounts = ["unreachable", "suspected", "left"].map(
+    (label) => /** @type {const} */ ([label, allRows.filter((row) => STATE_LABELS[row.state] === label).length]),
+  );
+  const listing = { allRows, rows, columns, sort, isFiltered };
+  // The table is rendered only after the members have loaded, because the rows would jump once their zones are known.
+  const renderListing = () => (isGrouped ? renderZoneTables(app, listing) : renderFlatTable(app, listing));
   return h(
     "div",
-    { class: "beside" },
+    { class: "with-sidebar" },
     h(
       "section",
       { "aria-label": "Nodes" },
-      title(headline(all)),
-      app.demo ? story(app.demo) : null,
-      worst.length === 1 ? h("p", null, tried(worst[0].contact, app.evidence.get(worst[0].name))) : null,
-      isLong || isChosen
+      renderHeadline(nodesHeadline(allRows)),
+      app.demo ? renderStory(app.demo) : null,
+      troubledRows.length === 1
+        ? h("p", null, describeFailedProbes(troubledRows[0].contactAgeMs, app.evidence.get(troubledRows[0].name)))
+        : null,
+      isLargeTable || isFiltered
         ? h(
             "div",
-            { class: "tools" },
-            search(app, "Name, address, service"),
-            filters(app, "state", all.length, states),
-            anew(app, "nodes", moved),
-            isLong && hasZones ? grouping(app, "by", "zone", "name") : null,
+            { class: "toolbar" },
+            searchField(app, "Name, address, service"),
+            filterButtons(app, "state", allRows.length, stateCounts),
+            resortButton(app, "nodes", movedCount),
+            isLargeTable && hasZones ? groupingToggle(app, "by", "zone", "name") : null,
           )
         : null,
-      !app.members.size ? null : rows.length ? listed() : h("p", { class: "soft" }, "No node has that."),
+      !app.members.size ? null : rows.length ? renderListing() : h("p", { class: "muted" }, "No node has that."),
     ),
-    aside(app, `${figure(all.length)} nodes around a circle, with the last writes`, app.demo ? controls(app, app.demo) : null),
+    renderSidebar(
+      app,
+      `${formatNumber(allRows.length)} nodes around a circle, with the last writes`,
+      app.demo ? renderDemoControls(app, app.demo) : null,
+    ),
   );
 }
 
-/** The width in pixels that the longest state needs. */
-const STATE_WIDTH = 116;
+/** The longest state label needs a column of this width. */
+const MIN_STATE_COLUMN_PX = 116;
 
-/** The width of the table in pixels. @param {App} app */
+/**
+ * Returns the width of the table, in pixels.
+ * @param {App} app
+ */
 const tableWidth = ({ width }) => width - 96 - (width < 1300 ? 0 : 364);
 
-/** @param {App} app @param {Listed} listed */
-function flat(app, { all, rows, own, sort }) {
-  const shown = isNarrow(app) ? narrowed(own, sort) : own;
-  const shares = widths(all, own);
+/**
+ * Renders the nodes as one table without zone groups.
+ * @param {App} app
+ * @param {NodeListing} renderListing
+ */
+function renderFlatTable(app, { allRows, rows, columns, sort }) {
+  const visibleColumns = isNarrowScreen(app) ? phoneColumns(columns, sort) : columns;
+  const widthPercents = columnWidths(allRows, columns);
   // Long names and zones can squeeze fixed columns until their texts overlap. The browser's own layout wraps the names instead.
-  const isCrowded = (shares[own.findIndex(({ id }) => id === "state")] / 100) * tableWidth(app) < STATE_WIDTH;
-  const wide = isNarrow(app) || isCrowded ? undefined : shares;
-  return table(app, {
+  const isCrowded = (widthPercents[columns.findIndex(({ id }) => id === "state")] / 100) * tableWidth(app) < MIN_STATE_COLUMN_PX;
+  const widths = isNarrowScreen(app) || isCrowded ? undefined : widthPercents;
+  return renderTable(app, {
     id: "nodes",
     label: "Nodes",
-    head: heads(app, shown, sort, "name"),
-    widths: wide,
-    lines: rows.map((row) => line(app, shown, row)),
+    headers: sortableHeaders(app, visibleColumns, sort, "name"),
+    widths,
+    rows: rows.map((row) => nodeTableRow(app, visibleColumns, row)),
   });
 }
 
-/** Columns where the one for names says whose they are. @param {Column[]} columns @param {string} title */
-const titled = (columns, title) => columns.map((column) => (column.id === "name" ? { ...column, title } : column));
+/**
+ * Returns the columns with the title of the name column replaced.
+ * @param {NodeColumn[]} columns
+ * @param {string} title
+ */
+const withNameTitle = (columns, title) => columns.map((column) => (column.id === "name" ? { ...column, title } : column));
 
-/** @param {App} app @param {Listed} listed */
-function inZones(app, { all, rows, own, sort, isChosen }) {
-  const memo = (app.memo.nodes ??= { open: {}, runs: {} });
-  const room = tableWidth(app);
-  const shown = isNarrow(app) ? narrowed(own, sort) : own;
-  const found = sections(rows, (row) => row.zone).map((zone) => {
-    const isWrong = isChosen || zone.rows.some((row) => row.level);
-    return { ...zone, isOpen: isOpen({ chosen: memo.open[zone.name], isWrong, all: isChosen ? rows.length : all.length }) };
+/**
+ * Renders the nodes grouped by zone. A very large cluster gets a second table with the nodes that are not live.
+ * @param {App} app
+ * @param {NodeListing} renderListing
+ */
+function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
+  const uiState = (app.uiState.nodes ??= { expandedZones: {}, expandedRuns: {} });
+  const tableWidthPx = tableWidth(app);
+  const visibleColumns = isNarrowScreen(app) ? phoneColumns(columns, sort) : columns;
+  const zones = groupRowsByName(rows, (row) => row.zone).map((zone) => {
+    const hasProblem = isFiltered || zone.rows.some((row) => row.severity);
+    return {
+      ...zone,
+      isOpen: isGroupExpanded({
+        userChoice: uiState.expandedZones[zone.name],
+        hasProblem,
+        rowCount: isFiltered ? rows.length : allRows.length,
+      }),
+    };
   });
-  const isFolded = found.every((zone) => !zone.isOpen);
-  const wide = isFolded ? zones.folded(found, room) : widths(all, own);
-  const strokes = (room * (100 - wide[0] - wide[1])) / 100;
-  const zone = (/** @type {typeof found[0]} */ one) =>
-    zones.line(app, one, {
-      isOpen: one.isOpen,
-      room: strokes,
-      toggle: () => ((memo.open[one.name] = !one.isOpen), app.redraw()),
+  const areAllCollapsed = zones.every((zone) => !zone.isOpen);
+  const widths = areAllCollapsed ? zoneRows.collapsedColumnWidths(zones, tableWidthPx) : columnWidths(allRows, columns);
+  const stripWidth = (tableWidthPx * (100 - widths[0] - widths[1])) / 100;
+  const zoneRow = (/** @type {typeof zones[0]} */ zone) =>
+    zoneRows.zoneTableRow(app, zone, {
+      isOpen: zone.isOpen,
+      stripWidth,
+      toggle: () => {
+        uiState.expandedZones[zone.name] = !zone.isOpen;
+        app.redraw();
+      },
     });
-  const inside = (/** @type {typeof found[0]} */ one) => (one.isOpen ? one.rows.map((row) => line(app, shown, row)) : []);
-  const props = { id: "nodes", label: "Nodes by zone" };
-  const tables = isNarrow(app)
+  const memberRows = (/** @type {typeof zones[0]} */ zone) =>
+    zone.isOpen ? zone.rows.map((row) => nodeTableRow(app, visibleColumns, row)) : [];
+  const tableProps = { id: "nodes", label: "Nodes by zone" };
+  const tables = isNarrowScreen(app)
     ? [
-        table(app, {
-          ...props,
-          head: [h("th", { scope: "col" }, "Zone"), h("th", { scope: "col" }, "a block is not live")],
-          lines: found.map(zone),
+        renderTable(app, {
+          ...tableProps,
+          headers: [h("th", { scope: "col" }, "Zone"), h("th", { scope: "col" }, "a block is not live")],
+          rows: zones.map(zoneRow),
         }),
-        found
-          .filter((one) => one.isOpen)
-          .map((one) =>
-            table(app, {
-              id: `zone ${one.name}`,
-              label: `Nodes of ${one.name}`,
-              head: heads(app, titled(shown, one.name), sort, "name"),
-              lines: inside(one),
+        zones
+          .filter((zone) => zone.isOpen)
+          .map((zone) =>
+            renderTable(app, {
+              id: `zone ${zone.name}`,
+              label: `Nodes of ${zone.name}`,
+              headers: sortableHeaders(app, withNameTitle(visibleColumns, zone.name), sort, "name"),
+              rows: memberRows(zone),
             }),
           ),
       ]
-    : table(app, {
-        ...props,
-        head: isFolded ? zones.head : heads(app, own, sort, "name"),
-        widths: wide,
-        lines: found.flatMap((one) => [zone(one), ...inside(one)]),
+    : renderTable(app, {
+        ...tableProps,
+        headers: areAllCollapsed ? zoneRows.collapsedHeaders : sortableHeaders(app, columns, sort, "name"),
+        widths,
+        rows: zones.flatMap((zone) => [zoneRow(zone), ...memberRows(zone)]),
       });
-  const wrong = rows.filter((row) => row.state === "unreachable" || row.state === "suspected");
-  if (folding(all.length) !== "folded" || isChosen || !wrong.length) return tables;
-  const head = shown.map(({ id, title }) => h("th", { key: id, scope: "col" }, id === "name" ? "Not live" : title));
-  // There are addresses "10.6.0.51 to .74".
-  const roomy = own.map((column) => (column.id === "address" ? { ...column, width: 19 } : column));
-  const lines = together(
-    app,
-    shown,
-    wrong.sort((a, b) => a.seat - b.seat),
-    memo.runs,
-  );
+  const troubledRows = rows.filter((row) => row.state === "unreachable" || row.state === "suspected");
+  if (groupingMode(allRows.length) !== "folded" || isFiltered || !troubledRows.length) return tables;
   return [
     tables,
-    table(app, {
-      id: "not-live",
-      label: "Nodes that are not live",
-      head,
-      widths: isNarrow(app) ? undefined : widths(all, roomy),
-      lines,
-    }),
+    renderNotLiveTable(app, troubledRows, { allRows, columns, visibleColumns, expandedRuns: uiState.expandedRuns }),
   ];
+}
+
+/**
+ * Renders the table of nodes that are not live, in which nodes that failed together share a row.
+ * @param {App} app
+ * @param {NodeRow[]} troubledRows
+ * @param {{allRows: NodeRow[], columns: NodeColumn[], visibleColumns: NodeColumn[], expandedRuns: Record<string, boolean>}} options
+ */
+function renderNotLiveTable(app, troubledRows, { allRows, columns, visibleColumns, expandedRuns }) {
+  const headers = visibleColumns.map(({ id, title }) => h("th", { key: id, scope: "col" }, id === "name" ? "Not live" : title));
+  // The address column has to fit ranges such as "10.6.0.51 to .74".
+  const widenedColumns = columns.map((column) => (column.id === "address" ? { ...column, widthChars: 19 } : column));
+  troubledRows.sort((a, b) => a.nameIndex - b.nameIndex);
+  return renderTable(app, {
+    id: "not-live",
+    label: "Nodes that are not live",
+    headers,
+    widths: isNarrowScreen(app) ? undefined : columnWidths(allRows, widenedColumns),
+    rows: mergeFailedRuns(app, visibleColumns, troubledRows, expandedRuns),
+  });
 }

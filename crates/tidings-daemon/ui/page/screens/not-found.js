@@ -1,8 +1,8 @@
-/** What an address shows that names no screen. */
+/** Implements the screen that is shown when the URL names no known screen. */
 
+import { renderHeadline } from "../components.js";
 import { h } from "../dom.js";
-import { title } from "../components.js";
 
-export const needs = () => [];
+export const requiredFeeds = () => [];
 
-export const show = () => [title(["There is no such page."]), h("p", null, h("a", { href: "#/" }, "Overview"))];
+export const render = () => [renderHeadline(["There is no such page."]), h("p", null, h("a", { href: "#/" }, "Overview"))];

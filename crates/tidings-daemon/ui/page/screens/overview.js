@@ -1,131 +1,161 @@
-/** What is wrong, what to do, since when, and where. */
+/** Implements the Overview screen, which says what is wrong, where, since when, and what to do about it. */
 
-import { address } from "../routes.js";
-import { failing } from "../endpoints.js";
-import { loopbackNotice } from "../single-node.js";
-import { changesOf, inWords } from "../changes.js";
-import { circle, pair } from "../circle.js";
+import { describeChanges, recentChanges } from "../changes.js";
+import { renderClusterCircle, renderNodeAndSeed } from "../circle.js";
+import { button, copyButton, definitionList, renderHeadline } from "../components.js";
 import { h } from "../dom.js";
-import { hourOf } from "../timeline-chart.js";
-import { button, copying, facts, title } from "../components.js";
-import { TOGETHER, lastHour } from "../timeline.js";
-import { sections } from "../overview-rows.js";
-import { verdict } from "../verdict.js";
-import { clock } from "../format.js";
+import { firstFailingService } from "../endpoints.js";
+import { formatTime } from "../format.js";
+import { overviewSections } from "../overview-rows.js";
+import { routeUrl } from "../routes.js";
+import { loopbackNotice } from "../single-node.js";
+import { renderTimelineChart } from "../timeline-chart.js";
+import { COINCIDENCE_MS, currentTimeWindow } from "../timeline.js";
+import { computeVerdict } from "../verdict.js";
 
-/** @typedef {import("../main.js").App} App */
+/** @import { App } from "../main.js" */
 
-/** How many changes there are below the sentence, while all is well. */
-const CHANGES = 4;
-/** How many the list has. */
-const MOST = 200;
+/** While the cluster is healthy, this many recent changes appear below the headline. */
+const MAX_RECENT_CHANGES = 4;
+/** The full list shows at most this many changes. */
+const MAX_LISTED_CHANGES = 200;
 
-/** @param {App} app */
-export function needs(app) {
+/**
+ * Returns the feeds to poll. Evidence and checks are polled only while a node or an instance is failing.
+ * @param {App} app
+ */
+export function requiredFeeds(app) {
   const { state, members } = app;
-  const isOdd = [...state.scene.nodes.values()].some(
+  const isAnyNodeSilent = [...state.snapshot.nodes.values()].some(
     (node) => node.state === "unreachable" || members.get(node.name)?.answers === false,
   );
-  return ["views", ...(isOdd ? ["evidence"] : []), ...(failing(app) ? ["checks"] : [])];
+  return ["views", ...(isAnyNodeSilent ? ["evidence"] : []), ...(firstFailingService(app) ? ["checks"] : [])];
 }
 
-/** @param {App} app */
-export function show(app) {
-  const said = verdict(app);
-  const isAlone = app.state.scene.nodes.size < 2;
-  const hour = lastHour(app);
+/**
+ * Renders the Overview screen.
+ * @param {App} app
+ */
+export function render(app) {
+  const verdict = computeVerdict(app);
+  const isAlone = app.state.snapshot.nodes.size < 2;
+  const timeWindow = currentTimeWindow(app);
   const radius = app.width < 1000 ? Math.min(170, app.width / 2 - 72) : app.width < 1300 ? 150 : 214;
-  const isLong = said.headline.some(({ text }) => text.length > 60);
+  const isHeadlineLong = verdict.headline.some(({ text }) => text.length > 60);
   // A real problem comes before the notice.
   const notice = loopbackNotice(app.status?.loopback, isAlone);
   return [
     h(
       "div",
-      { key: "said", class: "sentence" },
-      title(said.headline, isLong ? "" : "large"),
-      said.isWell ? notice : null,
-      said.say.length
+      { key: "said", class: "verdict" },
+      renderHeadline(verdict.headline, isHeadlineLong ? "" : "large"),
+      verdict.isHealthy ? notice : null,
+      verdict.details.length
         ? h(
             "p",
             { key: "say" },
-            said.say.flatMap((one) => [one, " "]),
+            verdict.details.flatMap((sentence) => [sentence, " "]),
           )
         : null,
-      said.rows.length ? facts(said.rows) : null,
-      said.isWell ? null : notice,
-      said.isWell && !isAlone ? lately(app) : null,
-      said.note ? h("div", { key: "note", class: "soft note" }, said.note) : null,
-      said.actions.length
+      verdict.adviceRows.length ? definitionList(verdict.adviceRows) : null,
+      verdict.isHealthy ? null : notice,
+      verdict.isHealthy && !isAlone ? renderRecentChanges(app) : null,
+      verdict.note ? h("div", { key: "note", class: "muted note" }, verdict.note) : null,
+      verdict.actions.length
         ? h(
             "p",
             { key: "actions", class: "actions" },
-            said.actions.map((one, i) => action(app, one, i === 0)),
+            verdict.actions.map((action, i) => renderAction(app, action, i === 0)),
           )
         : null,
     ),
-    (isAlone ? pair : circle)(app, { radius, label: said.headline.map(({ text }) => text).join(" ") }),
-    hourOf(app, hour, sections(app, hour), { began: said.began, isWhole: !isAlone }),
-    app.route.params.past === "list" ? past(app) : null,
-    h("footer", { key: "foot" }, h("p", null, foot(app)), choices(app)),
+    (isAlone ? renderNodeAndSeed : renderClusterCircle)(app, {
+      radius,
+      label: verdict.headline.map(({ text }) => text).join(" "),
+    }),
+    renderTimelineChart(app, timeWindow, overviewSections(app, timeWindow), {
+      problemSince: verdict.problemSince,
+      showsWriteRate: !isAlone,
+    }),
+    app.route.params.past === "list" ? renderChangeList(app) : null,
+    h("footer", { key: "foot" }, h("p", null, footerText(app)), renderTimelineOptions(app)),
   ];
 }
 
-/** @param {App} app @param {import("../verdict.js").Action} action @param {boolean} isMain */
-function action(app, { label, to, copy = "", act }, isMain) {
-  if (act) return button(label, act, { isMain });
-  return to === undefined
-    ? copying(app, label, copy, isMain)
-    : h("a", { key: label, class: isMain ? "button main" : "button", href: to }, label);
+/**
+ * Renders one of the verdict's actions as a button or a link.
+ * @param {App} app
+ * @param {import("../verdict.js").FindingAction} renderAction
+ * @param {boolean} isPrimary
+ */
+function renderAction(app, { label, href, copyText = "", onClick }, isPrimary) {
+  if (onClick) return button(label, onClick, { isPrimary });
+  return href === undefined
+    ? copyButton(app, label, copyText, isPrimary)
+    : h("a", { key: label, class: isPrimary ? "button main" : "button", href }, label);
 }
 
 /**
- * The last changes, while all is well.
+ * Renders the latest changes, which are shown while the cluster is healthy.
  * @param {App} app
  */
-function lately(app) {
-  const [{ now, route }, all] = [app, inWords(changesOf(app))];
-  if (!all.length || route.params.past) return null;
+function renderRecentChanges(app) {
+  const { now, route } = app;
+  const changes = describeChanges(recentChanges(app));
+  if (!changes.length || route.params.past) return null;
   return [
-    h("div", { key: "lately", class: "lately" }, facts(all.slice(0, CHANGES).map(({ at, text }) => [clock(at, now), text]))),
-    all.length > CHANGES
-      ? h("p", { key: "all", class: "soft" }, h("a", { href: address("", "", { past: "list" }) }, "All changes"))
+    h(
+      "div",
+      { key: "lately", class: "recent-changes" },
+      definitionList(changes.slice(0, MAX_RECENT_CHANGES).map(({ at, text }) => [formatTime(at, now), text])),
+    ),
+    changes.length > MAX_RECENT_CHANGES
+      ? h("p", { key: "all", class: "muted" }, h("a", { href: routeUrl("", "", { past: "list" }) }, "All changes"))
       : null,
   ];
 }
 
 /**
- * What changed around the time that is pointed at, or else what the drawings mean.
+ * Returns the footer's text: the changes around the time under the pointer, or else a legend for the drawings.
  * @param {App} app
  */
-function foot(app) {
-  const { memo, now, state } = app;
-  if (state.scene.nodes.size < 2) return "This page changes by itself once another node is there.";
-  const at = memo.hour?.at ?? null;
-  const near = at === null ? [] : inWords(changesOf(app)).filter((one) => Math.abs(one.at - at) <= TOGETHER);
-  if (near.length) return near.slice(0, 4).map((one) => [h("strong", null, clock(one.at, now)), ` ${one.text}. `]);
+function footerText(app) {
+  const { uiState, now, state } = app;
+  if (state.snapshot.nodes.size < 2) return "This page changes by itself once another node is there.";
+  const hoveredTime = uiState.timelineChart?.hoveredTime ?? null;
+  const nearbyChanges =
+    hoveredTime === null
+      ? []
+      : describeChanges(recentChanges(app)).filter((change) => Math.abs(change.at - hoveredTime) <= COINCIDENCE_MS);
+  if (nearbyChanges.length)
+    return nearbyChanges.slice(0, 4).map((change) => [h("strong", null, formatTime(change.at, now)), ` ${change.text}. `]);
   return "One circle is one write, the newest outside and thick if it is large. It closes when every node has it. A line of the last hour is whole while all is well.";
 }
 
-/** Other ways to look at the past. @param {App} app */
-function choices({ timeline, route: { params } }) {
-  const to = (/** @type {string} */ text, /** @type {Record<string, string>} */ more) =>
-    h("a", { key: text, href: address("", "", { ...params, ...more }) }, text);
-  return h("p", { key: "choices", class: "ways" }, [
-    timeline ? (params.span ? to("The last hour", { span: "" }) : to("The last day", { span: "day" })) : null,
-    params.past ? to("Without the list", { past: "" }) : to("As a list", { past: "list" }),
+/**
+ * Renders the links that switch the timeline between an hour and a day, and that toggle the list of changes.
+ * @param {App} app
+ */
+function renderTimelineOptions({ timeline, route: { params } }) {
+  const optionLink = (/** @type {string} */ text, /** @type {Record<string, string>} */ changedParams) =>
+    h("a", { key: text, href: routeUrl("", "", { ...params, ...changedParams }) }, text);
+  return h("p", { key: "choices", class: "timeline-options" }, [
+    timeline ? (params.span ? optionLink("The last hour", { span: "" }) : optionLink("The last day", { span: "day" })) : null,
+    params.past ? optionLink("Without the list", { past: "" }) : optionLink("As a list", { past: "list" }),
   ]);
 }
 
 /**
- * The last hour as a list.
+ * Renders the timeline's changes as a list.
  * @param {App} app
  */
-function past(app) {
-  const [{ now }, all] = [app, inWords(changesOf(app))];
+function renderChangeList(app) {
+  const { now } = app;
+  const changes = describeChanges(recentChanges(app));
   return h(
     "section",
-    { key: "list", class: "past" },
-    h("h2", null, all.length ? "All changes" : "Nothing has changed"),
-    facts(all.slice(0, MOST).map(({ at, text }) => [clock(at, now), text])),
+    { key: "list", class: "change-list" },
+    h("h2", null, changes.length ? "All changes" : "Nothing has changed"),
+    definitionList(changes.slice(0, MAX_LISTED_CHANGES).map(({ at, text }) => [formatTime(at, now), text])),
   );
 }

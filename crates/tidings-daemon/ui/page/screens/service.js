@@ -1,197 +1,242 @@
-/** One service: its instances with their last checks, and what can be done with those of this agent. */
+/** Implements the screen of one service: its instances with their latest checks, and actions for the instances of this agent. */
 
-import { address } from "../routes.js";
-import { nodes } from "../cluster.js";
-import { destroys } from "../confirmation.js";
+import { listNodes } from "../cluster.js";
+import { nodeUrl, renderHeadline, statusIcon } from "../components.js";
+import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
-import { hourOf } from "../timeline-chart.js";
-import { sign, title, toNode } from "../components.js";
-import { lastHour, lineOf, ofInstance } from "../timeline.js";
-import { judgeOne } from "../tables/timeline-column.js";
-import { columns, printed, result, rhythm, rowsOf } from "../tables/instance-columns.js";
-import { sorted, widths } from "../tables/columns.js";
-import { headlineOf } from "../tables/service-columns.js";
-import { heads, isNarrow, table } from "../tables/table.js";
-import { timesOf } from "../tables/timestamps.js";
-import { brief, clock, figure } from "../format.js";
+import { formatNumber, formatTime, shortName } from "../format.js";
+import { routeUrl } from "../routes.js";
+import { columnWidths, sortRows } from "../tables/columns.js";
+import {
+  describeCheckSchedule,
+  formatCheckOutput,
+  instanceColumns,
+  instanceRows,
+  summariseCheck,
+} from "../tables/instance-columns.js";
+import { serviceHeadline } from "../tables/service-columns.js";
+import { isNarrowScreen, renderTable, sortableHeaders } from "../tables/table.js";
+import { summariseSingleInstance } from "../tables/timeline-column.js";
+import { timeContext } from "../tables/timestamps.js";
+import { renderTimelineChart } from "../timeline-chart.js";
+import { buildTrack, currentTimeWindow, instanceHistory } from "../timeline.js";
+
+/** @import { Content } from "../dom.js" */
+/** @import { App } from "../main.js" */
+/** @import { InstanceRow } from "../tables/instance-columns.js" */
+/** @import { TableRow } from "../tables/table.js" */
+
+/** At most this many failing instances are expanded initially. */
+const MAX_AUTO_EXPANDED = 3;
+/** The footer links to the pages of at most this many other agents. */
+const MAX_PAGE_LINKS = 6;
+/** The timeline shows at most this many instances. */
+const MAX_INSTANCE_TRACKS = 12;
+
+export const requiredFeeds = () => ["checks"];
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../dom.js").Part} Part
- * @typedef {import("../tables/instance-columns.js").Row} Row
- * @typedef {import("../tables/table.js").Line} Line
+ * Renders the screen of the service named in the URL.
+ * @param {App} app
  */
-
-/** How many failing instances are open at first, and how many pages of others are named. */
-const [OPEN, PAGES] = [3, 6];
-/** How many instances have a line in the last hour. */
-const LINES = 12;
-
-export const needs = () => ["checks"];
-
-/** @param {App} app */
-export function show(app) {
+export function render(app) {
   const { name, params } = app.route;
-  const known = (app.services ?? []).filter((one) => one.service === name);
-  const path = h("p", { class: "path" }, h("a", { href: "#/services" }, "Services"), ` / ${name}`);
-  if (!known.length) return [path, title([app.services ? `There is no service ${name}.` : "Asking for services."], "name")];
-  const checks = new Map((app.checks ?? []).map((one) => [`${one.service} ${one.node} ${one.id}`, one.check]));
-  const all = known.map((one) => ({ ...one, check: checks.get(`${one.service} ${one.node} ${one.id}`) }));
-  const states = new Map(nodes(app).map((node) => [node.name, node.state]));
-  const rows = rowsOf(all, states, app.self);
+  const instances = (app.services ?? []).filter((instance) => instance.service === name);
+  const breadcrumbs = h("p", { class: "breadcrumbs" }, h("a", { href: "#/services" }, "Services"), ` / ${name}`);
+  if (!instances.length)
+    return [breadcrumbs, renderHeadline([app.services ? `There is no service ${name}.` : "Asking for services."], "name")];
+  const checkByInstance = new Map(
+    (app.checks ?? []).map((instance) => [`${instance.service} ${instance.node} ${instance.id}`, instance.check]),
+  );
+  const checkedInstances = instances.map((instance) => ({
+    ...instance,
+    check: checkByInstance.get(`${instance.service} ${instance.node} ${instance.id}`),
+  }));
+  const nodeStates = new Map(listNodes(app).map((node) => [node.name, node.state]));
+  const rows = instanceRows(checkedInstances, nodeStates, app.self);
   const { sort = "health" } = params;
-  const own = columns(timesOf(app));
-  const shown = isNarrow(app) ? own.filter(({ id }) => id === "node" || id === "check") : own;
-  const failing = rows.filter((row) => row.mark === "failing").slice(0, OPEN);
-  const lines = sorted(rows, own, sort).flatMap((row) =>
-    instance(app, row, { columns: shown, isWrong: failing.includes(row), all: rows.length }),
+  const columns = instanceColumns(timeContext(app));
+  const visibleColumns = isNarrowScreen(app) ? columns.filter(({ id }) => id === "node" || id === "check") : columns;
+  const autoExpandedRows = rows.filter((row) => row.iconState === "failing").slice(0, MAX_AUTO_EXPANDED);
+  const tableRows = sortRows(rows, columns, sort).flatMap((row) =>
+    instanceTableRows(app, row, {
+      columns: visibleColumns,
+      isAutoExpanded: autoExpandedRows.includes(row),
+      instanceCount: rows.length,
+    }),
   );
   return [
-    path,
-    title([headlineOf(name, all, states)], "name"),
-    table(app, {
+    breadcrumbs,
+    renderHeadline([serviceHeadline(name, checkedInstances, nodeStates)], "name"),
+    renderTable(app, {
       id: "instances",
       label: `Instances of ${name}`,
-      head: heads(app, shown, sort, "health"),
-      widths: isNarrow(app) ? undefined : widths(rows, own),
-      lines,
+      headers: sortableHeaders(app, visibleColumns, sort, "health"),
+      widths: isNarrowScreen(app) ? undefined : columnWidths(rows, columns),
+      rows: tableRows,
     }),
-    past(app, rows),
-    elsewhere(app, rows),
+    renderServiceTimeline(app, rows),
+    renderOtherAgentLinks(app, rows),
   ];
 }
 
 /**
+ * Returns the table row of an instance, followed by its detail row if it is expanded.
  * @param {App} app
- * @param {Row} row
- * @param {{columns: import("../tables/columns.js").Column<Row>[], isWrong: boolean, all: number}} how
- * @returns {Line[]}
+ * @param {InstanceRow} row
+ * @param {{columns: import("../tables/columns.js").Column<InstanceRow>[], isAutoExpanded: boolean, instanceCount: number}} options
+ * @returns {TableRow[]}
  */
-function instance(app, row, { columns, isWrong, all }) {
-  const memo = (app.memo.instances ??= {});
+function instanceTableRows(app, row, { columns, isAutoExpanded, instanceCount }) {
+  const uiState = (app.uiState.instances ??= {});
   const key = `${row.service} ${row.node} ${row.id}`;
-  const isOpen = memo[key] ?? isWrong;
-  const toggle = () => ((memo[key] = !isOpen), app.redraw());
-  /** @type {Record<string, () => Part>} */
-  const cells = {
+  const isOpen = uiState[key] ?? isAutoExpanded;
+  const toggle = () => {
+    uiState[key] = !isOpen;
+    app.redraw();
+  };
+  /** @type {Record<string, () => Content>} */
+  const cellRenderers = {
     node: () => [
-      isNarrow(app) ? [sign(row.mark), h("span", { class: "spoken" }, row.word)] : null,
-      h("button", { type: "button", class: "opens", "aria-expanded": String(isOpen), onclick: toggle }, row.name),
+      isNarrowScreen(app) ? [statusIcon(row.iconState), h("span", { class: "sr-only" }, row.label)] : null,
+      h("button", { type: "button", class: "expand-toggle", "aria-expanded": String(isOpen), onclick: toggle }, row.name),
       row.isSelf ? h("small", null, " this agent") : null,
     ],
-    // Below an open row, the whole check follows.
-    ...(isOpen && isNarrow(app) && row.since ? { check: () => `since ${clock(Date.parse(row.since ?? ""), app.now)}` } : {}),
-    health: () => [sign(row.mark), h("span", { class: row.level ? "strong" : null }, row.word)],
+    // An expanded row shows the full check below it, so this cell shows the time instead.
+    ...(isOpen && isNarrowScreen(app) && row.since
+      ? { check: () => `since ${formatTime(Date.parse(row.since ?? ""), app.now)}` }
+      : {}),
+    health: () => [statusIcon(row.iconState), h("span", { class: row.severity ? "strong" : null }, row.label)],
   };
-  const line = {
+  const mainRow = {
     key,
-    kind: isOpen ? "high open" : "high",
+    className: isOpen ? "tall open" : "tall",
     cells: () =>
-      columns.map(({ id, text, isWhole }) => h("td", { key: id, class: isWhole ? "whole" : null }, cells[id]?.() ?? text(row))),
+      columns.map(({ id, text, isNoWrap }) =>
+        h("td", { key: id, class: isNoWrap ? "nowrap" : null }, cellRenderers[id]?.() ?? text(row)),
+      ),
   };
-  const more = {
+  const detailRow = {
     key: `${key} more`,
-    kind: "more",
+    className: "more",
     cells: () =>
-      h("td", { colspan: columns.length }, h("div", { class: "details" }, checked(row, app.now), actions(app, row, all))),
+      h(
+        "td",
+        { colspan: columns.length },
+        h("div", { class: "details" }, renderLastCheck(row, app.now), renderInstanceActions(app, row, instanceCount)),
+      ),
   };
-  return isOpen ? [line, more] : [line];
+  return isOpen ? [mainRow, detailRow] : [mainRow];
 }
 
 /**
- * The last check, whole.
- * @param {Row} row
+ * Renders the full output of an instance's latest check, or the reason why it is unknown.
+ * @param {InstanceRow} row
  * @param {number} now
  */
-function checked(row, now) {
+function renderLastCheck(row, now) {
   const { check } = row;
-  if (check?.state !== "answered")
-    return h(
-      "p",
-      null,
-      check || row.checked === false
-        ? `Its last check is not known: ${result(row, now)}.`
-        : row.reason
-          ? `Not live: ${row.reason}.`
-          : "Nothing is known of its checks.",
-    );
+  if (check?.state !== "answered") {
+    if (check || row.checked === false) return h("p", null, `Its last check is not known: ${summariseCheck(row, now)}.`);
+    return h("p", null, row.reason ? `Not live: ${row.reason}.` : "Nothing is known of its checks.");
+  }
   return h(
     "div",
     null,
-    h("pre", { tabindex: 0, role: "group", "aria-label": "Last check" }, printed(check, row.reason)),
-    h("p", { class: "soft" }, rhythm(check)),
+    h("pre", { tabindex: 0, role: "group", "aria-label": "Last check" }, formatCheckOutput(check, row.reason)),
+    h("p", { class: "muted" }, describeCheckSchedule(check)),
   );
 }
 
 /**
- * What this agent can do with an instance of its own.
+ * Renders the maintenance and deregister buttons for a local instance, or a link to the node that owns a remote one.
  * @param {App} app
- * @param {Row} row
- * @param {number} all how many instances there are
+ * @param {InstanceRow} row
+ * @param {number} instanceCount
  */
-function actions(app, row, all) {
+function renderInstanceActions(app, row, instanceCount) {
   const { service, id, node, health } = row;
-  if (!row.isSelf) return h("p", null, "It can be changed at its own node, ", h("a", { href: toNode(node) }, brief(node)), ".");
+  if (!row.isSelf)
+    return h("p", null, "It can be changed at its own node, ", h("a", { href: nodeUrl(node) }, shortName(node)), ".");
   const path = `v1/services/${encodeURIComponent(service)}/${encodeURIComponent(id)}`;
-  const then = (/** @type {Promise<unknown>} */ done) => done.finally(() => (app.hurry("services"), app.hurry("checks")));
-  const isResting = health === "maintenance";
-  return destroys(app, `deregister ${path}`, {
-    opens: "Deregister…",
-    before: isResting
+  const refreshAfter = (/** @type {Promise<unknown>} */ request) =>
+    request.finally(() => {
+      app.refreshFeed("services");
+      app.refreshFeed("checks");
+    });
+  const isInMaintenance = health === "maintenance";
+  return renderDestructiveButton(app, `deregister ${path}`, {
+    openLabel: "Deregister…",
+    hint: isInMaintenance
       ? "It is in maintenance: callers that ask Tidings avoid it."
       : "In maintenance, callers that ask Tidings avoid it.",
     title: `Deregister ${service} on ${row.name}?`,
-    goes: [
-      all === 1
+    consequences: [
+      instanceCount === 1
         ? `All nodes forget the only instance of ${service} at once.`
-        : `All nodes forget 1 of ${figure(all)} instances at once.`,
+        : `All nodes forget 1 of ${formatNumber(instanceCount)} instances at once.`,
       "It comes back if its program registers again.",
-      isResting ? "In maintenance, nobody is sent to it." : "To take it out for a while, use maintenance.",
+      isInMaintenance ? "In maintenance, nobody is sent to it." : "To take it out for a while, use maintenance.",
     ],
-    does: "Deregister",
-    act: () => then(app.change("DELETE", path)),
-    mild: {
-      label: isResting ? "End maintenance" : "Use maintenance",
-      act: () => then(app.change("PUT", `${path}/maintenance`, isResting ? "off" : "on")),
+    confirmLabel: "Deregister",
+    run: () => refreshAfter(app.mutate("DELETE", path)),
+    alternative: {
+      label: isInMaintenance ? "End maintenance" : "Use maintenance",
+      run: () => refreshAfter(app.mutate("PUT", `${path}/maintenance`, isInMaintenance ? "off" : "on")),
     },
   });
 }
 
-/** The last hour of each instance. @param {App} app @param {Row[]} rows */
-function past(app, rows) {
-  const hour = lastHour(app);
-  const known = new Map(nodes(app).map((node) => [node.name, node]));
-  const lines = rows.slice(0, LINES).map((row) => {
-    const line = lineOf(hour, [ofInstance(hour, row, known.get(row.node))], judgeOne);
-    return { name: row.name, state: row.mark, level: row.level, count: row.word, to: toNode(row.node), line };
+/**
+ * Renders the timeline chart with one track per instance.
+ * @param {App} app
+ * @param {InstanceRow[]} rows
+ */
+function renderServiceTimeline(app, rows) {
+  const timeWindow = currentTimeWindow(app);
+  const nodeByName = new Map(listNodes(app).map((node) => [node.name, node]));
+  const chartRows = rows.slice(0, MAX_INSTANCE_TRACKS).map((row) => {
+    const track = buildTrack(timeWindow, [instanceHistory(timeWindow, row, nodeByName.get(row.node))], summariseSingleInstance);
+    return {
+      name: row.name,
+      state: row.iconState,
+      severity: row.severity,
+      statusText: row.label,
+      href: nodeUrl(row.node),
+      track,
+    };
   });
-  const times = rows.flatMap((row) => (row.level && row.since ? [Date.parse(row.since)] : []));
-  return hourOf(app, hour, [{ name: app.route.name, rows: lines }], { began: times.length ? Math.min(...times) : null });
+  const problemTimes = rows.flatMap((row) => (row.severity && row.since ? [Date.parse(row.since)] : []));
+  return renderTimelineChart(app, timeWindow, [{ name: app.route.name, rows: chartRows }], {
+    problemSince: problemTimes.length ? Math.min(...problemTimes) : null,
+  });
 }
 
 /**
- * Where the instances of other nodes can be changed.
+ * Renders links to the agents on which the remote instances can be changed.
  * @param {App} app
- * @param {Row[]} rows
+ * @param {InstanceRow[]} rows
  */
-function elsewhere(app, rows) {
-  const others = [...new Set(rows.filter((row) => !row.isSelf && row.mark !== "unreachable").map((row) => row.node))].sort();
-  if (!others.length) return null;
-  const link = (/** @type {string} */ name) => {
+function renderOtherAgentLinks(app, rows) {
+  const otherNodes = [
+    ...new Set(rows.filter((row) => !row.isSelf && row.iconState !== "unreachable").map((row) => row.node)),
+  ].sort();
+  if (!otherNodes.length) return null;
+  const agentLink = (/** @type {string} */ name) => {
     const api = app.members.get(name)?.api;
     return h(
       "a",
-      { key: name, href: api ? `${location.protocol}//${api}/${address("services", app.route.name)}` : toNode(name) },
-      brief(name),
+      { key: name, href: api ? `${location.protocol}//${api}/${routeUrl("services", app.route.name)}` : nodeUrl(name) },
+      shortName(name),
     );
   };
-  const named = others.slice(0, PAGES).flatMap((name, i) => [i ? ", " : "", link(name)]);
-  const rest = others.length - PAGES;
+  const links = otherNodes.slice(0, MAX_PAGE_LINKS).flatMap((name, i) => [i ? ", " : "", agentLink(name)]);
+  const omittedCount = otherNodes.length - MAX_PAGE_LINKS;
   return h(
     "footer",
-    { class: "soft" },
+    { class: "muted" },
     "Each agent changes its own instances. For another one, open the page of its node: ",
-    named,
-    rest > 0 ? ` and ${figure(rest)} more` : "",
+    links,
+    omittedCount > 0 ? ` and ${formatNumber(omittedCount)} more` : "",
   );
 }

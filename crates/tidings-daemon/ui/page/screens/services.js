@@ -1,93 +1,116 @@
-/** All services in a table, the worst first. */
+/** Implements the Services screen, a table of all services with the least healthy first. */
 
-import { nodes } from "../cluster.js";
+import { listNodes } from "../cluster.js";
+import { renderHeadline, serviceUrl, severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
-import { plate, sign, title, toService } from "../components.js";
-import { judgeInstances, lastHour, lineOf, ofInstance } from "../timeline.js";
-import { hours } from "../tables/timeline-column.js";
-import { found, widths } from "../tables/columns.js";
-import { KINDS, columns, headline, liveOf, rowsOf, shortened } from "../tables/service-columns.js";
-import { anew, heads, isNarrow, settled, table } from "../tables/table.js";
-import { filters, grouping, search } from "../tables/toolbar.js";
-import { timesOf } from "../tables/timestamps.js";
-import { list } from "../format.js";
+import { formatList } from "../format.js";
+import { columnWidths, searchRows } from "../tables/columns.js";
+import {
+  SERVICE_FILTERS,
+  abbreviateCommonPrefix,
+  formatLiveCount,
+  serviceColumns,
+  serviceRows,
+  servicesHeadline,
+} from "../tables/service-columns.js";
+import { isNarrowScreen, renderTable, resortButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
+import { timelineColumn } from "../tables/timeline-column.js";
+import { timeContext } from "../tables/timestamps.js";
+import { filterButtons, groupingToggle, searchField } from "../tables/toolbar.js";
+import { buildTrack, currentTimeWindow, instanceHistory, summariseInstances } from "../timeline.js";
+
+/** @import { Content } from "../dom.js" */
+/** @import { App } from "../main.js" */
+/** @import { ServiceRow } from "../tables/service-columns.js" */
+
+export const requiredFeeds = () => [];
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../dom.js").Part} Part
- * @typedef {import("../tables/service-columns.js").Row} Row
+ * Renders the Services screen.
+ * @param {App} app
  */
-
-export const needs = () => [];
-
-/** @param {App} app */
-export function show(app) {
-  if (!app.services) return title(["Asking for services."]);
-  if (!app.services.length) return none();
-  const { find = "", health = "", sort = "health" } = app.route.params;
-  const known = new Map(nodes(app).map((node) => [node.name, node]));
-  const hour = lastHour(app);
-  const all = rowsOf(app.services, new Map([...known].map(([name, node]) => [name, node.state])));
-  const own = [
-    ...columns(timesOf(app)),
-    hours(hour, (/** @type {Row} */ row) =>
-      lineOf(
-        hour,
-        row.instances.map((one) => ofInstance(hour, one, known.get(one.node))),
-        judgeInstances,
+export function render(app) {
+  if (!app.services) return renderHeadline(["Asking for services."]);
+  if (!app.services.length) return renderEmptyState();
+  const { find: query = "", health = "", sort = "health" } = app.route.params;
+  const nodeByName = new Map(listNodes(app).map((node) => [node.name, node]));
+  const timeWindow = currentTimeWindow(app);
+  const allRows = serviceRows(app.services, new Map([...nodeByName].map(([name, node]) => [name, node.state])));
+  const columns = [
+    ...serviceColumns(timeContext(app)),
+    timelineColumn(timeWindow, (/** @type {ServiceRow} */ row) =>
+      buildTrack(
+        timeWindow,
+        row.instances.map((instance) => instanceHistory(timeWindow, instance, nodeByName.get(instance.node))),
+        summariseInstances,
       ),
     ),
   ];
-  const isChosen = KINDS.find(([kind]) => kind === health)?.[2] ?? (() => true);
-  const { rows, moved } = settled(app, "services", found(all.filter(isChosen), own, find), own, sort, (row) => row.name);
-  const kinds = KINDS.map(([kind, label, is]) => /** @type {const} */ ([kind, all.filter(is).length, label]));
-  const shown = isNarrow(app) ? own.slice(0, 2) : own;
-  const lines = rows.map((row) => ({
+  const matchesFilter = SERVICE_FILTERS.find(([filter]) => filter === health)?.[2] ?? (() => true);
+  const { rows, movedCount } = sortRowsStably(
+    app,
+    "services",
+    searchRows(allRows.filter(matchesFilter), columns, query),
+    columns,
+    sort,
+    (row) => row.name,
+  );
+  const filterCounts = SERVICE_FILTERS.map(
+    ([filter, label, predicate]) => /** @type {const} */ ([filter, allRows.filter(predicate).length, label]),
+  );
+  const visibleColumns = isNarrowScreen(app) ? columns.slice(0, 2) : columns;
+  const tableRows = rows.map((row) => ({
     key: row.name,
-    kind: "high",
-    cells: () => shown.map(({ id, text, show = text }) => h("td", { key: id }, CELLS[id]?.(row) ?? show(row))),
+    className: "tall",
+    cells: () =>
+      visibleColumns.map(({ id, text, render: renderCell = text }) =>
+        h("td", { key: id }, CELL_RENDERERS[id]?.(row) ?? renderCell(row)),
+      ),
   }));
   return [
-    title(headline(all)),
+    renderHeadline(servicesHeadline(allRows)),
     h(
       "div",
-      { class: "tools" },
-      search(app, "Service, node, tag"),
-      filters(app, "health", all.length, kinds),
-      anew(app, "services", moved),
-      grouping(app, "sort", "health", "service"),
+      { class: "toolbar" },
+      searchField(app, "Service, node, tag"),
+      filterButtons(app, "health", allRows.length, filterCounts),
+      resortButton(app, "services", movedCount),
+      groupingToggle(app, "sort", "health", "service"),
     ),
     rows.length
-      ? table(app, {
+      ? renderTable(app, {
           id: "services",
           label: "Services",
-          head: heads(app, shown, sort, "health"),
-          widths: isNarrow(app) ? undefined : widths(all, own),
-          lines,
+          headers: sortableHeaders(app, visibleColumns, sort, "health"),
+          widths: isNarrowScreen(app) ? undefined : columnWidths(allRows, columns),
+          rows: tableRows,
         })
-      : h("p", { class: "soft" }, "No service has that."),
+      : h("p", { class: "muted" }, "No service has that."),
   ];
 }
 
-/** The sign of a service. @param {Row} row */
-function mark({ level, isChecked, live, instances }) {
-  if (level) return level;
+/**
+ * Returns the state that selects a service's icon.
+ * @param {ServiceRow} row
+ */
+function serviceIconState({ severity, isChecked, liveCount, instances }) {
+  if (severity) return severity;
   if (!isChecked) return "unchecked";
-  return live || !instances.length ? "passing" : "maintenance";
+  return liveCount || !instances.length ? "passing" : "maintenance";
 }
 
-/** @type {Record<string, (row: Row) => Part>} */
-const CELLS = {
-  service: (row) => [sign(mark(row)), h("a", { class: "name", href: toService(row.name) }, row.name)],
-  health: (row) => plate(row.level, liveOf(row)),
-  zones: (row) => h("span", { class: "soft" }, shortened(row.zones)),
-  tags: (row) => h("span", { class: "soft" }, list(row.tags)),
+/** @type {Record<string, (row: ServiceRow) => Content>} */
+const CELL_RENDERERS = {
+  service: (row) => [statusIcon(serviceIconState(row)), h("a", { class: "name", href: serviceUrl(row.name) }, row.name)],
+  health: (row) => severityBadge(row.severity, formatLiveCount(row)),
+  zones: (row) => h("span", { class: "muted" }, abbreviateCommonPrefix(row.zones)),
+  tags: (row) => h("span", { class: "muted" }, formatList(row.tags)),
 };
 
-/** What a service is, while there is none. */
-function none() {
+/** Renders an explanation of services for a cluster that has none yet. */
+function renderEmptyState() {
   return [
-    title(["No service yet."]),
+    renderHeadline(["No service yet."]),
     h("p", null, "A service is a program that others look for. Register one at its node, and all nodes know where it runs:"),
     h("pre", { class: "command", tabindex: 0 }, "tidings service register web --address :8080"),
   ];

@@ -1,14 +1,21 @@
-/** One write, and when each node had it. */
+/** Implements the Trace screen, which writes a key and shows when each node received it. */
 
+import { labelledInput, renderError, renderHeadline, runRequest } from "../components.js";
 import { h } from "../dom.js";
-import { field, perform, title, trouble } from "../components.js";
-import { curve, end, reached, shape, time, waiting } from "../trace-plots.js";
-import { brief, clip, count, figure, list, size } from "../format.js";
+import { formatBytes, formatList, formatNumber, pluralise, shortName, truncate } from "../format.js";
+import {
+  formatLatency,
+  reachedNodes,
+  renderCoverageCurve,
+  renderEmptyPlot,
+  renderRadialPlot,
+  timeAxisEnd,
+} from "../trace-plots.js";
+
+/** @import { App } from "../main.js" */
 
 /**
- * @typedef {import("../main.js").App} App
- *
- * @typedef Traced What is known of the write at a node.
+ * @typedef TracedNode The arrival of the traced write at one node.
  * @property {string} name
  * @property {string} state
  * @property {string} [by]
@@ -21,33 +28,36 @@ import { brief, clip, count, figure, list, size } from "../format.js";
  * @property {string} key
  * @property {number} copies
  * @property {number} bytes
- * @property {Traced[]} nodes
+ * @property {TracedNode[]} nodes
  * @property {{nodes: number, after_ms: number, least_ms: number, most_ms: number}[]} expected
  *
- * @typedef Memo
+ * @typedef TraceScreenState The UI state of the Trace screen.
  * @property {string} key
  * @property {string} value
  * @property {Trace | null} trace
- * @property {number} shownAt when the trace was begun to be shown
+ * @property {number} animationStart when the animation of the trace began
  * @property {boolean} [isBusy]
  * @property {unknown} [error]
  */
 
-/** A trace is shown so many times slower than it was. */
-const SLOWLY = 25;
+/** The animation replays a trace this many times slower than real time. */
+const SLOW_MOTION_FACTOR = 25;
 
-export const needs = () => [];
+export const requiredFeeds = () => [];
 
-/** @param {App} app */
-export function show(app) {
-  /** @type {Memo} */
-  const memo = (app.memo.trace ??= { key: "", value: "", trace: null, shownAt: 0 });
-  const { trace } = memo;
-  const { headline, facts } = trace
-    ? summary(trace)
+/**
+ * Renders the Trace screen.
+ * @param {App} app
+ */
+export function render(app) {
+  /** @type {TraceScreenState} */
+  const uiState = (app.uiState.trace ??= { key: "", value: "", trace: null, animationStart: 0 });
+  const { trace } = uiState;
+  const { headline, paragraphs } = trace
+    ? summariseTrace(trace)
     : {
         headline: "Write a key, and see when each node has it.",
-        facts: [
+        paragraphs: [
           "A node sends a write on at once, as a rumor. A node that no rumor reaches gets it in a round, when two nodes compare what they have.",
         ],
       };
@@ -58,144 +68,163 @@ export function show(app) {
       h(
         "div",
         null,
-        title([headline], "large"),
-        facts.filter(Boolean).map((fact) => h("p", null, fact)),
+        renderHeadline([headline], "large"),
+        paragraphs.filter(Boolean).map((paragraph) => h("p", null, paragraph)),
       ),
-      form(app, memo),
+      renderTraceForm(app, uiState),
     ),
-    trace ? (trace.nodes.length > 1 ? plots(app, memo, trace) : null) : waiting(app, room(app)),
+    trace ? (trace.nodes.length > 1 ? renderPlots(app, uiState, trace) : null) : renderEmptyPlot(app, plotSize(app)),
   ];
 }
 
-/** The room for each of the two drawings. @param {App} app */
-function room(app) {
+/**
+ * Returns the size available to each of the two plots.
+ * @param {App} app
+ */
+function plotSize(app) {
   if (app.width < 1000) return { width: Math.min(app.width - 40, 500), height: Math.min(app.width - 40, 500) };
   return { width: (app.width - 96 - 40) / 2, height: Math.max(380, Math.min(560, app.height - 400)) };
 }
 
-/** @param {Trace} trace */
-function summary(trace) {
-  const had = reached(trace);
-  const last = had[had.length - 1];
-  const late = had.filter((node) => node.after > end(trace));
-  const intime = had.slice(0, had.length - late.length);
-  const missing = (/** @type {string} */ state) =>
-    trace.nodes.filter((node) => node.state === state).map((node) => brief(node.name));
-  const [silent, older] = [missing("silent"), missing("older")];
-  const all = trace.expected[trace.expected.length - 1];
-  const wrote = [`${brief(trace.owner)} wrote `, h("strong", null, clip(trace.key, 60)), "."];
+/**
+ * Returns the headline and the paragraphs that summarise a trace.
+ * @param {Trace} trace
+ */
+function summariseTrace(trace) {
+  const reached = reachedNodes(trace);
+  const lastNode = reached[reached.length - 1];
+  const lateNodes = reached.filter((node) => node.afterMs > timeAxisEnd(trace));
+  const timelyNodes = reached.slice(0, reached.length - lateNodes.length);
+  const namesInState = (/** @type {string} */ state) =>
+    trace.nodes.filter((node) => node.state === state).map((node) => shortName(node.name));
+  const silentNames = namesInState("silent");
+  const olderReleaseNames = namesInState("older");
+  const expectedForAll = trace.expected[trace.expected.length - 1];
+  const writeSentence = [`${shortName(trace.owner)} wrote `, h("strong", null, truncate(trace.key, 60)), "."];
   if (trace.nodes.length < 2)
-    return { headline: "No other node is there.", facts: [wrote, "With a second node, you see when it has the write."] };
-  const who =
-    intime.length < trace.nodes.length
-      ? count(intime.length, "node")
-      : intime.length === 2
-        ? "Both nodes"
-        : `All ${figure(intime.length)} nodes`;
-  const others = [
-    ...late
-      .map((node) => `${brief(node.name)} had it after ${time(node.after)}${node.by === "round" ? ", in a round" : ""}.`)
+    return {
+      headline: "No other node is there.",
+      paragraphs: [writeSentence, "With a second node, you see when it has the write."],
+    };
+  let subject = timelyNodes.length === 2 ? "Both nodes" : `All ${formatNumber(timelyNodes.length)} nodes`;
+  if (timelyNodes.length < trace.nodes.length) subject = pluralise(timelyNodes.length, "node");
+  const exceptions = [
+    ...lateNodes
+      .map(
+        (node) =>
+          `${shortName(node.name)} had it after ${formatLatency(node.afterMs)}${node.by === "round" ? ", in a round" : ""}.`,
+      )
       .slice(0, 4),
-    silent.length ? `${list(silent)} did not answer.` : "",
-    older.length ? `${count(older.length, "node runs", "nodes run")} a release that can't be asked.` : "",
+    silentNames.length ? `${formatList(silentNames)} did not answer.` : "",
+    olderReleaseNames.length
+      ? `${pluralise(olderReleaseNames.length, "node runs", "nodes run")} a release that can't be asked.`
+      : "",
   ];
   return {
-    headline: `${who} had it after ${time((intime[intime.length - 1] ?? last).after)}.`,
-    facts: [
-      [...wrote, ` ${[...others, ways(had, late)].filter(Boolean).join(" ")}`],
-      all ? `Expected are ${time(all.after_ms)} for all, and nearly always ${time(all.least_ms)} to ${time(all.most_ms)}.` : null,
+    headline: `${subject} had it after ${formatLatency((timelyNodes[timelyNodes.length - 1] ?? lastNode).afterMs)}.`,
+    paragraphs: [
+      [...writeSentence, ` ${[...exceptions, describeRoutes(reached, lateNodes)].filter(Boolean).join(" ")}`],
+      expectedForAll
+        ? `Expected are ${formatLatency(expectedForAll.after_ms)} for all, and nearly always ${formatLatency(expectedForAll.least_ms)} to ${formatLatency(expectedForAll.most_ms)}.`
+        : null,
     ],
   };
 }
 
 /**
- * By which ways the write came.
- * @param {ReturnType<typeof reached>} had
- * @param {Traced[]} late those that are named for themselves
+ * Describes which nodes received the write by rumor, in a round, or by stream.
+ * @param {ReturnType<typeof reachedNodes>} reached
+ * @param {TracedNode[]} lateNodes the nodes that are already described individually
  */
-function ways(had, late) {
-  const said = /** @type {const} */ ([
+function describeRoutes(reached, lateNodes) {
+  const phrases = /** @type {const} */ ([
     ["round", "in a round"],
     ["stream", "by stream"],
-  ]).flatMap(([way, how]) => {
-    const names = had.filter((node) => node.by === way && !late.includes(node)).map((node) => brief(node.name));
-    return names.length ? [`${list(names)} got it ${how}`] : [];
+  ]).flatMap(([route, routeText]) => {
+    const names = reached.filter((node) => node.by === route && !lateNodes.includes(node)).map((node) => shortName(node.name));
+    return names.length ? [`${formatList(names)} got it ${routeText}`] : [];
   });
-  const rest = had.length - 1 - had.filter((node) => node.by === "round" || node.by === "stream").length;
-  if (!rest) return said.length ? `${said.join(", ")}.` : "";
-  return said.length ? `${said.join(", ")}, the others as a rumor.` : `${late.length ? "The others" : "All"} got it as a rumor.`;
+  const rumorCount = reached.length - 1 - reached.filter((node) => node.by === "round" || node.by === "stream").length;
+  if (!rumorCount) return phrases.length ? `${phrases.join(", ")}.` : "";
+  return phrases.length
+    ? `${phrases.join(", ")}, the others as a rumor.`
+    : `${lateNodes.length ? "The others" : "All"} got it as a rumor.`;
 }
 
 /**
+ * Renders the form that writes a key and traces the write.
  * @param {App} app
- * @param {Memo} memo
+ * @param {TraceScreenState} uiState
  */
-function form(app, memo) {
-  const text = (/** @type {"key" | "value"} */ name) => ({
-    value: memo[name],
-    oninput: (/** @type {Event} */ event) => void (memo[name] = /** @type {HTMLInputElement} */ (event.target).value),
+function renderTraceForm(app, uiState) {
+  const bindInput = (/** @type {"key" | "value"} */ name) => ({
+    value: uiState[name],
+    oninput: (/** @type {Event} */ event) => {
+      uiState[name] = /** @type {HTMLInputElement} */ (event.target).value;
+    },
   });
-  const write = (/** @type {Event} */ event) => {
+  const onSubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    perform(app, memo, async () => {
-      const path = `v1/trace/${encodeURIComponent(memo.key || "trace")}`;
-      memo.trace = await (memo.value ? app.change("POST", path, memo.value) : app.change("POST", `${path}?again=true`));
-      memo.shownAt = performance.now();
+    runRequest(app, uiState, async () => {
+      const path = `v1/trace/${encodeURIComponent(uiState.key || "trace")}`;
+      uiState.trace = await (uiState.value ? app.mutate("POST", path, uiState.value) : app.mutate("POST", `${path}?again=true`));
+      uiState.animationStart = performance.now();
     });
   };
   return h(
     "form",
-    { onsubmit: write },
-    field(`Key of ${brief(app.self)}`, { ...text("key"), placeholder: "trace" }),
-    field("Value", { ...text("value"), placeholder: "unchanged; a new key has the time" }),
+    { onsubmit: onSubmit },
+    labelledInput(`Key of ${shortName(app.self)}`, { ...bindInput("key"), placeholder: "trace" }),
+    labelledInput("Value", { ...bindInput("value"), placeholder: "unchanged; a new key has the time" }),
     h(
       "p",
       { class: "actions" },
       h(
         "button",
-        { class: "main", disabled: !app.link.isOpen || memo.isBusy },
-        memo.isBusy ? "Asking all nodes" : memo.trace ? "Again" : "Write",
+        { class: "main", disabled: !app.connection.isOpen || uiState.isBusy },
+        uiState.isBusy ? "Asking all nodes" : uiState.trace ? "Again" : "Write",
       ),
     ),
-    trouble(memo.error),
+    renderError(uiState.error),
   );
 }
 
 /**
- * Both drawings. They show what was known at a moment that goes by slowly, and then stay.
+ * Renders both plots. They replay the trace in slow motion, and then stay on the final state.
  * @param {App} app
- * @param {Memo} memo
+ * @param {TraceScreenState} uiState
  * @param {Trace} trace
  */
-function plots(app, memo, trace) {
-  const most = end(trace);
-  const shown = app.isCalm ? Infinity : (performance.now() - memo.shownAt) / SLOWLY;
-  if (shown < most) app.later(30);
-  const [now, at] = [Math.min(most, shown), room(app)];
-  // The shape fills its room, also where more time is expected.
-  const last = 1.1 * Math.max(0, ...reached(trace).flatMap(({ after }) => (after <= most ? [after] : [])));
-  const error = Math.max(0, ...reached(trace).map((node) => node.error_ms ?? 0));
+function renderPlots(app, uiState, trace) {
+  const maxMs = timeAxisEnd(trace);
+  const animationMs = app.prefersReducedMotion ? Infinity : (performance.now() - uiState.animationStart) / SLOW_MOTION_FACTOR;
+  if (animationMs < maxMs) app.redrawAfter(30);
+  const elapsedMs = Math.min(maxMs, animationMs);
+  const size = plotSize(app);
+  // The radial plot is scaled to the measured times, so that it fills its space even if more time was expected.
+  const radialMaxMs = 1.1 * Math.max(0, ...reachedNodes(trace).flatMap(({ afterMs }) => (afterMs <= maxMs ? [afterMs] : [])));
+  const maxErrorMs = Math.max(0, ...reachedNodes(trace).map((node) => node.error_ms ?? 0));
   return h(
     "div",
     { class: "plots" },
     h(
       "div",
       null,
-      shape(app, trace, { ...at, most: Math.max(1, Math.min(most, last)), now }),
+      renderRadialPlot(app, trace, { ...size, maxMs: Math.max(1, Math.min(maxMs, radialMaxMs)), elapsedMs }),
       h(
         "p",
-        { class: "soft" },
+        { class: "muted" },
         "The further out, the later a node had it. A dot came as a rumor, a square in a round, a triangle by stream.",
       ),
     ),
     h(
       "div",
       null,
-      curve(trace, { ...at, most, now }),
+      renderCoverageCurve(trace, { ...size, maxMs, elapsedMs }),
       h(
         "p",
-        { class: "soft" },
-        `${count(trace.copies, "copy", "copies")} of ${size(trace.bytes)} in all. The band has 99 of 100 runs. Times are ${brief(trace.owner)}'s own, ± ${time(error)}.`,
+        { class: "muted" },
+        `${pluralise(trace.copies, "copy", "copies")} of ${formatBytes(trace.bytes)} in all. The band has 99 of 100 runs. Times are ${shortName(trace.owner)}'s own, ± ${formatLatency(maxErrorMs)}.`,
       ),
     ),
   );

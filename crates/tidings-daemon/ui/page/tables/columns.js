@@ -1,126 +1,143 @@
-/** What a table shows of its rows, and in which order. */
+/** Defines table columns, and sorts, searches and sizes a table by them. */
 
 /**
  * @template T
- * @typedef Column
- * @property {string} id its name in the address
+ * @typedef Column The definition of one table column.
+ * @property {string} id identifies the column in the URL
  * @property {string} title
- * @property {(row: T) => string} text what it says, in letters
- * @property {(row: T) => string} [find] where search looks, if that is more than the text
- * @property {(row: T) => string | number | null | undefined} [value] what it is sorted by, if that is not the text
- * @property {(row: T) => import("../dom.js").Part} [show] what is drawn, if that is not the text
+ * @property {(row: T) => string} text returns the cell's plain text
+ * @property {(row: T) => string} [searchText] returns the text to search; defaults to `text`
+ * @property {(row: T) => string | number | null | undefined} [sortValue] returns the value to sort by; defaults to `text`
+ * @property {(row: T) => import("../dom.js").Content} [render] returns the cell's content; defaults to `text`
  * @property {boolean} [isNumber]
- * @property {boolean} [isWhole] whether it stays on one line
- * @property {number} [width] in letters, if not that of its longest text
+ * @property {boolean} [isNoWrap] whether the cell must stay on one line
+ * @property {number} [widthChars] defaults to the length of the longest text
  */
 
-/** Texts in the order that people expect: 2 comes before 10. */
-export const byText = new Intl.Collator("en", { numeric: true }).compare;
+/** Compares texts in natural order, so that 2 sorts before 10. */
+export const compareNaturally = new Intl.Collator("en", { numeric: true }).compare;
 
-/** How wide columns may be, and the space after each, in letters. */
-const [LEAST, MOST, SPACE] = [5, 28, 3];
+/** A column is at least this wide. */
+const MIN_COLUMN_CHARS = 5;
+/** A column is at most this wide. */
+const MAX_COLUMN_CHARS = 28;
+/** Each column is followed by this much space. */
+const COLUMN_GAP_CHARS = 3;
 
 /**
- * Sorts rows by a column. What has no value comes last, whichever way round.
+ * Sorts rows by a column. Rows without a value come last in both directions.
  * @template T
  * @param {T[]} rows
  * @param {Column<T>[]} columns
- * @param {string} by the id of a column, with "-" before it for the other way round
+ * @param {string} sortKey a column id, prefixed with "-" for descending order
  */
-export function sorted(rows, columns, by) {
-  const [isBack, id] = [by.startsWith("-"), by.replace(/^-/, "")];
-  const column = columns.find((one) => one.id === id);
+export function sortRows(rows, columns, sortKey) {
+  const isDescending = sortKey.startsWith("-");
+  const id = sortKey.replace(/^-/, "");
+  const column = columns.find((column) => column.id === id);
   if (!column) return rows;
-  const value = column.value ?? column.text;
-  const all = rows.map((row) => ({ row, value: value(row) ?? null }));
-  const isNothing = (/** @type {unknown} */ one) => one === null || one === "";
-  all.sort((a, b) => {
-    if (isNothing(a.value) || isNothing(b.value)) return Number(isNothing(a.value)) - Number(isNothing(b.value));
+  const getValue = column.sortValue ?? column.text;
+  const keyedRows = rows.map((row) => ({ row, value: getValue(row) ?? null }));
+  const isEmpty = (/** @type {unknown} */ value) => value === null || value === "";
+  keyedRows.sort((a, b) => {
+    if (isEmpty(a.value) || isEmpty(b.value)) return Number(isEmpty(a.value)) - Number(isEmpty(b.value));
     const order =
-      typeof a.value === "number" && typeof b.value === "number" ? a.value - b.value : byText(String(a.value), String(b.value));
-    return isBack ? -order : order;
+      typeof a.value === "number" && typeof b.value === "number"
+        ? a.value - b.value
+        : compareNaturally(String(a.value), String(b.value));
+    return isDescending ? -order : order;
   });
-  return all.map(({ row }) => row);
+  return keyedRows.map(({ row }) => row);
 }
 
 /**
- * What a click on the head of a column sorts by.
- * @param {string} now
+ * Returns the sort key after a click on the header of the column `id`. A second click reverses the order.
+ * @param {string} currentSortKey
  * @param {string} id
  */
-export const turned = (now, id) => (now === id ? `-${id}` : id);
+export const nextSortKey = (currentSortKey, id) => (currentSortKey === id ? `-${id}` : id);
 
 /**
- * The rows in which the words stand together, as "zone a" does, or else those in which each of them stands somewhere.
+ * Returns the rows that contain the query as a phrase, such as "zone a". If there are none, returns the rows that contain each of
+ * its words.
  * @template T
  * @param {T[]} rows
  * @param {Column<T>[]} columns
- * @param {string} words
+ * @param {string} query
  */
-export function found(rows, columns, words) {
-  const all = words.toLowerCase().split(/\s+/).filter(Boolean);
-  if (!all.length) return rows;
-  const texts = new Map(
+export function searchRows(rows, columns, query) {
+  const words = query.toLowerCase().split(/\s+/).filter(Boolean);
+  if (!words.length) return rows;
+  const searchTextByRow = new Map(
     rows.map((row) => [
       row,
       columns
-        .map(({ text, find = text }) => find(row))
+        .map(({ text, searchText = text }) => searchText(row))
         .join("\n")
         .toLowerCase(),
     ]),
   );
-  const having = (/** @type {string[]} */ parts) => rows.filter((row) => parts.every((part) => texts.get(row)?.includes(part)));
-  const together = having([all.join(" ")]);
-  return together.length ? together : having(all);
+  const rowsContaining = (/** @type {string[]} */ terms) =>
+    rows.filter((row) => terms.every((term) => searchTextByRow.get(row)?.includes(term)));
+  const phraseMatches = rowsContaining([words.join(" ")]);
+  return phraseMatches.length ? phraseMatches : rowsContaining(words);
 }
 
 /**
- * Keeps rows in their places while somebody is about to click on one. New ones come last.
+ * Keeps rows in their previous order, so that they do not move while the user is about to click one. New rows come last.
  * @template T
- * @param {T[]} rows as they should be
- * @param {string[]} former the ids as they were
- * @param {(row: T) => string} id
- * @returns {{rows: T[], moved: number}} and how many would be elsewhere
+ * @param {T[]} rows the rows in their correct order
+ * @param {string[]} previousIds the row ids in the order last shown
+ * @param {(row: T) => string} getId
+ * @returns {{rows: T[], movedCount: number}} `movedCount` is the number of rows that re-sorting would move
  */
-export function steady(rows, former, id) {
-  const places = new Map(former.map((one, place) => [one, place]));
-  const place = (/** @type {T} */ row) => places.get(id(row)) ?? Infinity;
-  const kept = [...rows].sort((a, b) => (place(a) === place(b) ? 0 : place(a) - place(b)));
-  const now = new Map(rows.map((row, i) => [row, i]));
-  return { rows: kept, moved: rows.length - inOrder(kept.map((row) => now.get(row) ?? 0)) };
+export function keepRowOrder(rows, previousIds, getId) {
+  const previousIndexById = new Map(previousIds.map((rowId, index) => [rowId, index]));
+  const previousIndex = (/** @type {T} */ row) => previousIndexById.get(getId(row)) ?? Infinity;
+  const stableRows = [...rows].sort((a, b) => (previousIndex(a) === previousIndex(b) ? 0 : previousIndex(a) - previousIndex(b)));
+  const sortedIndexByRow = new Map(rows.map((row, i) => [row, i]));
+  return {
+    rows: stableRows,
+    movedCount: rows.length - longestIncreasingLength(stableRows.map((row) => sortedIndexByRow.get(row) ?? 0)),
+  };
 }
 
 /**
- * How many of these numbers can stay where they are, if the others move.
+ * Returns the length of the longest increasing subsequence, which is the number of rows that need not move.
  * @param {number[]} numbers
  */
-function inOrder(numbers) {
-  /** The least number that a rising row of each length ends with. @type {number[]} */
-  const ends = [];
+function longestIncreasingLength(numbers) {
+  /**
+   * Entry `i` is the smallest number that ends an increasing subsequence of length `i + 1`.
+   * @type {number[]}
+   */
+  const tails = [];
   for (const number of numbers) {
-    let [from, to] = [0, ends.length];
-    while (from < to) {
-      const middle = (from + to) >> 1;
-      if (ends[middle] < number) from = middle + 1;
-      else to = middle;
+    let low = 0;
+    let high = tails.length;
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (tails[middle] < number) low = middle + 1;
+      else high = middle;
     }
-    ends[from] = number;
+    tails[low] = number;
   }
-  return ends.length;
+  return tails.length;
 }
 
 /**
- * The share of the width that each column takes, in percent: of all rows, so that columns stay where they are while rows come and go.
+ * Returns the width of each column in percent. Callers pass all rows, not just the visible ones, so that the columns stay put
+ * while rows are filtered.
  * @template T
  * @param {T[]} rows
  * @param {Column<T>[]} columns
  */
-export function widths(rows, columns) {
-  const letters = columns.map(({ title, text, width }) => {
-    if (width) return width + SPACE;
-    const longest = rows.reduce((most, row) => Math.max(most, text(row).length), title.length + 2);
-    return Math.min(MOST, Math.max(LEAST, longest)) + SPACE;
+export function columnWidths(rows, columns) {
+  const charWidths = columns.map(({ title, text, widthChars }) => {
+    if (widthChars) return widthChars + COLUMN_GAP_CHARS;
+    const longest = rows.reduce((max, row) => Math.max(max, text(row).length), title.length + 2);
+    return Math.min(MAX_COLUMN_CHARS, Math.max(MIN_COLUMN_CHARS, longest)) + COLUMN_GAP_CHARS;
   });
-  const all = letters.reduce((sum, one) => sum + one, 0);
-  return letters.map((one) => (one / all) * 100);
+  const totalChars = charWidths.reduce((sum, chars) => sum + chars, 0);
+  return charWidths.map((chars) => (chars / totalChars) * 100);
 }

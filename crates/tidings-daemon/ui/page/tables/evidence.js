@@ -1,136 +1,147 @@
-/** What speaks for and against a node: who sees it how, its last contact, the failed probes, and what failed with it. */
+/**
+ * Describes the evidence about one node: how other nodes see it, its last contact, its failed probes, and which nodes failed with
+ * it.
+ */
 
+import { nodeUrl } from "../components.js";
 import { h } from "../dom.js";
-import { toNode } from "../components.js";
-import { brief, clock, count, figure, list, rough, span } from "../format.js";
-import { WORDS, contact } from "./node-columns.js";
+import { formatDuration, formatList, formatNumber, formatRoughDuration, formatTime, pluralise, shortName } from "../format.js";
+import { STATE_LABELS, msSinceContact } from "./node-columns.js";
+
+/** @import { ClusterNode } from "../cluster.js" */
+/** @import { Content } from "../dom.js" */
+/** @import { App } from "../main.js" */
+
+/** Nodes that failed within this time of each other may have failed for the same reason. */
+const SAME_FAILURE_MS = 10_000;
+/** A list names at most this many nodes. */
+const MAX_LISTED_NODES = 6;
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../dom.js").Part} Part
- * @typedef {import("../cluster.js").Node} Node
- * @typedef {import("../endpoints.js").Past} Past
- */
-
-/** Nodes that failed within this time of each other may have the same cause, in milliseconds. */
-const TOGETHER = 10_000;
-/** How many nodes are named. */
-const NAMED = 6;
-
-/**
- * How many of the nodes that can say it see this one as this agent does.
+ * Returns a sentence that says whether the nodes that answered see `node` in the same state as this agent does.
  * @param {Pick<App, "views" | "self">} app
- * @param {Node} node
- * @param {Node[]} all
+ * @param {ClusterNode} node
+ * @param {ClusterNode[]} nodes
  */
-export function agreement({ views, self }, node, all) {
+export function describeStateAgreement({ views, self }, node, nodes) {
   if (!views) return "";
-  const seen = node.state === "suspected" ? "live" : node.state;
-  const others = all.filter((one) => one.state === "live" && one.name !== node.name);
-  const asked = others.filter((one) => one.name === self || views.nodes.get(one.name)?.state === "answered");
-  const view = (/** @type {string} */ name) => (name === self ? seen : (views.nodes.get(name)?.not_live?.[node.name] ?? "live"));
-  const differ = asked.filter((one) => view(one.name) !== seen);
-  if (asked.length < 2) return "";
+  const localState = node.state === "suspected" ? "live" : node.state;
+  const observers = nodes.filter((otherNode) => otherNode.state === "live" && otherNode.name !== node.name);
+  const answeredNodes = observers.filter((node) => node.name === self || views.nodes.get(node.name)?.state === "answered");
+  const stateSeenBy = (/** @type {string} */ name) =>
+    name === self ? localState : (views.nodes.get(name)?.not_live?.[node.name] ?? "live");
+  const dissenters = answeredNodes.filter((node) => stateSeenBy(node.name) !== localState);
+  if (answeredNodes.length < 2) return "";
   // A view does not say whom its sender suspects, so it can neither confirm a suspicion nor show that the node is live.
-  if (!differ.length && node.state === "suspected")
-    return `None of the ${figure(asked.length)} nodes that answered has marked it unreachable yet.`;
-  const kind = node.state === "live" ? "other" : "live";
-  if (!differ.length)
-    return asked.length === others.length
-      ? `All ${figure(asked.length)} ${kind} nodes see it so.`
-      : `All ${figure(asked.length)} nodes that answered see it so.`;
-  const [state] = new Set(differ.map((one) => view(one.name)));
-  const word =
+  if (!dissenters.length && node.state === "suspected")
+    return `None of the ${formatNumber(answeredNodes.length)} nodes that answered has marked it unreachable yet.`;
+  const observerKind = node.state === "live" ? "other" : "live";
+  if (!dissenters.length)
+    return answeredNodes.length === observers.length
+      ? `All ${formatNumber(answeredNodes.length)} ${observerKind} nodes see it so.`
+      : `All ${formatNumber(answeredNodes.length)} nodes that answered see it so.`;
+  const [state] = new Set(dissenters.map((node) => stateSeenBy(node.name)));
+  const label =
     state === "live" && node.state === "unreachable"
       ? "live or suspected"
-      : (WORDS[/** @type {keyof typeof WORDS} */ (state)] ?? state);
-  return `${list(differ.map((one) => brief(one.name)))} ${differ.length === 1 ? "sees" : "see"} it as ${word}.`;
+      : (STATE_LABELS[/** @type {keyof typeof STATE_LABELS} */ (state)] ?? state);
+  return `${formatList(dissenters.map((node) => shortName(node.name)))} ${dissenters.length === 1 ? "sees" : "see"} it as ${label}.`;
 }
 
 /**
- * Who has tried the node without an answer. That is told for a short time only, so it may come from its history.
- * @param {Pick<App, "evidence" | "samples" | "history">} app
- * @param {Node} node
+ * Returns the nodes whose probes of `node` have failed. The agent reports them only briefly, so earlier samples and the node's
+ * history serve as fallbacks.
+ * @param {Pick<App, "evidence" | "evidenceSamples" | "history">} app
+ * @param {ClusterNode} node
  */
-export function accusers({ evidence, samples, history }, { name, state }) {
-  const now = evidence.get(name)?.accusers ?? [];
-  if (now.length || state !== "unreachable") return now;
-  const seen = samples.findLast((sample) => sample.evidence.accusers.length)?.evidence.accusers;
-  return seen ?? history?.findLast((one) => one.state === "unreachable")?.accusers ?? [];
+export function findAccusers({ evidence, evidenceSamples, history }, { name, state }) {
+  const currentAccusers = evidence.get(name)?.accusers ?? [];
+  if (currentAccusers.length || state !== "unreachable") return currentAccusers;
+  const sampledAccusers = evidenceSamples.findLast((sample) => sample.evidence.accusers.length)?.evidence.accusers;
+  return sampledAccusers ?? history?.findLast((change) => change.state === "unreachable")?.accusers ?? [];
 }
 
 /**
- * Facts with their names.
+ * Returns the labelled facts that the screen of a node lists.
  * @param {App} app
- * @param {Node} node
- * @param {Node[]} all
- * @returns {[string, Part][]}
+ * @param {ClusterNode} node
+ * @param {ClusterNode[]} nodes
+ * @returns {[string, Content][]}
  */
-export function evidence(app, node, all) {
-  const [ago, failed] = [contact(app, node), [...accusers(app, node)].sort((a, b) => b.failed - a.failed)];
+export function evidenceRows(app, node, nodes) {
+  const contactAgeMs = msSinceContact(app, node);
+  const accusers = [...findAccusers(app, node)].sort((a, b) => b.failed - a.failed);
   const member = app.members.get(node.name);
-  const probes = failed.reduce((sum, one) => sum + one.failed, 0);
-  const isLost = node.state === "unreachable";
-  const last = ago === null ? "not known" : isLost ? `${clock(app.now - ago, app.now)}, ${span(ago)} ago` : `${rough(ago)} ago`;
-  const behind = Object.entries(app.views?.nodes.get(node.name)?.behind ?? {}).sort((a, b) => b[1] - a[1]);
-  /** @type {[string, Part][]} */
+  const failedProbes = accusers.reduce((sum, accuser) => sum + accuser.failed, 0);
+  const isUnreachable = node.state === "unreachable";
+  const contactText =
+    contactAgeMs === null
+      ? "not known"
+      : isUnreachable
+        ? `${formatTime(app.now - contactAgeMs, app.now)}, ${formatDuration(contactAgeMs)} ago`
+        : `${formatRoughDuration(contactAgeMs)} ago`;
+  const lagByOwner = Object.entries(app.views?.nodes.get(node.name)?.behind ?? {}).sort((a, b) => b[1] - a[1]);
+  /** @type {[string, Content][]} */
   const rows = [];
   if (node.name !== app.self && node.state !== "departed")
-    rows.push(["Last contact", node.state === "live" ? `${last}. It answers.` : last]);
-  if (probes)
-    rows.push([
-      "Failed probes",
-      `${figure(probes)} since then: ${list(
-        failed.map((one) => `${brief(one.name)} ${one.failed}`),
-        NAMED,
-      )}`,
-    ]);
-  else if (node.state === "live" && node.name !== app.self) rows.push(["Failed probes", "none"]);
-  if (isLost) rows.push(...together(node, all));
-  if (node.behind)
-    rows.push([
-      "Behind",
-      `${count(node.behind, "write")}: ${list(
-        behind.map(([owner, versions]) => `${brief(owner)} ${figure(versions)}`),
-        NAMED,
-      )}`,
-    ]);
-  if (brief(node.name) !== node.name) rows.push(["Whole name", node.name]);
+    rows.push(["Last contact", node.state === "live" ? `${contactText}. It answers.` : contactText]);
+  if (failedProbes) {
+    const probesByAccuser = accusers.map((accuser) => `${shortName(accuser.name)} ${accuser.failed}`);
+    rows.push(["Failed probes", `${formatNumber(failedProbes)} since then: ${formatList(probesByAccuser, MAX_LISTED_NODES)}`]);
+  } else if (node.state === "live" && node.name !== app.self) {
+    rows.push(["Failed probes", "none"]);
+  }
+  if (isUnreachable) rows.push(...failedTogetherRows(node, nodes));
+  if (node.missingWrites) {
+    const writesByOwner = lagByOwner.map(([owner, versions]) => `${shortName(owner)} ${formatNumber(versions)}`);
+    rows.push(["Behind", `${pluralise(node.missingWrites, "write")}: ${formatList(writesByOwner, MAX_LISTED_NODES)}`]);
+  }
+  if (shortName(node.name) !== node.name) rows.push(["Whole name", node.name]);
   if (member)
     rows.push([
       "Address",
       [
         member.address,
         ...(member.release ? [`release ${member.release}`] : []),
-        `started ${clock(member.generation, app.now)}`,
+        `started ${formatTime(member.generation, app.now)}`,
       ].join(", "),
     ]);
   return rows;
 }
 
 /**
- * What failed at about the same time.
- * @param {Node} node
- * @param {Node[]} all
- * @returns {[string, Part][]}
+ * Returns a row that names the nodes that became unreachable at about the same time as `node`.
+ * @param {ClusterNode} node
+ * @param {ClusterNode[]} nodes
+ * @returns {[string, Content][]}
  */
-function together(node, all) {
+function failedTogetherRows(node, nodes) {
   const { since } = node;
   if (since === null) return [];
-  const others = all.filter(
-    (one) =>
-      one.name !== node.name && one.state === "unreachable" && one.since !== null && Math.abs(one.since - since) <= TOGETHER,
+  const failedTogether = nodes.filter(
+    (otherNode) =>
+      otherNode.name !== node.name &&
+      otherNode.state === "unreachable" &&
+      otherNode.since !== null &&
+      Math.abs(otherNode.since - since) <= SAME_FAILURE_MS,
   );
-  if (!others.length) return [["Failed with it", "no other node"]];
-  const far = Math.max(1_000, ...others.map((one) => Math.abs((one.since ?? since) - since)));
-  const named = others
-    .slice(0, NAMED)
+  if (!failedTogether.length) return [["Failed with it", "no other node"]];
+  const spreadMs = Math.max(1_000, ...failedTogether.map((node) => Math.abs((node.since ?? since) - since)));
+  const links = failedTogether
+    .slice(0, MAX_LISTED_NODES)
     .flatMap(({ name }, i) => [
-      i ? (i === others.length - 1 ? " and " : ", ") : "",
-      h("a", { key: name, href: toNode(name) }, brief(name)),
+      i ? (i === failedTogether.length - 1 ? " and " : ", ") : "",
+      h("a", { key: name, href: nodeUrl(name) }, shortName(name)),
     ]);
-  const rest = others.length - NAMED;
+  const omittedCount = failedTogether.length - MAX_LISTED_NODES;
   return [
-    ["Failed with it", [named, rest > 0 ? ` and ${figure(rest)} more` : "", `, within ${span(Math.ceil(far / 1_000) * 1_000)}`]],
+    [
+      "Failed with it",
+      [
+        links,
+        omittedCount > 0 ? ` and ${formatNumber(omittedCount)} more` : "",
+        `, within ${formatDuration(Math.ceil(spreadMs / 1_000) * 1_000)}`,
+      ],
+    ],
   ];
 }

@@ -1,66 +1,75 @@
-/** Rows in groups, which of them are open, and rows that say the same. */
+/** Groups table rows, decides which groups start expanded, and merges runs of similar rows. */
 
-import { byName, groups } from "../cluster.js";
+import { compareByName, groupBy } from "../cluster.js";
 
-/** Up to so many rows a table has no groups, and up to so many those with something wrong are open. */
-const [FEW, MANY] = [12, 200];
+/** A table with up to this many rows has no groups. */
+const MAX_UNGROUPED_ROWS = 12;
+/** In a table with up to this many rows, groups that have a problem start expanded. */
+const MAX_AUTO_EXPANDED_ROWS = 200;
 
 /**
  * @template T
- * @typedef Group
+ * @typedef NamedGroup
  * @property {string} name
  * @property {T[]} rows
  */
 
-/** @param {number} rows @returns {"flat" | "open" | "folded"} how a table of so many rows begins */
-export const folding = (rows) => (rows <= FEW ? "flat" : rows <= MANY ? "open" : "folded");
+/**
+ * Returns how a table of this size is shown initially: without groups, with problem groups open, or with all groups folded.
+ * @param {number} rowCount
+ * @returns {"flat" | "open" | "folded"}
+ */
+export const groupingMode = (rowCount) =>
+  rowCount <= MAX_UNGROUPED_ROWS ? "flat" : rowCount <= MAX_AUTO_EXPANDED_ROWS ? "open" : "folded";
 
 /**
- * The groups by name, with what belongs to none at the end.
+ * Groups rows by name and sorts the groups. Rows without a name form the last group.
  * @template T
  * @param {T[]} rows
- * @param {(row: T) => string | null | undefined} of
- * @returns {Group<T>[]}
+ * @param {(row: T) => string | null | undefined} getName
+ * @returns {NamedGroup<T>[]}
  */
-export function sections(rows, of) {
-  const isNone = (/** @type {Group<T>} */ { name }) => Number(name === "");
-  return groups(rows, (row) => of(row) ?? "")
-    .map(([name, own]) => ({ name, rows: own }))
-    .sort((a, b) => isNone(a) - isNone(b) || byName(a, b));
+export function groupRowsByName(rows, getName) {
+  const isUnnamed = (/** @type {NamedGroup<T>} */ { name }) => Number(name === "");
+  return groupBy(rows, (row) => getName(row) ?? "")
+    .map(([name, groupRows]) => ({ name, rows: groupRows }))
+    .sort((a, b) => isUnnamed(a) - isUnnamed(b) || compareByName(a, b));
 }
 
 /**
- * Whether a group is open: as its user chose, or else if something is wrong in it and there is room for that.
- * @param {{chosen: boolean | undefined, isWrong: boolean, all: number}} group
+ * Returns whether a group is expanded. Unless the user has chosen, it is expanded if it has a problem and the table is not too
+ * large.
+ * @param {{userChoice: boolean | undefined, hasProblem: boolean, rowCount: number}} group
  */
-export const isOpen = ({ chosen, isWrong, all }) => chosen ?? (isWrong && folding(all) !== "folded");
+export const isGroupExpanded = ({ userChoice, hasProblem, rowCount }) =>
+  userChoice ?? (hasProblem && groupingMode(rowCount) !== "folded");
 
 /**
- * Joins rows that follow each other and say the same.
+ * Splits rows into runs of consecutive rows for which `continuesRun` holds.
  * @template T
  * @param {T[]} rows
- * @param {(before: T, row: T) => boolean} isSame
+ * @param {(previous: T, row: T) => boolean} continuesRun
  * @returns {T[][]}
  */
-export function joined(rows, isSame) {
+export function splitIntoRuns(rows, continuesRun) {
   /** @type {T[][]} */
-  const all = [];
+  const runs = [];
   for (const row of rows) {
-    const last = all[all.length - 1];
-    if (last && isSame(last[last.length - 1], row)) last.push(row);
-    else all.push([row]);
+    const lastRun = runs[runs.length - 1];
+    if (lastRun && continuesRun(lastRun[lastRun.length - 1], row)) lastRun.push(row);
+    else runs.push([row]);
   }
-  return all;
+  return runs;
 }
 
 /**
- * The first and the last of several texts, without what they begin with alike: "10.6.0.51 to .74".
+ * Formats a range, omitting the common prefix from its end: "10.6.0.51 to .74".
  * @param {string} first
  * @param {string} last
  */
-export function reach(first, last) {
+export function formatRange(first, last) {
   if (first === last) return first;
-  const [from, to] = [first, last].map((text) => text.split(/(?=[.:])/));
-  const other = to.findIndex((part, i) => part !== from[i]);
-  return `${first} to ${to.slice(Math.max(0, other)).join("")}`;
+  const [firstParts, lastParts] = [first, last].map((text) => text.split(/(?=[.:])/));
+  const firstDifference = lastParts.findIndex((part, i) => part !== firstParts[i]);
+  return `${first} to ${lastParts.slice(Math.max(0, firstDifference)).join("")}`;
 }

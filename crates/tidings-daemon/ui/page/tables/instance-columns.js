@@ -1,87 +1,106 @@
-/** What the table of a service says of each instance, and of its last check. */
+/** Defines the rows and columns of the table of a service's instances, and formats their latest checks. */
 
-import { byLevel } from "../cluster.js";
-import { brief, clip, count, rough, span } from "../format.js";
-import { byText } from "./columns.js";
-import { healthOf, tagsOf } from "./service-columns.js";
-import { when } from "./timestamps.js";
+import { compareBySeverity } from "../cluster.js";
+import { formatDuration, formatRoughDuration, pluralise, shortName, truncate } from "../format.js";
+import { compareNaturally } from "./columns.js";
+import { displayHealth, formatTags } from "./service-columns.js";
+import { formatTimestamp } from "./timestamps.js";
+
+/** @import { CheckResult, Instance } from "../endpoints.js" */
 
 /**
- * @typedef {import("../endpoints.js").Instance} Instance
- * @typedef {import("../endpoints.js").Check} Check
- * @typedef {Instance & {name: string, mark: string, word: string, level: import("../cluster.js").Level, isSelf: boolean}} Row
+ * @typedef {Instance & {name: string, iconState: string, label: string, severity: import("../cluster.js").Severity, isSelf: boolean}} InstanceRow
  */
 
-/** How much of what a check said is in a line. */
-const LETTERS = 80;
+/** A table cell shows at most this many characters of a check's output. */
+const MAX_OUTPUT_CHARS = 80;
 
 /**
- * The worst first, and then by node.
- * @param {Instance[]} all
- * @param {Map<string, string>} states of the nodes
+ * Returns one row per instance, sorted by severity and then by node name.
+ * @param {Instance[]} instances
+ * @param {Map<string, string>} nodeStates states by node name
  * @param {string} self
- * @returns {Row[]}
+ * @returns {InstanceRow[]}
  */
-export function rowsOf(all, states, self) {
-  const isAlone = (/** @type {Instance} */ one) => all.filter(({ node }) => node === one.node).length === 1;
-  return all
-    .map((one) => {
-      const { state, word, level } = healthOf(one, states);
-      const name = `${brief(one.node)}${isAlone(one) ? "" : ` ${one.id}`}`;
-      return { ...one, name, mark: state, word, level, isSelf: one.node === self };
+export function instanceRows(instances, nodeStates, self) {
+  const isOnlyOneOnNode = (/** @type {Instance} */ instance) =>
+    instances.filter(({ node }) => node === instance.node).length === 1;
+  return instances
+    .map((instance) => {
+      const { state, label, severity } = displayHealth(instance, nodeStates);
+      const name = `${shortName(instance.node)}${isOnlyOneOnNode(instance) ? "" : ` ${instance.id}`}`;
+      return { ...instance, name, iconState: state, label, severity, isSelf: instance.node === self };
     })
-    .sort((a, b) => byLevel(a, b) || byText(a.name, b.name));
+    .sort((a, b) => compareBySeverity(a, b) || compareNaturally(a.name, b.name));
 }
 
-/** @param {Instance} one */
-const addressOf = ({ address, port }) => `${address.includes(":") ? `[${address}]` : address}:${port}`;
+/**
+ * Formats an instance's address and port, with brackets around an IPv6 address.
+ * @param {Instance} instance
+ */
+const formatEndpoint = ({ address, port }) => `${address.includes(":") ? `[${address}]` : address}:${port}`;
 
 /**
- * The result of the last check in a line.
- * @param {Row} row
+ * Summarises the result of an instance's latest check in one line.
+ * @param {InstanceRow} row
  * @param {number} now
  */
-export function result({ check, reason, checked, health }, now) {
+export function summariseCheck({ check, reason, checked, health }, now) {
   if (checked === false || check?.state === "none") return "no check";
   if (check?.state === "silent") return "its node did not answer";
   if (check?.state === "older") return "its release can't be asked";
   if (!check?.at) return health === "failing" ? (reason ?? "") : "";
-  const first = (check.output ?? "").split("\n", 1)[0];
-  // A check that could not run is neither passed nor failed.
-  const unknown = first ? `could not be checked: ${first}` : "could not be checked";
-  const said = check.passed === undefined ? unknown : check.passed ? first || "passed" : (reason ?? (first || "failed"));
-  return `${rough(now - Date.parse(check.at))} ago: ${clip(said, LETTERS)}`;
+  const firstLine = (check.output ?? "").split("\n", 1)[0];
+  // A check that could not run has neither passed nor failed.
+  const notRunText = firstLine ? `could not be checked: ${firstLine}` : "could not be checked";
+  const outcome =
+    check.passed === undefined ? notRunText : check.passed ? firstLine || "passed" : (reason ?? (firstLine || "failed"));
+  return `${formatRoughDuration(now - Date.parse(check.at))} ago: ${truncate(outcome, MAX_OUTPUT_CHARS)}`;
 }
 
 /**
- * What the check is, why it failed, and what it printed.
- * @param {Check} check
+ * Formats a check's target, its failure reason and its output as preformatted text.
+ * @param {CheckResult} check
  * @param {string} [reason]
  */
-export function printed({ what = "", took_ms: took, output = "", passed }, reason = "") {
-  const asked = [/^https?:/.test(what) ? `GET ${what}` : what, took === undefined ? "" : `${Math.round(took)} ms`]
+export function formatCheckOutput({ what: target = "", took_ms: tookMs, output = "", passed }, reason = "") {
+  const requestLine = [/^https?:/.test(target) ? `GET ${target}` : target, tookMs === undefined ? "" : `${Math.round(tookMs)} ms`]
     .filter(Boolean)
     .join("      ");
-  return [asked, passed !== false || output.startsWith(reason) ? "" : reason, output].filter(Boolean).join("\n");
+  return [requestLine, passed !== false || output.startsWith(reason) ? "" : reason, output].filter(Boolean).join("\n");
 }
 
 /**
- * How often it is checked, and how often that has failed.
- * @param {Check} check
+ * Describes how often a check runs, and how many times in a row it has failed.
+ * @param {CheckResult} check
  */
-export function rhythm({ every_ms: every, failures }) {
-  return [every ? `Every ${span(every)}.` : "", failures ? `${count(failures, "failure")} in a row.` : ""]
+export function describeCheckSchedule({ every_ms: intervalMs, failures }) {
+  return [intervalMs ? `Every ${formatDuration(intervalMs)}.` : "", failures ? `${pluralise(failures, "failure")} in a row.` : ""]
     .filter(Boolean)
     .join(" ");
 }
 
-/** @type {(times: import("./timestamps.js").Times) => import("./columns.js").Column<Row>[]} */
-export const columns = (times) => [
-  { id: "node", title: "Instance", text: (row) => `${row.name}${row.isSelf ? " this agent" : ""}`, value: (row) => row.name },
-  { id: "health", title: "Health", text: (row) => `    ${row.word}`, value: (row) => ["alarm", "warn", ""].indexOf(row.level) },
-  { id: "since", title: "Since", isWhole: true, text: (row) => when(row.since, times), value: (row) => row.since },
-  { id: "check", title: "Last check", text: (row) => result(row, times.now) },
-  { id: "address", title: "Address", text: addressOf, isWhole: true },
+/**
+ * Returns the columns of the table of instances.
+ * @type {(timeContext: import("./timestamps.js").TimeContext) => import("./columns.js").Column<InstanceRow>[]}
+ */
+export const instanceColumns = (timeContext) => [
+  { id: "node", title: "Instance", text: (row) => `${row.name}${row.isSelf ? " this agent" : ""}`, sortValue: (row) => row.name },
+  {
+    id: "health",
+    title: "Health",
+    text: (row) => `    ${row.label}`,
+    sortValue: (row) => ["alarm", "warn", ""].indexOf(row.severity),
+  },
+  {
+    id: "since",
+    title: "Since",
+    isNoWrap: true,
+    text: (row) => formatTimestamp(row.since, timeContext),
+    sortValue: (row) => row.since,
+  },
+  { id: "check", title: "Last check", text: (row) => summariseCheck(row, timeContext.now) },
+  { id: "address", title: "Address", text: formatEndpoint, isNoWrap: true },
   { id: "zone", title: "Zone", text: (row) => row.zone ?? "" },
-  { id: "tags", title: "Tags", text: (row) => tagsOf(row).join(", ") },
+  { id: "tags", title: "Tags", text: (row) => formatTags(row).join(", ") },
 ];

@@ -1,60 +1,70 @@
-/** The columns of the table of keys. */
+/** Defines the columns of the table of keys. */
 
-import { left, writtenAt } from "../key-metadata.js";
-import { brief, clip, figure, rough } from "../format.js";
-import { when } from "./timestamps.js";
+import { formatNumber, formatRoughDuration, shortName, truncate } from "../format.js";
+import { formatTimeLeft, writtenAt } from "../key-metadata.js";
+import { formatTimestamp } from "./timestamps.js";
+
+/** @import { KeyMetadata } from "../key-metadata.js" */
+/** @import { KeyEntry } from "../store.js" */
 
 /**
- * @typedef {import("../store.js").Entry} Entry
- * @typedef {import("../key-metadata.js").Whole} Whole
- * @typedef {Entry & {whole: Whole | null}} Row
+ * @typedef {KeyEntry & {metadata: KeyMetadata | null}} KeyRow
  */
 
-/** For how long it is said how long ago a key was written, in milliseconds. */
-const RECENT = 60_000;
+/** A write younger than this is shown as an age rather than as a time of day. */
+const RELATIVE_TIME_MS = 60_000;
 
-/** @param {Row} row @param {import("./timestamps.js").Times} times */
-function written(row, times) {
-  const at = writtenAt(row, row.whole);
-  if (at === null) return row.whole ? when(at, times) : "";
-  return times.now - at < RECENT ? `${rough(times.now - at)} ago` : when(at, times);
+/**
+ * Formats when a key was written, as an age if that was recent.
+ * @param {KeyRow} row
+ * @param {import("./timestamps.js").TimeContext} timeContext
+ */
+function formatWriteTime(row, timeContext) {
+  const timestamp = writtenAt(row, row.metadata);
+  if (timestamp === null) return row.metadata ? formatTimestamp(timestamp, timeContext) : "";
+  return timeContext.now - timestamp < RELATIVE_TIME_MS
+    ? `${formatRoughDuration(timeContext.now - timestamp)} ago`
+    : formatTimestamp(timestamp, timeContext);
 }
 
-/** @type {(times: import("./timestamps.js").Times) => import("./columns.js").Column<Row>[]} */
-export const columns = (times) => [
+/**
+ * Returns the columns of the table of keys.
+ * @type {(timeContext: import("./timestamps.js").TimeContext) => import("./columns.js").Column<KeyRow>[]}
+ */
+export const keyColumns = (timeContext) => [
   { id: "key", title: "Key", text: (row) => row.key },
-  { id: "owner", title: "Owner", text: (row) => brief(row.owner), find: (row) => row.owner },
+  { id: "owner", title: "Owner", text: (row) => shortName(row.owner), searchText: (row) => row.owner },
   {
     id: "value",
     title: "Value",
-    text: (row) => (row.isBinary ? "bytes" : clip(row.text, 80)),
-    find: (row) => row.text,
-    width: 44,
+    text: (row) => (row.isBinary ? "bytes" : truncate(row.text, 80)),
+    searchText: (row) => row.text,
+    widthChars: 44,
   },
   {
     id: "version",
     title: "Version",
-    text: (row) => figure(row.version),
-    value: (row) => row.version,
-    find: () => "",
+    text: (row) => formatNumber(row.version),
+    sortValue: (row) => row.version,
+    searchText: () => "",
     isNumber: true,
   },
   {
     id: "written",
     title: "Written",
-    text: (row) => written(row, times),
-    value: (row) => writtenAt(row, row.whole),
-    find: () => "",
+    text: (row) => formatWriteTime(row, timeContext),
+    sortValue: (row) => writtenAt(row, row.metadata),
+    searchText: () => "",
     isNumber: true,
-    width: 15,
+    widthChars: 15,
   },
   {
     id: "left",
     title: "Time left",
-    text: (row) => left(row.whole, times.now),
-    value: (row) => row.whole?.until,
-    find: () => "",
+    text: (row) => formatTimeLeft(row.metadata, timeContext.now),
+    sortValue: (row) => row.metadata?.expiresAt,
+    searchText: () => "",
     isNumber: true,
-    width: 13,
+    widthChars: 13,
   },
 ];

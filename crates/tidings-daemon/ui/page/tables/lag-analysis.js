@@ -1,155 +1,177 @@
-/** Who is behind on whose writes, who could not be asked, and about whom the nodes disagree. */
+/** Works out from the nodes' views who is behind on whose writes, who did not answer, and whose liveness is disputed. */
 
-import { MOMENT, lags } from "../views.js";
-import { brief, clock, count, figure, list, rough } from "../format.js";
+import { formatList, formatNumber, formatRoughDuration, formatTime, pluralise, shortName } from "../format.js";
+import { PROPAGATION_GRACE_MS, listLags } from "../views.js";
+
+/** @import { ClusterNode } from "../cluster.js" */
+/** @import { App } from "../main.js" */
+/** @import { StoreState } from "../store.js" */
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../cluster.js").Node} Node
- * @typedef {import("../views.js").Views} Views
- * @typedef {import("../store.js").State} State
- *
- * @typedef Late A node that is behind.
+ * @typedef LaggingNode A node that is behind.
  * @property {string} name
- * @property {number} writes
- * @property {[string, number][]} owners on whose writes, and how many: the most first
- * @property {{ms: number, isLonger: boolean} | null} oldest how old the oldest missing write is; `isLonger` if it is older than that
+ * @property {number} missingWrites
+ * @property {[string, number][]} owners the number of missing writes per owner, largest first
+ * @property {{ms: number, isLowerBound: boolean} | null} oldest the age of the oldest missing write; with `isLowerBound`, the
+ *   write is older than that
  *
- * @typedef {{name: string, state: string, why: string}} Unasked
- * @typedef {{name: string, lost: string[], live: string[]}} Disputed by whom a node is seen how
+ * @typedef {{name: string, state: string, reason: string}} UnansweredNode
+ * @typedef {{name: string, seenUnreachableBy: string[], seenLiveBy: string[]}} DisputedNode A node that some nodes see as
+ *   unreachable and others as live.
  */
 
 /**
- * When an owner made the oldest of its last writes: that is known for those of the last seconds.
- * @param {State} state
+ * Returns the age of the oldest of an owner's last `missingCount` writes. Write times are known only for the last few seconds.
+ * @param {StoreState} state
  * @param {string} owner
- * @param {number} writes
+ * @param {number} missingCount
  * @param {number} now
  */
-function age(state, owner, writes, now) {
-  const recent = state.recent.get(owner) ?? [];
-  const top = recent.reduce((most, [version]) => Math.max(most, version), 0);
-  const missing = recent.find(([version]) => version > top - writes);
-  if (!recent.length || !missing) return null;
-  return { ms: now - missing[1], isLonger: recent[0][0] > top - writes + 1 };
+function oldestMissingAge(state, owner, missingCount, now) {
+  const recentWrites = state.recentWrites.get(owner) ?? [];
+  const maxVersion = recentWrites.reduce((max, [version]) => Math.max(max, version), 0);
+  const oldestMissing = recentWrites.find(([version]) => version > maxVersion - missingCount);
+  if (!recentWrites.length || !oldestMissing) return null;
+  return { ms: now - oldestMissing[1], isLowerBound: recentWrites[0][0] > maxVersion - missingCount + 1 };
 }
 
 /**
- * The nodes that are behind, the furthest first.
+ * Returns the nodes that are behind, furthest first.
  * @param {Pick<App, "views" | "state" | "now">} app
- * @returns {Late[]}
+ * @returns {LaggingNode[]}
  */
-export function late({ views, state, now }) {
+export function laggingNodes({ views, state, now }) {
   if (!views) return [];
   /** @type {Map<string, [string, number][]>} */
-  const all = new Map();
-  for (const { node, owner, versions, isNews } of lags(views, state))
-    if (!isNews) all.set(node, [...(all.get(node) ?? []), [owner, versions]]);
-  const found = [...all].map(([name, owners]) => {
-    const ages = owners.map(([owner, writes]) => age(state, owner, writes, now)).filter((one) => one !== null);
+  const ownersByNode = new Map();
+  for (const { node, owner, versions, isRecent } of listLags(views, state))
+    if (!isRecent) ownersByNode.set(node, [...(ownersByNode.get(node) ?? []), [owner, versions]]);
+  const lagging = [...ownersByNode].map(([name, owners]) => {
+    const ages = owners
+      .map(([owner, writeCount]) => oldestMissingAge(state, owner, writeCount, now))
+      .filter((age) => age !== null);
     const oldest = ages.sort((a, b) => b.ms - a.ms)[0] ?? null;
     return {
       name,
-      writes: owners.reduce((sum, [, writes]) => sum + writes, 0),
+      missingWrites: owners.reduce((sum, [, writeCount]) => sum + writeCount, 0),
       owners: owners.sort((a, b) => b[1] - a[1]),
       oldest,
     };
   });
-  return found.sort((a, b) => b.writes - a.writes);
+  return lagging.sort((a, b) => b.missingWrites - a.missingWrites);
 }
 
 /**
- * The nodes that could not be asked, and why.
+ * Returns the nodes whose view is unavailable, each with the reason.
  * @param {Pick<App, "views" | "self" | "members" | "now">} app
- * @param {Node[]} all
- * @returns {Unasked[]}
+ * @param {ClusterNode[]} nodes
+ * @returns {UnansweredNode[]}
  */
-export function unasked({ views, self, members, now }, all) {
-  return all.flatMap(({ name, state, since }) => {
-    const answer = views?.nodes.get(name)?.state;
-    if (state === "departed" || name === self || (answer === "answered" && state !== "unreachable")) return [];
+export function unansweredNodes({ views, self, members, now }, nodes) {
+  return nodes.flatMap(({ name, state, since }) => {
+    const viewState = views?.nodes.get(name)?.state;
+    if (state === "departed" || name === self || (viewState === "answered" && state !== "unreachable")) return [];
     const release = members.get(name)?.release;
-    if (state !== "live") return [{ name, state, why: since === null ? state : `${state} since ${clock(since, now)}` }];
-    if (answer === "older")
+    if (state !== "live") return [{ name, state, reason: since === null ? state : `${state} since ${formatTime(since, now)}` }];
+    if (viewState === "older")
       return [
         {
           name,
           state: "older",
-          why: release ? `runs release ${release}, which can't be asked` : "runs a release that can't be asked",
+          reason: release ? `runs release ${release}, which can't be asked` : "runs a release that can't be asked",
         },
       ];
-    return [{ name, state: "silent", why: "did not answer" }];
+    return [{ name, state: "silent", reason: "did not answer" }];
   });
 }
 
 /**
- * The nodes that some see as live, and others do not.
+ * Returns the nodes that some nodes see as live and others as unreachable.
  * @param {Pick<App, "views" | "self">} app
- * @param {Node[]} all
- * @returns {Disputed[]}
+ * @param {ClusterNode[]} nodes
+ * @returns {DisputedNode[]}
  */
-export function disputed({ views, self }, all) {
-  const asked = [...(views?.nodes.values() ?? [])].filter((view) => view.state === "answered");
-  const own = all.filter((node) => node.state === "unreachable").map((node) => node.name);
-  const names = new Set([
-    ...own,
-    ...asked.flatMap((view) =>
+export function disputedNodes({ views, self }, nodes) {
+  const answeredViews = [...(views?.nodes.values() ?? [])].filter((view) => view.state === "answered");
+  const unreachableHere = nodes.filter((node) => node.state === "unreachable").map((node) => node.name);
+  const candidateNames = new Set([
+    ...unreachableHere,
+    ...answeredViews.flatMap((view) =>
       Object.entries(view.not_live ?? {}).flatMap(([name, state]) => (state === "unreachable" ? [name] : [])),
     ),
   ]);
-  return [...names].flatMap((name) => {
-    const others = asked.filter((view) => view.name !== name && view.name !== self);
-    const isLost = (/** @type {typeof asked[0]} */ view) => view.not_live?.[name] === "unreachable";
-    const lost = [...(own.includes(name) ? [self] : []), ...others.filter(isLost).map((view) => view.name)];
-    const live = [
-      ...(own.includes(name) || name === self ? [] : [self]),
-      ...others.filter((view) => !(name in (view.not_live ?? {}))).map((view) => view.name),
+  return [...candidateNames].flatMap((name) => {
+    const otherViews = answeredViews.filter((view) => view.name !== name && view.name !== self);
+    const seesUnreachable = (/** @type {typeof answeredViews[0]} */ view) => view.not_live?.[name] === "unreachable";
+    const seenUnreachableBy = [
+      ...(unreachableHere.includes(name) ? [self] : []),
+      ...otherViews.filter(seesUnreachable).map((view) => view.name),
     ];
-    return lost.length && live.length ? [{ name, lost, live }] : [];
+    const seenLiveBy = [
+      ...(unreachableHere.includes(name) || name === self ? [] : [self]),
+      ...otherViews.filter((view) => !(name in (view.not_live ?? {}))).map((view) => view.name),
+    ];
+    return seenUnreachableBy.length && seenLiveBy.length ? [{ name, seenUnreachableBy, seenLiveBy }] : [];
   });
 }
 
 /**
- * @param {Late[]} late
- * @param {Unasked[]} unasked
- * @param {number} agree how many have all
- * @returns {(string | {text: string, level: "warn"})[]}
+ * Returns the headline of the Lag screen.
+ * @param {LaggingNode[]} lagging
+ * @param {UnansweredNode[]} unanswered
+ * @param {number} upToDateCount the number of nodes that have all writes
+ * @returns {(string | {text: string, severity: "warn"})[]}
  */
-export function headline(late, unasked, agree) {
-  const other = unasked.length ? `, ${figure(unasked.length)} could not be asked.` : ".";
-  if (!late.length && !unasked.length)
+export function lagHeadline(lagging, unanswered, upToDateCount) {
+  const unansweredSuffix = unanswered.length ? `, ${formatNumber(unanswered.length)} could not be asked.` : ".";
+  if (!lagging.length && !unanswered.length)
     return [
-      agree === 1 ? "One node, and no other yet." : agree === 2 ? "Both nodes agree." : `All ${figure(agree)} nodes agree.`,
+      upToDateCount === 1
+        ? "One node, and no other yet."
+        : upToDateCount === 2
+          ? "Both nodes agree."
+          : `All ${formatNumber(upToDateCount)} nodes agree.`,
     ];
-  const rest = `${count(agree, "node agrees", "nodes agree")}${other}`;
-  if (!late.length) return [rest];
-  const [first] = late;
+  const agreementText = `${pluralise(upToDateCount, "node agrees", "nodes agree")}${unansweredSuffix}`;
+  if (!lagging.length) return [agreementText];
+  const [worstNode] = lagging;
   const text =
-    late.length === 1
-      ? `${brief(first.name)} is ${count(first.writes, "write")} behind.`
-      : `${figure(late.length)} nodes are behind.`;
-  return [{ text, level: "warn" }, rest];
+    lagging.length === 1
+      ? `${shortName(worstNode.name)} is ${pluralise(worstNode.missingWrites, "write")} behind.`
+      : `${formatNumber(lagging.length)} nodes are behind.`;
+  return [{ text, severity: "warn" }, agreementText];
 }
 
 /**
- * Says that no disagreement about liveness was found. Nodes that could not be asked may well disagree, as they do in a partition.
- * @param {number} answered how many nodes answered, including this one
- * @param {number} missing how many could not be asked
+ * Returns a sentence saying that no disagreement about liveness was found. Nodes that did not answer may well disagree, as they
+ * do in a partition.
+ * @param {number} answeredCount how many nodes answered, including this one
+ * @param {number} unansweredCount how many could not be asked
  * @returns {string}
  */
-export function describeAgreement(answered, missing) {
-  if (!missing) return `${answered === 2 ? "Both" : `All ${figure(answered)}`} nodes agree on who is live.`;
-  if (answered < 2) return "No other node answered, so there is no view to compare with this agent's.";
-  return `The ${figure(answered)} nodes that answered agree on who is live.`;
+export function describeAgreement(answeredCount, unansweredCount) {
+  if (!unansweredCount)
+    return `${answeredCount === 2 ? "Both" : `All ${formatNumber(answeredCount)}`} nodes agree on who is live.`;
+  if (answeredCount < 2) return "No other node answered, so there is no view to compare with this agent's.";
+  return `The ${formatNumber(answeredCount)} nodes that answered agree on who is live.`;
 }
 
-/** @param {Late} late */
-export const oldest = ({ oldest: one }) =>
-  one === null ? "not known" : `${one.isLonger ? "more than " : ""}${rough(Math.max(one.ms, MOMENT))} ago`;
+/**
+ * Formats the age of the oldest write that a node lacks.
+ * @param {LaggingNode} node
+ */
+export function formatOldestMissing({ oldest }) {
+  if (oldest === null) return "not known";
+  return `${oldest.isLowerBound ? "more than " : ""}${formatRoughDuration(Math.max(oldest.ms, PROPAGATION_GRACE_MS))} ago`;
+}
 
-/** @param {Late} late @param {number} [most] */
-export const owners = ({ owners: all }, most = 4) =>
-  list(
-    all.map(([owner, writes]) => `${brief(owner)} ${figure(writes)}`),
-    most,
+/**
+ * Lists the owners whose writes a node lacks, each with the number of writes.
+ * @param {LaggingNode} node
+ * @param {number} [maxNames]
+ */
+export const formatLagByOwner = ({ owners }, maxNames = 4) =>
+  formatList(
+    owners.map(([owner, writeCount]) => `${shortName(owner)} ${formatNumber(writeCount)}`),
+    maxNames,
   );

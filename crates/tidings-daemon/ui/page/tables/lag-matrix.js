@@ -1,93 +1,111 @@
-/** Draws who lacks writes of whom: a row for each node that holds, a column for each that writes, and a square where something lacks. */
+/**
+ * Draws the lag matrix, with a row for each replica, a column for each owner, and a square where the replica lacks the owner's
+ * writes.
+ */
 
 import { h } from "../dom.js";
-import { brief, count, figure } from "../format.js";
+import { formatNumber, pluralise, shortName } from "../format.js";
+
+/** @import { App } from "../main.js" */
+/** @import { ReplicaLag } from "../views.js" */
+
+/** A cell is at most this large. */
+const MAX_CELL_PX = 11;
+/** Two labels are at least this far apart. */
+const MIN_LABEL_SPACING_PX = 15;
+/** This is the estimated width of one character of a label. */
+const CHAR_WIDTH_PX = 7.2;
+/** In a cluster with more nodes than this, each cell stands for several nodes. */
+const MAX_CELLS_PER_SIDE = 140;
+/** Node names are shortened to this many characters. */
+const MAX_NAME_CHARS = 22;
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../views.js").Lag} Lag
+ * Returns the side length of the square for a number of missing writes.
+ * @param {number} missingWrites
  */
-
-/** The size of a cell at most, the room between two names, and that for a letter, in pixels. */
-const [CELL, APART, LETTER] = [11, 15, 7.2];
-/** Above so many nodes, a cell stands for several. */
-const MANY = 140;
-/** How many letters of a name there is room for. */
-const LETTERS = 22;
-
-/** How large a square is, by the number of writes. @param {number} writes */
-const edge = (writes) => (writes < 2 ? 3.4 : writes < 10 ? 5 : writes < 100 ? 7 : 9.4);
+const squareSize = (missingWrites) => (missingWrites < 2 ? 3.4 : missingWrites < 10 ? 5 : missingWrites < 100 ? 7 : 9.4);
 
 /**
- * Names beside their places, where they don't touch each other.
- * @param {Map<string, number>} places
+ * Returns the names with their offsets, omitting those that would overlap the previous label.
+ * @param {Map<string, number>} offsetByName
  * @param {string[]} names
  */
-function apart(places, names) {
-  let last = -Infinity;
-  const all = [...new Set(names)].map((name) => ({ name, at: places.get(name) ?? -1 })).filter(({ at }) => at >= 0);
-  return all.sort((a, b) => a.at - b.at).filter(({ at }) => at - last >= APART && ((last = at), true));
+function spacedLabels(offsetByName, names) {
+  const candidates = [...new Set(names)].map((name) => ({ name, at: offsetByName.get(name) ?? -1 })).filter(({ at }) => at >= 0);
+  const labels = [];
+  let previousAt = -Infinity;
+  for (const label of candidates.sort((a, b) => a.at - b.at)) {
+    if (label.at - previousAt < MIN_LABEL_SPACING_PX) continue;
+    labels.push(label);
+    previousAt = label.at;
+  }
+  return labels;
 }
 
 /**
+ * Renders the lag matrix, with rows and columns in the order of `nodeNames`.
  * @param {App} app
- * @param {string[]} order
- * @param {Lag[]} lags
+ * @param {string[]} nodeNames
+ * @param {ReplicaLag[]} lags
  */
-export function sheet(app, order, lags) {
-  const group = Math.ceil(order.length / MANY);
-  const cells = Math.ceil(order.length / group);
-  const isNarrow = app.width < 1000;
-  const letters = isNarrow ? 12 : LETTERS;
-  const room = (/** @type {"node" | "owner"} */ who) =>
-    14 + LETTER * Math.max(0, ...lags.map((lag) => Math.min(letters, brief(lag[who]).length)));
-  const names = room("node");
-  const cell = Math.min(CELL, (Math.min(app.width - (isNarrow ? 40 : 96), 900) - names) / cells);
-  const side = cells * cell;
-  const places = new Map(order.map((name, i) => [name, (Math.floor(i / group) + 0.5) * cell]));
-  /** The worst of each cell. @type {Map<string, Lag>} */
-  const worst = new Map();
+export function renderLagMatrix(app, nodeNames, lags) {
+  const nodesPerCell = Math.ceil(nodeNames.length / MAX_CELLS_PER_SIDE);
+  const cellsPerSide = Math.ceil(nodeNames.length / nodesPerCell);
+  const isPhone = app.width < 1000;
+  const maxChars = isPhone ? 12 : MAX_NAME_CHARS;
+  const labelWidth = (/** @type {"node" | "owner"} */ field) =>
+    14 + CHAR_WIDTH_PX * Math.max(0, ...lags.map((lag) => Math.min(maxChars, shortName(lag[field]).length)));
+  const leftMargin = labelWidth("node");
+  const cellSize = Math.min(MAX_CELL_PX, (Math.min(app.width - (isPhone ? 40 : 96), 900) - leftMargin) / cellsPerSide);
+  const matrixSize = cellsPerSide * cellSize;
+  const offsetByName = new Map(nodeNames.map((name, i) => [name, (Math.floor(i / nodesPerCell) + 0.5) * cellSize]));
+  /**
+   * Holds the largest lag in each cell, keyed by the cell's coordinates.
+   * @type {Map<string, ReplicaLag>}
+   */
+  const worstLagByCell = new Map();
   for (const lag of lags) {
-    const key = `${places.get(lag.node)} ${places.get(lag.owner)}`;
-    if ((worst.get(key)?.versions ?? 0) < lag.versions) worst.set(key, lag);
+    const key = `${offsetByName.get(lag.node)} ${offsetByName.get(lag.owner)}`;
+    if ((worstLagByCell.get(key)?.versions ?? 0) < lag.versions) worstLagByCell.set(key, lag);
   }
-  const squares = [...worst].map(([key, { node, owner, versions }]) => {
+  const squares = [...worstLagByCell].map(([key, { node, owner, versions }]) => {
     const [y, x] = key.split(" ").map(Number);
-    const size = Math.min(edge(versions), Math.max(2, cell * 1.2));
+    const size = Math.min(squareSize(versions), Math.max(2, cellSize * 1.2));
     return h(
       "rect",
       { key, x: x - size / 2, y: y - size / 2, width: size, height: size },
-      h("title", null, `${brief(node)} lacks ${count(versions, "write")} of ${brief(owner)}`),
+      h("title", null, `${shortName(node)} lacks ${pluralise(versions, "write")} of ${shortName(owner)}`),
     );
   });
-  const dot = h(
+  const gridPattern = h(
     "pattern",
-    { id: "dots", width: cell, height: cell, patternUnits: "userSpaceOnUse" },
-    h("circle", { class: "dot", cx: cell / 2, cy: cell / 2, r: cell > 8 ? 1 : 0.6 }),
+    { id: "dots", width: cellSize, height: cellSize, patternUnits: "userSpaceOnUse" },
+    h("circle", { class: "dot", cx: cellSize / 2, cy: cellSize / 2, r: cellSize > 8 ? 1 : 0.6 }),
   );
-  const top = room("owner") * 0.8 + 8;
+  const topMargin = labelWidth("owner") * 0.8 + 8;
   return h(
     "svg",
     {
-      class: "sheet",
-      width: names + side + (isNarrow ? 0 : 60),
-      height: top + side,
-      viewBox: `${-names} ${-top} ${names + side + (isNarrow ? 0 : 60)} ${top + side}`,
+      class: "lag-matrix",
+      width: leftMargin + matrixSize + (isPhone ? 0 : 60),
+      height: topMargin + matrixSize,
+      viewBox: `${-leftMargin} ${-topMargin} ${leftMargin + matrixSize + (isPhone ? 0 : 60)} ${topMargin + matrixSize}`,
       role: "img",
-      "aria-label": `${count(lags.length, "pair")} of ${figure(order.length ** 2)} differ`,
+      "aria-label": `${pluralise(lags.length, "pair")} of ${formatNumber(nodeNames.length ** 2)} differ`,
     },
-    h("defs", null, dot),
-    h("rect", { fill: "url(#dots)", width: side, height: side }),
+    h("defs", null, gridPattern),
+    h("rect", { fill: "url(#dots)", width: matrixSize, height: matrixSize }),
     squares,
-    apart(
-      places,
+    spacedLabels(
+      offsetByName,
       lags.map((lag) => lag.node),
-    ).map(({ name, at }) => h("text", { key: `row ${name}`, x: -8, y: at + 4, "text-anchor": "end" }, brief(name, letters))),
-    apart(
-      places,
+    ).map(({ name, at }) => h("text", { key: `row ${name}`, x: -8, y: at + 4, "text-anchor": "end" }, shortName(name, maxChars))),
+    spacedLabels(
+      offsetByName,
       lags.map((lag) => lag.owner),
     ).map(({ name, at }) =>
-      h("text", { key: `column ${name}`, transform: `translate(${at + 3} -8) rotate(-50)` }, brief(name, letters)),
+      h("text", { key: `column ${name}`, transform: `translate(${at + 3} -8) rotate(-50)` }, shortName(name, maxChars)),
     ),
   );
 }

@@ -1,161 +1,181 @@
-/** What the table of nodes says of each, and of all. */
+/** Defines the rows, columns and headline of the table of nodes. */
 
-import { groups, nodes } from "../cluster.js";
-import { brief, clock, count, figure, list, rough } from "../format.js";
+import { groupBy, listNodes } from "../cluster.js";
+import { formatList, formatNumber, formatRoughDuration, formatTime, pluralise, shortName } from "../format.js";
+
+/** @import { ClusterNode, Severity } from "../cluster.js" */
+/** @import { Evidence } from "../facts.js" */
+/** @import { App } from "../main.js" */
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../cluster.js").Node} Node
- * @typedef {import("../cluster.js").Level} Level
- * @typedef {import("../verdict.js").Evidence} Evidence
- *
- * @typedef Facts
- * @property {number | null} contact how long ago its last contact was, in milliseconds
+ * @typedef NodeRowDetails The fields that a table row adds to a node.
+ * @property {number | null} contactAgeMs the time since the last contact
  * @property {string[]} services
  * @property {string} address
  * @property {string} release
  * @property {boolean} isSelf
- * @property {number} seat its place among all names
+ * @property {number} nameIndex the node's index among all nodes sorted by name
  *
- * @typedef {Node & Facts} Row
+ * @typedef {ClusterNode & NodeRowDetails} NodeRow
+ * @typedef {import("./columns.js").Column<NodeRow>} NodeColumn
  */
 
-/** The states in the words of the page, and in the address. */
-export const WORDS = { live: "live", suspected: "suspected", unreachable: "unreachable", departed: "left" };
+/** Maps each node state to the word used for it on the page and in URLs. */
+export const STATE_LABELS = { live: "live", suspected: "suspected", unreachable: "unreachable", departed: "left" };
 
 /**
- * All nodes by name.
+ * Returns one row per node, sorted by name.
  * @param {App} app
- * @returns {Row[]}
+ * @returns {NodeRow[]}
  */
-export function rowsOf(app) {
+export function nodeRows(app) {
   /** @type {Map<string, Set<string>>} */
-  const services = new Map();
-  for (const { node, service } of app.services ?? []) services.set(node, (services.get(node) ?? new Set()).add(service));
-  return nodes(app).map((node, seat) => {
+  const servicesByNode = new Map();
+  for (const { node, service } of app.services ?? [])
+    servicesByNode.set(node, (servicesByNode.get(node) ?? new Set()).add(service));
+  return listNodes(app).map((node, nameIndex) => {
     const member = app.members.get(node.name);
     return {
       ...node,
-      contact: contact(app, node),
-      services: [...(services.get(node.name) ?? [])].sort(),
+      contactAgeMs: msSinceContact(app, node),
+      services: [...(servicesByNode.get(node.name) ?? [])].sort(),
       address: member?.address ?? "",
       release: member?.release ?? "",
       isSelf: node.name === app.self,
-      seat,
+      nameIndex,
     };
   });
 }
 
 /**
- * How long ago a node was heard last. Of one that answers that is as the agent said it: since then, there may have been another contact.
+ * Returns the time since the last contact with a node. For a live node the agent's value is not extrapolated, because there may
+ * have been another contact since.
  * @param {App} app
- * @param {Node} node
+ * @param {ClusterNode} node
  */
-export function contact({ members, evidence, now, self }, { name, state }) {
+export function msSinceContact({ members, evidence, now, self }, { name, state }) {
   if (name === self) return 0;
   const member = members.get(name);
-  const told = member?.last_contact_ms ?? evidence.get(name)?.quiet_ms;
-  if (told === undefined || state === "departed") return null;
-  return state === "live" || member?.contactAt === undefined ? told : now - member.contactAt;
+  const reportedMs = member?.last_contact_ms ?? evidence.get(name)?.quiet_ms;
+  if (reportedMs === undefined || state === "departed") return null;
+  return state === "live" || member?.lastContactAt === undefined ? reportedMs : now - member.lastContactAt;
 }
 
-/** @type {(now: number) => import("./columns.js").Column<Row>[]} */
-export const columns = (now) => [
+/**
+ * Returns the columns of the table of nodes.
+ * @type {(now: number) => import("./columns.js").Column<NodeRow>[]}
+ */
+export const nodeColumns = (now) => [
   {
     id: "name",
     title: "Name",
     text: (row) => `${row.name}${row.isSelf ? " this agent" : ""}`,
-    value: (row) => row.name,
-    find: (row) => `${row.name}\n${row.zone}`,
+    sortValue: (row) => row.name,
+    searchText: (row) => `${row.name}\n${row.zone}`,
   },
   {
     id: "state",
     title: "State",
-    text: (row) => `    ${WORDS[row.state]}`,
-    value: (row) => ["unreachable", "suspected", "live", "departed"].indexOf(row.state),
-    width: 16,
-    isWhole: true,
+    text: (row) => `    ${STATE_LABELS[row.state]}`,
+    sortValue: (row) => ["unreachable", "suspected", "live", "departed"].indexOf(row.state),
+    widthChars: 16,
+    isNoWrap: true,
   },
   {
     id: "since",
     title: "Since",
-    text: (row) => (row.since === null ? "" : clock(row.since, now)),
-    value: (row) => row.since,
-    width: 14,
-    isWhole: true,
+    text: (row) => (row.since === null ? "" : formatTime(row.since, now)),
+    sortValue: (row) => row.since,
+    widthChars: 14,
+    isNoWrap: true,
   },
   {
     id: "contact",
     title: "Last contact",
-    text: (row) => (row.contact === null ? "" : row.isSelf ? "now" : `${rough(row.contact)} ago`),
-    value: (row) => row.contact,
-    width: 13,
-    isWhole: true,
+    text: (row) => (row.contactAgeMs === null ? "" : row.isSelf ? "now" : `${formatRoughDuration(row.contactAgeMs)} ago`),
+    sortValue: (row) => row.contactAgeMs,
+    widthChars: 13,
+    isNoWrap: true,
   },
   { id: "services", title: "Services", text: (row) => row.services.join(", ") },
-  { id: "address", title: "Address", text: (row) => row.address, isWhole: true },
+  { id: "address", title: "Address", text: (row) => row.address, isNoWrap: true },
   { id: "release", title: "Release", text: (row) => row.release },
 ];
 
-/** The column for the zone, in tables that are not grouped by zone. @type {import("./columns.js").Column<Row>} */
+/**
+ * This column shows the zone in tables that are not grouped by zone.
+ * @type {import("./columns.js").Column<NodeRow>}
+ */
 export const zoneColumn = { id: "zone", title: "Zone", text: (row) => row.zone };
 
 /**
- * The sentence above the table, and the one that may follow it.
- * @param {Node[]} all
- * @returns {(string | {text: string, level: Level})[]}
+ * Returns the one or two sentences of the headline above the table.
+ * @param {ClusterNode[]} nodes
+ * @returns {(string | {text: string, severity: Severity})[]}
  */
-export function headline(all) {
-  const present = all.filter((node) => node.state !== "departed");
-  const lost = present.filter((node) => node.state === "unreachable");
-  const doubted = present.filter((node) => node.state === "suspected");
-  const [worst, state, level] = lost.length ? [lost, "unreachable", "alarm"] : [doubted, "suspected", "warn"];
-  if (!worst.length)
-    return [
-      present.length === 1
-        ? "One node, and no other yet."
-        : present.length === 2
-          ? "Both nodes are live."
-          : `All ${figure(present.length)} nodes are live.`,
-    ];
-  const said =
-    worst.length === 1
-      ? `${brief(worst[0].name)} is ${state}.`
-      : `${figure(worst.length)} of ${count(present.length, "node")} are ${state}.`;
-  return [{ text: said, level: /** @type {Level} */ (level) }, ...where(present, worst, lost.length ? doubted : [])];
+export function nodesHeadline(nodes) {
+  const presentNodes = nodes.filter((node) => node.state !== "departed");
+  const unreachableNodes = presentNodes.filter((node) => node.state === "unreachable");
+  const suspectedNodes = presentNodes.filter((node) => node.state === "suspected");
+  const [affectedNodes, state, severity] = unreachableNodes.length
+    ? [unreachableNodes, "unreachable", "alarm"]
+    : [suspectedNodes, "suspected", "warn"];
+  if (!affectedNodes.length) {
+    if (presentNodes.length === 1) return ["One node, and no other yet."];
+    return [presentNodes.length === 2 ? "Both nodes are live." : `All ${formatNumber(presentNodes.length)} nodes are live.`];
+  }
+  const text =
+    affectedNodes.length === 1
+      ? `${shortName(affectedNodes[0].name)} is ${state}.`
+      : `${formatNumber(affectedNodes.length)} of ${pluralise(presentNodes.length, "node")} are ${state}.`;
+  return [
+    { text, severity: /** @type {Severity} */ (severity) },
+    ...describeExtent(presentNodes, affectedNodes, unreachableNodes.length ? suspectedNodes : []),
+  ];
 }
 
 /**
- * Where most of what is wrong is, or else how the others are.
- * @param {Node[]} present
- * @param {Node[]} worst
- * @param {Node[]} doubted
+ * Returns a sentence that names the zone with most of the affected nodes, or else describes the remaining nodes.
+ * @param {ClusterNode[]} presentNodes
+ * @param {ClusterNode[]} affectedNodes
+ * @param {ClusterNode[]} suspectedNodes
  */
-function where(present, worst, doubted) {
-  const [[zone, own]] = groups(worst, (node) => node.zone).sort((a, b) => b[1].length - a[1].length);
-  const inZone = present.filter((node) => node.zone === zone).length;
-  if (zone && worst.length > 1 && inZone < present.length) {
-    if (own.length === worst.length) return [own.length === inZone ? `They are all of ${zone}.` : `They are all in ${zone}.`];
-    if (own.length * 2 > worst.length) return [`${figure(own.length)} of them are in ${zone}.`];
+function describeExtent(presentNodes, affectedNodes, suspectedNodes) {
+  const [[zone, affectedInZone]] = groupBy(affectedNodes, (node) => node.zone).sort((a, b) => b[1].length - a[1].length);
+  const zoneSize = presentNodes.filter((node) => node.zone === zone).length;
+  if (zone && affectedNodes.length > 1 && zoneSize < presentNodes.length) {
+    if (affectedInZone.length === affectedNodes.length)
+      return [affectedInZone.length === zoneSize ? `They are all of ${zone}.` : `They are all in ${zone}.`];
+    if (affectedInZone.length * 2 > affectedNodes.length)
+      return [`${formatNumber(affectedInZone.length)} of them are in ${zone}.`];
   }
-  if (doubted.length)
-    return [doubted.length === 1 ? `${brief(doubted[0].name)} is suspected.` : `${figure(doubted.length)} more are suspected.`];
-  const rest = present.length - worst.length;
-  return rest
-    ? [rest === 1 ? "The other one is live." : `The other ${figure(rest)} ${worst.length === 1 ? "nodes " : ""}are live.`]
+  if (suspectedNodes.length)
+    return [
+      suspectedNodes.length === 1
+        ? `${shortName(suspectedNodes[0].name)} is suspected.`
+        : `${formatNumber(suspectedNodes.length)} more are suspected.`,
+    ];
+  const otherCount = presentNodes.length - affectedNodes.length;
+  return otherCount
+    ? [
+        otherCount === 1
+          ? "The other one is live."
+          : `The other ${formatNumber(otherCount)} ${affectedNodes.length === 1 ? "nodes " : ""}are live.`,
+      ]
     : [];
 }
 
 /**
- * What speaks against a node: its last contact, and who has tried it since.
- * @param {number | null} contact
+ * Describes the last contact with a node, and which nodes have probed it in vain since.
+ * @param {number | null} contactAgeMs
  * @param {Evidence | undefined} evidence
  */
-export function tried(contact, evidence) {
-  const last = contact === null ? "" : `Last contact ${rough(contact)} ago.`;
+export function describeFailedProbes(contactAgeMs, evidence) {
+  const contactText = contactAgeMs === null ? "" : `Last contact ${formatRoughDuration(contactAgeMs)} ago.`;
   const accusers = evidence?.accusers ?? [];
-  if (!accusers.length) return last;
-  const probes = accusers.reduce((sum, { failed }) => sum + failed, 0);
-  const [have, it] = [accusers.length === 1 ? "has" : "have", probes === 1 ? "once" : `${figure(probes)} times`];
-  return `${last} Since then, ${list(accusers.map((one) => brief(one.name)))} ${have} tried it ${it} without an answer.`.trim();
+  if (!accusers.length) return contactText;
+  const failedProbes = accusers.reduce((sum, { failed }) => sum + failed, 0);
+  const verb = accusers.length === 1 ? "has" : "have";
+  const timesText = failedProbes === 1 ? "once" : `${formatNumber(failedProbes)} times`;
+  return `${contactText} Since then, ${formatList(accusers.map((accuser) => shortName(accuser.name)))} ${verb} tried it ${timesText} without an answer.`.trim();
 }

@@ -1,92 +1,107 @@
-/** What a node went through: in a line, and with the reasons. */
+/** Renders a node's past state changes, as a one-line summary that expands to a list with reasons. */
 
+import { statusIcon } from "../components.js";
 import { h } from "../dom.js";
-import { sign } from "../components.js";
-import { brief, clock, list, rough, span } from "../format.js";
-import { WORDS } from "./node-columns.js";
+import { formatDuration, formatList, formatRoughDuration, formatTime, shortName } from "../format.js";
+import { STATE_LABELS } from "./node-columns.js";
+
+/** @import { HistoryEntry } from "../endpoints.js" */
+/** @import { App } from "../main.js" */
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../endpoints.js").Past} Past
- * @typedef {Omit<Past, "at"> & {at: number}} Change
+ * @typedef {Omit<HistoryEntry, "at"> & {at: number}} NodeTransition
  */
 
-/** How many changes are in the line, and how many below it. */
-const [SAID, LISTED] = [3, 16];
-/** What joined or restarted is live within this time: that is one thing, in milliseconds. */
-const AT_ONCE = 1_000;
+/** The summary line shows at most this many changes. */
+const MAX_SUMMARY_CHANGES = 3;
+/** The expanded list shows at most this many changes. */
+const MAX_LISTED_CHANGES = 16;
+/** A `live` event within this time after a join or restart is part of that change. */
+const JOIN_TO_LIVE_MS = 1_000;
 
 /**
- * The changes of a node, the newest first: as the agent tells them, or as this page has seen them.
+ * Returns a node's state changes, newest first. They come from the agent's history, or else from the events that this page has
+ * seen.
  * @param {Pick<App, "history" | "state">} app
  * @param {string} name
- * @returns {Change[]}
+ * @returns {NodeTransition[]}
  */
-export function changes({ history, state }, name) {
-  const seen = state.changes.filter((change) => change.node === name).map(({ at, type, cause }) => ({ at, state: type, cause }));
-  const all = history ? [...history].reverse().map((one) => ({ ...one, at: Date.parse(one.at) })) : seen;
-  return all.filter(
-    (one, i) => one.state !== "live" || !["joined", "restarted"].includes(all[i + 1]?.state) || one.at - all[i + 1].at > AT_ONCE,
+export function nodeTransitions({ history, state }, name) {
+  const observedByPage = state.changes
+    .filter((change) => change.node === name)
+    .map(({ at, type, cause }) => ({ at, state: type, cause }));
+  const transitions = history
+    ? [...history].reverse().map((transition) => ({ ...transition, at: Date.parse(transition.at) }))
+    : observedByPage;
+  return transitions.filter(
+    (transition, i) =>
+      transition.state !== "live" ||
+      !["joined", "restarted"].includes(transitions[i + 1]?.state) ||
+      transition.at - transitions[i + 1].at > JOIN_TO_LIVE_MS,
   );
 }
 
 /**
- * What spoke for a change, in the words of `tidings why`.
+ * Returns the evidence for a state change, worded as in `tidings why`.
  * @param {string} name
- * @param {Pick<Past, "cause" | "quiet_ms" | "accusers" | "heard_through">} change
+ * @param {Pick<HistoryEntry, "cause" | "quiet_ms" | "accusers" | "heard_through">} change
  */
-export function reasonsOf(name, { cause, quiet_ms, accusers = [], heard_through: through }) {
-  const said = [
-    accusers.length ? `failed probes: ${list(accusers.map((one) => `${one.failed} of ${brief(one.name)}`))}` : null,
-    quiet_ms === undefined ? null : `last contact ${span(quiet_ms)} before`,
-    through === undefined ? null : through === name ? "it answered" : `${brief(through)} had contact with it`,
-  ].filter((one) => one !== null);
-  return said.length ? said : cause ? [cause === "unanswered attempts" ? "failed probes" : cause] : [];
+export function transitionReasons(name, { cause, quiet_ms, accusers = [], heard_through: heardThrough }) {
+  const reasons = [
+    accusers.length
+      ? `failed probes: ${formatList(accusers.map((accuser) => `${accuser.failed} of ${shortName(accuser.name)}`))}`
+      : null,
+    quiet_ms === undefined ? null : `last contact ${formatDuration(quiet_ms)} before`,
+    heardThrough === undefined ? null : heardThrough === name ? "it answered" : `${shortName(heardThrough)} had contact with it`,
+  ].filter((reason) => reason !== null);
+  return reasons.length ? reasons : cause ? [cause === "unanswered attempts" ? "failed probes" : cause] : [];
 }
 
 /**
- * Changes in a few words, without the state that lasts: "unreachable for 41 s" is two of them.
- * @param {Change[]} all the newest first
+ * Summarises past changes, omitting a fault that is still ongoing. A fault and its recovery become one item, such as "unreachable
+ * for 41 s".
+ * @param {NodeTransition[]} transitions newest first
  * @returns {{at: number, text: string}[]}
  */
-export function summary(all) {
-  return all.flatMap((one, i) => {
-    const then = all[i - 1];
-    const word = WORDS[/** @type {keyof typeof WORDS} */ (one.state)] ?? one.state;
-    // Of a state that has ended, its end is no news.
-    if (one.state === "live" && ["unreachable", "suspected"].includes(all[i + 1]?.state)) return [];
-    if (!then && !["live", "joined", "restarted"].includes(one.state)) return [];
-    const isOver = ["unreachable", "suspected"].includes(one.state);
-    return [{ at: one.at, text: isOver ? `${word} for ${rough(then.at - one.at)}` : word }];
+export function summariseTransitions(transitions) {
+  return transitions.flatMap((transition, i) => {
+    const following = transitions[i - 1];
+    const label = STATE_LABELS[/** @type {keyof typeof STATE_LABELS} */ (transition.state)] ?? transition.state;
+    // A recovery is already implied by the duration of its fault.
+    if (transition.state === "live" && ["unreachable", "suspected"].includes(transitions[i + 1]?.state)) return [];
+    if (!following && !["live", "joined", "restarted"].includes(transition.state)) return [];
+    const isFault = ["unreachable", "suspected"].includes(transition.state);
+    return [{ at: transition.at, text: isFault ? `${label} for ${formatRoughDuration(following.at - transition.at)}` : label }];
   });
 }
 
 /**
+ * Renders a node's history, or nothing if no change is known.
  * @param {App} app
  * @param {string} name
  */
-export function earlier(app, name) {
-  const all = changes(app, name).slice(0, LISTED);
-  if (!all.length) return null;
-  const line = summary(all)
-    .slice(0, SAID)
-    .map(({ at, text }) => `${clock(at, app.now)} ${text}`)
+export function renderNodeHistory(app, name) {
+  const transitions = nodeTransitions(app, name).slice(0, MAX_LISTED_CHANGES);
+  if (!transitions.length) return null;
+  const summaryLine = summariseTransitions(transitions)
+    .slice(0, MAX_SUMMARY_CHANGES)
+    .map(({ at, text }) => `${formatTime(at, app.now)} ${text}`)
     .join("  ·  ");
-  const mark = (/** @type {string} */ state) => (state === "joined" || state === "restarted" ? "live" : state);
-  const row = (/** @type {Change} */ one) => {
-    const reasons = reasonsOf(name, one).join("; ");
-    const word = WORDS[/** @type {keyof typeof WORDS} */ (one.state)] ?? one.state;
+  const iconState = (/** @type {string} */ state) => (state === "joined" || state === "restarted" ? "live" : state);
+  const renderItem = (/** @type {NodeTransition} */ transition) => {
+    const reasons = transitionReasons(name, transition).join("; ");
+    const label = STATE_LABELS[/** @type {keyof typeof STATE_LABELS} */ (transition.state)] ?? transition.state;
     return h(
       "li",
-      { key: `${one.at} ${one.state}` },
-      h("span", null, clock(one.at, app.now)),
-      h("span", null, sign(mark(one.state)), " ", h("strong", null, word), reasons ? `: ${reasons}` : ""),
+      { key: `${transition.at} ${transition.state}` },
+      h("span", null, formatTime(transition.at, app.now)),
+      h("span", null, statusIcon(iconState(transition.state)), " ", h("strong", null, label), reasons ? `: ${reasons}` : ""),
     );
   };
   return h(
     "details",
-    { class: "earlier" },
-    h("summary", null, h("strong", null, "Earlier"), "  ", line),
-    h("ul", null, all.map(row)),
+    { class: "node-history" },
+    h("summary", null, h("strong", null, "Earlier"), "  ", summaryLine),
+    h("ul", null, transitions.map(renderItem)),
   );
 }

@@ -1,110 +1,131 @@
-/** What a node has: its services, with what is left of each elsewhere, and its keys. */
+/** Renders the tables of what one node owns: its service instances, with the health of each service as a whole, and its keys. */
 
-import { address } from "../routes.js";
-import { services } from "../cluster.js";
+import { groupByService } from "../cluster.js";
+import { serviceUrl, severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
-import { left, lives, look, writtenAt } from "../key-metadata.js";
-import { plate, sign, toService } from "../components.js";
-import { brief, clip, count, figure, span } from "../format.js";
-import { byText } from "./columns.js";
-import { HEALTH, healthOf } from "./service-columns.js";
-import { isNarrow, table } from "./table.js";
-import { timesOf, when } from "./timestamps.js";
+import { formatDuration, formatNumber, pluralise, shortName, truncate } from "../format.js";
+import { formatTimeLeft, metadataLookup, refreshMetadata, writtenAt } from "../key-metadata.js";
+import { routeUrl } from "../routes.js";
+import { compareNaturally } from "./columns.js";
+import { HEALTH_LABELS, displayHealth } from "./service-columns.js";
+import { isNarrowScreen, renderTable } from "./table.js";
+import { formatTimestamp, timeContext } from "./timestamps.js";
+
+/** @import { ClusterNode } from "../cluster.js" */
+/** @import { App } from "../main.js" */
+
+/** Each table shows at most this many rows. */
+const MAX_ROWS = 8;
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../cluster.js").Node} Node
+ * Renders a column header, aligned to the right for a numeric column.
+ * @param {string} title
+ * @param {boolean} [isNumber]
  */
-
-/** How many keys and services are shown. */
-const MOST = 8;
-
-/** @param {string} title @param {boolean} [isNumber] */
-const head = (title, isNumber) => h("th", { scope: "col", class: isNumber ? "number" : null }, title);
+const headerCell = (title, isNumber) => h("th", { scope: "col", class: isNumber ? "number" : null }, title);
 
 /**
+ * Renders the table of the service instances on a node.
  * @param {App} app
- * @param {Node} node
+ * @param {ClusterNode} node
  */
-export function servicesOf(app, node) {
-  const own = (app.services ?? []).filter((one) => one.node === node.name);
-  if (!own.length) return null;
-  const all = new Map(services(app.services ?? []).map((service) => [service.name, service]));
-  const states = new Map([[node.name, node.state]]);
-  const [isLost, times] = [node.state !== "live", timesOf(app)];
-  const lines = own.slice(0, MOST).map((one) => {
-    const { state, word, level } = healthOf(one, states);
-    const service = all.get(one.service);
-    const before = one.health === "passing" && one.checked === false ? HEALTH.unchecked : HEALTH[one.health];
-    const since = when(one.since, times);
-    const elsewhere = service && plate(service.level, `${figure(service.live)} of ${figure(service.instances.length)} live`);
+export function renderNodeServices(app, node) {
+  const instances = (app.services ?? []).filter((instance) => instance.node === node.name);
+  if (!instances.length) return null;
+  const serviceByName = new Map(groupByService(app.services ?? []).map((service) => [service.name, service]));
+  const nodeStates = new Map([[node.name, node.state]]);
+  const isNodeDown = node.state !== "live";
+  const times = timeContext(app);
+  const rows = instances.slice(0, MAX_ROWS).map((instance) => {
+    const { state, label, severity } = displayHealth(instance, nodeStates);
+    const service = serviceByName.get(instance.service);
+    const lastKnownHealth =
+      instance.health === "passing" && instance.checked === false ? HEALTH_LABELS.unchecked : HEALTH_LABELS[instance.health];
+    const since = formatTimestamp(instance.since, times);
+    const liveBadge =
+      service &&
+      severityBadge(service.severity, `${formatNumber(service.liveCount)} of ${formatNumber(service.instances.length)} live`);
     const cells = [
-      h("td", null, h("a", { class: "name", href: toService(one.service) }, one.service), ` :${one.port}`),
-      h("td", null, sign(state), h("span", { class: level && !isLost ? "strong" : null }, word)),
-      isNarrow(app) ? null : h("td", null, isLost ? before : since),
-      h("td", null, elsewhere),
+      h("td", null, h("a", { class: "name", href: serviceUrl(instance.service) }, instance.service), ` :${instance.port}`),
+      h("td", null, statusIcon(state), h("span", { class: severity && !isNodeDown ? "strong" : null }, label)),
+      isNarrowScreen(app) ? null : h("td", null, isNodeDown ? lastKnownHealth : since),
+      h("td", null, liveBadge),
     ];
-    return { key: `${one.service} ${one.id}`, cells: () => cells };
+    return { key: `${instance.service} ${instance.id}`, cells: () => cells };
   });
-  const heads = [
-    head("Service"),
-    head("Health"),
-    ...(isNarrow(app) ? [] : [head(isLost ? "Before it failed" : "Since")]),
-    head("All instances"),
+  const headers = [
+    headerCell("Service"),
+    headerCell("Health"),
+    ...(isNarrowScreen(app) ? [] : [headerCell(isNodeDown ? "Before it failed" : "Since")]),
+    headerCell("All instances"),
   ];
   return [
-    table(app, { id: "own-services", label: `Services of ${node.name}`, head: heads, lines }),
-    own.length > MOST
+    renderTable(app, { id: "own-services", label: `Services of ${node.name}`, headers, rows }),
+    instances.length > MAX_ROWS
       ? h(
           "p",
-          { class: "soft" },
-          h("a", { href: address("services", "", { find: node.name }) }, `All ${figure(own.length)} services`),
+          { class: "muted" },
+          h("a", { href: routeUrl("services", "", { find: node.name }) }, `All ${formatNumber(instances.length)} services`),
         )
       : null,
   ];
 }
 
 /**
+ * Renders the table of a node's keys.
  * @param {App} app
- * @param {Node} node
+ * @param {ClusterNode} node
  */
-export function keysOf(app, node) {
-  const all = [...(app.state.scene.keys.get(node.name)?.values() ?? [])].sort((a, b) => byText(a.key, b.key));
-  // The instances stand above.
-  const own = all.filter(({ key }) => !key.startsWith("service/"));
-  const shown = own.slice(0, MOST);
-  const [whole, times] = [lives(app), timesOf(app)];
-  look(app, shown);
-  const forgotten = app.members.get(node.name)?.forgotten_in_ms;
-  const lines = shown.map((entry) => ({
+export function renderNodeKeys(app, node) {
+  const entries = [...(app.state.snapshot.keys.get(node.name)?.values() ?? [])].sort((a, b) => compareNaturally(a.key, b.key));
+  // The keys of service instances are omitted, because the table of services already shows them.
+  const userKeys = entries.filter(({ key }) => !key.startsWith("service/"));
+  const shownEntries = userKeys.slice(0, MAX_ROWS);
+  const lookUpMetadata = metadataLookup(app);
+  const times = timeContext(app);
+  refreshMetadata(app, shownEntries);
+  const forgottenInMs = app.members.get(node.name)?.forgotten_in_ms;
+  const rows = shownEntries.map((entry) => ({
     key: entry.key,
     cells: () => [
       h(
         "td",
         null,
-        h("a", { class: "name", href: address("keys", "", { find: `${node.name} ${entry.key}` }) }, clip(entry.key, 40)),
+        h("a", { class: "name", href: routeUrl("keys", "", { find: `${node.name} ${entry.key}` }) }, truncate(entry.key, 40)),
       ),
-      h("td", null, entry.isBinary ? "bytes" : clip(entry.text, 40)),
-      isNarrow(app) ? null : h("td", { class: "number" }, figure(entry.version)),
+      h("td", null, entry.isBinary ? "bytes" : truncate(entry.text, 40)),
+      isNarrowScreen(app) ? null : h("td", { class: "number" }, formatNumber(entry.version)),
       h(
         "td",
         { class: "number" },
-        [whole(entry) || entry.at ? when(writtenAt(entry, whole(entry)), times) : "", left(whole(entry), app.now)]
+        [
+          lookUpMetadata(entry) || entry.writtenAt ? formatTimestamp(writtenAt(entry, lookUpMetadata(entry)), times) : "",
+          formatTimeLeft(lookUpMetadata(entry), app.now),
+        ]
           .filter(Boolean)
           .join(", "),
       ),
     ],
   }));
-  const heads = [head("Key"), head("Value"), ...(isNarrow(app) ? [] : [head("Version", true)]), head("Written", true)];
+  const headers = [
+    headerCell("Key"),
+    headerCell("Value"),
+    ...(isNarrowScreen(app) ? [] : [headerCell("Version", true)]),
+    headerCell("Written", true),
+  ];
   return [
-    shown.length ? table(app, { id: "own-keys", label: `Keys of ${node.name}`, head: heads, lines }) : null,
-    own.length > MOST
-      ? h("p", { class: "soft" }, h("a", { href: address("keys", "", { find: node.name }) }, `All ${count(own.length, "key")}`))
+    shownEntries.length ? renderTable(app, { id: "own-keys", label: `Keys of ${node.name}`, headers, rows }) : null,
+    userKeys.length > MAX_ROWS
+      ? h(
+          "p",
+          { class: "muted" },
+          h("a", { href: routeUrl("keys", "", { find: node.name }) }, `All ${pluralise(userKeys.length, "key")}`),
+        )
       : null,
-    !all.length
-      ? h("p", { class: "soft" }, `${brief(node.name)} has written no key.`)
-      : forgotten === undefined
+    !entries.length
+      ? h("p", { class: "muted" }, `${shortName(node.name)} has written no key.`)
+      : forgottenInMs === undefined
         ? null
-        : h("p", { class: "soft" }, `The others keep its keys for ${span(forgotten)}, and then forget it.`),
+        : h("p", { class: "muted" }, `The others keep its keys for ${formatDuration(forgottenInMs)}, and then forget it.`),
   ];
 }

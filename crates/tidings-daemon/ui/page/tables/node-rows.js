@@ -1,113 +1,127 @@
-/** Draws nodes as rows of a table. Those that were lost together can be one row. */
+/** Renders nodes as table rows. Consecutive nodes that failed together can be merged into one row. */
 
+import { nodeUrl, statusIcon } from "../components.js";
 import { h } from "../dom.js";
-import { sign, toNode } from "../components.js";
-import { brief, clock, list } from "../format.js";
-import { pointing } from "./nodes-sidebar.js";
-import { joined, reach } from "./grouping.js";
-import { WORDS } from "./node-columns.js";
-import { isNarrow } from "./table.js";
+import { formatList, formatTime, shortName } from "../format.js";
+import { formatRange, splitIntoRuns } from "./grouping.js";
+import { STATE_LABELS } from "./node-columns.js";
+import { rowHoverHandlers } from "./nodes-sidebar.js";
+import { isNarrowScreen } from "./table.js";
+
+/** @import { Content } from "../dom.js" */
+/** @import { App } from "../main.js" */
+/** @import { NodeColumn, NodeRow } from "./node-columns.js" */
+/** @import { TableRow } from "./table.js" */
+
+/** Nodes that failed within this time of each other count as having failed together. */
+const SAME_FAILURE_MS = 5_000;
+/** Node names are shortened to this many characters. */
+const MAX_NAME_CHARS = 24;
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../dom.js").Part} Part
- * @typedef {import("./node-columns.js").Row} Row
- * @typedef {import("./columns.js").Column<Row>} Column
- * @typedef {import("./table.js").Line} Line
+ * Returns a node's state, or "behind" for a live node that lacks writes.
+ * @param {NodeRow} row
  */
+export const rowState = (row) => (row.state === "live" && row.missingWrites ? "behind" : row.state);
 
-/** Nodes that were lost within this time were lost together, in milliseconds. */
-const TOGETHER = 5_000;
-/** How many letters of a name there is room for. */
-const LETTERS = 24;
-
-/** The state of a node, or that it is behind. @param {Row} row */
-export const stateOf = (row) => (row.state === "live" && row.behind ? "behind" : row.state);
-
-/** @type {Record<string, (row: Row, isNarrow: boolean) => Part>} */
-const CELLS = {
-  name: (row, isNarrow) => [
-    isNarrow ? [sign(stateOf(row)), h("span", { class: "spoken" }, wordOf(row))] : null,
-    h("a", { class: "name", href: toNode(row.name), title: row.name }, brief(row.name, LETTERS)),
+/** @type {Record<string, (row: NodeRow, isPhone: boolean) => Content>} */
+const CELL_RENDERERS = {
+  name: (row, isPhone) => [
+    isPhone ? [statusIcon(rowState(row)), h("span", { class: "sr-only" }, rowStateLabel(row))] : null,
+    h("a", { class: "name", href: nodeUrl(row.name), title: row.name }, shortName(row.name, MAX_NAME_CHARS)),
     row.isSelf ? h("small", null, " this agent") : null,
   ],
-  state: (row) => [sign(stateOf(row)), h("span", { class: row.level ? "strong" : null }, wordOf(row))],
+  state: (row) => [statusIcon(rowState(row)), h("span", { class: row.severity ? "strong" : null }, rowStateLabel(row))],
 };
 
-/** @param {Row} row */
-const wordOf = (row) => (row.state === "live" && row.behind ? "behind" : WORDS[row.state]);
+/**
+ * Returns the word shown for a node's state, or "behind" for a live node that lacks writes.
+ * @param {NodeRow} row
+ */
+const rowStateLabel = (row) => (row.state === "live" && row.missingWrites ? "behind" : STATE_LABELS[row.state]);
 
 /**
- * On a phone there is the name, the zone if it has a column, and what the table is sorted by.
- * @param {Column[]} columns
+ * Returns the columns shown on a phone: the name, the zone if it has a column, and the column that the table is sorted by.
+ * @param {NodeColumn[]} columns
  * @param {string} sort
  */
-export function narrowed(columns, sort) {
-  const id = sort.replace(/^-/, "");
-  const always = ["name", "zone"];
-  return columns.filter((column) => always.includes(column.id) || column.id === (always.includes(id) ? "contact" : id));
+export function phoneColumns(columns, sort) {
+  const sortColumnId = sort.replace(/^-/, "");
+  const fixedColumnIds = ["name", "zone"];
+  return columns.filter(
+    (column) =>
+      fixedColumnIds.includes(column.id) || column.id === (fixedColumnIds.includes(sortColumnId) ? "contact" : sortColumnId),
+  );
 }
 
 /**
+ * Returns the table row of one node.
  * @param {App} app
- * @param {Column[]} columns
- * @param {Row} row
- * @returns {Line}
+ * @param {NodeColumn[]} columns
+ * @param {NodeRow} row
+ * @returns {TableRow}
  */
-export function line(app, columns, row) {
-  const cell = (/** @type {Column} */ column) =>
+export function nodeTableRow(app, columns, row) {
+  const renderCell = (/** @type {NodeColumn} */ column) =>
     h(
       "td",
-      { key: column.id, class: column.isWhole ? "whole" : null },
-      CELLS[column.id]?.(row, isNarrow(app)) ?? (column.show ?? column.text)(row),
+      { key: column.id, class: column.isNoWrap ? "nowrap" : null },
+      CELL_RENDERERS[column.id]?.(row, isNarrowScreen(app)) ?? (column.render ?? column.text)(row),
     );
-  return { key: row.name, props: pointing(app, row.name), cells: () => columns.map(cell) };
+  return { key: row.name, props: rowHoverHandlers(app, row.name), cells: () => columns.map(renderCell) };
 }
 
 /**
- * Rows, where neighbours that were lost together are one until it is opened.
+ * Returns table rows in which each run of nodes that failed together is merged into one row, until the user expands it.
  * @param {App} app
- * @param {Column[]} columns
- * @param {Row[]} rows
- * @param {Record<string, boolean>} open by the first of them
+ * @param {NodeColumn[]} columns
+ * @param {NodeRow[]} rows
+ * @param {Record<string, boolean>} expandedRuns keyed by the name of the run's first node
  */
-export function together(app, columns, rows, open) {
-  const isSame = (/** @type {Row} */ a, /** @type {Row} */ b) =>
-    b.seat === a.seat + 1 &&
+export function mergeFailedRuns(app, columns, rows, expandedRuns) {
+  const failedTogether = (/** @type {NodeRow} */ a, /** @type {NodeRow} */ b) =>
+    b.nameIndex === a.nameIndex + 1 &&
     a.state === b.state &&
     a.release === b.release &&
     a.zone === b.zone &&
-    Math.abs((a.since ?? 0) - (b.since ?? 0)) < TOGETHER;
-  return joined(rows, isSame).flatMap((run) => {
+    Math.abs((a.since ?? 0) - (b.since ?? 0)) < SAME_FAILURE_MS;
+  return splitIntoRuns(rows, failedTogether).flatMap((run) => {
     const { name } = run[0];
-    if (run.length === 1 || open[name]) return run.map((row) => line(app, columns, row));
-    return [several(app, columns, run, () => ((open[name] = true), app.redraw()))];
+    if (run.length === 1 || expandedRuns[name]) return run.map((row) => nodeTableRow(app, columns, row));
+    return [
+      mergedRunRow(app, columns, run, () => {
+        expandedRuns[name] = true;
+        app.redraw();
+      }),
+    ];
   });
 }
 
 /**
+ * Returns one row for a run of nodes, with ranges of names, times and addresses.
  * @param {App} app
- * @param {Column[]} columns
- * @param {Row[]} run
- * @param {() => void} open
- * @returns {Line}
+ * @param {NodeColumn[]} columns
+ * @param {NodeRow[]} run
+ * @param {() => void} expand
+ * @returns {TableRow}
  */
-function several(app, columns, run, open) {
-  const [first, last] = [run[0], run[run.length - 1]];
-  const times = run.map((row) => row.since ?? 0).sort((a, b) => a - b);
-  const host = (/** @type {Row} */ row) => row.address.replace(/:\d+$/, "");
-  const names = [brief(first.name, LETTERS), h("small", null, ` to ${brief(last.name, LETTERS)}`)];
-  /** @type {Record<string, () => Part>} */
-  const said = {
+function mergedRunRow(app, columns, run, expand) {
+  const first = run[0];
+  const last = run[run.length - 1];
+  const failureTimes = run.map((row) => row.since ?? 0).sort((a, b) => a - b);
+  const hostAddress = (/** @type {NodeRow} */ row) => row.address.replace(/:\d+$/, "");
+  const nameRange = [shortName(first.name, MAX_NAME_CHARS), h("small", null, ` to ${shortName(last.name, MAX_NAME_CHARS)}`)];
+  /** @type {Record<string, () => Content>} */
+  const rangeCells = {
     name: () => [
-      isNarrow(app) ? sign(first.state) : null,
-      h("button", { type: "button", class: "opens", "aria-expanded": "false", onclick: open }, names),
+      isNarrowScreen(app) ? statusIcon(first.state) : null,
+      h("button", { type: "button", class: "expand-toggle", "aria-expanded": "false", onclick: expand }, nameRange),
     ],
-    since: () => reach(clock(times[0], app.now), clock(times[times.length - 1], app.now)),
-    services: () => list([...new Set(run.flatMap((row) => row.services))].sort()),
-    address: () => reach(host(first), host(last)),
+    since: () => formatRange(formatTime(failureTimes[0], app.now), formatTime(failureTimes[failureTimes.length - 1], app.now)),
+    services: () => formatList([...new Set(run.flatMap((row) => row.services))].sort()),
+    address: () => formatRange(hostAddress(first), hostAddress(last)),
   };
-  const cell = (/** @type {Column} */ column) =>
-    said[column.id]?.() ?? CELLS[column.id]?.(first, false) ?? (column.show ?? column.text)(first);
-  return { key: `${first.name} and more`, cells: () => columns.map((column) => h("td", { key: column.id }, cell(column))) };
+  const renderCell = (/** @type {NodeColumn} */ column) =>
+    rangeCells[column.id]?.() ?? CELL_RENDERERS[column.id]?.(first, false) ?? (column.render ?? column.text)(first);
+  return { key: `${first.name} and more`, cells: () => columns.map((column) => h("td", { key: column.id }, renderCell(column))) };
 }

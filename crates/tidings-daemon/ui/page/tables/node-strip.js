@@ -1,51 +1,60 @@
-/** Draws a group of nodes in one line: a stroke for each, and a block where something is wrong. */
+/** Draws a group of nodes as a strip, with a thin stroke for each healthy node and a block for each node with a problem. */
 
 import { h } from "../dom.js";
 
-/** @typedef {{state: string, level: import("../cluster.js").Level}} One */
+/** @typedef {{state: string, severity: import("../cluster.js").Severity}} StripNode */
 
-/** How far strokes are apart at most and at least, and how high the drawing is, in pixels. */
-const [WIDE, NARROW, HIGH] = [14, 4, 20];
+/** Strokes are at most this far apart. */
+const MAX_SPACING_PX = 14;
+/** Strokes are at least this far apart. */
+const MIN_SPACING_PX = 4;
+/** The strip has this height. */
+const HEIGHT_PX = 20;
 
 /**
- * The worst of each few neighbours, where not all have room.
- * @param {One[]} all
- * @param {number} most
+ * Reduces `nodes` to at most `maxCount` by keeping the worst node of each bucket of neighbours.
+ * @param {StripNode[]} nodes
+ * @param {number} maxCount
  */
-export function merged(all, most) {
-  const size = Math.ceil(all.length / most);
-  const rank = (/** @type {One} */ { level, state }) =>
-    level === "alarm" ? 0 : level === "warn" ? 1 : state === "departed" ? 3 : 2;
+export function downsampleToWorst(nodes, maxCount) {
+  const bucketSize = Math.ceil(nodes.length / maxCount);
+  const rank = (/** @type {StripNode} */ { severity, state }) => {
+    if (severity === "alarm") return 0;
+    if (severity === "warn") return 1;
+    return state === "departed" ? 3 : 2;
+  };
   return Array.from(
-    { length: Math.ceil(all.length / size) },
-    (_, i) => all.slice(i * size, (i + 1) * size).sort((a, b) => rank(a) - rank(b))[0],
+    { length: Math.ceil(nodes.length / bucketSize) },
+    (_, i) => nodes.slice(i * bucketSize, (i + 1) * bucketSize).sort((a, b) => rank(a) - rank(b))[0],
   );
 }
 
 /**
- * @param {One[]} all
- * @param {number} width the room for it
+ * Renders the strip for `nodes`, in their given order.
+ * @param {StripNode[]} nodes
+ * @param {number} width the available width, in pixels
  */
-export function strokes(all, width) {
-  const shown = merged(all, Math.floor(width / NARROW));
-  const step = Math.min(WIDE, width / shown.length);
-  const thick = Math.min(3, step / 2.6);
-  const at = (/** @type {(one: One) => boolean} */ is) => shown.flatMap((one, i) => (is(one) ? [i * step] : []));
-  const blocks = (/** @type {string} */ level) =>
-    at((one) => one.level === level)
-      .map((x) => `M${(x + 0.6).toFixed(1)} 1h${(step - 1.2).toFixed(1)}v18h${(1.2 - step).toFixed(1)}z`)
+export function renderNodeStrip(nodes, width) {
+  const shownNodes = downsampleToWorst(nodes, Math.floor(width / MIN_SPACING_PX));
+  const spacing = Math.min(MAX_SPACING_PX, width / shownNodes.length);
+  const strokeWidth = Math.min(3, spacing / 2.6);
+  const offsetsWhere = (/** @type {(node: StripNode) => boolean} */ predicate) =>
+    shownNodes.flatMap((node, i) => (predicate(node) ? [i * spacing] : []));
+  const blocksPath = (/** @type {string} */ severity) =>
+    offsetsWhere((node) => node.severity === severity)
+      .map((x) => `M${(x + 0.6).toFixed(1)} 1h${(spacing - 1.2).toFixed(1)}v18h${(1.2 - spacing).toFixed(1)}z`)
       .join("");
-  const live = at((one) => !one.level && one.state !== "departed")
-    .map((x) => `M${(x + (step - thick) / 2).toFixed(1)} 3h${thick.toFixed(1)}v14h${(-thick).toFixed(1)}z`)
+  const livePath = offsetsWhere((node) => !node.severity && node.state !== "departed")
+    .map((x) => `M${(x + (spacing - strokeWidth) / 2).toFixed(1)} 3h${strokeWidth.toFixed(1)}v14h${(-strokeWidth).toFixed(1)}z`)
     .join("");
   return h(
     "svg",
-    { class: "strokes", width: Math.ceil(step * shown.length), height: HIGH, "aria-hidden": "true" },
-    h("path", { d: live }),
-    h("path", { class: "alarm", d: blocks("alarm") }),
-    h("path", { class: "warn", d: blocks("warn") }),
-    at((one) => !one.level && one.state === "departed").map((x) =>
-      h("circle", { class: "dot", cx: x + step / 2, cy: HIGH / 2, r: Math.min(2.5, step / 3) }),
+    { class: "node-strip", width: Math.ceil(spacing * shownNodes.length), height: HEIGHT_PX, "aria-hidden": "true" },
+    h("path", { d: livePath }),
+    h("path", { class: "alarm", d: blocksPath("alarm") }),
+    h("path", { class: "warn", d: blocksPath("warn") }),
+    offsetsWhere((node) => !node.severity && node.state === "departed").map((x) =>
+      h("circle", { class: "dot", cx: x + spacing / 2, cy: HEIGHT_PX / 2, r: Math.min(2.5, spacing / 3) }),
     ),
   );
 }

@@ -1,64 +1,87 @@
-/** What stands beside the table of nodes: the circle of all nodes, and the exchanges between them. */
+/** Renders the sidebar of the Nodes screen: the cluster circle, showing either writes or gossip exchanges. */
 
-import { circle } from "../circle.js";
+import { renderClusterCircle } from "../circle.js";
 import { h } from "../dom.js";
-import { exchanges, links } from "../exchanges.js";
-import { brief } from "../format.js";
+import { renderExchanges, renderRumorTargets } from "../exchanges.js";
+import { shortName } from "../format.js";
+
+/** @import { App } from "../main.js" */
+
+/** The circle has at most this radius. */
+const MAX_RADIUS_PX = 130;
+/** In clusters larger than this, the circle also shows this node's first rumor targets. */
+const LARGE_CLUSTER_NODES = 140;
 
 /**
- * @typedef {import("../main.js").App} App
+ * Returns the sidebar's UI state, creating it on first use.
+ * @param {App} app
+ * @returns {{showsExchanges: boolean | undefined, hoveredNode: string}}
  */
-
-/** The radius of the circle, in pixels, and for how many nodes it shows to whom this one writes first. */
-const [RADIUS, MANY] = [130, 140];
-
-/** @param {App} app @returns {{isOfExchanges: boolean | undefined, pointed: string}} */
-const memoOf = (app) => (app.memo.aside ??= { isOfExchanges: undefined, pointed: "" });
-
-/** Whether exchanges are shown: those of a demo are, unless its user chose otherwise. @param {App} app */
-const isOfExchanges = (app) => memoOf(app).isOfExchanges ?? Boolean(app.demo);
+const uiStateFor = (app) => (app.uiState.sidebar ??= { showsExchanges: undefined, hoveredNode: "" });
 
 /**
- * What a row of the table does with the pointer: while exchanges are shown, only those of its node are.
+ * Returns whether the circle shows exchanges rather than writes. Exchanges are the default only in a demo.
+ * @param {App} app
+ */
+const showsExchanges = (app) => uiStateFor(app).showsExchanges ?? Boolean(app.demo);
+
+/**
+ * Returns the mouse handlers of a table row. Hovering over a row limits the displayed exchanges to that node.
  * @param {App} app
  * @param {string} name
  */
-export function pointing(app, name) {
-  const point = (/** @type {string} */ pointed) => () => (Object.assign(memoOf(app), { pointed }), app.redraw());
-  return isOfExchanges(app) ? { onmouseenter: point(name), onmouseleave: point("") } : {};
+export function rowHoverHandlers(app, name) {
+  const hoverSetter = (/** @type {string} */ hoveredNode) => () => {
+    uiStateFor(app).hoveredNode = hoveredNode;
+    app.redraw();
+  };
+  return showsExchanges(app) ? { onmouseenter: hoverSetter(name), onmouseleave: hoverSetter("") } : {};
 }
 
-/** @param {App} app @returns {string[]} */
-export const asks = (app) => (isOfExchanges(app) ? ["exchanges"] : []);
+/**
+ * Returns the feeds that the sidebar has to poll.
+ * @param {App} app
+ * @returns {string[]}
+ */
+export const sidebarFeeds = (app) => (showsExchanges(app) ? ["exchanges"] : []);
 
 /**
+ * Renders the sidebar, with the demo's `controls` below the circle.
  * @param {App} app
- * @param {string} label what the circle shows, in a sentence
- * @param {import("../dom.js").Part} controls
+ * @param {string} label the accessible description of the circle
+ * @param {import("../dom.js").Content} controls
  */
-export function aside(app, label, controls) {
-  if (app.state.scene.nodes.size < 2) return controls ? h("aside", { "aria-label": "Controls" }, controls) : null;
-  const isOn = isOfExchanges(app);
-  const toggle = () => (Object.assign(memoOf(app), { isOfExchanges: !isOn }), app.redraw());
-  /** @type {(app: App, order: {name: string}[], radius: number) => import("../dom.js").Part} */
-  const inside = (app, order, radius) => [
-    order.length > MANY ? links(app, order, app.self, radius) : null,
-    exchanges(app, order, radius, memoOf(app).pointed),
+export function renderSidebar(app, label, controls) {
+  if (app.state.snapshot.nodes.size < 2) return controls ? h("aside", { "aria-label": "Controls" }, controls) : null;
+  const isShowingExchanges = showsExchanges(app);
+  const toggle = () => {
+    uiStateFor(app).showsExchanges = !isShowingExchanges;
+    app.redraw();
+  };
+  /** @type {(app: App, orderedNodes: {name: string}[], radius: number) => import("../dom.js").Content} */
+  const renderInside = (app, orderedNodes, radius) => [
+    orderedNodes.length > LARGE_CLUSTER_NODES ? renderRumorTargets(app, orderedNodes, app.self, radius) : null,
+    renderExchanges(app, orderedNodes, radius, uiStateFor(app).hoveredNode),
   ];
-  const whose = app.demo
+  const legend = app.demo
     ? "Lines are the exchanges of the last rounds."
-    : `Lines are the exchanges of ${brief(app.self)} in the last 30\u00a0s.`;
+    : `Lines are the exchanges of ${shortName(app.self)} in the last 30\u00a0s.`;
   return h(
     "aside",
     { "aria-label": "Circle" },
-    circle(app, { radius: Math.min(RADIUS, (app.width - 180) / 2), label, isSaid: false, ...(isOn ? { inside } : {}) }),
+    renderClusterCircle(app, {
+      radius: Math.min(MAX_RADIUS_PX, (app.width - 180) / 2),
+      label,
+      hasCaption: false,
+      ...(isShowingExchanges ? { renderInside } : {}),
+    }),
     h(
       "p",
-      { class: "soft" },
-      isOn
-        ? `${whose} A broken one got no answer.${app.state.scene.nodes.size > MANY ? " Thick ones lead to the nodes that it writes to first." : ""} `
+      { class: "muted" },
+      isShowingExchanges
+        ? `${legend} A broken one got no answer.${app.state.snapshot.nodes.size > LARGE_CLUSTER_NODES ? " Thick ones lead to the nodes that it writes to first." : ""} `
         : "",
-      h("button", { type: "button", class: "plain", onclick: toggle }, isOn ? "Show writes" : "Show exchanges"),
+      h("button", { type: "button", class: "plain", onclick: toggle }, isShowingExchanges ? "Show writes" : "Show exchanges"),
     ),
     controls,
   );

@@ -1,205 +1,246 @@
-/** What the table of services says of each, and of all. */
+/** Defines the rows, columns, filters and headlines of the service screens. */
 
-import { services } from "../cluster.js";
-import { brief, clip, count, figure, list } from "../format.js";
-import { byText } from "./columns.js";
-import { when } from "./timestamps.js";
+import { groupByService } from "../cluster.js";
+import { formatList, formatNumber, pluralise, shortName, truncate } from "../format.js";
+import { compareNaturally } from "./columns.js";
+import { formatTimestamp } from "./timestamps.js";
 
-/**
- * @typedef {import("../endpoints.js").Instance} Instance
- * @typedef {import("../cluster.js").Level} Level
- * @typedef {import("../cluster.js").Service} Service
- * @typedef {Service & {why: string, zones: string[], tags: string[], changed: number | null}} Row
- */
-
-/** How much of the reasons is in the table. */
-const LETTERS = 80;
-/** What a health is called: an instance without a check is never passing. */
-export const HEALTH = { passing: "passing", failing: "failing", maintenance: "in maintenance", unchecked: "no check" };
+/** @import { Service, Severity } from "../cluster.js" */
+/** @import { Instance } from "../endpoints.js" */
 
 /**
- * How an instance is. One that its node can't serve has that as its health, whatever its check said before.
- * @param {Instance} one
- * @param {Map<string, string>} states of the nodes
- * @returns {{state: string, word: string, level: Level}}
+ * @typedef {Service & {problems: string, zones: string[], tags: string[], lastChangeAt: number | null}} ServiceRow
  */
-export function healthOf(one, states) {
-  const node = states.get(one.node) ?? "live";
-  if (node === "unreachable") return { state: "unreachable", word: "node unreachable", level: "alarm" };
-  if (node === "suspected") return { state: "suspected", word: "node suspected", level: "warn" };
-  if (node === "departed") return { state: "departed", word: "node left", level: "" };
-  if (one.doubtful) return { state: "unknown", word: "doubtful", level: "warn" };
-  const state = one.health === "passing" && one.checked === false ? "unchecked" : one.health;
-  return { state, word: HEALTH[state], level: state === "failing" ? "warn" : "" };
+
+/** The table shows at most this many characters of failure reasons. */
+const MAX_REASON_CHARS = 80;
+/** Maps each health to its label. An instance without a check is never labelled as passing. */
+export const HEALTH_LABELS = { passing: "passing", failing: "failing", maintenance: "in maintenance", unchecked: "no check" };
+
+/**
+ * Returns the health to display for an instance. If its node is not live, the node's state overrides the last check result.
+ * @param {Instance} instance
+ * @param {Map<string, string>} nodeStates states by node name
+ * @returns {{state: string, label: string, severity: Severity}}
+ */
+export function displayHealth(instance, nodeStates) {
+  const nodeState = nodeStates.get(instance.node) ?? "live";
+  if (nodeState === "unreachable") return { state: "unreachable", label: "node unreachable", severity: "alarm" };
+  if (nodeState === "suspected") return { state: "suspected", label: "node suspected", severity: "warn" };
+  if (nodeState === "departed") return { state: "departed", label: "node left", severity: "" };
+  if (instance.doubtful) return { state: "unknown", label: "doubtful", severity: "warn" };
+  const state = instance.health === "passing" && instance.checked === false ? "unchecked" : instance.health;
+  return { state, label: HEALTH_LABELS[state], severity: state === "failing" ? "warn" : "" };
 }
 
 /**
- * @param {Instance[]} all
- * @param {Map<string, string>} states of the nodes
- * @returns {Row[]}
+ * Returns one row per service, sorted by severity and then by name.
+ * @param {Instance[]} instances
+ * @param {Map<string, string>} nodeStates states by node name
+ * @returns {ServiceRow[]}
  */
-export function rowsOf(all, states) {
-  return services(all).map((service) => {
-    const times = service.instances.map((one) => Date.parse(one.since ?? "")).filter((at) => !Number.isNaN(at));
+export function serviceRows(instances, nodeStates) {
+  return groupByService(instances).map((service) => {
+    const changeTimes = service.instances.map((instance) => Date.parse(instance.since ?? "")).filter((at) => !Number.isNaN(at));
     return {
       ...service,
-      why: why(service.instances, states),
-      zones: distinct(service.instances.map((one) => one.zone ?? "")),
-      tags: distinct(service.instances.flatMap((one) => tagsOf(one))),
-      changed: times.length ? Math.max(...times) : null,
+      problems: describeProblems(service.instances, nodeStates),
+      zones: distinctSorted(service.instances.map((instance) => instance.zone ?? "")),
+      tags: distinctSorted(service.instances.flatMap((instance) => formatTags(instance))),
+      lastChangeAt: changeTimes.length ? Math.max(...changeTimes) : null,
     };
   });
 }
 
-/** @param {Instance} one */
-export const tagsOf = ({ tags }) => Object.entries(tags ?? {}).map(([key, value]) => `${key}=${value}`);
-
-/** @param {string[]} all */
-const distinct = (all) => [...new Set(all.filter(Boolean))].sort(byText);
+/**
+ * Returns an instance's tags as `key=value` strings.
+ * @param {Instance} instance
+ */
+export const formatTags = ({ tags }) => Object.entries(tags ?? {}).map(([key, value]) => `${key}=${value}`);
 
 /**
- * Why instances are not live, or not known to pass.
- * @param {Instance[]} instances
- * @param {Map<string, string>} states
+ * Returns the distinct non-empty values in natural order.
+ * @param {string[]} values
  */
-export function why(instances, states) {
-  const of = (/** @type {string} */ state) => instances.filter((one) => healthOf(one, states).state === state);
-  const nodes = (/** @type {string} */ state, /** @type {string} */ word) => {
-    const names = new Set(of(state).map((one) => one.node)).size;
-    return names ? [`${count(names, "node")} ${word}`] : [];
+const distinctSorted = (values) => [...new Set(values.filter(Boolean))].sort(compareNaturally);
+
+/**
+ * Summarises why instances are not live, or are not known to pass.
+ * @param {Instance[]} instances
+ * @param {Map<string, string>} nodeStates
+ */
+export function describeProblems(instances, nodeStates) {
+  const instancesInState = (/** @type {string} */ state) =>
+    instances.filter((instance) => displayHealth(instance, nodeStates).state === state);
+  const nodePhrases = (/** @type {string} */ state, /** @type {string} */ label) => {
+    const nodeCount = new Set(instancesInState(state).map((instance) => instance.node)).size;
+    return nodeCount ? [`${pluralise(nodeCount, "node")} ${label}`] : [];
   };
-  const [failing, resting, unchecked] = [of("failing"), of("maintenance"), of("unchecked")];
-  const reasons = distinct(failing.map((one) => one.reason ?? ""));
-  const fails = failing.length
+  const failing = instancesInState("failing");
+  const inMaintenance = instancesInState("maintenance");
+  const unchecked = instancesInState("unchecked");
+  const reasons = distinctSorted(failing.map((instance) => instance.reason ?? ""));
+  const failingPhrases = failing.length
     ? [
-        `${figure(failing.length)} ${failing.length === 1 ? "fails" : "fail"}${reasons.length ? `: ${clip(list(reasons, 2), LETTERS)}` : ""}`,
+        `${formatNumber(failing.length)} ${failing.length === 1 ? "fails" : "fail"}${reasons.length ? `: ${truncate(formatList(reasons, 2), MAX_REASON_CHARS)}` : ""}`,
       ]
     : [];
-  const doubtful = of("unknown");
-  const doubts = doubtful.length ? [`${figure(doubtful.length)} doubtful: ${clip(doubtful[0].reason ?? "", LETTERS)}`] : [];
-  const rests = resting.length ? [`${figure(resting.length)} in maintenance`] : [];
-  const free = unchecked.length
-    ? [unchecked.length === instances.length ? "no check" : `${figure(unchecked.length)} without a check`]
+  const doubtful = instancesInState("unknown");
+  const doubtfulPhrases = doubtful.length
+    ? [`${formatNumber(doubtful.length)} doubtful: ${truncate(doubtful[0].reason ?? "", MAX_REASON_CHARS)}`]
+    : [];
+  const maintenancePhrases = inMaintenance.length ? [`${formatNumber(inMaintenance.length)} in maintenance`] : [];
+  const uncheckedPhrases = unchecked.length
+    ? [unchecked.length === instances.length ? "no check" : `${formatNumber(unchecked.length)} without a check`]
     : [];
   return [
-    ...nodes("unreachable", "unreachable"),
-    ...nodes("suspected", "suspected"),
-    ...fails,
-    ...doubts,
-    ...nodes("departed", "left"),
-    ...rests,
-    ...free,
+    ...nodePhrases("unreachable", "unreachable"),
+    ...nodePhrases("suspected", "suspected"),
+    ...failingPhrases,
+    ...doubtfulPhrases,
+    ...nodePhrases("departed", "left"),
+    ...maintenancePhrases,
+    ...uncheckedPhrases,
   ].join(", ");
 }
 
 /**
- * How many instances serve: where none has a check, nobody knows that.
+ * Formats how many instances are live. For a service without checks that is unknown, so only the instances are counted.
  * @param {Service} row
  */
-export function liveOf({ instances, live, isChecked, level }) {
-  if (!isChecked && !level) return count(instances.length, "instance");
-  return `${figure(live)} of ${figure(instances.length)} live`;
+export function formatLiveCount({ instances, liveCount, isChecked, severity }) {
+  if (!isChecked && !severity) return pluralise(instances.length, "instance");
+  return `${formatNumber(liveCount)} of ${formatNumber(instances.length)} live`;
 }
 
 /**
- * Names without what they begin with alike: "eu-1a, b, c".
+ * Joins names, omitting their common prefix from all but the first: "eu-1a, b, c".
  * @param {string[]} names
  */
-export function shortened(names) {
-  const [first = "", ...others] = names;
-  let same = first.length;
-  for (const name of others) while (!name.startsWith(first.slice(0, same))) same--;
-  // A word or a number stays whole.
-  const kind = (/** @type {string} */ letter) => (/\d/.test(letter) ? "digit" : /\p{L}/u.test(letter) ? "letter" : letter);
-  const isInside = (/** @type {string} */ name) => name.length > same && kind(name[same]) === kind(name[same - 1]);
-  while (same > 0 && names.some(isInside)) same--;
-  return [first, ...others.map((name) => name.slice(same) || name)].join(", ");
+export function abbreviateCommonPrefix(names) {
+  const [first = "", ...otherNames] = names;
+  let prefixLength = first.length;
+  for (const name of otherNames) while (!name.startsWith(first.slice(0, prefixLength))) prefixLength--;
+  // The prefix must not end inside a word or a number.
+  const charClass = (/** @type {string} */ char) => (/\d/.test(char) ? "digit" : /\p{L}/u.test(char) ? "letter" : char);
+  const splitsWord = (/** @type {string} */ name) =>
+    name.length > prefixLength && charClass(name[prefixLength]) === charClass(name[prefixLength - 1]);
+  while (prefixLength > 0 && names.some(splitsWord)) prefixLength--;
+  return [first, ...otherNames.map((name) => name.slice(prefixLength) || name)].join(", ");
 }
 
-/** @type {(times: import("./timestamps.js").Times) => import("./columns.js").Column<Row>[]} */
-export const columns = (times) => [
-  { id: "service", title: "Service", text: (row) => `     ${row.name}`, value: (row) => row.name },
-  { id: "health", title: "Live", text: liveOf, value: (row) => ["alarm", "warn", ""].indexOf(row.level) },
-  { id: "why", title: "Why", text: (row) => row.why },
-  { id: "zones", title: "Zones", text: (row) => shortened(row.zones), find: (row) => row.zones.join(" ") },
+/**
+ * Returns the columns of the table of services.
+ * @type {(changeTimes: import("./timestamps.js").TimeContext) => import("./columns.js").Column<ServiceRow>[]}
+ */
+export const serviceColumns = (timeContext) => [
+  { id: "service", title: "Service", text: (row) => `     ${row.name}`, sortValue: (row) => row.name },
+  { id: "health", title: "Live", text: formatLiveCount, sortValue: (row) => ["alarm", "warn", ""].indexOf(row.severity) },
+  { id: "why", title: "Why", text: (row) => row.problems },
+  { id: "zones", title: "Zones", text: (row) => abbreviateCommonPrefix(row.zones), searchText: (row) => row.zones.join(" ") },
   {
     id: "tags",
     title: "Tags",
-    text: (row) => list(row.tags, 3),
-    find: (row) => [...row.tags, ...row.instances.map((one) => one.node)].join(" "),
+    text: (row) => formatList(row.tags, 3),
+    searchText: (row) => [...row.tags, ...row.instances.map((instance) => instance.node)].join(" "),
   },
-  { id: "changed", title: "Last change", text: (row) => when(row.changed, times), value: (row) => row.changed },
+  {
+    id: "changed",
+    title: "Last change",
+    text: (row) => formatTimestamp(row.lastChangeAt, timeContext),
+    sortValue: (row) => row.lastChangeAt,
+  },
 ];
-
-/** The kinds of services that can be chosen, as the address and as the page call them. @type {[string, string, (row: Row) => boolean][]} */
-export const KINDS = [
-  ["partly", "Not all live", (row) => row.live < row.instances.length],
-  ["failing", "Failing", (row) => row.instances.some((one) => one.health === "failing")],
-  ["maintenance", "Maintenance", (row) => row.instances.some((one) => one.health === "maintenance")],
-  ["unchecked", "Unchecked", (row) => row.instances.some((one) => one.checked === false)],
-];
-
-/** @param {number} number */
-const every = (number) => (number === 2 ? "Both" : `All ${figure(number)}`);
 
 /**
- * @param {Row[]} rows
- * @returns {(string | {text: string, level: Level})[]}
+ * Each filter consists of its value in the URL, its button label, and its predicate.
+ * @type {[string, string, (row: ServiceRow) => boolean][]}
  */
-export function headline(rows) {
-  const [gone, partly] = [rows.filter((row) => row.level === "alarm"), rows.filter((row) => row.level === "warn")];
-  const all = rows.flatMap((row) => row.instances);
-  if (gone.length) {
-    const said =
-      gone.length === 1 ? `${gone[0].name} has no live instance.` : `${figure(gone.length)} services have no live instance.`;
-    const others =
-      partly.length === 1 ? `${partly[0].name} has lost some.` : `${figure(partly.length)} other services have lost some.`;
-    return [{ text: said, level: "alarm" }, ...(partly.length ? [others] : [])];
+export const SERVICE_FILTERS = [
+  ["partly", "Not all live", (row) => row.liveCount < row.instances.length],
+  ["failing", "Failing", (row) => row.instances.some((instance) => instance.health === "failing")],
+  ["maintenance", "Maintenance", (row) => row.instances.some((instance) => instance.health === "maintenance")],
+  ["unchecked", "Unchecked", (row) => row.instances.some((instance) => instance.checked === false)],
+];
+
+/**
+ * Returns "Both" for a count of two, and otherwise a phrase such as "All 5".
+ * @param {number} count
+ */
+const bothOrAll = (count) => (count === 2 ? "Both" : `All ${formatNumber(count)}`);
+
+/**
+ * Returns the headline of the Services screen.
+ * @param {ServiceRow[]} rows
+ * @returns {(string | {text: string, severity: Severity})[]}
+ */
+export function servicesHeadline(rows) {
+  const downServices = rows.filter((row) => row.severity === "alarm");
+  const degradedServices = rows.filter((row) => row.severity === "warn");
+  const instances = rows.flatMap((row) => row.instances);
+  if (downServices.length) {
+    const text =
+      downServices.length === 1
+        ? `${downServices[0].name} has no live instance.`
+        : `${formatNumber(downServices.length)} services have no live instance.`;
+    const degradedText =
+      degradedServices.length === 1
+        ? `${degradedServices[0].name} has lost some.`
+        : `${formatNumber(degradedServices.length)} other services have lost some.`;
+    return [{ text, severity: "alarm" }, ...(degradedServices.length ? [degradedText] : [])];
   }
-  if (partly.length) {
-    const [{ name, live, instances }] = partly;
-    const said =
-      partly.length === 1
-        ? `${figure(live)} of ${figure(instances.length)} instances of ${name} ${live === 1 ? "is" : "are"} live.`
-        : `${figure(partly.length)} of ${count(rows.length, "service")} have lost instances.`;
-    return [{ text: said, level: "warn" }];
+  if (degradedServices.length) {
+    const [{ name, liveCount, instances: serviceInstances }] = degradedServices;
+    const text =
+      degradedServices.length === 1
+        ? `${formatNumber(liveCount)} of ${formatNumber(serviceInstances.length)} instances of ${name} ${liveCount === 1 ? "is" : "are"} live.`
+        : `${formatNumber(degradedServices.length)} of ${pluralise(rows.length, "service")} have lost instances.`;
+    return [{ text, severity: "warn" }];
   }
-  const live = all.filter((one) => one.live).length;
-  if (live < all.length)
+  const liveCount = instances.filter((instance) => instance.live).length;
+  if (liveCount < instances.length)
     return [
-      `${figure(live)} of ${count(all.length, "instance")} ${live === 1 ? "is" : "are"} live.`,
-      `${figure(all.length - live)} ${all.length - live === 1 ? "is" : "are"} in maintenance.`,
+      `${formatNumber(liveCount)} of ${pluralise(instances.length, "instance")} ${liveCount === 1 ? "is" : "are"} live.`,
+      `${formatNumber(instances.length - liveCount)} ${instances.length - liveCount === 1 ? "is" : "are"} in maintenance.`,
     ];
-  return [all.length === 1 ? `${rows[0].name} is live.` : `${every(all.length)} instances are live.`];
+  return [instances.length === 1 ? `${rows[0].name} is live.` : `${bothOrAll(instances.length)} instances are live.`];
 }
 
 /**
- * The sentence above the instances of one service.
+ * Returns the headline of the screen of one service.
  * @param {string} name
- * @param {Instance[]} all
- * @param {Map<string, string>} states
- * @returns {{text: string, level: Level}}
+ * @param {Instance[]} instances
+ * @param {Map<string, string>} nodeStates
+ * @returns {{text: string, severity: Severity}}
  */
-export function headlineOf(name, all, states) {
-  const of = (/** @type {string} */ state) => all.filter((one) => healthOf(one, states).state === state).length;
-  const live = all.filter((one) => one.live).length;
-  const isWrong = all.some((one) => !one.live && one.health !== "maintenance");
-  const level = !isWrong ? "" : live ? "warn" : "alarm";
-  if (level === "alarm") return { text: `${name} has no live instance.`, level };
-  const failing = of("failing");
-  if (failing && failing === all.length - live)
+export function serviceHeadline(name, instances, nodeStates) {
+  const countInState = (/** @type {string} */ state) =>
+    instances.filter((instance) => displayHealth(instance, nodeStates).state === state).length;
+  const liveCount = instances.filter((instance) => instance.live).length;
+  const hasProblem = instances.some((instance) => !instance.live && instance.health !== "maintenance");
+  const severity = !hasProblem ? "" : liveCount ? "warn" : "alarm";
+  if (severity === "alarm") return { text: `${name} has no live instance.`, severity };
+  const failingCount = countInState("failing");
+  if (failingCount && failingCount === instances.length - liveCount)
     return {
-      text: `${figure(failing)} of ${figure(all.length)} instances of ${name} ${failing === 1 ? "fails" : "fail"}.`,
-      level,
+      text: `${formatNumber(failingCount)} of ${formatNumber(instances.length)} instances of ${name} ${failingCount === 1 ? "fails" : "fail"}.`,
+      severity,
     };
-  if (level)
-    return { text: `${figure(live)} of ${figure(all.length)} instances of ${name} ${live === 1 ? "is" : "are"} live.`, level };
-  if (of("unchecked") === all.length) return { text: `${name} has ${count(all.length, "instance")}, and no check.`, level };
-  if (live < all.length)
+  if (severity)
     return {
-      text: `${figure(live)} of ${figure(all.length)} instances of ${name} ${live === 1 ? "is" : "are"} live, the rest in maintenance.`,
-      level,
+      text: `${formatNumber(liveCount)} of ${formatNumber(instances.length)} instances of ${name} ${liveCount === 1 ? "is" : "are"} live.`,
+      severity,
     };
-  if (all.length === 1) return { text: `${name} is live at ${brief(all[0].node)}.`, level };
-  return { text: `${every(all.length)} instances of ${name} ${of("unchecked") ? "are live" : "pass"}.`, level };
+  if (countInState("unchecked") === instances.length)
+    return { text: `${name} has ${pluralise(instances.length, "instance")}, and no check.`, severity };
+  if (liveCount < instances.length)
+    return {
+      text: `${formatNumber(liveCount)} of ${formatNumber(instances.length)} instances of ${name} ${liveCount === 1 ? "is" : "are"} live, the rest in maintenance.`,
+      severity,
+    };
+  if (instances.length === 1) return { text: `${name} is live at ${shortName(instances[0].node)}.`, severity };
+  return {
+    text: `${bothOrAll(instances.length)} instances of ${name} ${countInState("unchecked") ? "are live" : "pass"}.`,
+    severity,
+  };
 }

@@ -1,116 +1,142 @@
-/** Draws a table: the heads of its columns sort it, and of many rows only those on the screen are in the document. */
+/** Renders sortable tables. A long table is virtualised, so that only the rows near the viewport are in the document. */
 
 import { h } from "../dom.js";
-import { sorted, steady, turned } from "./columns.js";
-import { visible } from "./virtual-scroll.js";
+import { keepRowOrder, nextSortKey, sortRows } from "./columns.js";
+import { visibleRowRange } from "./virtual-scroll.js";
+
+/** @import { Content } from "../dom.js" */
+/** @import { App } from "../main.js" */
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("../dom.js").Part} Part
- *
- * @typedef Line A row, or what stands between rows.
+ * @typedef TableRow A row of a table, such as a data row, a group header or a detail row.
  * @property {string} key
- * @property {() => Part} cells
- * @property {string} [kind] its class
- * @property {import("../dom.js").Props} [props] of the row
+ * @property {() => Content} cells
+ * @property {string} [className]
+ * @property {import("../dom.js").Props} [props] further props of the `tr` element
  *
- * @typedef Table
+ * @typedef TableSpec The description of a table to render.
  * @property {string} id
- * @property {string} label what it lists
- * @property {Part[]} head
- * @property {number[]} [widths] of its columns, in percent
- * @property {Line[]} lines
+ * @property {string} label the accessible name of the table
+ * @property {Content[]} headers
+ * @property {number[]} [widths] the column widths, in percent
+ * @property {TableRow[]} rows
  */
 
-/** How high a row is, in pixels: on a phone, a finger has to find it. */
-const [LOW, HIGH] = [33, 44];
-
-/** @param {App} app */
-export const isNarrow = ({ width }) => width < 1000;
+/** A row has this height on a wide screen. */
+const ROW_HEIGHT_PX = 33;
+/** A row is taller on a phone, so that a finger can hit it. */
+const TOUCH_ROW_HEIGHT_PX = 44;
 
 /**
- * The heads of columns, which sort the table. The order stands in the address.
+ * Returns whether the window is narrow enough for the phone layout.
+ * @param {App} app
+ */
+export const isNarrowScreen = ({ width }) => width < 1000;
+
+/**
+ * Renders column headers that sort the table when clicked. The sort key is stored in the URL.
  * @template T
  * @param {App} app
  * @param {import("./columns.js").Column<T>[]} columns
- * @param {string} by
- * @param {string} usual the order without a choice
+ * @param {string} sortKey
+ * @param {string} defaultSortKey the sort key that applies when the URL has none
  */
-export function heads(app, columns, by, usual) {
-  const sort = (/** @type {string} */ id) => () => {
-    const next = turned(by, id);
-    app.refine({ sort: next === usual ? "" : next });
+export function sortableHeaders(app, columns, sortKey, defaultSortKey) {
+  const sortHandler = (/** @type {string} */ id) => () => {
+    const nextKey = nextSortKey(sortKey, id);
+    app.setRouteParams({ sort: nextKey === defaultSortKey ? "" : nextKey });
   };
   return columns.map(({ id, title, isNumber }) => {
-    const way = by === id ? "ascending" : by === `-${id}` ? "descending" : null;
-    const arrow = way && h("span", { "aria-hidden": "true" }, way === "ascending" ? " ↓" : " ↑");
+    const direction = sortKey === id ? "ascending" : sortKey === `-${id}` ? "descending" : null;
+    const arrow = direction && h("span", { "aria-hidden": "true" }, direction === "ascending" ? " ↓" : " ↑");
     return h(
       "th",
-      { key: id, scope: "col", class: isNumber ? "number" : null, "aria-sort": way },
-      h("button", { type: "button", class: "sorts", onclick: sort(id) }, title, arrow),
+      { key: id, scope: "col", class: isNumber ? "number" : null, "aria-sort": direction },
+      h("button", { type: "button", class: "sort-button", onclick: sortHandler(id) }, title, arrow),
     );
   });
 }
 
 /**
- * Sorts rows, and keeps them in their places while the pointer is on their table.
+ * Sorts rows, but keeps their previous order while the mouse is over the table.
  * @template T
  * @param {App} app
- * @param {string} id of the table
+ * @param {string} tableId
  * @param {T[]} rows
  * @param {import("./columns.js").Column<T>[]} columns
- * @param {string} by
- * @param {(row: T) => string} name
- * @returns {{rows: T[], moved: number}}
+ * @param {string} sortKey
+ * @param {(row: T) => string} getRowId
+ * @returns {{rows: T[], movedCount: number}}
  */
-export function settled(app, id, rows, columns, by, name) {
-  const memo = memoOf(app, id);
-  const wanted = sorted(rows, columns, by);
-  const isHeld = memo.isHeld && memo.by === by;
-  const { rows: shown, moved } = isHeld ? steady(wanted, memo.order, name) : { rows: wanted, moved: 0 };
-  Object.assign(memo, { by, order: shown.map(name) });
-  return { rows: shown, moved };
+export function sortRowsStably(app, tableId, rows, columns, sortKey, getRowId) {
+  const uiState = uiStateFor(app, tableId);
+  const sortedRows = sortRows(rows, columns, sortKey);
+  const isFrozen = uiState.isHovered && uiState.sortKey === sortKey;
+  const { rows: shownRows, movedCount } = isFrozen
+    ? keepRowOrder(sortedRows, uiState.rowIds, getRowId)
+    : { rows: sortedRows, movedCount: 0 };
+  Object.assign(uiState, { sortKey, rowIds: shownRows.map(getRowId) });
+  return { rows: shownRows, movedCount };
 }
 
 /**
- * Offers to sort anew what has changed under the pointer.
+ * Renders a button that re-sorts the table, if rows were kept out of order under the mouse.
  * @param {App} app
- * @param {string} id
- * @param {number} moved
+ * @param {string} tableId
+ * @param {number} movedCount
  */
-export function anew(app, id, moved) {
-  if (!moved) return null;
+export function resortButton(app, tableId, movedCount) {
+  if (!movedCount) return null;
   return h(
     "button",
-    { key: "anew", type: "button", class: "small", onclick: () => (Object.assign(memoOf(app, id), { by: "" }), app.redraw()) },
-    `${moved} changed`,
+    {
+      key: "anew",
+      type: "button",
+      class: "small",
+      onclick: () => {
+        uiStateFor(app, tableId).sortKey = "";
+        app.redraw();
+      },
+    },
+    `${movedCount} changed`,
   );
 }
 
-/** @param {App} app @param {string} id @returns {{isHeld: boolean, by: string, order: string[]}} */
-const memoOf = (app, id) => (app.memo[`table ${id}`] ??= { isHeld: false, by: "", order: [] });
+/**
+ * Returns a table's UI state, creating it on first use.
+ * @param {App} app
+ * @param {string} tableId
+ * @returns {{isHovered: boolean, sortKey: string, rowIds: string[]}}
+ */
+const uiStateFor = (app, tableId) => (app.uiState[`table ${tableId}`] ??= { isHovered: false, sortKey: "", rowIds: [] });
 
 /**
+ * Renders a table. Spacer rows stand in for the rows that are far outside the viewport.
  * @param {App} app
- * @param {Table} what
+ * @param {TableSpec} spec
  */
-export function table(app, { id, label, head, widths, lines }) {
-  const memo = memoOf(app, id);
-  const height = isNarrow(app) ? HIGH : LOW;
-  const { from, to, before, after } = visible(
-    lines.map(() => height),
-    topOf(id),
+export function renderTable(app, { id, label, headers, widths, rows }) {
+  const uiState = uiStateFor(app, id);
+  const height = isNarrowScreen(app) ? TOUCH_ROW_HEIGHT_PX : ROW_HEIGHT_PX;
+  const { from, to, spaceBefore, spaceAfter } = visibleRowRange(
+    rows.map(() => height),
+    tableBodyTop(id),
     app.height,
   );
-  if (to - from < lines.length) scrolls(app);
-  const room = (/** @type {string} */ key, /** @type {number} */ pixels) =>
+  if (to - from < rows.length) redrawOnScroll(app);
+  const spacerRow = (/** @type {string} */ key, /** @type {number} */ pixels) =>
     pixels
-      ? h("tr", { key, "aria-hidden": "true" }, h("td", { colspan: head.length, style: { height: `${pixels}px`, padding: "0" } }))
+      ? h(
+          "tr",
+          { key, "aria-hidden": "true" },
+          h("td", { colspan: headers.length, style: { height: `${pixels}px`, padding: "0" } }),
+        )
       : null;
-  const hold =
-    (/** @type {boolean} */ isHeld) =>
-    (/** @type {PointerEvent} */ { pointerType }) =>
-      void (memo.isHeld = isHeld && pointerType === "mouse");
+  const hoverHandler =
+    (/** @type {boolean} */ isHovered) =>
+    (/** @type {PointerEvent} */ { pointerType }) => {
+      uiState.isHovered = isHovered && pointerType === "mouse";
+    };
   return h(
     "table",
     {
@@ -118,10 +144,10 @@ export function table(app, { id, label, head, widths, lines }) {
       id,
       class: widths ? "fixed" : null,
       "aria-label": label,
-      "aria-rowcount": lines.length + 1,
-      onpointerenter: hold(true),
-      onpointerleave: hold(false),
-      onkeydown: walk,
+      "aria-rowcount": rows.length + 1,
+      onpointerenter: hoverHandler(true),
+      onpointerleave: hoverHandler(false),
+      onkeydown: onArrowKey,
     },
     widths
       ? h(
@@ -130,43 +156,58 @@ export function table(app, { id, label, head, widths, lines }) {
           widths.map((width) => h("col", { style: { width: `${width.toFixed(2)}%` } })),
         )
       : null,
-    h("thead", null, h("tr", null, head)),
+    h("thead", null, h("tr", null, headers)),
     h(
       "tbody",
-      { class: to - from < lines.length ? "long" : null },
-      room("before", before),
-      lines
+      { class: to - from < rows.length ? "virtualised" : null },
+      spacerRow("before", spaceBefore),
+      rows
         .slice(from, to)
-        .map((line, i) =>
-          h("tr", { ...line.props, key: line.key, class: line.kind || null, "aria-rowindex": from + i + 2 }, line.cells()),
+        .map((row, i) =>
+          h("tr", { ...row.props, key: row.key, class: row.className || null, "aria-rowindex": from + i + 2 }, row.cells()),
         ),
-      room("after", after),
+      spacerRow("after", spaceAfter),
     ),
   );
 }
 
-/** Where the rows of a table begin, from the top of the screen. @param {string} id */
-function topOf(id) {
-  const body = document.getElementById(id)?.querySelector("tbody");
+/**
+ * Returns the distance from the top of the viewport to a table's first row.
+ * @param {string} tableId
+ */
+function tableBodyTop(tableId) {
+  const body = document.getElementById(tableId)?.querySelector("tbody");
   return body ? body.getBoundingClientRect().top : 0;
 }
 
-let isWatched = false;
+let isScrollWatched = false;
 
-/** Draws other rows when the page is scrolled. @param {App} app */
-function scrolls(app) {
-  if (isWatched) return;
-  isWatched = true;
-  addEventListener("scroll", () => void (document.querySelector("tbody.long") && app.redraw()), { passive: true });
+/**
+ * Installs, once, a scroll listener that redraws virtualised tables.
+ * @param {App} app
+ */
+function redrawOnScroll(app) {
+  if (isScrollWatched) return;
+  isScrollWatched = true;
+  addEventListener(
+    "scroll",
+    () => {
+      if (document.querySelector("tbody.virtualised")) app.redraw();
+    },
+    { passive: true },
+  );
 }
 
-/** Arrow keys go from row to row. @param {KeyboardEvent} event */
-function walk(event) {
-  const step = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" }[event.key];
+/**
+ * Moves the focus to the next or previous row when an arrow key is pressed.
+ * @param {KeyboardEvent} event
+ */
+function onArrowKey(event) {
+  const siblingProperty = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" }[event.key];
   const row = /** @type {Element} */ (event.target).closest("tbody tr");
-  if (!step || !row) return;
-  const next = /** @type {Element | null} */ (/** @type {any} */ (row)[step]);
-  const target = /** @type {HTMLElement | null | undefined} */ (next?.querySelector("a, button"));
+  if (!siblingProperty || !row) return;
+  const nextRow = /** @type {Element | null} */ (/** @type {any} */ (row)[siblingProperty]);
+  const target = /** @type {HTMLElement | null | undefined} */ (nextRow?.querySelector("a, button"));
   if (!target) return;
   event.preventDefault();
   target.focus();

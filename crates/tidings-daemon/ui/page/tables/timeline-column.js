@@ -1,43 +1,42 @@
-/** The column for the last hour: a line that is whole while all is well. */
+/** Defines the "Last hour" table column, which shows a small timeline track for each row. */
 
-import { track } from "../timeline-chart.js";
-import { judgeInstances } from "../timeline.js";
+import { renderTrack } from "../timeline-chart.js";
+import { summariseInstances } from "../timeline.js";
 
-/**
- * @typedef {import("../timeline.js").Hour} Hour
- * @typedef {import("../timeline.js").Line} Line
- */
+/** @import { TimeWindow, Track } from "../timeline.js" */
 
-/** Its width, in letters and in pixels. */
-const [LETTERS, PIXELS] = [13, 112];
+const WIDTH_CHARS = 13;
+const WIDTH_PX = 112;
 
 /**
- * It is sorted by how long something was wrong.
+ * Returns the timeline column. Sorting by it orders the rows by how long they had a problem.
  * @template T
- * @param {Hour} hour
- * @param {(row: T) => Line} of
+ * @param {TimeWindow} timeWindow
+ * @param {(row: T) => Track} getTrack
  * @returns {import("./columns.js").Column<T>}
  */
-export function hours(hour, of) {
-  const wrong = (/** @type {T} */ row) =>
-    of(row).blocks.reduce((sum, { from, to, level }) => sum + (level === "rest" ? 0 : to - from), 0);
+export function timelineColumn(timeWindow, getTrack) {
+  const problemDuration = (/** @type {T} */ row) =>
+    getTrack(row).blocks.reduce((sum, { from, to, severity }) => sum + (severity === "maintenance" ? 0 : to - from), 0);
   return {
     id: "hour",
     title: "Last hour",
     text: () => "",
-    value: (row) => -wrong(row),
-    show: (row) => track(hour, of(row), PIXELS),
-    width: LETTERS,
+    sortValue: (row) => -problemDuration(row),
+    render: (row) => renderTrack(timeWindow, getTrack(row), WIDTH_PX),
+    widthChars: WIDTH_CHARS,
   };
 }
 
 /**
- * What it means that one instance is not live: others may serve, so that it is an alarm only if its node is gone.
- * @param {import("../timeline.js").Wrong} wrong
+ * Returns the severity and labels of a block for a single instance. A failing check is only a warning, because other instances
+ * may serve. An unreachable node is an alarm.
+ * @param {import("../timeline.js").ConditionTally} tally
  */
-export function judgeOne(wrong) {
-  const [failing] = wrong.of("failing");
-  if (failing) return { level: /** @type {const} */ ("warn"), texts: [failing.reason ?? "failing", "failing"] };
-  if (wrong.counts.away) return { level: /** @type {const} */ ("alarm"), texts: ["node unreachable", "unreachable"] };
-  return { ...judgeInstances(wrong), texts: ["in maintenance"] };
+export function summariseSingleInstance(tally) {
+  const [failingInstance] = tally.subjectsIn("failing");
+  if (failingInstance)
+    return { severity: /** @type {const} */ ("warn"), labels: [failingInstance.reason ?? "failing", "failing"] };
+  if (tally.counts.unreachable) return { severity: /** @type {const} */ ("alarm"), labels: ["node unreachable", "unreachable"] };
+  return { ...summariseInstances(tally), labels: ["in maintenance"] };
 }

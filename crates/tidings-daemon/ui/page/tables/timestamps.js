@@ -1,18 +1,26 @@
-/** Says when something came to be as it is. What the agent met when it started was so before. */
+/** Formats the time at which something last changed. A change without a timestamp happened before the agent started. */
 
-import { clock } from "../format.js";
-
-/** @typedef {{now: number, began: number | null}} Times `began` is since when the agent knows, if it says that */
-
-/** @param {import("../main.js").App} app @returns {Times} */
-export const timesOf = ({ now, timeline }) => ({ now, began: Date.parse(timeline?.began ?? "") || null });
+import { formatTime } from "../format.js";
 
 /**
- * @param {string | number | null | undefined} at
- * @param {Times} times
+ * The current time, and the agent's start time if the agent reports it.
+ * @typedef {{now: number, agentStartedAt: number | null}} TimeContext
  */
-export function when(at, { now, began }) {
-  const time = typeof at === "string" ? Date.parse(at) : at;
-  if (time) return clock(time, now);
-  return began === null ? "" : `before ${clock(began, now)}`;
+
+/**
+ * Returns the reference times that `formatTimestamp` needs.
+ * @param {import("../main.js").App} app
+ * @returns {TimeContext}
+ */
+export const timeContext = ({ now, timeline }) => ({ now, agentStartedAt: Date.parse(timeline?.began ?? "") || null });
+
+/**
+ * Formats a timestamp. A missing one is shown as "before" the time when the agent started.
+ * @param {string | number | null | undefined} at
+ * @param {TimeContext} context
+ */
+export function formatTimestamp(at, { now, agentStartedAt }) {
+  const timestamp = typeof at === "string" ? Date.parse(at) : at;
+  if (timestamp) return formatTime(timestamp, now);
+  return agentStartedAt === null ? "" : `before ${formatTime(agentStartedAt, now)}`;
 }

@@ -1,73 +1,78 @@
-/** What stands above a table: a field to search, buttons to choose among its rows, and how they are grouped. All of it is in the address. */
+/**
+ * Renders the controls above a table: the search field, the filter buttons and the grouping toggle. Their state is stored in the
+ * URL.
+ */
 
-import { h } from "../dom.js";
 import { button } from "../components.js";
-import { figure } from "../format.js";
+import { h } from "../dom.js";
+import { formatNumber } from "../format.js";
 
-/** @typedef {import("../main.js").App} App */
+/** @import { App } from "../main.js" */
 
 /**
+ * Renders the search field, which stores its text in the `find` parameter of the URL.
  * @param {App} app
- * @param {string} where in which columns it looks
+ * @param {string} placeholder names the columns that are searched
  */
-export function search(app, where) {
-  const find = (/** @type {Event} */ event) => app.refine({ find: /** @type {HTMLInputElement} */ (event.target).value });
+export function searchField(app, placeholder) {
+  const onInput = (/** @type {Event} */ event) =>
+    app.setRouteParams({ find: /** @type {HTMLInputElement} */ (event.target).value });
   return h("input", {
     key: "search",
     class: "search",
     type: "search",
-    "aria-label": `Search: ${where.toLowerCase()}`,
-    placeholder: where,
+    "aria-label": `Search: ${placeholder.toLowerCase()}`,
+    placeholder,
     autocomplete: "off",
     spellcheck: "false",
     value: app.route.params.find ?? "",
-    oninput: find,
+    oninput: onInput,
   });
 }
 
 /**
- * A button for all rows, and one for each kind of them.
+ * Renders a button for all rows, and one for each filter.
  * @param {App} app
- * @param {string} param where the choice stands in the address
- * @param {number} all
- * @param {(readonly [string, number, string?])[]} kinds what stands in the address, how many there are, and what the button says
+ * @param {string} param the URL parameter that stores the choice
+ * @param {number} totalCount
+ * @param {(readonly [string, number, string?])[]} filters each filter's value in the URL, number of rows, and optional label
  */
-export function filters(app, param, all, kinds) {
-  const now = app.route.params[param] ?? "";
-  const one = (/** @type {string} */ kind, /** @type {string} */ label, /** @type {number} */ count) =>
-    button(`${label} ${figure(count)}`, () => app.refine({ [param]: kind }), { isChosen: now === kind });
-  const capital = (/** @type {string} */ text) => text.charAt(0).toUpperCase() + text.slice(1);
+export function filterButtons(app, param, totalCount, filters) {
+  const current = app.route.params[param] ?? "";
+  const filterButton = (/** @type {string} */ value, /** @type {string} */ label, /** @type {number} */ count) =>
+    button(`${label} ${formatNumber(count)}`, () => app.setRouteParams({ [param]: value }), { isSelected: current === value });
+  const capitalise = (/** @type {string} */ text) => text.charAt(0).toUpperCase() + text.slice(1);
   return h(
     "p",
     { key: "filters", class: "filters" },
-    one("", "All", all),
-    kinds.map(([kind, count, label]) => one(kind, label ?? capital(kind), count)),
+    filterButton("", "All", totalCount),
+    filters.map(([value, count, label]) => filterButton(value, label ?? capitalise(value), count)),
   );
 }
 
 /**
- * How rows are grouped or sorted, and the other way.
+ * Renders a toggle between two ways of grouping or sorting the rows.
  * @param {App} app
- * @param {string} param where the choice stands in the address
- * @param {string} usual
- * @param {string} other
+ * @param {string} param the URL parameter that stores the choice
+ * @param {string} defaultValue
+ * @param {string} alternative
  */
-export function grouping(app, param, usual, other) {
-  const now = (app.route.params[param] ?? usual).replace(/^-/, "");
-  const next = now === usual ? other : usual;
+export function groupingToggle(app, param, defaultValue, alternative) {
+  const current = (app.route.params[param] ?? defaultValue).replace(/^-/, "");
+  const nextValue = current === defaultValue ? alternative : defaultValue;
   return h(
     "p",
-    { key: "by", class: "by soft" },
+    { key: "by", class: "grouping muted" },
     "by ",
     h(
       "button",
       {
         type: "button",
         class: "plain",
-        title: `Show them by ${next}`,
-        onclick: () => app.refine({ [param]: next === usual ? "" : next }),
+        title: `Show them by ${nextValue}`,
+        onclick: () => app.setRouteParams({ [param]: nextValue === defaultValue ? "" : nextValue }),
       },
-      now,
+      current,
     ),
   );
 }

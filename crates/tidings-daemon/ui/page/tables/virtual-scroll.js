@@ -1,22 +1,26 @@
-/** Which rows of a long table are on the screen: only those are in the document. */
+/** Computes which rows of a long table are near the viewport, so that only those are put in the document. */
 
-/** Up to so many rows, all are there. */
-const FEW = 60;
-/** How far beyond the screen rows are there, in pixels. */
-const BEYOND = 400;
+/** A table with up to this many rows is rendered in full. */
+const MAX_UNVIRTUALISED_ROWS = 60;
+/** Rows are rendered up to this far outside the viewport. */
+const OVERSCAN_PX = 400;
 
 /**
- * @param {number[]} heights of all rows
- * @param {number} top where the first row is, from the top of the screen
- * @param {number} height of the screen
- * @returns {{from: number, to: number, before: number, after: number}} the rows from `from` up to `to`, and the room of the others
+ * Returns the range of rows to render, from `from` up to but excluding `to`, and the height of the rows before and after it.
+ * @param {number[]} rowHeights
+ * @param {number} tableTop the distance from the top of the viewport to the first row
+ * @param {number} viewportHeight
+ * @returns {{from: number, to: number, spaceBefore: number, spaceAfter: number}}
  */
-export function visible(heights, top, height) {
-  const all = heights.reduce((sum, one) => sum + one, 0);
-  if (heights.length <= FEW) return { from: 0, to: heights.length, before: 0, after: 0 };
-  let [from, before] = [0, 0];
-  while (from < heights.length - 1 && top + before + heights[from] < -BEYOND) before += heights[from++];
-  let [to, end] = [from, before];
-  while (to < heights.length && top + end < height + BEYOND) end += heights[to++];
-  return { from, to, before, after: all - end };
+export function visibleRowRange(rowHeights, tableTop, viewportHeight) {
+  const totalHeight = rowHeights.reduce((sum, rowHeight) => sum + rowHeight, 0);
+  if (rowHeights.length <= MAX_UNVIRTUALISED_ROWS) return { from: 0, to: rowHeights.length, spaceBefore: 0, spaceAfter: 0 };
+  let from = 0;
+  let spaceBefore = 0;
+  while (from < rowHeights.length - 1 && tableTop + spaceBefore + rowHeights[from] < -OVERSCAN_PX)
+    spaceBefore += rowHeights[from++];
+  let to = from;
+  let renderedBottom = spaceBefore;
+  while (to < rowHeights.length && tableTop + renderedBottom < viewportHeight + OVERSCAN_PX) renderedBottom += rowHeights[to++];
+  return { from, to, spaceBefore, spaceAfter: totalHeight - renderedBottom };
 }

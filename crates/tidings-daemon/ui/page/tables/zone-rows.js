@@ -1,75 +1,94 @@
-/** Draws zones as rows of a table: how many of their nodes are live, and each node as a stroke. */
+/** Renders zones as table rows, each with its number of live nodes and a strip that shows every node. */
 
+import { severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
-import { plate, sign } from "../components.js";
-import { figure } from "../format.js";
-import { stateOf } from "./node-rows.js";
-import { strokes } from "./node-strip.js";
-import { isNarrow } from "./table.js";
+import { formatNumber } from "../format.js";
+import { rowState } from "./node-rows.js";
+import { renderNodeStrip } from "./node-strip.js";
+import { isNarrowScreen } from "./table.js";
+
+/** @import { App } from "../main.js" */
+/** @import { NodeRow } from "./node-columns.js" */
 
 /**
- * @typedef {import("../main.js").App} App
- * @typedef {import("./node-columns.js").Row} Row
- * @typedef {import("./grouping.js").Group<Row>} Zone
+ * @typedef {import("./grouping.js").NamedGroup<NodeRow>} ZoneGroup
  */
 
-/** The room for strokes on a phone, and that for the state of a zone, in pixels. */
-const [SMALL, STATE] = [136, 150];
-/** Over how many columns strokes go. */
-const REST = 6;
+/** The node strip has this width on a phone. */
+const PHONE_STRIP_PX = 136;
+/** The column with a zone's state has this width. */
+const STATE_COLUMN_PX = 150;
+/** The node strip spans this many columns. */
+const STRIP_COLUMN_SPAN = 6;
 
-/** What stands above zones that are all folded. */
-export const head = [
+/** These headers are shown while all zones are collapsed. */
+export const collapsedHeaders = [
   ["Zone", 1],
   ["State", 1],
-  ["Nodes, by name: a line is live, a block is not", REST],
+  ["Nodes, by name: a line is live, a block is not", STRIP_COLUMN_SPAN],
 ].map(([title, colspan]) => h("th", { scope: "col", colspan }, title));
 
 /**
- * The widths of the columns while all zones are folded, in percent.
- * @param {Zone[]} zones
- * @param {number} room in pixels
+ * Returns the column widths, in percent, that apply while all zones are collapsed.
+ * @param {ZoneGroup[]} zones
+ * @param {number} tableWidth in pixels
  */
-export function folded(zones, room) {
-  const longest = Math.min(30, Math.max(5, ...zones.map(({ name }) => name.length)));
-  const [name, state] = [((longest * 9 + 20) / room) * 100, (STATE / room) * 100];
-  return [name, state, ...Array.from({ length: REST }, () => (100 - name - state) / REST)];
-}
-
-/** @param {Row[]} rows @param {boolean} isShort whether there is little room */
-function summary(rows, isShort) {
-  const present = rows.filter((row) => row.state !== "departed");
-  const count = (/** @type {string} */ of) => rows.filter((row) => stateOf(row) === of).length;
-  const [lost, doubted, late] = [count("unreachable"), count("suspected"), count("behind")];
-  const live = `${figure(present.length - lost - doubted)} of ${figure(present.length)}${isShort ? "" : " live"}`;
-  if (lost) return { level: /** @type {const} */ ("alarm"), said: live };
-  if (doubted || late)
-    return { level: /** @type {const} */ ("warn"), said: doubted ? `${figure(doubted)} suspected` : `${figure(late)} behind` };
-  return { level: /** @type {const} */ (""), said: live };
+export function collapsedColumnWidths(zones, tableWidth) {
+  const longestName = Math.min(30, Math.max(5, ...zones.map(({ name }) => name.length)));
+  const nameWidth = ((longestName * 9 + 20) / tableWidth) * 100;
+  const stateWidth = (STATE_COLUMN_PX / tableWidth) * 100;
+  return [
+    nameWidth,
+    stateWidth,
+    ...Array.from({ length: STRIP_COLUMN_SPAN }, () => (100 - nameWidth - stateWidth) / STRIP_COLUMN_SPAN),
+  ];
 }
 
 /**
- * @param {App} app
- * @param {Zone} zone
- * @param {{isOpen: boolean, toggle: () => void, room: number}} how and how much room there is for strokes, in pixels
- * @returns {import("./table.js").Line}
+ * Returns the severity and the status text of a zone.
+ * @param {NodeRow[]} rows
+ * @param {boolean} isCompact
  */
-export function line(app, { name, rows }, { isOpen, toggle, room }) {
-  const { level, said } = summary(rows, isNarrow(app));
-  const open = h(
+function summariseZone(rows, isCompact) {
+  const presentRows = rows.filter((row) => row.state !== "departed");
+  const countInState = (/** @type {string} */ state) => rows.filter((row) => rowState(row) === state).length;
+  const unreachableCount = countInState("unreachable");
+  const suspectedCount = countInState("suspected");
+  const laggingCount = countInState("behind");
+  const liveText = `${formatNumber(presentRows.length - unreachableCount - suspectedCount)} of ${formatNumber(presentRows.length)}${isCompact ? "" : " live"}`;
+  if (unreachableCount) return { severity: /** @type {const} */ ("alarm"), text: liveText };
+  if (suspectedCount || laggingCount)
+    return {
+      severity: /** @type {const} */ ("warn"),
+      text: suspectedCount ? `${formatNumber(suspectedCount)} suspected` : `${formatNumber(laggingCount)} behind`,
+    };
+  return { severity: /** @type {const} */ (""), text: liveText };
+}
+
+/**
+ * Returns the table row of a zone, with a button that expands or collapses it.
+ * @param {App} app
+ * @param {ZoneGroup} zone
+ * @param {{isOpen: boolean, toggle: () => void, stripWidth: number}} options `stripWidth` is in pixels
+ * @returns {import("./table.js").TableRow}
+ */
+export function zoneTableRow(app, { name, rows }, { isOpen, toggle, stripWidth }) {
+  const { severity, text } = summariseZone(rows, isNarrowScreen(app));
+  const toggleButton = h(
     "button",
-    { type: "button", class: "opens", "aria-expanded": String(isOpen), onclick: toggle },
+    { type: "button", class: "expand-toggle", "aria-expanded": String(isOpen), onclick: toggle },
     name || "no zone",
   );
-  const [mark, state] = [sign(level || "live"), level ? plate(level, said) : h("span", { class: "soft" }, said)];
-  const drawn = () =>
-    strokes(
-      [...rows].sort((a, b) => a.seat - b.seat),
-      isNarrow(app) ? SMALL : room,
+  const icon = statusIcon(severity || "live");
+  const status = severity ? severityBadge(severity, text) : h("span", { class: "muted" }, text);
+  const renderStrip = () =>
+    renderNodeStrip(
+      [...rows].sort((a, b) => a.nameIndex - b.nameIndex),
+      isNarrowScreen(app) ? PHONE_STRIP_PX : stripWidth,
     );
   const cells = () =>
-    isNarrow(app)
-      ? [h("td", null, mark, open), h("td", null, h("span", { class: "both" }, state, drawn()))]
-      : [h("td", null, open), h("td", null, mark, state), h("td", { colspan: REST }, drawn())];
-  return { key: `zone ${name}`, kind: isOpen ? "group open" : "group", cells };
+    isNarrowScreen(app)
+      ? [h("td", null, icon, toggleButton), h("td", null, h("span", { class: "status-and-strip" }, status, renderStrip()))]
+      : [h("td", null, toggleButton), h("td", null, icon, status), h("td", { colspan: STRIP_COLUMN_SPAN }, renderStrip())];
+  return { key: `zone ${name}`, className: isOpen ? "group open" : "group", cells };
 }

@@ -1,20 +1,28 @@
-/** The page of an agent that gossips on loopback only. */
+/** Tests the page of an agent that gossips on loopback only. */
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { browser, endAll, faults, headline, open, sees, start } from "../harness.js";
+import {
+  accessibilityViolations,
+  cleanUpAll,
+  launchBrowser,
+  openScreen,
+  startAgent,
+  waitForHeadline,
+  waitForText,
+} from "../harness.js";
 
-after(endAll);
+after(cleanUpAll);
 
 test("an agent started on loopback says that other machines cannot join, until it has a local cluster", async () => {
-  const [chromium, first] = await Promise.all([browser(), start("api-1")]);
-  const page = await open(chromium, first.page);
+  const [chromium, firstAgent] = await Promise.all([launchBrowser(), startAgent("api-1")]);
+  const page = await openScreen(chromium, firstAgent.pageUrl);
   const notice = /^Listening on loopback only .*other machines cannot join\. .*--listen /;
-  await sees(page, notice);
-  await sees(page, "Start a second one on this machine:");
-  assert.deepEqual(await faults(page), []);
-  await start("api-2", { seed: first });
-  await headline(page, /^Both nodes/);
+  await waitForText(page, notice);
+  await waitForText(page, "Start a second one on this machine:");
+  assert.deepEqual(await accessibilityViolations(page), []);
+  await startAgent("api-2", { seed: firstAgent });
+  await waitForHeadline(page, /^Both nodes/);
   assert.equal(await page.getByText(notice).count(), 0);
 });

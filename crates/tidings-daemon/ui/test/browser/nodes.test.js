@@ -1,65 +1,77 @@
-/** The tables of nodes, and what can be done with one: in sizes and states that no machine shows. */
+/** Tests the Nodes, node and Lag screens with mock clusters, in sizes and states that one machine cannot produce. */
 
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import { browser, closeAll, endAll, headline, open as openAt, pageOf, sees } from "../harness.js";
-import { invent } from "../mock-agent.js";
-import { SCENES } from "../scenarios.js";
+import { cleanUpAll, closeAllPages, launchBrowser, openScreen, servePage, waitForHeadline, waitForText } from "../harness.js";
+import { createMockAgent } from "../mock-agent.js";
+import { SCENARIOS } from "../scenarios.js";
 
 /** @type {import("playwright-core").Browser} */
 let chromium;
 before(async () => {
-  chromium = await browser();
+  chromium = await launchBrowser();
 });
-afterEach(() => closeAll(chromium));
-after(endAll);
+afterEach(() => closeAllPages(chromium));
+after(cleanUpAll);
 
-/** @param {import("../mock-agent.js").Plan} plan @param {string} [screen] @param {import("playwright-core").BrowserContextOptions} [options] */
-const open = async (plan, screen = "nodes", options) => openAt(chromium, await pageOf(invent(plan).answer), screen, options);
+/**
+ * @param {import("../mock-agent.js").Scenario} scenario
+ * @param {string} [screen]
+ * @param {import("playwright-core").BrowserContextOptions} [options]
+ */
+const openScenario = async (scenario, screen = "nodes", options) =>
+  openScreen(chromium, await servePage(createMockAgent(scenario).handleRequest), screen, options);
 
-/** The names in a table, from top to bottom. @param {import("playwright-core").Page} page @param {string} [table] */
-const names = (page, table = "nodes") => page.locator(`#${table} tbody .name`).allTextContents();
+/**
+ * Returns the node names in a table, from top to bottom.
+ * @param {import("playwright-core").Page} page
+ * @param {string} [tableId]
+ */
+const rowNames = (page, tableId = "nodes") => page.locator(`#${tableId} tbody .name`).allTextContents();
 
-/** Where the page is, behind its "#". @param {import("playwright-core").Page} page */
-const place = (page) => new URL(page.url()).hash;
+/**
+ * Returns the fragment of the page's URL, including the "#".
+ * @param {import("playwright-core").Page} page
+ */
+const urlFragment = (page) => new URL(page.url()).hash;
 
-test("a few nodes are one table, which each of its columns sorts", async () => {
-  const page = await open(SCENES.suspected);
-  await headline(page, "api-3 is suspected. The other 2 nodes are live.");
-  await sees(page, /^Last contact \d+ s ago\. Since then, api-1 and api-2 have tried it \d+ times without an answer\.$/);
-  assert.deepEqual(await names(page), ["api-1", "api-2", "api-3"]);
+test("a small cluster is shown as one table that can be sorted by its columns", async () => {
+  const page = await openScenario(SCENARIOS.suspected);
+  await waitForHeadline(page, "api-3 is suspected. The other 2 nodes are live.");
+  await waitForText(page, /^Last contact \d+ s ago\. Since then, api-1 and api-2 have tried it \d+ times without an answer\.$/);
+  assert.deepEqual(await rowNames(page), ["api-1", "api-2", "api-3"]);
   assert.equal(await page.getByRole("searchbox").count(), 0);
   await page.getByRole("button", { name: "State" }).click();
   await page.locator("th[aria-sort=ascending]", { hasText: "State" }).waitFor();
-  assert.deepEqual(await names(page), ["api-3", "api-1", "api-2"]);
+  assert.deepEqual(await rowNames(page), ["api-3", "api-1", "api-2"]);
   await page.getByRole("button", { name: "Name" }).click();
   await page.getByRole("button", { name: "Name" }).click();
   await page.locator("th[aria-sort=descending]").waitFor();
-  assert.deepEqual(await names(page), ["api-3", "api-2", "api-1"]);
-  assert.equal(place(page), "#/nodes?sort=-name");
+  assert.deepEqual(await rowNames(page), ["api-3", "api-2", "api-1"]);
+  assert.equal(urlFragment(page), "#/nodes?sort=-name");
 });
 
 test("long names and zones do not make the cells of a small table overlap", async () => {
   const nodes = ["payments-frontend-000001", "payments-frontend-000002"];
-  const plan = {
+  const scenario = {
     nodes,
     zones: { "northamerica-northeast1-a": nodes },
-    lost: [nodes[1]],
+    unreachable: [nodes[1]],
     services: { payments: nodes, web: nodes },
   };
-  const page = await open(plan, "nodes", { viewport: { width: 1_300, height: 800 } });
+  const page = await openScenario(scenario, "nodes", { viewport: { width: 1_300, height: 800 } });
   await page.getByRole("row", { name: /northamerica-northeast1-a unreachable .*payments, web/ }).waitFor();
   const overflowing = await page
-    .locator("#nodes td.whole")
+    .locator("#nodes td.nowrap")
     .evaluateAll((cells) => cells.filter((cell) => cell.scrollWidth > cell.clientWidth).map((cell) => cell.textContent));
   assert.deepEqual(overflowing, []);
 });
 
-test("zones with something wrong are open, and what is chosen stands in the address", async () => {
-  const page = await open(SCENES.zone);
-  await headline(page, "20 of 60 nodes are unreachable. They are all of eu-1c.");
-  assert.equal((await names(page)).length, 21);
+test("zones with problems start expanded, and filters are stored in the URL", async () => {
+  const page = await openScenario(SCENARIOS.zone);
+  await waitForHeadline(page, "20 of 60 nodes are unreachable. They are all of eu-1c.");
+  assert.equal((await rowNames(page)).length, 21);
   await page.getByRole("button", { name: "eu-1c", exact: true }).click();
   await page.getByRole("link", { name: "cache-9" }).waitFor({ state: "detached" });
   await page.getByRole("searchbox").fill("10.0.0.1 cache");
@@ -68,100 +80,100 @@ test("zones with something wrong are open, and what is chosen stands in the addr
   await page.getByRole("button", { name: "Unreachable 20" }).click();
   await page.getByRole("button", { name: "eu-1c", exact: true }).click();
   await page.getByRole("link", { name: "search-9" }).waitFor();
-  assert.equal(place(page), "#/nodes?find=search&state=unreachable");
+  assert.equal(urlFragment(page), "#/nodes?find=search&state=unreachable");
   await page.reload();
   await page.getByRole("link", { name: "search-9" }).waitFor();
-  assert.deepEqual(await names(page), ["search-9", "search-10", "search-11", "search-12"]);
+  assert.deepEqual(await rowNames(page), ["search-9", "search-10", "search-11", "search-12"]);
   await page.getByRole("button", { name: "zone", exact: true }).click();
   await page.getByRole("button", { name: "name", exact: true }).waitFor();
-  assert.match(place(page), /by=name/);
+  assert.match(urlFragment(page), /by=name/);
   await page.getByRole("searchbox").fill("eu-1c");
   await page.getByRole("link", { name: "web-12" }).waitFor();
-  assert.equal((await names(page)).length, 20);
+  assert.equal((await rowNames(page)).length, 20);
   await page.getByRole("searchbox").fill("no such thing");
-  await sees(page, "No node has that.");
+  await waitForText(page, "No node has that.");
 });
 
-test("a thousand nodes are strokes in their zones, and those that were lost together are one row", async () => {
-  const page = await open(SCENES.thousand);
-  await headline(page, "25 of 999 nodes are unreachable. 24 of them are in fra-2.");
+test("a thousand nodes are summarised by zone, and nodes that failed together share a row", async () => {
+  const page = await openScenario(SCENARIOS.thousand);
+  await waitForHeadline(page, "25 of 999 nodes are unreachable. 24 of them are in fra-2.");
   await page.getByRole("table", { name: "Nodes by zone" }).getByText("59 of 83 live").waitFor();
-  assert.deepEqual(await names(page, "not-live"), ["ams-3-53", "nyc-1-18"]);
+  assert.deepEqual(await rowNames(page, "not-live"), ["ams-3-53", "nyc-1-18"]);
   await page.getByRole("button", { name: "fra-2-41 to fra-2-64" }).click();
   await page.getByRole("link", { name: "fra-2-64" }).waitFor();
-  assert.equal((await names(page, "not-live")).length, 26);
+  assert.equal((await rowNames(page, "not-live")).length, 26);
 });
 
-test("of a thousand rows only those on the screen are there, and the keyboard reaches all", async () => {
-  const page = await open(SCENES.thousand, "nodes?by=name");
+test("a table of a thousand rows renders only the visible ones, and the keyboard reaches all of them", async () => {
+  const page = await openScenario(SCENARIOS.thousand, "nodes?by=name");
   await page.getByRole("link", { name: "ams-1-1", exact: true }).focus();
-  const shown = await page.locator("#nodes tbody .name").count();
-  assert.ok(shown < 80, `${shown} rows`);
-  const here = () => page.evaluate("document.activeElement.textContent");
-  // A row that is not there yet is reached by the next press, as with a key that is held.
-  while ((await here()) !== "ams-1-61") await page.keyboard.press("ArrowDown");
+  const renderedRowCount = await page.locator("#nodes tbody .name").count();
+  assert.ok(renderedRowCount < 80, `${renderedRowCount} rows`);
+  const focusedText = () => page.evaluate("document.activeElement.textContent");
+  // A row that is not rendered yet is reached by the next key press, as when the key is held down.
+  while ((await focusedText()) !== "ams-1-61") await page.keyboard.press("ArrowDown");
   await page.evaluate("scrollTo(0, 1e6)");
   await page.getByRole("link", { name: "nyc-4-83", exact: true }).waitFor();
   await page.getByRole("link", { name: "nyc-4-83", exact: true }).focus();
   await page.keyboard.press("ArrowUp");
   await page.keyboard.press("Enter");
-  await headline(page, "nyc-4-82 is live.");
+  await waitForHeadline(page, "nyc-4-82 is live.");
 });
 
-test("rows keep their places under the pointer", async () => {
-  const invented = invent({ ...SCENES.well, nodes: Array.from({ length: 14 }, (_, i) => `api-${i + 1}`) });
-  const page = await openAt(chromium, await pageOf(invented.answer), "nodes?sort=contact&by=name");
+test("rows are not re-sorted while the mouse is over the table", async () => {
+  const mockAgent = createMockAgent({ ...SCENARIOS.well, nodes: Array.from({ length: 14 }, (_, i) => `api-${i + 1}`) });
+  const page = await openScreen(chromium, await servePage(mockAgent.handleRequest), "nodes?sort=contact&by=name");
   await page.getByRole("link", { name: "api-5", exact: true }).hover();
-  const before = await names(page);
-  // The last contact of each is another one at the next answer.
+  const namesBefore = await rowNames(page);
+  // The mock returns different last contact times in every response.
   await page.getByRole("button", { name: /^\d+ changed$/ }).waitFor();
-  assert.deepEqual(await names(page), before);
+  assert.deepEqual(await rowNames(page), namesBefore);
   await page.getByRole("button", { name: /^\d+ changed$/ }).click();
   await page.waitForFunction(
-    (before) => [...document.querySelectorAll("#nodes .name")].map((one) => one.textContent).join() !== before,
-    before.join(),
+    (namesBefore) => [...document.querySelectorAll("#nodes .name")].map((element) => element.textContent).join() !== namesBefore,
+    namesBefore.join(),
   );
 });
 
 test("the circle shows the exchanges of the agent", async () => {
-  const page = await open({ ...SCENES.well, lost: ["api-3"] });
+  const page = await openScenario({ ...SCENARIOS.well, unreachable: ["api-3"] });
   await page.getByRole("button", { name: "Show exchanges" }).click();
-  await page.locator(".exchanges path.lost").first().waitFor({ state: "attached" });
+  await page.locator(".exchanges path.unanswered").first().waitFor({ state: "attached" });
   await page.getByRole("link", { name: "api-3", exact: true }).hover();
-  await page.locator(".exchanges path:not(.lost)").first().waitFor({ state: "detached" });
+  await page.locator(".exchanges path:not(.unanswered)").first().waitFor({ state: "detached" });
   await page.getByRole("button", { name: "Show writes" }).click();
   await page.locator(".ring").first().waitFor({ state: "attached" });
 });
 
-test("one node says who sees it so, what failed with it, and what it takes along", async () => {
-  const page = await open(SCENES.crash, "nodes/api-6");
-  await headline(page, "api-6 is unreachable.");
-  await sees(page, /^Since \S+, for 11 min.*\. All 4 live nodes see it so\.$/);
-  await sees(page, /since then: api-1 7, api-2 6/);
+test("the screen of an unreachable node shows who agrees, what failed with it, and what removing it deletes", async () => {
+  const page = await openScenario(SCENARIOS.crash, "nodes/api-6");
+  await waitForHeadline(page, "api-6 is unreachable.");
+  await waitForText(page, /^Since \S+, for 11 min.*\. All 4 live nodes see it so\.$/);
+  await waitForText(page, /since then: api-1 7, api-2 6/);
   await page.getByRole("definition").getByRole("link", { name: "api-5" }).waitFor();
   await page.getByRole("row", { name: /^pay .*node unreachable passing 1 of 3 live/ }).waitFor();
   await page.getByRole("button", { name: "Gone for good? Remove it…" }).click();
-  await sees(page, /^All nodes forget it, with its .*2 services\. If it still runs, it joins again\./);
+  await waitForText(page, /^All nodes forget it, with its .*2 services\. If it still runs, it joins again\./);
   await page.goto(`${page.url().split("#")[0]}#/nodes/api-1`);
-  await headline(page, "api-1 is live.");
+  await waitForHeadline(page, "api-1 is live.");
   assert.equal(await page.getByText("Gone for good?").count(), 0);
 });
 
-test("who is behind is said, and nodes that could not be asked don't agree", async () => {
-  const page = await open({ ...SCENES.behind, lost: ["api-6"] }, "lag");
-  await headline(page, "api-4 is 214 writes behind. 5 nodes agree, 1 could not be asked.");
+test("the Lag screen lists nodes that are behind, and does not count silent nodes as agreeing", async () => {
+  const page = await openScenario({ ...SCENARIOS.behind, unreachable: ["api-6"] }, "lag");
+  await waitForHeadline(page, "api-4 is 214 writes behind. 5 nodes agree, 1 could not be asked.");
   await page.getByRole("row", { name: /api-4 214 writes api-2 198, api-1 12 and api-7 4/ }).waitFor();
   await page.getByRole("row", { name: /api-6 not known unreachable since/ }).waitFor();
-  const large = await open({ nodes: 100, behind: { "cache-4": { "web-2": 3 } } }, "lag");
-  await headline(large, "cache-4 is 3 writes behind. 99 nodes agree.");
-  await large.locator("title", { hasText: "cache-4 lacks 3 writes of web-2" }).waitFor({ state: "attached" });
+  const largePage = await openScenario({ nodes: 100, behind: { "cache-4": { "web-2": 3 } } }, "lag");
+  await waitForHeadline(largePage, "cache-4 is 3 writes behind. 99 nodes agree.");
+  await largePage.locator("title", { hasText: "cache-4 lacks 3 writes of web-2" }).waitFor({ state: "attached" });
 });
 
-test("an agent that can't ask the others shows what it knows", async () => {
-  const page = await open({ nodes: 5, isOlder: true }, "lag");
-  await headline(page, "This agent can't ask who is behind.");
+test("an agent that cannot query other nodes says so, and still lists the nodes", async () => {
+  const page = await openScenario({ nodes: 5, isFirstRelease: true }, "lag");
+  await waitForHeadline(page, "This agent can't ask who is behind.");
   await page.getByRole("link", { name: "Nodes" }).click();
-  await headline(page, "All 5 nodes are live.");
+  await waitForHeadline(page, "All 5 nodes are live.");
   await page
     .getByRole("cell", { name: /^0\.\d s ago|^\d s ago/ })
     .first()

@@ -1,26 +1,42 @@
-/** What real agents on one machine don't show: sizes, zones, nodes that are behind, partitions. */
+/**
+ * Tests the Overview with mock clusters, for what real agents on one machine cannot show: large sizes, zones, lag and partitions.
+ */
 
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import { browser, closeAll, endAll, faults, headline, open as openAt, pageOf, sees } from "../harness.js";
-import { invent } from "../mock-agent.js";
-import { SCENES } from "../scenarios.js";
+import {
+  accessibilityViolations,
+  cleanUpAll,
+  closeAllPages,
+  launchBrowser,
+  openScreen,
+  servePage,
+  waitForHeadline,
+  waitForText,
+} from "../harness.js";
+import { createMockAgent } from "../mock-agent.js";
+import { SCENARIOS } from "../scenarios.js";
 
 /** @type {import("playwright-core").Browser} */
 let chromium;
 before(async () => {
-  chromium = await browser();
+  chromium = await launchBrowser();
 });
-afterEach(() => closeAll(chromium));
-after(endAll);
+afterEach(() => closeAllPages(chromium));
+after(cleanUpAll);
 
-/** @param {import("../mock-agent.js").Plan} plan @param {string} [screen] @param {import("playwright-core").BrowserContextOptions} [options] */
-const open = async (plan, screen, options) => openAt(chromium, await pageOf(invent(plan).answer), screen, options);
+/**
+ * @param {import("../mock-agent.js").Scenario} scenario
+ * @param {string} [screen]
+ * @param {import("playwright-core").BrowserContextOptions} [options]
+ */
+const openScenario = async (scenario, screen, options) =>
+  openScreen(chromium, await servePage(createMockAgent(scenario).handleRequest), screen, options);
 
-/** @typedef {[headline: string, title: string, said: RegExp]} Said */
-/** @type {Record<string, Said>} */
-const OVERVIEWS = {
+/** @typedef {[headline: string, title: string, headline: RegExp]} ExpectedOverview */
+/** @type {Record<string, ExpectedOverview>} */
+const EXPECTED_OVERVIEWS = {
   well: [
     "All 7 nodes agree. All 18 instances pass.",
     "api-1, tidings",
@@ -42,17 +58,21 @@ const OVERVIEWS = {
   thousand: ["25 of 999 nodes are unreachable.", "25 unreachable, tidings", /24 of them are in fra-2\./],
 };
 
-for (const [name, [said, title, text]] of Object.entries(OVERVIEWS)) {
-  test(`the overview says what is so, and all can read it: ${name}`, async () => {
+for (const [name, [headline, title, detail]] of Object.entries(EXPECTED_OVERVIEWS)) {
+  test(`the Overview describes the cluster and is accessible: ${name}`, async () => {
     for (const [colorScheme, width] of /** @type {["light" | "dark", number][]} */ ([
       ["light", 1_440],
       ["dark", 390],
     ])) {
-      const page = await open(SCENES[name], "", { colorScheme, viewport: { width, height: 900 }, reducedMotion: "reduce" });
-      await headline(page, said);
-      await sees(page, text);
-      await page.waitForFunction((wanted) => document.title === wanted, title);
-      assert.deepEqual(await faults(page), []);
+      const page = await openScenario(SCENARIOS[name], "", {
+        colorScheme,
+        viewport: { width, height: 900 },
+        reducedMotion: "reduce",
+      });
+      await waitForHeadline(page, headline);
+      await waitForText(page, detail);
+      await page.waitForFunction((expectedTitle) => document.title === expectedTitle, title);
+      assert.deepEqual(await accessibilityViolations(page), []);
       assert.equal(await page.evaluate("document.documentElement.scrollWidth"), width);
       await page.close();
     }
@@ -60,51 +80,53 @@ for (const [name, [said, title, text]] of Object.entries(OVERVIEWS)) {
 }
 
 test("a suspected node is not counted as live beside an unreachable one", async () => {
-  const page = await open({ ...SCENES.one, suspected: ["api-5"] });
-  await headline(page, "api-6 is unreachable. 5 of 7 nodes are still live.");
+  const page = await openScenario({ ...SCENARIOS.one, suspected: ["api-5"] });
+  await waitForHeadline(page, "api-6 is unreachable. 5 of 7 nodes are still live.");
   await page
     .getByRole("link", { name: /zone b/ })
     .getByText("2 of 4 live")
     .waitFor();
-  const large = await open({ ...SCENES.zone, lost: ["api-9"], suspected: ["api-10"] }, "nodes");
-  await large.getByRole("table", { name: "Nodes by zone" }).getByText("18 of 20 live").waitFor();
+  const largePage = await openScenario({ ...SCENARIOS.zone, unreachable: ["api-9"], suspected: ["api-10"] }, "nodes");
+  await largePage.getByRole("table", { name: "Nodes by zone" }).getByText("18 of 20 live").waitFor();
 });
 
 test("the ticks of the time axis are round local times with exact labels, at every span", async () => {
-  const [SECOND, MINUTE, HOUR] = [1_000, 60_000, 3_600_000];
+  const SECOND = 1_000;
+  const MINUTE = 60_000;
+  const HOUR = 3_600_000;
   const spans = [
-    { title: "The last minute", startedFor: SECOND, span: MINUTE, step: 10 * SECOND },
-    { title: "The last 10 minutes", startedFor: 3 * MINUTE, span: 10 * MINUTE, step: 2 * MINUTE },
-    { title: "The last hour", startedFor: 30 * MINUTE, span: HOUR, step: 10 * MINUTE },
-    { title: "The last day", startedFor: 48 * HOUR, span: 24 * HOUR, step: 4 * HOUR },
+    { title: "The last minute", uptime: SECOND, span: MINUTE, step: 10 * SECOND },
+    { title: "The last 10 minutes", uptime: 3 * MINUTE, span: 10 * MINUTE, step: 2 * MINUTE },
+    { title: "The last hour", uptime: 30 * MINUTE, span: HOUR, step: 10 * MINUTE },
+    { title: "The last day", uptime: 48 * HOUR, span: 24 * HOUR, step: 4 * HOUR },
   ];
-  for (const { title, startedFor, span, step } of spans) {
+  for (const { title, uptime, span, step } of spans) {
     // This zone is 5 h 45 min ahead of UTC, so times that are round in UTC are not round here.
-    const page = await open({ nodes: 3, startedFor }, "?span=day", { timezoneId: "Asia/Kathmandu" });
+    const page = await openScenario({ nodes: 3, uptime }, "?span=day", { timezoneId: "Asia/Kathmandu" });
     await page.getByRole("heading", { name: title }).waitFor();
-    await sees(page, /^Nothing has failed/);
+    await waitForText(page, /^Nothing has failed/);
     const ticks = await page
       .locator(".axis .time")
-      .evaluateAll((all) => all.map((tick) => ({ label: tick.textContent ?? "", left: parseFloat(tick.style.left) })));
-    const labelled = ticks
+      .evaluateAll((elements) => elements.map((tick) => ({ label: tick.textContent ?? "", left: parseFloat(tick.style.left) })));
+    const labelledTicks = ticks
       .filter(({ label }) => label)
       .map(({ label, left }) => ({ label, left, time: Date.parse(`1970-01-01T${label}Z`) }));
-    assert.ok(labelled.length >= 4, title);
-    for (const [i, { label, left, time }] of labelled.entries()) {
+    assert.ok(labelledTicks.length >= 4, title);
+    for (const [i, { label, left, time }] of labelledTicks.entries()) {
       assert.equal(time % step, 0, `${title}: ${label}`);
       if (i === 0) continue;
-      assert.equal((time - labelled[i - 1].time + 24 * HOUR) % (24 * HOUR), step, `${title}: ${label}`);
-      assert.ok(Math.abs(left - labelled[i - 1].left - (100 * step) / span) < 0.02, `${title}: ${label} at ${left}%`);
+      assert.equal((time - labelledTicks[i - 1].time + 24 * HOUR) % (24 * HOUR), step, `${title}: ${label}`);
+      assert.ok(Math.abs(left - labelledTicks[i - 1].left - (100 * step) / span) < 0.02, `${title}: ${label} at ${left}%`);
     }
     await page.close();
   }
 });
 
-test("the last hour has a line for each zone and service, which leads there", async () => {
-  const page = await open(SCENES.crash);
+test("the timeline has a row for each zone and service that links to its screen", async () => {
+  const page = await openScenario(SCENARIOS.crash);
   const rows = page.getByRole("region", { name: "The last hour" }).getByRole("link");
   await rows.nth(4).waitFor();
-  assert.deepEqual(await rows.locator(".what").allTextContents(), ["zone a", "zone b", "pay", "web", "4 more"]);
+  assert.deepEqual(await rows.locator(".row-name").allTextContents(), ["zone a", "zone b", "pay", "web", "4 more"]);
   assert.deepEqual(await rows.locator(".count").allTextContents(), [
     "2 of 3 live",
     "2 of 4 live",
@@ -113,69 +135,72 @@ test("the last hour has a line for each zone and service, which leads there", as
     "10 of 10 live",
   ]);
   await page.getByRole("link", { name: "As a list" }).click();
-  await sees(page, "web on api-7 fails: connection refused");
+  await waitForText(page, "web on api-7 fails: connection refused");
   await rows.nth(2).click();
-  await headline(page, /pay/);
+  await waitForHeadline(page, /pay/);
 });
 
-test("pointing at the last hour says what changed then", async () => {
-  const page = await open(SCENES.well);
-  const box = (await page.locator(".hour .mark").first().boundingBox()) ?? assert.fail();
+test("hovering over the timeline shows the changes at that time", async () => {
+  const page = await openScenario(SCENARIOS.well);
+  const box = (await page.locator(".timeline .mark").first().boundingBox()) ?? assert.fail();
   await page.mouse.move(box.x + 6, box.y + 6);
   await page.locator("footer").getByText("api-7 restarted").waitFor();
   await page.mouse.move(10, 10);
   await page.locator("footer").getByText("One circle is one write").waitFor();
 });
 
-test("who is behind is said, and shown", async () => {
-  const page = await open({ nodes: 100, lost: ["auth-5"], behind: { "cache-4": { "web-2": 3 } } });
-  await headline(page, "auth-5 is unreachable. The other 99 are live.");
-  await sees(page, /cache-4 is 3 writes behind\./);
+test("a node that is behind is reported on the Overview and on the Lag screen", async () => {
+  const page = await openScenario({ nodes: 100, unreachable: ["auth-5"], behind: { "cache-4": { "web-2": 3 } } });
+  await waitForHeadline(page, "auth-5 is unreachable. The other 99 are live.");
+  await waitForText(page, /cache-4 is 3 writes behind\./);
   await page.getByRole("link", { name: "Lag 1" }).click();
-  await headline(page, /^cache-4 is 3 writes behind\./);
+  await waitForHeadline(page, /^cache-4 is 3 writes behind\./);
 });
 
-test("an agent of the first release shows what it knows", async () => {
-  const page = await open({ nodes: 5, isOlder: true });
-  await headline(page, "All 5 nodes are live.");
-  await sees(page, "Since the page was opened");
+test("the page works with an agent of the first release, and claims no agreement", async () => {
+  const page = await openScenario({ nodes: 5, isFirstRelease: true });
+  await waitForHeadline(page, "All 5 nodes are live.");
+  await waitForText(page, "Since the page was opened");
   assert.equal(await page.getByText(/agree|keep up/).count(), 0);
   await page.getByRole("link", { name: "Lag" }).click();
-  await headline(page, "This agent can't ask who is behind.");
+  await waitForHeadline(page, "This agent can't ask who is behind.");
 });
 
-test("an address that names no screen says so", async () => {
-  const page = await open({ nodes: 3 }, "nope");
-  await headline(page, "There is no such page.");
+test("an unknown route shows the not-found screen", async () => {
+  const page = await openScenario({ nodes: 3 }, "nope");
+  await waitForHeadline(page, "There is no such page.");
   await page.getByRole("navigation").getByRole("link", { name: "Overview" }).click();
-  await headline(page, "All 3 nodes agree.");
+  await waitForHeadline(page, "All 3 nodes agree.");
 });
 
-test("the theme is that of the system, until another one is chosen", async () => {
-  const page = await open({ nodes: 3 });
-  const ground = () => page.evaluate("getComputedStyle(document.documentElement).backgroundColor");
-  const light = await ground();
+test("the theme follows the system until the user chooses one", async () => {
+  const page = await openScenario({ nodes: 3 });
+  const backgroundColour = () => page.evaluate("getComputedStyle(document.documentElement).backgroundColor");
+  const lightColour = await backgroundColour();
   await page.getByRole("button", { name: "api-1" }).click();
   await page.getByRole("link", { name: "web-1" }).waitFor();
   await page.getByRole("button", { name: "dark" }).click();
-  await page.waitForFunction((light) => getComputedStyle(document.documentElement).backgroundColor !== light, light);
+  await page.waitForFunction(
+    (lightColour) => getComputedStyle(document.documentElement).backgroundColor !== lightColour,
+    lightColour,
+  );
   await page.reload();
-  await headline(page, "All 3 nodes agree.");
-  assert.notEqual(await ground(), light);
+  await waitForHeadline(page, "All 3 nodes agree.");
+  assert.notEqual(await backgroundColour(), lightColour);
 });
 
-test("the circle is not drawn anew while nothing changes", async () => {
-  const page = await open({ nodes: 60 }, "", { reducedMotion: "reduce" });
-  await headline(page, "All 60 nodes agree.");
+test("the circle is not redrawn while nothing changes", async () => {
+  const page = await openScenario({ nodes: 60 }, "", { reducedMotion: "reduce" });
+  await waitForHeadline(page, "All 60 nodes agree.");
   await page.waitForTimeout(1_500);
-  const changes = await page.evaluate(async () => {
-    let changes = 0;
-    const seen = new MutationObserver(
-      (all) => void (changes += all.filter(({ target }) => target.parentElement?.closest(".circle")).length),
-    );
-    seen.observe(document.body, { subtree: true, childList: true, attributes: true, characterData: true });
+  const mutationCount = await page.evaluate(async () => {
+    let mutationCount = 0;
+    const observer = new MutationObserver((mutations) => {
+      mutationCount += mutations.filter(({ target }) => target.parentElement?.closest(".circle")).length;
+    });
+    observer.observe(document.body, { subtree: true, childList: true, attributes: true, characterData: true });
     await new Promise((resolve) => setTimeout(resolve, 3_000));
-    return changes;
+    return mutationCount;
   });
-  assert.equal(changes, 0);
+  assert.equal(mutationCount, 0);
 });

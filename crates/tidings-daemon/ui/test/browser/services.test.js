@@ -1,38 +1,53 @@
-/** Services, their checks, and the buttons that destroy something. */
+/** Tests the service screens, and the confirmation of destructive actions. */
 
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import { browser, closeAll, cluster, endAll, headline, open as openAt, pageOf, sees, start } from "../harness.js";
-import { invent } from "../mock-agent.js";
-import { SCENES } from "../scenarios.js";
+import {
+  cleanUpAll,
+  closeAllPages,
+  launchBrowser,
+  openScreen,
+  servePage,
+  startAgent,
+  startCluster,
+  waitForHeadline,
+  waitForText,
+} from "../harness.js";
+import { createMockAgent } from "../mock-agent.js";
+import { SCENARIOS } from "../scenarios.js";
 
-/** @typedef {import("playwright-core").Page} Page */
+/** @import { Page } from "playwright-core" */
 
 /** @type {import("playwright-core").Browser} */
 let chromium;
 before(async () => {
-  chromium = await browser();
+  chromium = await launchBrowser();
 });
-afterEach(() => closeAll(chromium));
-after(endAll);
+afterEach(() => closeAllPages(chromium));
+after(cleanUpAll);
 
-/** How far the button that destroys something has to be from the one that only asks, in pixels. */
-const FAR = 80;
+/** The button that confirms a destructive action must be at least this far from the button that opened the confirmation. */
+const MIN_BUTTON_DISTANCE_PX = 80;
 
-/** How far two boxes are apart. @param {Page} page @param {string} a @param {string} b the names of their buttons */
-async function distance(page, a, b) {
-  const [one, other] = await Promise.all([a, b].map((name) => page.getByRole("button", { name }).boundingBox()));
-  assert.ok(one && other);
-  const gap = (/** @type {"x" | "y"} */ side, /** @type {"width" | "height"} */ size) =>
-    Math.max(0, one[side] - other[side] - other[size], other[side] - one[side] - one[size]);
+/**
+ * Returns the distance in pixels between the two buttons named `a` and `b`.
+ * @param {Page} page
+ * @param {string} a
+ * @param {string} b
+ */
+async function buttonDistance(page, a, b) {
+  const [box, otherBox] = await Promise.all([a, b].map((name) => page.getByRole("button", { name }).boundingBox()));
+  assert.ok(box && otherBox);
+  const gap = (/** @type {"x" | "y"} */ axis, /** @type {"width" | "height"} */ size) =>
+    Math.max(0, box[axis] - otherBox[axis] - otherBox[size], otherBox[axis] - box[axis] - box[size]);
   return Math.hypot(gap("x", "width"), gap("y", "height"));
 }
 
-test("services are listed by health, with why they are not live", async () => {
-  const plan = { ...SCENES.zone, unchecked: ["vault"], maintenance: ["auth api-1"] };
-  const page = await openAt(chromium, await pageOf(invent(plan).answer), "services");
-  await headline(page, "search has no live instance. 4 other services have lost some.");
+test("services are sorted by health, with the reasons why instances are not live", async () => {
+  const scenario = { ...SCENARIOS.zone, unchecked: ["vault"], maintenance: ["auth api-1"] };
+  const page = await openScreen(chromium, await servePage(createMockAgent(scenario).handleRequest), "services");
+  await waitForHeadline(page, "search has no live instance. 4 other services have lost some.");
   const names = page.locator("#services .name");
   assert.equal(await names.first().textContent(), "search");
   await page.getByRole("row", { name: /^search 0 of 4 live 4 nodes unreachable eu-1c/ }).waitFor();
@@ -43,63 +58,69 @@ test("services are listed by health, with why they are not live", async () => {
   await page.getByRole("link", { name: "search", exact: true }).waitFor({ state: "detached" });
   assert.deepEqual(await names.allTextContents(), ["cache"]);
   await page.getByRole("link", { name: "cache", exact: true }).click();
-  await headline(page, "16 of 24 instances of cache are live.");
+  await waitForHeadline(page, "16 of 24 instances of cache are live.");
 });
 
-test("the instance that fails is open, with all that its check printed", async () => {
-  const page = await openAt(chromium, await pageOf(invent(SCENES.service).answer), "services/pay");
-  await headline(page, "1 of 3 instances of pay fails.");
+test("a failing instance starts expanded and shows the full output of its check", async () => {
+  const page = await openScreen(chromium, await servePage(createMockAgent(SCENARIOS.service).handleRequest), "services/pay");
+  await waitForHeadline(page, "1 of 3 instances of pay fails.");
   await page.locator("pre", { hasText: "db: too many connections (100 of 100)" }).waitFor();
-  await sees(page, "Every 5 s. 204 failures in a row.");
+  await waitForText(page, "Every 5 s. 204 failures in a row.");
   assert.equal(await page.locator("pre").count(), 1);
   assert.equal(await page.getByRole("button", { name: "Deregister…" }).count(), 0, "it is another node's");
   await page.getByRole("button", { name: "api-5" }).click();
   await page.locator("pre", { hasText: "200 OK" }).waitFor();
 });
 
-test("an instance goes into maintenance, and is deregistered after a question", async () => {
-  const lone = await start("lone");
-  for (const id of ["1", "2"]) await lone.ask("PUT", `/v1/services/web/${id}`, '{"port": 80}');
-  const page = await openAt(chromium, lone.page, "services/web");
-  await headline(page, /^(Both instances of web|web has 2 instances)/);
+test("an instance can be put into maintenance, and is deregistered after confirmation", async () => {
+  const soloAgent = await startAgent("lone");
+  for (const id of ["1", "2"]) await soloAgent.request("PUT", `/v1/services/web/${id}`, '{"port": 80}');
+  const page = await openScreen(chromium, soloAgent.pageUrl, "services/web");
+  await waitForHeadline(page, /^(Both instances of web|web has 2 instances)/);
   await page.getByRole("button", { name: "lone 1" }).click();
   await page.getByRole("button", { name: "Use maintenance" }).click();
-  await headline(page, "1 of 2 instances of web is live, the rest in maintenance.");
+  await waitForHeadline(page, "1 of 2 instances of web is live, the rest in maintenance.");
   await page.getByRole("button", { name: "End maintenance" }).click();
-  await headline(page, /^(Both instances of web|web has 2 instances)/);
+  await waitForHeadline(page, /^(Both instances of web|web has 2 instances)/);
   await page.getByRole("button", { name: "Deregister…" }).click();
-  await sees(page, /^All nodes forget 1 of 2 instances at once\. It comes back if its program registers again\./);
+  await waitForText(page, /^All nodes forget 1 of 2 instances at once\. It comes back if its program registers again\./);
   await page.getByRole("button", { name: "Deregister", exact: true }).click();
-  await headline(page, /lone|1 instance/);
+  await waitForHeadline(page, /lone|1 instance/);
 });
 
-test("what destroys something is never under the pointer, and a held key or a double click only asks", async () => {
-  const lone = await start("lone");
-  await lone.ask("PUT", "/v1/services/web/1", '{"port": 80}');
-  await lone.ask("PUT", "/v1/kv/@self/color", "green");
+test("the confirm button never appears under the pointer, and a held key or a double click destroys nothing", async () => {
+  const soloAgent = await startAgent("lone");
+  await soloAgent.request("PUT", "/v1/services/web/1", '{"port": 80}');
+  await soloAgent.request("PUT", "/v1/kv/@self/color", "green");
   for (const width of [1_280, 390]) {
-    for (const [screen, row, name, does] of [
+    for (const [screen, rowName, name, confirmLabel] of [
       ["services/web", "lone", "Deregister…", "Deregister"],
       ["keys", "color", "Delete…", "Delete"],
     ]) {
-      const page = await openAt(chromium, lone.page, screen, { viewport: { width, height: 800 } });
-      await page.locator("table").getByRole("button", { name: row, exact: true }).click();
-      const ask = page.getByRole("button", { name });
-      const box = (await ask.boundingBox()) ?? assert.fail();
+      const page = await openScreen(chromium, soloAgent.pageUrl, screen, { viewport: { width, height: 800 } });
+      await page.locator("table").getByRole("button", { name: rowName, exact: true }).click();
+      const openButton = page.getByRole("button", { name });
+      const box = (await openButton.boundingBox()) ?? assert.fail();
       for (const x of [4, box.width - 5]) {
-        await ask.dblclick({ position: { x, y: box.height / 2 } });
-        const keep = page.getByRole("button", { name: "Keep it" });
-        const at = (await keep.boundingBox()) ?? assert.fail();
+        await openButton.dblclick({ position: { x, y: box.height / 2 } });
+        const keepButton = page.getByRole("button", { name: "Keep it" });
+        const keepBox = (await keepButton.boundingBox()) ?? assert.fail();
         assert.ok(
-          at.x <= box.x + x && at.x + at.width >= box.x + x && at.y <= box.y + 2 && at.y + at.height >= box.y + box.height - 2,
+          keepBox.x <= box.x + x &&
+            keepBox.x + keepBox.width >= box.x + x &&
+            keepBox.y <= box.y + 2 &&
+            keepBox.y + keepBox.height >= box.y + box.height - 2,
           `${screen} at ${width}: the pointer is on it`,
         );
-        assert.ok((await distance(page, "Keep it", does)) >= FAR, `${screen} at ${width}: the other one is far`);
-        await keep.click();
-        await keep.waitFor({ state: "detached" });
+        assert.ok(
+          (await buttonDistance(page, "Keep it", confirmLabel)) >= MIN_BUTTON_DISTANCE_PX,
+          `${screen} at ${width}: the other one is far`,
+        );
+        await keepButton.click();
+        await keepButton.waitFor({ state: "detached" });
       }
-      await ask.focus();
-      // Held keys come again and again.
+      await openButton.focus();
+      // A held key repeats.
       for (let i = 0; i < 20; i++) await page.keyboard.down("Enter");
       await page.keyboard.up("Enter");
       await page.waitForFunction(() => document.activeElement?.textContent === "Keep it");
@@ -108,54 +129,54 @@ test("what destroys something is never under the pointer, and a held key or a do
       await page.close();
     }
   }
-  const left = await (await fetch(`http://${lone.api}/v1/kv`)).json();
+  const remaining = await (await fetch(`http://${soloAgent.api}/v1/kv`)).json();
   assert.deepEqual(
-    left[0].entries.map((/** @type {{key: string}} */ one) => one.key),
+    remaining[0].entries.map((/** @type {{key: string}} */ entry) => entry.key),
     ["color", "service/web/1"],
   );
 });
 
-test("what destroys something can be reached by keyboard alone", async () => {
-  const lone = await start("lone");
-  await lone.ask("PUT", "/v1/kv/@self/color", "green");
-  const page = await openAt(chromium, lone.page, "keys");
+test("a destructive action can be confirmed with the keyboard alone", async () => {
+  const soloAgent = await startAgent("lone");
+  await soloAgent.request("PUT", "/v1/kv/@self/color", "green");
+  const page = await openScreen(chromium, soloAgent.pageUrl, "keys");
   await page.getByRole("button", { name: "color" }).focus();
   await page.keyboard.press("Enter");
   await page.getByRole("button", { name: "Delete…" }).focus();
   await page.keyboard.press("Enter");
-  const does = page.getByRole("button", { name: "Delete", exact: true });
-  await does.waitFor();
+  const confirmButton = page.getByRole("button", { name: "Delete", exact: true });
+  await confirmButton.waitFor();
   await page.keyboard.press("Tab");
   await page.keyboard.press("Tab");
   assert.equal(await page.evaluate("document.activeElement.textContent"), "Delete");
   await page.keyboard.press("Enter");
-  await headline(page, "0 keys");
+  await waitForHeadline(page, "0 keys");
 });
 
-test("a node that is gone is removed, and a live one can't be", async () => {
-  const [first, second] = await cluster(2);
-  await second.ask("PUT", "/v1/kv/@self/color", "green");
-  await second.ask("PUT", "/v1/services/db/1", '{"port": 80}');
-  const page = await openAt(chromium, first.page, "nodes/api-2");
-  await headline(page, "api-2 is live.");
+test("an unreachable node can be removed, but a live one cannot", async () => {
+  const [firstAgent, secondAgent] = await startCluster(2);
+  await secondAgent.request("PUT", "/v1/kv/@self/color", "green");
+  await secondAgent.request("PUT", "/v1/services/db/1", '{"port": 80}');
+  const page = await openScreen(chromium, firstAgent.pageUrl, "nodes/api-2");
+  await waitForHeadline(page, "api-2 is live.");
   assert.equal(await page.getByRole("button", { name: /Remove/ }).count(), 0);
-  await second.kill();
-  await headline(page, "api-2 is unreachable.");
+  await secondAgent.kill();
+  await waitForHeadline(page, "api-2 is unreachable.");
   await page.getByRole("button", { name: "Gone for good? Remove it…" }).click();
-  await sees(page, /^All nodes forget it, with its 1 key and 1 service\./);
-  assert.ok((await distance(page, "Keep it", "Remove")) >= FAR);
+  await waitForText(page, /^All nodes forget it, with its 1 key and 1 service\./);
+  assert.ok((await buttonDistance(page, "Keep it", "Remove")) >= MIN_BUTTON_DISTANCE_PX);
   await page.getByRole("button", { name: "Remove", exact: true }).click();
-  await headline(page, "There is no node api-2.");
+  await waitForHeadline(page, "There is no node api-2.");
 });
 
-test("without its agent, a screen says from when it is, and nothing can be destroyed", async () => {
-  const lone = await start("lone");
-  await lone.ask("PUT", "/v1/kv/@self/color", "green");
-  const page = await openAt(chromium, lone.page, "keys");
+test("while the agent is down, the screen shows the age of its data and disables destructive buttons", async () => {
+  const soloAgent = await startAgent("lone");
+  await soloAgent.request("PUT", "/v1/kv/@self/color", "green");
+  const page = await openScreen(chromium, soloAgent.pageUrl, "keys");
   await page.getByRole("button", { name: "color" }).click();
   await page.getByRole("button", { name: "Delete…" }).click();
-  await lone.kill();
-  await sees(page, /No answer from lone\. What you see is from \d\d:/);
+  await soloAgent.kill();
+  await waitForText(page, /No answer from lone\. What you see is from \d\d:/);
   assert.ok(await page.getByRole("button", { name: "Delete", exact: true }).isDisabled());
   await page.getByRole("button", { name: "Keep it" }).click();
   assert.ok(await page.getByRole("button", { name: "Delete…" }).isDisabled());

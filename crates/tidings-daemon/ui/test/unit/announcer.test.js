@@ -1,17 +1,19 @@
+/** Tests the throttling of announcements to screen readers. */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { voice } from "../../page/announcer.js";
+import { createAnnouncer } from "../../page/announcer.js";
 
-test("a headline is said at once, and the next one five seconds later at the earliest", () => {
-  const say = voice();
-  const said = [
+test("the first headline is announced at once, and later ones at most every five seconds", () => {
+  const announce = createAnnouncer();
+  const announcements = [
     [0, "a"],
     [10, "b"],
     [4_999, "c"],
     [5_000, "c"],
     [5_001, "d"],
     [60_000, "d"],
-  ].map(([at, headline]) => say(String(headline), Number(at)));
-  assert.deepEqual(said, ["a", "a", "a", "c", "c", "d"]);
+  ].map(([at, headline]) => announce(String(headline), Number(at)));
+  assert.deepEqual(announcements, ["a", "a", "a", "c", "c", "d"]);
 });

@@ -1,31 +1,36 @@
+/** Tests the connection to the agent's event stream. */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { connect, unopened } from "../../page/connection.js";
+import { connectToEvents, initialConnectionState } from "../../page/connection.js";
 
-test("an agent that goes on where it was is connected before it has something to say", { timeout: 20_000 }, async (context) => {
+test("a resumed stream counts as open before its first message arrives", { timeout: 20_000 }, async (context) => {
   Object.defineProperty(globalThis, "sessionStorage", { value: { getItem: () => null }, configurable: true });
   /** @type {string[]} */
-  const asked = [];
+  const requestedIds = [];
   context.mock.method(
     globalThis,
     "fetch",
     async (/** @type {string} */ _path, /** @type {RequestInit} */ { headers, signal }) => {
-      asked.push(new Headers(headers).get("last-event-id") ?? "");
-      const silent = new ReadableStream({
+      requestedIds.push(new Headers(headers).get("last-event-id") ?? "");
+      const silentBody = new ReadableStream({
         start: (body) => signal?.addEventListener("abort", () => body.error(new Error("ended"))),
       });
-      return new Response(silent);
+      return new Response(silentBody);
     },
   );
-  const link = unopened();
-  await new Promise((changed) => {
-    const connection = connect(link, {
-      id: () => "run-7",
-      take: () => assert.fail("it said nothing"),
-      changed: () => changed(connection.end),
-      refused: async () => {},
+  const state = initialConnectionState();
+  await new Promise((resolve) => {
+    const connection = connectToEvents(state, {
+      lastEventId: () => "run-7",
+      onMessages: () => assert.fail("it said nothing"),
+      onStateChange: () => resolve(connection.close),
+      onUnauthorised: async () => {},
     });
-  }).then((end) => (assert.equal(link.isOpen, true), end()));
-  assert.deepEqual(asked, ["run-7"]);
+  }).then((close) => {
+    assert.equal(state.isOpen, true);
+    close();
+  });
+  assert.deepEqual(requestedIds, ["run-7"]);
 });

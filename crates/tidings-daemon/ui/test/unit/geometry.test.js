@@ -1,57 +1,59 @@
+/** Tests the geometry of the cluster circle. */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { closed } from "../../page/circle.js";
-import { runs, seats, steps } from "../../page/geometry.js";
+import { ringPath } from "../../page/circle.js";
+import { findRuns, orderOnRing, rumorHops } from "../../page/geometry.js";
 
-test("runs go on over the last seat", () => {
-  const of = (/** @type {string} */ text) =>
-    runs(text.length, (seat) => text[seat] === "x").map(({ from, length }) => [from, length]);
-  assert.deepEqual(of("xx.x"), [[3, 3]]);
-  assert.deepEqual(of(".xx.x."), [
+test("a run wraps around from the last index to the first", () => {
+  const runsIn = (/** @type {string} */ pattern) =>
+    findRuns(pattern.length, (index) => pattern[index] === "x").map(({ from, length }) => [from, length]);
+  assert.deepEqual(runsIn("xx.x"), [[3, 3]]);
+  assert.deepEqual(runsIn(".xx.x."), [
     [1, 2],
     [4, 1],
   ]);
-  assert.deepEqual(of("xxx"), [[0, 3]]);
-  assert.deepEqual(of("..."), []);
+  assert.deepEqual(runsIn("xxx"), [[0, 3]]);
+  assert.deepEqual(runsIn("..."), []);
 });
 
-test("a circle is closed, or has an arc for each part that has it", () => {
-  const arcs = (/** @type {number} */ seats, /** @type {(seat: number) => boolean} */ has) =>
-    (closed(seats, has, 300).match(/M/g) ?? []).length;
+test("a ring is closed if all nodes have the write, and otherwise has one arc per run of nodes that do", () => {
+  const countArcs = (/** @type {number} */ nodeCount, /** @type {(index: number) => boolean} */ hasWrite) =>
+    (ringPath(nodeCount, hasWrite, 300).match(/M/g) ?? []).length;
   assert.match(
-    closed(5, () => true, 300),
+    ringPath(5, () => true, 300),
     /Z$/,
   );
   assert.equal(
-    arcs(100, (seat) => seat !== 7),
+    countArcs(100, (index) => index !== 7),
     1,
   );
   assert.equal(
-    arcs(100, (seat) => seat !== 7 && seat !== 50),
+    countArcs(100, (index) => index !== 7 && index !== 50),
     2,
   );
   assert.equal(
-    arcs(1_000, (seat) => seat === 7),
+    countArcs(1_000, (index) => index === 7),
     1,
   );
   assert.equal(
-    arcs(5, () => false),
+    countArcs(5, () => false),
     0,
   );
 });
 
-test("nodes sit in the order of the ring, or of their names", () => {
-  const names = (/** @type {{name: string, place?: number}[]} */ nodes, lost = new Set()) =>
-    seats(nodes, lost).map((node) => node.name);
+test("nodes are ordered by ring position, or by name if they have none", () => {
+  const orderedNames = (/** @type {{name: string, place?: number}[]} */ nodes, unreachableNames = new Set()) =>
+    orderOnRing(nodes, unreachableNames).map((node) => node.name);
   const nodes = ["api-10", "api-2", "api-1", "db-1"].map((name) => ({ name }));
-  assert.deepEqual(names(nodes), ["api-1", "api-2", "api-10", "db-1"]);
-  assert.deepEqual(names(nodes, new Set(["api-1", "api-10"])), ["api-1", "api-10", "api-2", "db-1"]);
-  assert.deepEqual(names(nodes.map((node, i) => ({ ...node, place: i }))), ["api-10", "api-2", "api-1", "db-1"]);
+  assert.deepEqual(orderedNames(nodes), ["api-1", "api-2", "api-10", "db-1"]);
+  assert.deepEqual(orderedNames(nodes, new Set(["api-1", "api-10"])), ["api-1", "api-10", "api-2", "db-1"]);
+  assert.deepEqual(orderedNames(nodes.map((node, i) => ({ ...node, place: i }))), ["api-10", "api-2", "api-1", "db-1"]);
 });
 
-test("news reaches every seat in a few steps", () => {
-  assert.deepEqual(steps(10, 0), [0, 1, 2, 2, 1, 2, 1, 2, 2, 1]);
-  assert.ok(Math.max(...steps(1_000, 17)) <= 10);
-  assert.deepEqual(steps(1, 0), [0]);
+test("a rumor reaches every ring position in a few hops", () => {
+  assert.deepEqual(rumorHops(10, 0), [0, 1, 2, 2, 1, 2, 1, 2, 2, 1]);
+  assert.ok(Math.max(...rumorHops(1_000, 17)) <= 10);
+  assert.deepEqual(rumorHops(1, 0), [0]);
 });

@@ -1,32 +1,51 @@
+/** Tests the lag analysis, the headline of the Nodes screen, and the node strip. */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { begin } from "../../page/store.js";
-import { describeAgreement, disputed, headline, late, oldest, unasked } from "../../page/tables/lag-analysis.js";
-import { headline as ofNodes, tried } from "../../page/tables/node-columns.js";
-import { merged } from "../../page/tables/node-strip.js";
-import { read } from "../../page/views.js";
+import { createStore } from "../../page/store.js";
+import {
+  describeAgreement,
+  disputedNodes,
+  formatOldestMissing,
+  lagHeadline,
+  laggingNodes,
+  unansweredNodes,
+} from "../../page/tables/lag-analysis.js";
+import { describeFailedProbes, nodesHeadline } from "../../page/tables/node-columns.js";
+import { downsampleToWorst } from "../../page/tables/node-strip.js";
+import { parseViews } from "../../page/views.js";
 
 const NOW = Date.parse("2026-01-01T00:01:00Z");
-const node = (/** @type {string} */ name, state = "live", zone = "") =>
-  /** @type {any} */ ({ name, state, zone, since: NOW - 60_000, behind: 0, level: state === "live" ? "" : "alarm" });
-/** What a page knows at the node `a`. @param {any[]} nodes @param {[string, [number, number][]][]} [recent] */
-const app = (nodes, recent = []) => {
-  const views = read({ at: new Date(NOW).toISOString(), nodes });
-  return /** @type {any} */ ({ self: "a", now: NOW, members: new Map(), views, state: { ...begin(), recent: new Map(recent) } });
+const buildNode = (/** @type {string} */ name, state = "live", zone = "") =>
+  /** @type {any} */ ({ name, state, zone, since: NOW - 60_000, missingWrites: 0, severity: state === "live" ? "" : "alarm" });
+/**
+ * Builds the state of a page served by the node `a`.
+ * @param {any[]} nodes
+ * @param {[string, [number, number][]][]} [recentWrites]
+ */
+const buildApp = (nodes, recentWrites = []) => {
+  const views = parseViews({ at: new Date(NOW).toISOString(), nodes });
+  return /** @type {any} */ ({
+    self: "a",
+    now: NOW,
+    members: new Map(),
+    views,
+    state: { ...createStore(), recentWrites: new Map(recentWrites) },
+  });
 };
-const text = (/** @type {(string | {text: string})[]} */ said) =>
-  said.map((line) => (typeof line === "string" ? line : line.text)).join(" ");
+const headlineText = (/** @type {(string | {text: string})[]} */ sentences) =>
+  sentences.map((line) => (typeof line === "string" ? line : line.text)).join(" ");
 
-test("a node is behind on what is older than a moment, and its oldest missing write is known", () => {
+test("a node is behind only if it lacks writes older than the grace period, and its oldest missing write is dated", () => {
   const writes = /** @type {[number, number][]} */ ([
     [5, NOW - 9_000],
     [6, NOW - 5_000],
     [7, NOW - 4_000],
     [8, NOW - 100],
   ]);
-  const [first, ...rest] = late(
-    app(
+  const [worstNode, ...otherNodes] = laggingNodes(
+    buildApp(
       [
         { name: "b", state: "answered", behind: { a: 3, c: 9 } },
         { name: "c", state: "answered", behind: { a: 1 } },
@@ -35,7 +54,7 @@ test("a node is behind on what is older than a moment, and its oldest missing wr
     ),
   );
   assert.deepEqual(
-    [first.name, first.writes, first.owners, rest.length],
+    [worstNode.name, worstNode.missingWrites, worstNode.owners, otherNodes.length],
     [
       "b",
       12,
@@ -46,38 +65,48 @@ test("a node is behind on what is older than a moment, and its oldest missing wr
       0,
     ],
   );
-  assert.equal(oldest(first), "5 s ago");
-  assert.equal(oldest({ ...first, oldest: null }), "not known");
+  assert.equal(formatOldestMissing(worstNode), "5 s ago");
+  assert.equal(formatOldestMissing({ ...worstNode, oldest: null }), "not known");
 });
 
-test("who could not be asked is named, and does not agree", () => {
-  const all = [node("a"), node("b"), node("c", "unreachable"), node("d"), node("e"), node("f", "departed")];
-  const mute = unasked(
-    app([
+test("nodes that did not answer are listed and not counted as agreeing", () => {
+  const nodes = [
+    buildNode("a"),
+    buildNode("b"),
+    buildNode("c", "unreachable"),
+    buildNode("d"),
+    buildNode("e"),
+    buildNode("f", "departed"),
+  ];
+  const unanswered = unansweredNodes(
+    buildApp([
       { name: "b", state: "answered" },
       { name: "d", state: "older" },
       { name: "e", state: "silent" },
     ]),
-    all,
+    nodes,
   );
   assert.deepEqual(
-    mute.map(({ name, state }) => `${name} ${state}`),
+    unanswered.map(({ name, state }) => `${name} ${state}`),
     ["c unreachable", "d older", "e silent"],
   );
-  assert.equal(text(headline([], mute, 2)), "2 nodes agree, 3 could not be asked.");
-  assert.equal(text(headline([], [], 7)), "All 7 nodes agree.");
+  assert.equal(headlineText(lagHeadline([], unanswered, 2)), "2 nodes agree, 3 could not be asked.");
+  assert.equal(headlineText(lagHeadline([], [], 7)), "All 7 nodes agree.");
 });
 
-test("nodes disagree where some see one as live, and others as unreachable", () => {
+test("a node is disputed if some nodes see it as live and others as unreachable", () => {
   const views = [
     { name: "b", state: "answered", not_live: { c: "unreachable" } },
     { name: "d", state: "answered", not_live: {} },
     { name: "c", state: "answered", not_live: {} },
   ];
-  assert.deepEqual(disputed(app(views), [node("a"), node("b"), node("c"), node("d")]), [
-    { name: "c", lost: ["b"], live: ["a", "d"] },
+  assert.deepEqual(disputedNodes(buildApp(views), [buildNode("a"), buildNode("b"), buildNode("c"), buildNode("d")]), [
+    { name: "c", seenUnreachableBy: ["b"], seenLiveBy: ["a", "d"] },
   ]);
-  assert.deepEqual(disputed(app(views.slice(0, 1)), [node("a"), node("b"), node("c", "unreachable")]), []);
+  assert.deepEqual(
+    disputedNodes(buildApp(views.slice(0, 1)), [buildNode("a"), buildNode("b"), buildNode("c", "unreachable")]),
+    [],
+  );
 });
 
 test("this agent is named once in a disagreement, although its own view is among the answers", () => {
@@ -85,8 +114,8 @@ test("this agent is named once in a disagreement, although its own view is among
     { name: "a", state: "answered", not_live: { c: "unreachable" } },
     { name: "b", state: "answered", not_live: {} },
   ];
-  assert.deepEqual(disputed(app(views), [node("a"), node("b"), node("c", "unreachable")]), [
-    { name: "c", lost: ["a"], live: ["b"] },
+  assert.deepEqual(disputedNodes(buildApp(views), [buildNode("a"), buildNode("b"), buildNode("c", "unreachable")]), [
+    { name: "c", seenUnreachableBy: ["a"], seenLiveBy: ["b"] },
   ]);
 });
 
@@ -97,32 +126,38 @@ test("agreement on who is live is claimed only for the nodes that answered", () 
   assert.equal(describeAgreement(2, 0), "Both nodes agree on who is live.");
 });
 
-test("the headline of nodes says how many are how, and where", () => {
-  const [a, b, c] = ["x", "x", "y"].map((zone, i) => node(`n${i}`, "live", zone));
-  const lost = (/** @type {any} */ one) => ({ ...one, state: "unreachable" });
-  assert.equal(text(ofNodes([a, b, c])), "All 3 nodes are live.");
-  assert.equal(text(ofNodes([a, b, lost(c)])), "n2 is unreachable. The other 2 nodes are live.");
-  assert.equal(text(ofNodes([lost(a), lost(b), c])), "2 of 3 nodes are unreachable. They are all of x.");
-  assert.equal(text(ofNodes([lost(a), b, lost(c)])), "2 of 3 nodes are unreachable. The other one is live.");
+test("the headline of the Nodes screen counts the affected nodes and names their zone", () => {
+  const [a, b, c] = ["x", "x", "y"].map((zone, i) => buildNode(`n${i}`, "live", zone));
+  const asUnreachable = (/** @type {any} */ node) => ({ ...node, state: "unreachable" });
+  assert.equal(headlineText(nodesHeadline([a, b, c])), "All 3 nodes are live.");
+  assert.equal(headlineText(nodesHeadline([a, b, asUnreachable(c)])), "n2 is unreachable. The other 2 nodes are live.");
   assert.equal(
-    text(ofNodes([a, { ...b, state: "suspected" }, { ...c, state: "departed" }])),
+    headlineText(nodesHeadline([asUnreachable(a), asUnreachable(b), c])),
+    "2 of 3 nodes are unreachable. They are all of x.",
+  );
+  assert.equal(
+    headlineText(nodesHeadline([asUnreachable(a), b, asUnreachable(c)])),
+    "2 of 3 nodes are unreachable. The other one is live.",
+  );
+  assert.equal(
+    headlineText(nodesHeadline([a, { ...b, state: "suspected" }, { ...c, state: "departed" }])),
     "n1 is suspected. The other one is live.",
   );
   assert.equal(
-    tried(4_000, { phi: 1, threshold: 8, quiet_ms: 4_000, accusers: [{ name: "b", failed: 1 }] }),
+    describeFailedProbes(4_000, { phi: 1, threshold: 8, quiet_ms: 4_000, accusers: [{ name: "b", failed: 1 }] }),
     "Last contact 4 s ago. Since then, b has tried it once without an answer.",
   );
-  assert.equal(tried(null, undefined), "");
+  assert.equal(describeFailedProbes(null, undefined), "");
 });
 
-test("where not all nodes have room for a stroke, the worst of neighbours is drawn", () => {
-  const all = Array.from({ length: 10 }, (_, i) => ({
+test("a strip that is too narrow for all nodes shows the worst node of each bucket", () => {
+  const nodes = Array.from({ length: 10 }, (_, i) => ({
     state: i === 5 ? "unreachable" : "live",
-    level: /** @type {"alarm" | ""} */ (i === 5 ? "alarm" : ""),
+    severity: /** @type {"alarm" | ""} */ (i === 5 ? "alarm" : ""),
   }));
   assert.deepEqual(
-    merged(all, 4).map((one) => one.state),
+    downsampleToWorst(nodes, 4).map((node) => node.state),
     ["live", "unreachable", "live", "live"],
   );
-  assert.equal(merged(all, 10).length, 10);
+  assert.equal(downsampleToWorst(nodes, 10).length, 10);
 });

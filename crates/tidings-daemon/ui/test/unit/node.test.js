@@ -1,24 +1,26 @@
+/** Tests the history and the evidence shown on the screen of one node. */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { changes, reasonsOf, summary } from "../../page/tables/node-history.js";
-import { agreement } from "../../page/tables/evidence.js";
+import { describeStateAgreement } from "../../page/tables/evidence.js";
+import { nodeTransitions, summariseTransitions, transitionReasons } from "../../page/tables/node-history.js";
 
-test("what spoke for a change is told as `tidings why` tells it", () => {
+test("the reasons for a state change are worded as in `tidings why`", () => {
   const accusers = ["ann", "bob"].map((name) => ({ name, failed: 2 }));
-  const lost = { cause: "unanswered attempts", accusers, quiet_ms: 2_100 };
-  assert.deepEqual(reasonsOf("cid", lost), ["failed probes: 2 of ann and 2 of bob", "last contact 2 s before"]);
-  assert.deepEqual(reasonsOf("cid", { heard_through: "ann" }), ["ann had contact with it"]);
-  assert.deepEqual(reasonsOf("cid", { heard_through: "cid" }), ["it answered"]);
+  const transition = { cause: "unanswered attempts", accusers, quiet_ms: 2_100 };
+  assert.deepEqual(transitionReasons("cid", transition), ["failed probes: 2 of ann and 2 of bob", "last contact 2 s before"]);
+  assert.deepEqual(transitionReasons("cid", { heard_through: "ann" }), ["ann had contact with it"]);
+  assert.deepEqual(transitionReasons("cid", { heard_through: "cid" }), ["it answered"]);
   assert.deepEqual(
-    ["silence", "unanswered attempts"].map((cause) => reasonsOf("cid", { cause })),
+    ["silence", "unanswered attempts"].map((cause) => transitionReasons("cid", { cause })),
     [["silence"], ["failed probes"]],
   );
-  assert.deepEqual(reasonsOf("cid", {}), []);
+  assert.deepEqual(transitionReasons("cid", {}), []);
 });
 
-test("earlier changes are told without the state that lasts, and with how long each took", () => {
-  const at = (/** @type {number} */ seconds) => new Date(seconds * 1_000).toISOString();
+test("the history summary omits the ongoing fault and gives the duration of past ones", () => {
+  const isoTime = (/** @type {number} */ seconds) => new Date(seconds * 1_000).toISOString();
   const history = [
     [10, "joined"],
     [10.2, "live"],
@@ -26,46 +28,46 @@ test("earlier changes are told without the state that lasts, and with how long e
     [101, "live"],
     [200, "restarted"],
     [300, "unreachable"],
-  ].map(([time, state]) => ({ at: at(Number(time)), state: String(state) }));
-  const all = changes(/** @type {any} */ ({ history, state: { changes: [] } }), "a");
+  ].map(([time, state]) => ({ at: isoTime(Number(time)), state: String(state) }));
+  const transitions = nodeTransitions(/** @type {any} */ ({ history, state: { changes: [] } }), "a");
   assert.deepEqual(
-    all.map((one) => one.state),
+    transitions.map((transition) => transition.state),
     ["unreachable", "restarted", "live", "unreachable", "joined"],
   );
   assert.deepEqual(
-    summary(all).map((one) => one.text),
+    summariseTransitions(transitions).map((transition) => transition.text),
     ["restarted", "unreachable for 41 s", "joined"],
   );
 });
 
 test("nodes that could not be asked are not counted as agreeing", () => {
-  const node = (/** @type {string} */ name, state = "live") =>
-    /** @type {any} */ ({ name, state, zone: "", since: 0, behind: 0, level: "" });
-  const all = [node("a"), node("b"), node("c"), node("d", "unreachable")];
-  const seen = (/** @type {Record<string, string>} */ c) => {
+  const buildNode = (/** @type {string} */ name, state = "live") =>
+    /** @type {any} */ ({ name, state, zone: "", since: 0, missingWrites: 0, severity: "" });
+  const allNodes = [buildNode("a"), buildNode("b"), buildNode("c"), buildNode("d", "unreachable")];
+  const agreementGiven = (/** @type {Record<string, string>} */ notLiveAtC) => {
     const nodes = new Map([
       ["b", { name: "b", state: "answered", not_live: { d: "unreachable" } }],
-      ["c", { name: "c", state: "answered", not_live: c }],
+      ["c", { name: "c", state: "answered", not_live: notLiveAtC }],
     ]);
-    return agreement(/** @type {any} */ ({ self: "a", views: { nodes } }), all[3], all);
+    return describeStateAgreement(/** @type {any} */ ({ self: "a", views: { nodes } }), allNodes[3], allNodes);
   };
-  assert.equal(seen({ d: "unreachable" }), "All 3 live nodes see it so.");
-  assert.equal(seen({}), "c sees it as live or suspected.");
-  const silent = new Map([
+  assert.equal(agreementGiven({ d: "unreachable" }), "All 3 live nodes see it so.");
+  assert.equal(agreementGiven({}), "c sees it as live or suspected.");
+  const viewsWithSilentNode = new Map([
     ["b", { name: "b", state: "answered", not_live: { d: "unreachable" } }],
     ["c", { name: "c", state: "silent" }],
   ]);
   assert.equal(
-    agreement(/** @type {any} */ ({ self: "a", views: { nodes: silent } }), all[3], all),
+    describeStateAgreement(/** @type {any} */ ({ self: "a", views: { nodes: viewsWithSilentNode } }), allNodes[3], allNodes),
     "All 2 nodes that answered see it so.",
   );
 });
 
 test("other nodes are not said to share a suspicion, which their views cannot show", () => {
-  const all = /** @type {any[]} */ (["live", "live", "suspected"].map((state, i) => ({ name: "abc"[i], state })));
+  const nodes = /** @type {any[]} */ (["live", "live", "suspected"].map((state, i) => ({ name: "abc"[i], state })));
   const views = { nodes: new Map([["b", { name: "b", state: "answered", not_live: {} }]]) };
   assert.equal(
-    agreement(/** @type {any} */ ({ self: "a", views }), all[2], all),
+    describeStateAgreement(/** @type {any} */ ({ self: "a", views }), nodes[2], nodes),
     "None of the 2 nodes that answered has marked it unreachable yet.",
   );
 });

@@ -1,62 +1,77 @@
+/** Tests the polling of API endpoints. */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { feeds } from "../../page/poller.js";
+import { createPoller } from "../../page/poller.js";
 
-/** Answers each question when the test says so. @param {import("node:test").TestContext} context */
-function agent(context) {
+/**
+ * Mocks `fetch`, and returns a function that answers the oldest pending request.
+ * @param {import("node:test").TestContext} context
+ */
+function mockFetch(context) {
   /** @type {((response: Response) => void)[]} */
-  const asked = [];
+  const pendingRequests = [];
   /** @type {(() => void) | undefined} */
   let wake;
-  context.mock.method(globalThis, "fetch", () => new Promise((resolve) => (asked.push(resolve), wake?.())));
+  context.mock.method(
+    globalThis,
+    "fetch",
+    () =>
+      new Promise((resolve) => {
+        pendingRequests.push(resolve);
+        wake?.();
+      }),
+  );
   Object.defineProperty(globalThis, "sessionStorage", { value: { getItem: () => null }, configurable: true });
   return async (/** @type {object} */ body, status = 200) => {
-    while (!asked.length) await new Promise((resolve) => (wake = () => resolve(undefined)));
-    asked.shift()?.(new Response(JSON.stringify(body), { status }));
-    return asked;
+    while (!pendingRequests.length) await new Promise((resolve) => (wake = () => resolve(undefined)));
+    pendingRequests.shift()?.(new Response(JSON.stringify(body), { status }));
+    return pendingRequests;
   };
 }
 
-test("what is asked for in a hurry does not end the question before it", { timeout: 20_000 }, async (context) => {
-  const answer = agent(context);
+test("a refresh does not abort the request in flight", { timeout: 20_000 }, async (context) => {
+  const respond = mockFetch(context);
   /** @type {number[]} */
-  const taken = [];
-  const none = () => {};
-  let all = feeds({}, { done: none, refused: none, date: none });
-  const both = new Promise((resolve) => {
-    const done = () => void (taken.length === 2 && resolve(undefined));
-    all = feeds(
-      { one: { path: () => "v1/one", every: () => 3_600_000, take: (body) => taken.push(body) } },
-      { done, refused: none, date: none },
+  const received = [];
+  const ignore = () => {};
+  let poller = createPoller({}, { onUpdate: ignore, onError: ignore, onServerDate: ignore });
+  const receivedBoth = new Promise((resolve) => {
+    const onUpdate = () => {
+      if (received.length === 2) resolve(undefined);
+    };
+    poller = createPoller(
+      { one: { path: () => "v1/one", intervalMs: () => 3_600_000, onResponse: (body) => received.push(body) } },
+      { onUpdate, onError: ignore, onServerDate: ignore },
     );
   });
-  all.want(["one"]);
-  all.hurry("one");
-  all.hurry("one");
-  await answer(/** @type {any} */ (1));
-  await answer(/** @type {any} */ (2));
-  await both;
-  assert.deepEqual(taken, [1, 2]);
-  all.want([]);
+  poller.setActiveFeeds(["one"]);
+  poller.refresh("one");
+  poller.refresh("one");
+  await respond(/** @type {any} */ (1));
+  await respond(/** @type {any} */ (2));
+  await receivedBoth;
+  assert.deepEqual(received, [1, 2]);
+  poller.setActiveFeeds([]);
 });
 
-test("a route that there is not is asked for once", { timeout: 20_000 }, async (context) => {
-  const answer = agent(context);
-  const lacks = new Promise((resolve) => {
-    const done = () => {};
-    const all = feeds(
-      { one: { path: () => "v1/one", every: () => 0, take: done, lack: () => resolve(all) } },
-      { done, refused: done, date: done },
+test("a missing route is not polled again until the poller is reset", { timeout: 20_000 }, async (context) => {
+  const respond = mockFetch(context);
+  const reportedUnsupported = new Promise((resolve) => {
+    const ignore = () => {};
+    const poller = createPoller(
+      { one: { path: () => "v1/one", intervalMs: () => 0, onResponse: ignore, onUnsupported: () => resolve(poller) } },
+      { onUpdate: ignore, onError: ignore, onServerDate: ignore },
     );
-    all.want(["one"]);
+    poller.setActiveFeeds(["one"]);
   });
-  const asked = await answer({ type: "urn:tidings:problem:no-such-route" }, 404);
-  const all = await lacks;
-  all.want(["one"]);
-  assert.equal(asked.length, 0);
-  all.forget();
-  all.want(["one"]);
-  assert.equal(asked.length, 1);
-  all.want([]);
+  const pendingRequests = await respond({ type: "urn:tidings:problem:no-such-route" }, 404);
+  const poller = await reportedUnsupported;
+  poller.setActiveFeeds(["one"]);
+  assert.equal(pendingRequests.length, 0);
+  poller.resetUnsupported();
+  poller.setActiveFeeds(["one"]);
+  assert.equal(pendingRequests.length, 1);
+  poller.setActiveFeeds([]);
 });

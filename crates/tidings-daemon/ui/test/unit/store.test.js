@@ -1,83 +1,103 @@
+/** Tests how events are applied to the store. */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { begin, entries, take, writtenSince } from "../../page/store.js";
+import { allEntries, applyEvents, createStore, versionsWrittenSince } from "../../page/store.js";
 
-const AT = Date.parse("2026-01-01T00:00:00Z");
+const START_TIME = Date.parse("2026-01-01T00:00:00Z");
 
 /**
- * An event of `api-1`, so many milliseconds after the first one.
+ * Builds an event of the node `api-1` that happens `offsetMs` after the start time.
  * @param {string} type
  * @param {object} [fields]
- * @param {number} [after]
+ * @param {number} [offsetMs]
  */
-const event = (type, fields = {}, after = 0) => ({
+const buildEvent = (type, fields = {}, offsetMs = 0) => ({
   type,
   node: "api-1",
   generation: 1,
-  at: new Date(AT + after).toISOString(),
+  at: new Date(START_TIME + offsetMs).toISOString(),
   ...fields,
 });
-const set = (/** @type {string} */ key, /** @type {number} */ version, after = 0) =>
-  event("set", { key, version, value: "v" }, after);
+const setEvent = (/** @type {string} */ key, /** @type {number} */ version, offsetMs = 0) =>
+  buildEvent("set", { key, version, value: "v" }, offsetMs);
 
-/** @param {import("../../page/store.js").Event[]} events */
-function after(events) {
-  const state = begin();
-  take(state, events);
+/** @param {import("../../page/store.js").ClusterEvent[]} events */
+function storeAfter(events) {
+  const state = createStore();
+  applyEvents(state, events);
   return state;
 }
-const keys = (/** @type {import("../../page/store.js").State} */ state) => entries(state.scene).map((entry) => entry.key);
+const keyNames = (/** @type {import("../../page/store.js").StoreState} */ state) =>
+  allEntries(state.snapshot).map((entry) => entry.key);
 
-test("the state counts once it is whole", () => {
-  const state = after([event("joined"), event("live"), set("a", 2)]);
-  assert.deepEqual([state.isSynced, keys(state)], [false, []]);
-  take(state, [event("synced")]);
-  assert.deepEqual([state.isSynced, state.self, keys(state)], [true, "api-1", ["a"]]);
-  assert.equal(state.scene.nodes.get("api-1")?.since, null, "nobody saw it come");
+test("a snapshot takes effect only when it is complete", () => {
+  const state = storeAfter([buildEvent("joined"), buildEvent("live"), setEvent("a", 2)]);
+  assert.deepEqual([state.isSynced, keyNames(state)], [false, []]);
+  applyEvents(state, [buildEvent("synced")]);
+  assert.deepEqual([state.isSynced, state.self, keyNames(state)], [true, "api-1", ["a"]]);
+  assert.equal(state.snapshot.nodes.get("api-1")?.since, null, "nobody saw it come");
 });
 
-test("what is not told again after a gap is gone", () => {
-  const state = after([event("live"), set("a", 1), set("b", 2), event("synced"), event("gap")]);
-  assert.deepEqual(keys(state), ["a", "b"], "the former state stands until the next one is whole");
-  take(state, [event("live"), set("b", 2), set("c", 3), event("synced")]);
-  assert.deepEqual(keys(state), ["b", "c"]);
+test("keys that are missing from the snapshot after a gap are dropped", () => {
+  const state = storeAfter([buildEvent("live"), setEvent("a", 1), setEvent("b", 2), buildEvent("synced"), buildEvent("gap")]);
+  assert.deepEqual(keyNames(state), ["a", "b"], "the former state stands until the next one is whole");
+  applyEvents(state, [buildEvent("live"), setEvent("b", 2), setEvent("c", 3), buildEvent("synced")]);
+  assert.deepEqual(keyNames(state), ["b", "c"]);
   assert.deepEqual(
-    state.circles.map((circle) => circle.key),
+    state.writeBatches.map((batch) => batch.key),
     ["c", "b", "a"],
   );
 });
 
-test("writes within half a second are one circle", () => {
-  const state = after([event("live"), event("synced"), set("a", 1), set("b", 2, 499), set("c", 3, 1_000), set("d", 3, 1_600)]);
+test("writes within half a second form one batch", () => {
+  const state = storeAfter([
+    buildEvent("live"),
+    buildEvent("synced"),
+    setEvent("a", 1),
+    setEvent("b", 2, 499),
+    setEvent("c", 3, 1_000),
+    setEvent("d", 3, 1_600),
+  ]);
   assert.deepEqual(
-    state.circles.map(({ key, count }) => [key, count]),
+    state.writeBatches.map(({ key, writeCount }) => [key, writeCount]),
     [
       ["d", 2],
       ["b", 2],
     ],
     "one version is one write",
   );
-  take(state, [event("deleted", { key: "c", version: 4 }, 3_000), { ...set("a", 5, 9_000), changed: false }]);
-  assert.deepEqual([state.circles[0].key, state.circles[0].isGone, state.circles.length], ["c", true, 3]);
-  assert.equal(writtenSince(state, "api-1", AT + 1_000), 2);
+  applyEvents(state, [buildEvent("deleted", { key: "c", version: 4 }, 3_000), { ...setEvent("a", 5, 9_000), changed: false }]);
+  assert.deepEqual([state.writeBatches[0].key, state.writeBatches[0].isRemoval, state.writeBatches.length], ["c", true, 3]);
+  assert.equal(versionsWrittenSince(state, "api-1", START_TIME + 1_000), 2);
 });
 
-test("nodes go, come back and are forgotten", () => {
-  const state = after([event("live"), set("a", 1), event("synced"), event("unreachable", { phi: 8 }, 1_000)]);
-  assert.deepEqual(state.scene.nodes.get("api-1"), { name: "api-1", state: "unreachable", generation: 1, since: AT + 1_000 });
-  take(state, [event("live", {}, 2_000)]);
-  assert.equal(state.scene.nodes.get("api-1")?.state, "live");
-  take(state, [event("forgotten", {}, 3_000)]);
-  assert.deepEqual([state.scene.nodes.size, keys(state)], [0, []]);
+test("the store tracks a node that becomes unreachable, recovers and is forgotten", () => {
+  const state = storeAfter([
+    buildEvent("live"),
+    setEvent("a", 1),
+    buildEvent("synced"),
+    buildEvent("unreachable", { phi: 8 }, 1_000),
+  ]);
+  assert.deepEqual(state.snapshot.nodes.get("api-1"), {
+    name: "api-1",
+    state: "unreachable",
+    generation: 1,
+    since: START_TIME + 1_000,
+  });
+  applyEvents(state, [buildEvent("live", {}, 2_000)]);
+  assert.equal(state.snapshot.nodes.get("api-1")?.state, "live");
+  applyEvents(state, [buildEvent("forgotten", {}, 3_000)]);
+  assert.deepEqual([state.snapshot.nodes.size, keyNames(state)], [0, []]);
   assert.deepEqual(
     state.changes.map((change) => change.type),
     ["forgotten", "live", "unreachable"],
   );
 });
 
-test("long values are cut, and counted whole", () => {
-  const state = after([event("set", { key: "k", version: 1, value: "v".repeat(5_000) }), event("synced")]);
-  const [entry] = entries(state.scene);
-  assert.deepEqual([entry.text.length, entry.size], [300, 5_001]);
+test("long values are truncated, but their full size is recorded", () => {
+  const state = storeAfter([buildEvent("set", { key: "k", version: 1, value: "v".repeat(5_000) }), buildEvent("synced")]);
+  const [entry] = allEntries(state.snapshot);
+  assert.deepEqual([entry.text.length, entry.sizeBytes], [300, 5_001]);
 });

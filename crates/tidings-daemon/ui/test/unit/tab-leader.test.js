@@ -1,99 +1,111 @@
+/** Tests the election of the tab that reads the event stream. */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import { share } from "../../page/tab-leader.js";
+import { createTabGroup } from "../../page/tab-leader.js";
 
-/** Longer than a tab waits for another one before it reads itself. */
-const LONG = 100;
+/** This is longer than a tab waits for a leader before it becomes the leader itself. */
+const PAST_ELECTION_TIMEOUT_MS = 100;
 
 /**
- * Has time stand still but for `tick`, so that no message is late, and gives what makes tabs of one browser.
- * @param {import("node:test").TestContext} t
+ * Freezes the timers, which then advance only through `tick`, so that no message can be late. Returns `tick` and a factory for
+ * tabs.
+ * @param {import("node:test").TestContext} context
  */
-function still(t) {
-  t.mock.timers.enable({ apis: ["setTimeout"] });
-  let last = 0;
-  t.mock.method(Math, "random", () => (last = (last + 0.37) % 1));
-  /** A tab, and a promise of what it does next. @param {string} name */
-  const tab = (name) => {
+function mockBrowser(context) {
+  context.mock.timers.enable({ apis: ["setTimeout"] });
+  let lastRandom = 0;
+  context.mock.method(Math, "random", () => (lastRandom = (lastRandom + 0.37) % 1));
+  /**
+   * Creates a tab that logs its callbacks. Its `waitForLog` waits for a given entry.
+   * @param {string} name
+   */
+  const openTab = (name) => {
     /** @type {string[]} */
-    const done = [];
-    const part = {
-      read: () => (done.push("reads"), () => void done.push("ends")),
-      state: () => `state of ${name}`,
-      load: (/** @type {string} */ state) => void done.push(state),
-      take: (/** @type {string} */ news) => void done.push(news),
-      hurry: () => void done.push("hurries"),
+    const log = [];
+    const callbacks = {
+      startStreaming() {
+        log.push("reads");
+        return () => void log.push("ends");
+      },
+      exportState: () => `state of ${name}`,
+      importState: (/** @type {string} */ state) => void log.push(state),
+      onUpdate: (/** @type {string} */ update) => void log.push(update),
+      retryNow: () => void log.push("hurries"),
     };
-    const until = async (/** @type {string} */ what) => {
-      while (!done.includes(what)) await setImmediate();
-      done.splice(0, done.indexOf(what) + 1);
+    const waitForLog = async (/** @type {string} */ entry) => {
+      while (!log.includes(entry)) await setImmediate();
+      log.splice(0, log.indexOf(entry) + 1);
     };
-    const one = share(t.name, part, 50);
-    t.after(one.close);
-    return { ...one, name, until };
+    const tabGroup = createTabGroup(context.name, callbacks, 50);
+    context.after(tabGroup.close);
+    return { ...tabGroup, name, waitForLog };
   };
-  return { tab, tick: (/** @type {number} */ ms) => t.mock.timers.tick(ms) };
+  return { openTab, tick: (/** @type {number} */ ms) => context.mock.timers.tick(ms) };
 }
 
-test("one tab reads, and the next one goes on when it leaves", { timeout: 20_000 }, async (t) => {
-  const { tab, tick } = still(t);
-  const [a, b, c] = ["a", "b", "c"].map(tab);
-  a.come();
-  tick(LONG);
-  await a.until("reads");
-  b.come();
-  c.come();
-  await Promise.all([b.until("state of a"), c.until("state of a")]);
-  a.tell("news");
-  b.tell("not the reader's");
-  await Promise.all([b.until("news"), c.until("news")]);
-  b.hurry();
-  await a.until("hurries");
-  a.go();
-  await a.until("ends");
+test("one tab becomes the leader, and another takes over when it leaves", { timeout: 20_000 }, async (context) => {
+  const { openTab, tick } = mockBrowser(context);
+  const [a, b, c] = ["a", "b", "c"].map(openTab);
+  a.join();
+  tick(PAST_ELECTION_TIMEOUT_MS);
+  await a.waitForLog("reads");
+  b.join();
+  c.join();
+  await Promise.all([b.waitForLog("state of a"), c.waitForLog("state of a")]);
+  a.broadcast("news");
+  b.broadcast("not the reader's");
+  await Promise.all([b.waitForLog("news"), c.waitForLog("news")]);
+  b.retryNow();
+  await a.waitForLog("hurries");
+  a.leave();
+  await a.waitForLog("ends");
   while (b.role() !== "seeking" || c.role() !== "seeking") await setImmediate();
   while (b.role() === "seeking" && c.role() === "seeking") tick(1);
-  const [reader, other] = b.role() === "reading" ? [b, c] : [c, b];
-  await other.until(`state of ${reader.name}`);
-  reader.tell("more");
-  await other.until("more");
+  const [leader, follower] = b.role() === "leader" ? [b, c] : [c, b];
+  await follower.waitForLog(`state of ${leader.name}`);
+  leader.broadcast("more");
+  await follower.waitForLog("more");
 });
 
-test("of two readers one gives way", { timeout: 20_000 }, async (t) => {
-  const { tab, tick } = still(t);
-  const [a, b] = ["a", "b"].map(tab);
-  a.come();
-  b.come();
-  // Neither has heard of the other when it begins.
-  tick(LONG);
-  assert.deepEqual([a.role(), b.role()], ["reading", "reading"]);
-  await Promise.race([a.until("ends"), b.until("ends")]);
-  const [reader, other] = a.role() === "reading" ? [a, b] : [b, a];
-  await other.until(`state of ${reader.name}`);
-  assert.deepEqual([reader.role(), other.role()], ["reading", "listening"]);
+test("one of two simultaneous leaders steps down", { timeout: 20_000 }, async (context) => {
+  const { openTab, tick } = mockBrowser(context);
+  const [a, b] = ["a", "b"].map(openTab);
+  a.join();
+  b.join();
+  // Neither tab has heard of the other when it becomes the leader.
+  tick(PAST_ELECTION_TIMEOUT_MS);
+  assert.deepEqual([a.role(), b.role()], ["leader", "leader"]);
+  await Promise.race([a.waitForLog("ends"), b.waitForLog("ends")]);
+  const [leader, follower] = a.role() === "leader" ? [a, b] : [b, a];
+  await follower.waitForLog(`state of ${leader.name}`);
+  assert.deepEqual([leader.role(), follower.role()], ["leader", "follower"]);
 });
 
-test("a tab that hears another reader asks for the state of that one", { timeout: 20_000 }, async (t) => {
-  const one = still(t).tab("one");
-  const others = new BroadcastChannel(t.name);
-  t.after(() => others.close());
-  /** Waits until the tab asks who reads, and answers as a reader. @param {string} from */
-  const answer = async (from) => {
-    const { data } = await new Promise((resolve) => (others.onmessage = resolve));
-    assert.equal(data.kind, "who");
-    others.postMessage({ kind: "state", from, to: data.from, state: `half of ${from}` });
-    await one.until(`half of ${from}`);
+test("a follower that hears from a different leader requests that leader's state", { timeout: 20_000 }, async (context) => {
+  const tab = mockBrowser(context).openTab("one");
+  const channel = new BroadcastChannel(context.name);
+  context.after(() => channel.close());
+  /**
+   * Waits until the tab asks for the leader, and replies as the leader `from`.
+   * @param {string} from
+   */
+  const replyAsLeader = async (from) => {
+    const { data } = await new Promise((resolve) => (channel.onmessage = resolve));
+    assert.equal(data.kind, "findLeader");
+    channel.postMessage({ kind: "state", from, to: data.from, state: `half of ${from}` });
+    await tab.waitForLog(`half of ${from}`);
   };
-  const first = answer("first");
-  one.come();
-  await first;
-  const second = answer("second");
-  // The state of the first reader lacks what the second one has told before.
-  others.postMessage({ kind: "news", from: "second", news: "the other half" });
-  await second;
-  others.postMessage({ kind: "news", from: "second", news: "more" });
-  await one.until("more");
-  assert.equal(one.role(), "listening");
+  const firstReply = replyAsLeader("first");
+  tab.join();
+  await firstReply;
+  const secondReply = replyAsLeader("second");
+  // The first leader's state lacks the updates that the second leader sent earlier.
+  channel.postMessage({ kind: "update", from: "second", update: "the other half" });
+  await secondReply;
+  channel.postMessage({ kind: "update", from: "second", update: "more" });
+  await tab.waitForLog("more");
+  assert.equal(tab.role(), "follower");
 });

@@ -147,8 +147,11 @@ const poller = createPoller(defineFeeds(app), {
   },
 });
 
-/** The tabs of one browser share a single connection to the event stream through this object. */
-const tabGroup = createTabGroup("tidings", {
+/**
+ * The tabs of one browser share a single connection to the event stream through this object. The channel is named after this
+ * module's URL, which differs between releases, because tabs can exchange their state only if they run the same code.
+ */
+const tabGroup = createTabGroup(`tidings ${import.meta.url}`, {
   startStreaming: () => {
     const eventStream = connectToEvents(app.connection, {
       lastEventId: () => app.state.lastEventId,

@@ -3,7 +3,8 @@
 
 use std::net::SocketAddr;
 
-use tidings::{Node, Registration};
+use tidings::services::Registration;
+use tidings::Node;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {

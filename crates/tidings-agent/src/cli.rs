@@ -3,7 +3,7 @@
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand, value_parser};
 use clap_complete::Shell;
-use tidings::BalancingStrategy;
+use tidings::services::BalancingStrategy;
 use tidings_cli::client::ClientArgs;
 use tidings_cli::commands::{KeyLifetimeArgs, WriteArgs};
 use tidings_cli::keyring::KeyringCommand;

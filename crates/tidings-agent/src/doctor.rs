@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use tidings::{AddressDiagnosis, Diagnosis, SeedDiagnosis, StreamDiagnosis};
+use tidings::diagnostics::{AddressDiagnosis, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 use tidings_api::body::{LoopbackNotice, StatusBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text::{escape_for_terminal, format_count};

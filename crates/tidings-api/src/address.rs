@@ -81,7 +81,7 @@ fn parse_http_address(text: &str, has_certificate: bool) -> Option<SocketAddr> {
     let rest =
         text.strip_prefix("http://").or_else(|| text.strip_prefix("https://").filter(|_| has_certificate));
     let authority = rest.map(|rest| rest.strip_suffix('/').unwrap_or(rest));
-    tidings::parse_address(authority.unwrap_or(text), 8435)
+    tidings::config::parse_address(authority.unwrap_or(text), 8435)
 }
 
 /// `text` with the brackets that it lacks, if it is an IPv6 address with a port. `None` if it lacks none.

@@ -9,10 +9,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
-use tidings::{
-    BlockedStream, ForgottenNode, Instance, KeyRecord, Member, MemberState, NodeState, PhiBreakdown,
-    RemovedNode, SeedContact, Status, Traffic, UnresponsiveNodes, Value, VersionedValue,
-};
+use tidings::diagnostics::{BlockedStream, SeedContact, Status, Traffic};
+use tidings::membership::{ForgottenNode, PhiBreakdown, RemovedNode, UnresponsiveNodes};
+use tidings::services::Instance;
+use tidings::{KeyRecord, Member, MemberState, NodeState, Value, VersionedValue};
 
 use crate::address::ApiAddress;
 use crate::text::{format_count, format_truncated_list};

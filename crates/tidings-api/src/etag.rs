@@ -4,7 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
-use tidings::{ABSENT_REVISION, Generation, Revision, Version};
+use tidings::requests::ABSENT_REVISION;
+use tidings::{Generation, Revision, Version};
 
 /// A write of a key: its generation and its version. The version alone is not enough, since some lives of a node count
 /// versions from the beginning again.

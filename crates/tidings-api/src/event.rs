@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::{Event, EventKind, WallClock};
+use tidings::topics::WallClock;
+use tidings::{Event, EventKind};
 
 use crate::body::ValueBody;
 use crate::time::format_timestamp;

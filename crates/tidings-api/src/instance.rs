@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs as _};
 
-use tidings::{InvalidRegistration, LabelError};
+use tidings::services::{InvalidRegistration, LabelError};
 
 use crate::address::add_missing_ipv6_brackets;
 

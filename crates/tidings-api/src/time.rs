@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tidings::WallClock;
+use tidings::topics::WallClock;
 
 /// What a wall clock shows, as RFC 3339 writes it.
 pub fn format_timestamp(at: WallClock) -> String {

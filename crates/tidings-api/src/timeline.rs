@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::UnreachableCause;
+use tidings::membership::UnreachableCause;
 
 use crate::body::AccuserBody;
 use crate::text::{escape_for_terminal, format_truncated_list};

@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::{Answer, Answers, Delivery, NodeName, PublisherSummary, Topic};
+use tidings::NodeName;
+use tidings::topics::{Answer, Answers, Delivery, PublisherSummary, Topic};
 
 use crate::body::ValueBody;
 use crate::time::{format_timestamp, saturating_millis};

@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::ArrivalPath;
+use tidings::diagnostics::ArrivalPath;
 
 /// One write, and when each node had it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -4,7 +4,8 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::time::Duration;
 
 use clap::Args;
-use tidings::{ABSENT_REVISION, Value};
+use tidings::Value;
+use tidings::requests::ABSENT_REVISION;
 use tidings_api::body::{
     KeyEntryBody, LeaveResponseBody, MemberStateBody, NodeStateBody, SeedBody, StatusBody, TrafficBody,
     ValueBody, WriteReceiptBody, unhealthy_reasons,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use tidings::random_key;
+use tidings::config::random_key;
 use tidings_api::body::{KeyringBody, MemberStateBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text::format_count;
@@ -69,7 +69,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             let keys = read_key_file(file)?;
             let client = new_client(to)?;
             client.put("/v1/keyring", keys.as_bytes(), None)?;
-            let names = tidings::fingerprints(&keys)
+            let names = tidings::config::fingerprints(&keys)
                 .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
             wait_for_propagation(&client, to.print.output, |keys| {
                 names.iter().all(|name| keys.contains(name))
@@ -98,7 +98,7 @@ impl KeySelector {
             return Ok(text.to_ascii_lowercase());
         }
         let file = Path::new(text);
-        let names = tidings::fingerprints(&read_key_file(file)?)
+        let names = tidings::config::fingerprints(&read_key_file(file)?)
             .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
         match names.as_slice() {
             [name] => Ok(name.clone()),

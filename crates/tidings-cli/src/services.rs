@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
-use tidings::{BalancingStrategy, Label};
+use tidings::services::{BalancingStrategy, Label};
 use tidings_api::body::{AssignedNodeBody, InstanceBody, InstanceName};
 use tidings_api::check::{CheckResultBody, InstanceWithCheck};
 use tidings_api::error::{CliError, ExitKind};

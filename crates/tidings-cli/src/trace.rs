@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use tidings::ArrivalPath;
+use tidings::diagnostics::ArrivalPath;
 use tidings_api::error::CliError;
 use tidings_api::text::{escape_for_terminal, format_count};
 use tidings_api::trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};

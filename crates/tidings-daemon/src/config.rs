@@ -7,7 +7,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidings::{Encryption, Mode, NodeName, RumorSpread};
+use tidings::NodeName;
+use tidings::config::{Mode, RumorSpread};
+use tidings::diagnostics::Encryption;
 use tidings_api::address::ApiAddress;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_core::Config;

@@ -10,7 +10,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidings::{Event, EventKind, Instance, Key, Node, NodeName, Registration, Value, WallClock};
+use tidings::services::{Instance, Registration};
+use tidings::topics::WallClock;
+use tidings::{Event, EventKind, Key, Node, NodeName, Value};
 use tidings_api::time::{format_timestamp, timestamp_now};
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
 use tokio::sync::{mpsc, watch};

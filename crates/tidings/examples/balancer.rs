@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings::{BalancingStrategy, Builder, Error, Node, Registration};
+use tidings::services::{BalancingStrategy, Registration};
+use tidings::{Builder, Error, Node};
 
 fn node_builder(name: &str, seeds: &[String]) -> Builder {
     let interval = Duration::from_millis(100);

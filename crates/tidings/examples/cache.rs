@@ -7,7 +7,9 @@ use std::collections::HashSet;
 use std::error::Error;
 use std::time::Duration;
 
-use tidings::{LiveService, Node, Registration, Ring};
+use tidings::Node;
+use tidings::routing::Ring;
+use tidings::services::{LiveService, Registration};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -10,7 +10,11 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidings::{BalancingStrategy, Error, Instance, Network, Node, RateLimit, Registration, Ring};
+use tidings::rate_limit::RateLimit;
+use tidings::routing::Ring;
+use tidings::services::{BalancingStrategy, Instance, Registration};
+use tidings::testing::Network;
+use tidings::{Error, Node};
 use tokio::time::{Instant, sleep};
 
 /// The rate limit that all gateways share.

@@ -10,7 +10,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::extract::{Path, State};
 use axum::{Router, body::Bytes, http::StatusCode, routing::get};
-use tidings::{Node, Registration, Ring, Services};
+use tidings::Node;
+use tidings::routing::Ring;
+use tidings::services::{Registration, Services};
 use tokio::task::JoinSet;
 
 struct Store {

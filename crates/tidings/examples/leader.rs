@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use tidings::{ABSENT_REVISION, Error, Lifetime, Network, Node, Request, RequestOutcome};
+use tidings::requests::{ABSENT_REVISION, Request, RequestOutcome};
+use tidings::testing::Network;
+use tidings::{Error, Lifetime, Node};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The node that stores the lease as one of its keys. In production, give it a `data_dir` so that the lease

@@ -8,7 +8,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings::{Node, Transport};
+use tidings::Node;
+use tidings::transport::Transport;
 use tokio::net::UdpSocket;
 
 const MAX_DATAGRAM_BYTES: usize = 65_535;

@@ -6,7 +6,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use tidings::{Node, Registration};
+use tidings::Node;
+use tidings::services::Registration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 

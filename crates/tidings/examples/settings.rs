@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use tidings::{Builder, Error, IncomingRequest, Node, Request, RequestOutcome};
+use tidings::requests::{IncomingRequest, Request, RequestOutcome};
+use tidings::{Builder, Error, Node};
 
 fn node_builder(name: &str, seeds: &[String]) -> Builder {
     let interval = Duration::from_millis(100);

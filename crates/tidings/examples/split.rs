@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
-use tidings::{Error, LiveNodes, Network, Node};
+use tidings::membership::LiveNodes;
+use tidings::testing::Network;
+use tidings::{Error, Node};
 use tokio::time::timeout;
 
 const NAMES: [&str; 5] = ["ann", "bob", "cyd", "dan", "eve"];

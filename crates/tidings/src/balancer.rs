@@ -26,11 +26,11 @@ use crate::services::Services;
 ///
 /// # Examples
 /// ```
-/// use tidings::{BalancingStrategy, Registration};
+/// use tidings::services::{BalancingStrategy, Registration};
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// node.register("web", "1", &Registration::new(8080)).await?;
 /// node.register("web", "2", &Registration::new(8081)).await?;
 /// let balancer = node.balancer("web", BalancingStrategy::RoundRobin).await?;
@@ -131,11 +131,11 @@ impl Balancer {
     ///
     /// # Examples
     /// ```
-    /// use tidings::{BalancingStrategy, ZonePreference};
+    /// use tidings::services::{BalancingStrategy, ZonePreference};
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// let balancer = node.balancer("web", BalancingStrategy::default()).await?;
     /// let balancer = balancer.with_zone_preference(ZonePreference::Any);
     /// # Ok(())

@@ -1,10 +1,56 @@
-//! Earlier names of methods. They are hidden from the documentation, and forward to the current names.
+//! The names and paths of earlier releases, so that existing programs keep compiling.
+//!
+//! Everything here is hidden from the documentation. The crate root re-exports the aliases, and each method
+//! forwards to its current name.
 
-use crate::*;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+
+use crate::diagnostics::ClusterViews;
+use crate::membership::{ForgottenNode, LiveNodesWatcher, NodeDescription, UnresponsiveNodes};
+use crate::rate_limit::RateLimit;
+use crate::services::{BalancingStrategy, LookupError, ZonePreference};
+use crate::testing::NetworkFaults;
+use crate::{Builder, Error, Key, Lifetime, Node, NodeName, NodeState, Snapshot, Value, Version};
+
+pub use crate::config::{
+    ConfigError, Mode, ParseModeError as UnknownMode, RumorSpread as Mongering, RumorSpread,
+    RumorSpreadError as MongeringError, RumorSpreadError, RumorStopRule as Stop,
+    parse_address as read_address,
+};
+#[cfg(feature = "encryption")]
+pub use crate::config::{fingerprints, random_key};
+pub use crate::diagnostics::{
+    AddressDiagnosis, ArrivalPath as Way, BlockedStream, ClockDifference, ClusterViews as Views, Contact,
+    Counters, Diagnosis, DiskHealth, Encryption, Exchange, NodeView as View, SeedContact, SeedDiagnosis,
+    Status, StreamDiagnosis, StreamEnd, Trace, TraceArrival as Arrival, Traffic, UnknownEncryption,
+};
+pub use crate::membership::{
+    ForgottenNode as Forgotten, Heartbeat, LiveNode, LiveNodes, LiveNodesWatcher as Live,
+    NodeDescription as About, NodeId, PhiBreakdown as Suspected, RemoveError, RemovedNode as Removed,
+    UnreachableCause as Cause, UnresponsiveNodes as Silence,
+};
+pub use crate::rate_limit::{InvalidLimit, RateLimit as Limit};
+pub use crate::requests::{
+    ABSENT_REVISION as NOTHING, IncomingRequest as Question, Request, RequestError, RequestId,
+    RequestOutcome as Outcome,
+};
+pub use crate::routing::{Assignment as Taken, BoundedLoadRing as Bounded, Ring, RingMemberSpec as Share};
+pub use crate::services::{
+    Balancer, BalancingStrategy as By, ClientKind as Asker, Directory, DrainReport as Drained, Health,
+    Instance, InvalidRegistration, Label, LabelError, LiveService, Load, LookupError as Unnamed,
+    ParseStrategyError as UnknownBy, PickedInstance as Picked, Registration, Services,
+    TrafficShare as Portion, ZonePreference as Within,
+};
+pub use crate::testing::{Network, NetworkFaults as Trouble, PauseGuard as Paused};
+pub use crate::topics::{
+    Answer, Answers, Delivery, Gap, Publication, PublishError, PublisherSummary as Published, Query,
+    Subscription, Topic, TopicError, WallClock,
+};
+pub use crate::transport::{ByteStream, Transport};
+pub use crate::{KeyRecord as Found, MemberState as Standing, Revision as Stamp, VersionedValue as Shown};
 
 #[doc(hidden)]
 impl Node {

@@ -32,7 +32,7 @@ use tidings_services::{InvalidRegistration, LabelError, LookupError};
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// match node.delete("no-such-key").await {
 ///     Ok(version) => println!("deleted in version {version}"),
 ///     Err(Error::Write(WriteError::Absent { .. })) => println!("nothing to delete"),

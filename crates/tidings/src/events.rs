@@ -20,7 +20,7 @@ use tokio::sync::broadcast;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// let mut events = node.events();
 /// node.set("color", "green").await?;
 /// while let Some(notice) = events.next().await {

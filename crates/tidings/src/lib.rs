@@ -1,42 +1,76 @@
 //! Gossip for clusters of equal nodes: shared state, membership and failure detection without a coordinator.
 //!
-//! A program starts a [`Node`], which runs on tokio. Each node owns a set of keys, and no other node can change them.
-//! In each interval, a node gossips with a random other one. So every node gets the keys of all nodes, in about log N
-//! rounds, and knows which nodes are live. Nodes may crash and restart, and networks may split: nodes that can reach
-//! each other again soon hold the same.
+//! A program starts a [`Node`], which runs as a task on tokio. Each node owns a set of versioned keys that no
+//! other node can change. Once per interval, it exchanges updates with a random peer, as in Cassandra's
+//! Gossiper and the Scuttlebutt protocol. Every node therefore learns every node's keys in about log N rounds,
+//! and finds out which nodes are live. The cluster converges again after crashes, restarts and partitions.
+//!
+//! # Example
 //!
 //! ```no_run
 //! use tidings::{Error, Node, Notice};
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Error> {
-//!     let node = Node::builder("api-1").listen(([127, 0, 0, 1], 8434)).seeds(["127.0.0.1:8435"]).start().await?;
-//!     node.set("service/api", "10.0.0.7:8080").await?;
-//!     let mut services = node.watch("service/").await?;
-//!     while let Some(notice) = services.next().await {
+//!     let node = Node::builder("api-1")
+//!         .listen(([127, 0, 0, 1], 8434))
+//!         .seeds(["127.0.0.1:8435"])
+//!         .start()
+//!         .await?;
+//!     node.set("config/color", "green").await?;
+//!
+//!     // Follow the keys under `config/` on all nodes.
+//!     let mut watch = node.watch("config/").await?;
+//!     while let Some(notice) = watch.next().await {
 //!         match notice {
 //!             Notice::Event(event) => println!("{}: {:?}", event.node, event.kind),
-//!             Notice::Gap { missed } => println!("{missed} changes were missed: the state follows anew"),
+//!             Notice::Gap { missed } => println!("missed {missed} changes; the current state follows"),
 //!         }
 //!     }
-//!     // The node has stopped. The error is for the supervisor of this process.
-//!     Err(node.conflict().unwrap_or(Error::Stopped))
+//!
+//!     // The watch ends only when the node has stopped. Report the reason to the process supervisor.
+//!     Err(node.name_conflict_error().unwrap_or(Error::Stopped))
 //! }
 //! ```
 //!
-//! - [`Node::builder`] makes a [`Builder`], which configures and starts a node.
-//! - [`Node::set`] writes a key of this node. [`Node::request`] asks another node to change one of its keys.
-//! - [`Node::get`], [`Node::members`] and [`Node::snapshot`] read what this node knows of all nodes.
+//! # Where to start
+//!
+//! The crate root has what every program needs:
+//!
+//! - [`Node::builder`] returns a [`Builder`], which configures and starts a node.
+//! - [`Node::set`] writes one of this node's keys.
+//! - [`Node::get`], [`Node::members`] and [`Node::snapshot`] read this node's view of the cluster.
 //! - [`Node::watch`] and [`Node::events`] follow changes.
-//! - [`Node::publish`] and [`Node::subscribe`] publish messages on topics, and read them.
-//! - [`Node::query`] asks all subscribers of a topic, and gathers their answers.
-//! - [`Node::register`] registers an instance of a service. [`Node::live_service`] has the live instances of one, and
-//!   [`Node::balancer`] chooses among them. [`Node::services`] lists all.
-//! - [`Node::rate_limit`] shares one limit on requests among all nodes.
-//! - [`Node::ring`] says which nodes own a key, for programs that shard or replicate data.
-//! - `Builder::key_file` encrypts what goes between nodes. It is there with the feature `encryption`, which needs a C
-//!   compiler.
-//! - [`Node::leave`] leaves the cluster, and [`Node::status`] says what is wrong and how to fix it.
+//! - [`Node::status`] reports what is wrong and how to fix it.
+//! - [`Node::leave`] announces a shutdown, so that other nodes do not mistake it for a crash.
+//!
+//! The [modules](#modules) have the features that build on gossip, such as [`services`], [`topics`] and
+//! [`routing`], and an in-memory network for [`testing`].
+//!
+//! # Consistency
+//!
+//! Reads are answered from local replicas, so they are fast and keep working during a partition, but they can
+//! be stale. Tidings has no consensus: do not use it for locks or for anything else on which all nodes must
+//! agree at the same moment.
+//!
+//! # Feature flags
+//!
+//! Neither feature is enabled by default.
+//!
+//! - `encryption` adds `Builder::key_file`, which encrypts and authenticates all traffic between nodes. It
+//!   needs a C compiler.
+//! - `serde` implements `Serialize` for members, events, the status, instances, messages and answers.
+
+pub mod config;
+pub mod diagnostics;
+pub mod membership;
+pub mod rate_limit;
+pub mod requests;
+pub mod routing;
+pub mod services;
+pub mod testing;
+pub mod topics;
+pub mod transport;
 
 mod balancer;
 mod builder;
@@ -52,7 +86,6 @@ mod events;
 mod exchange_log;
 mod fault_injection;
 mod key_file;
-mod keyring;
 mod live_nodes;
 mod live_service;
 mod load_reports;
@@ -62,7 +95,6 @@ pub mod net;
 mod node;
 mod packet_loss;
 mod queries;
-mod rate_limit;
 mod reader_stream;
 mod recent_drops;
 mod request_handler;
@@ -70,74 +102,25 @@ mod reservations;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serialized;
-mod services;
 mod socket;
 mod socket_errors;
 mod status;
 mod status_report;
 mod streams;
-mod topics;
-mod transport;
 mod watch;
 
-pub use balancer::{Balancer, PickedInstance};
+pub use tidings_core::{
+    Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,
+    NodeState, Revision, Snapshot, Value, Version, VersionedValue, WriteError,
+};
+
 pub use builder::Builder;
-pub use doctor::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
-pub use drain::DrainReport;
+#[doc(hidden)]
+pub use compat::*;
 pub use error::Error;
 pub use events::{Events, Notice};
-pub use exchange_log::Exchange;
-#[cfg(feature = "encryption")]
-pub use key_file::{fingerprints, random_key};
-pub use live_nodes::{LiveNode, LiveNodes, LiveNodesWatcher};
-pub use live_service::LiveService;
-pub use memory_network::Network;
-pub use node::{KeyRecord, Node, PauseGuard};
-pub use queries::{Answer, Answers, ClusterViews, Query, Trace};
-pub use rate_limit::RateLimit;
-pub use seeds::parse_address;
-pub use services::Services;
-pub use status::{
-    BlockedStream, Contact, Counters, DiskHealth, Encryption, SeedContact, Status, Traffic, UnknownEncryption,
-};
-pub use tidings_core::{
-    ABSENT_REVISION, ArrivalPath, ConfigError, Event, EventKind, ForgottenNode, Gap, Generation, Heartbeat,
-    IncomingRequest, Key, KeyError, Lifetime, Member, MemberState, Mode, NameError, NodeId, NodeName,
-    NodeState, NodeView, ParseModeError, PhiBreakdown, Publication, PublishError, PublisherSummary,
-    RemoveError, RemovedNode, Request, RequestError, RequestId, RequestOutcome, Revision, RumorSpread,
-    RumorSpreadError, RumorStopRule, Snapshot, StreamEnd, Topic, TopicError, TraceArrival, UnreachableCause,
-    UnresponsiveNodes, Value, Version, VersionedValue, WallClock, WriteError,
-};
-// Former names of these types, which programs use.
-pub use fault_injection::NetworkFaults;
-#[doc(hidden)]
-pub use tidings_core::{
-    MemberState as Standing, Revision as Stamp, RumorSpread as Mongering, RumorSpreadError as MongeringError,
-};
-pub use tidings_services::limit::InvalidLimit;
-pub use tidings_services::{
-    Assignment, BalancingStrategy, BoundedLoadRing, ClientKind, Directory, Health, Instance,
-    InvalidRegistration, Label, LabelError, Load, LookupError, NodeDescription, ParseStrategyError,
-    Registration, Ring, RingMemberSpec, TrafficShare, ZonePreference,
-};
-pub use topics::{Delivery, Subscription};
-pub use transport::{ByteStream, Transport};
+pub use node::{KeyRecord, Node};
 pub use watch::Watch;
-
-// Earlier names, which programs may still use.
-#[doc(hidden)]
-pub use {
-    ABSENT_REVISION as NOTHING, ArrivalPath as Way, Assignment as Taken, BalancingStrategy as By,
-    BoundedLoadRing as Bounded, ClientKind as Asker, ClusterViews as Views, DrainReport as Drained,
-    ForgottenNode as Forgotten, IncomingRequest as Question, KeyRecord as Found, LiveNodesWatcher as Live,
-    LookupError as Unnamed, NetworkFaults as Trouble, NodeDescription as About, NodeView as View,
-    ParseModeError as UnknownMode, ParseStrategyError as UnknownBy, PauseGuard as Paused,
-    PhiBreakdown as Suspected, PickedInstance as Picked, PublisherSummary as Published, RateLimit as Limit,
-    RemovedNode as Removed, RequestOutcome as Outcome, RingMemberSpec as Share, RumorStopRule as Stop,
-    TraceArrival as Arrival, TrafficShare as Portion, UnreachableCause as Cause,
-    UnresponsiveNodes as Silence, VersionedValue as Shown, ZonePreference as Within,
-    parse_address as read_address,
-};
 
 /// Compiles the example in the package's README.
 #[cfg(doctest)]

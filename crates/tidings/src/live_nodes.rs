@@ -28,7 +28,8 @@ use crate::node::KeyRecord;
 ///
 /// # Examples
 /// ```
-/// use tidings::{Network, Node};
+/// use tidings::testing::Network;
+/// use tidings::Node;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {

@@ -22,11 +22,11 @@ use crate::services::Services;
 ///
 /// # Examples
 /// ```
-/// use tidings::Registration;
+/// use tidings::services::Registration;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// let mut web = node.live_service("web").await?;
 /// assert!(web.instances().is_empty());
 ///
@@ -64,7 +64,7 @@ impl LiveService {
     /// Returns the current live instances, sorted by ID and node. If the list is empty,
     /// [`try_instances`](Self::try_instances) gives the reason.
     ///
-    /// The instances carry no loads. Use a [`Balancer`](crate::Balancer) to choose by load.
+    /// The instances carry no loads. Use a [`Balancer`](crate::services::Balancer) to choose by load.
     #[must_use]
     pub fn instances(&self) -> Arc<[Instance]> {
         self.try_instances().unwrap_or_default()

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidings_core::{Key, Lifetime, WriteError};
-use tidings_services::{Label, load_key};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -68,18 +67,8 @@ impl LoadReport {
 }
 
 impl Node {
-    /// Reports the number of requests that one of this node's instances is handling, for the
-    /// [balancers](crate::Balancer) on all nodes.
-    ///
-    /// Call this as often as you like, but at least once a minute, because a load is deleted after a minute
-    /// without a report. The load is published at most once a second, and only when it has changed by at
-    /// least a quarter and by at least one request.
-    ///
-    /// # Errors
-    /// Returns [`Error::Service`] if the service name or the instance ID is invalid. Otherwise fails like
-    /// [`set`](Self::set).
-    pub async fn report_load(&self, service: &str, instance_id: &str, requests: u32) -> Result<(), Error> {
-        let key = load_key(&Label::new(service)?, &Label::new(instance_id)?);
+    /// Implements [`Node::report_load`] for the load that is published under `key`.
+    pub(crate) async fn record_load(&self, key: Key, requests: u32) -> Result<(), Error> {
         let now = Instant::now();
         let (value_to_publish, is_first_report) = {
             let mut reports = self.load_reports().lock();

@@ -29,7 +29,8 @@ use crate::transport::{ByteStream, Transport};
 ///
 /// # Examples
 /// ```
-/// use tidings::{Network, Node};
+/// use tidings::testing::Network;
+/// use tidings::Node;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
@@ -113,7 +114,8 @@ impl Network {
     ///
     /// # Examples
     /// ```
-    /// use tidings::{Error, Network, Node};
+    /// use tidings::testing::Network;
+    /// use tidings::{Error, Node};
     ///
     /// #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// async fn main() -> Result<(), Error> {

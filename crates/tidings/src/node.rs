@@ -23,6 +23,8 @@ mod administration;
 
 mod diagnostics;
 
+mod encryption_keys;
+
 mod testing;
 
 use std::fmt;
@@ -67,7 +69,8 @@ use crate::status_report::DriverView;
 ///
 /// # Examples
 /// ```
-/// use tidings::{Network, Node};
+/// use tidings::testing::Network;
+/// use tidings::Node;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
@@ -91,8 +94,8 @@ use crate::status_report::DriverView;
 ///
 /// # Shutdown
 /// The node runs until [`leave`](Self::leave) or [`stop`](Self::stop) is called, or the last handle is
-/// dropped. [`Services`](crate::Services) and [`Balancer`](crate::Balancer) count as handles unless they are
-/// [detached](crate::Balancer::detached); other readers do not. Only `leave` announces the shutdown, so to
+/// dropped. [`Services`](crate::services::Services) and [`Balancer`](crate::services::Balancer) count as handles unless they are
+/// [detached](crate::services::Balancer::detached); other readers do not. Only `leave` announces the shutdown, so to
 /// other nodes anything else looks like a crash. A node also stops by itself if another process uses its
 /// name: see [`name_conflict_error`](Self::name_conflict_error).
 ///
@@ -223,7 +226,7 @@ pub struct KeyRecord {
 
 impl KeyRecord {
     /// Returns the revision (generation and version) of the write. Pass it to
-    /// [`Request::expecting`](crate::Request::expecting) for a compare-and-swap.
+    /// [`Request::expecting`](crate::requests::Request::expecting) for a compare-and-swap.
     #[doc(alias = "stamp")]
     #[must_use]
     pub fn revision(&self) -> Revision {

@@ -72,7 +72,7 @@ pub struct Query {
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// let result = node.query("version", "which one do you run?", Duration::from_secs(3)).await?;
 /// for answer in &result.answers {
 ///     println!("{} runs {}", answer.node, answer.value);

@@ -1,8 +1,9 @@
-//! [`RateLimit`], a rate limit that the nodes of a cluster enforce together.
+//! Rate limits that the nodes of a cluster enforce together.
 //!
-//! Each node admits requests against its own share of the limit, without any network round trip. The
-//! arithmetic is `Quota` in `tidings-services`. One background task per node (`sync_task`) gossips the node's
-//! demand and adjusts the shares of all its limits.
+//! Each node admits requests against its own share of a [`RateLimit`], without a network round trip.
+
+// The arithmetic is `Quota` in `tidings-services`. One background task per node (`sync_task`) gossips the
+// node's demand and adjusts the shares of all its limits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,12 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tidings_core::Moment;
-use tidings_services::limit::{InvalidLimit, Quota, validate_rate};
+use tidings_services::limit::{Quota, validate_rate};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
 use crate::node::Node;
+
+pub use tidings_services::limit::InvalidLimit;
 
 mod confirmation;
 mod sync_task;
@@ -33,7 +36,7 @@ mod sync_task;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// let limit = node.rate_limit("api", 500.0).await?;
 /// match limit.try_acquire(1) {
 ///     Ok(()) => println!("admitted"),

@@ -61,8 +61,8 @@ impl Seed {
 /// must be in brackets, and an IPv4 address may be. Returns `None` for any other text, such as a hostname.
 ///
 /// ```
-/// assert_eq!(tidings::parse_address("[10.0.0.7]:99", 8434), Some(([10, 0, 0, 7], 99).into()));
-/// assert_eq!(tidings::parse_address("[::1]", 8434), "[::1]:8434".parse().ok());
+/// assert_eq!(tidings::config::parse_address("[10.0.0.7]:99", 8434), Some(([10, 0, 0, 7], 99).into()));
+/// assert_eq!(tidings::config::parse_address("[::1]", 8434), "[::1]:8434".parse().ok());
 /// ```
 #[must_use]
 pub fn parse_address(text: &str, default_port: u16) -> Option<SocketAddr> {

@@ -1,34 +1,50 @@
-//! [`Services`], a cached view of the service instances of all nodes.
+//! Service discovery and client-side load balancing.
 //!
-//! Every instance is a key under `service/` in its node's state, so a lookup needs no network traffic. This
-//! module combines those keys with the failure detector's verdicts into a [`Directory`], and rebuilds it only
-//! when it may be stale. `LiveService` and `Balancer` are built on it.
+//! A node offers an instance of a service by passing a [`Registration`] to [`Node::register`]. The instance is
+//! a key under `service/` in that node's state, so gossip carries it to all nodes and a lookup needs no
+//! network traffic. A [`Directory`] combines these keys with the failure detector's verdicts.
+//!
+//! | To | Use |
+//! |---|---|
+//! | Choose an instance for each request | [`Balancer`], from [`Node::balancer`] |
+//! | Read the live instances of one service from any thread | [`LiveService`], from [`Node::live_service`] |
+//! | List or follow the instances of all services | [`Services`], from [`Node::services`] |
+//! | Take this node's instances out of service before a shutdown | [`Node::drain`] |
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::EventKind;
-use tidings_services::{Directory, Instance, NodeDescription, Registration};
+use tidings_services::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::error::Error;
 use crate::node::{KeepAlive, Node, WeakNode};
 
+pub use tidings_services::{
+    BalancingStrategy, ClientKind, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,
+    LookupError, ParseStrategyError, Registration, TrafficShare, ZonePreference,
+};
+
+pub use crate::balancer::{Balancer, PickedInstance};
+pub use crate::drain::DrainReport;
+pub use crate::live_service::LiveService;
+
 /// A reader of the instances of all services in the cluster. Created by [`Node::services`].
 ///
 /// Reading is cheap, because the reader caches the instances and asks the node again only if they may have
-/// changed. To follow a single service from any thread, use [`LiveService`](crate::LiveService) instead.
+/// changed. To follow a single service from any thread, use [`LiveService`](crate::services::LiveService) instead.
 ///
 /// The reader keeps the node running, unless it is [detached](Self::detached).
 ///
 /// # Examples
 /// ```
-/// use tidings::Registration;
+/// use tidings::services::Registration;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// let mut services = node.services().await?;
 /// assert!(services.current().await?.is_empty());
 ///
@@ -120,11 +136,11 @@ impl Services {
     ///
     /// # Examples
     /// ```
-    /// use tidings::{ClientKind, Label};
+    /// use tidings::services::{ClientKind, Label};
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// let mut services = node.services().await?;
     /// let web = Label::new("web")?;
     /// match services.directory().await?.lookup(ClientKind::Caller, Some(&web), |_| true) {
@@ -192,7 +208,7 @@ impl Services {
     ///
     /// The first call compares against the instances at the time when this reader was created, so it waits
     /// for a change. In contrast, [`next`](Self::next) and
-    /// [`LiveNodesWatcher::changed`](crate::LiveNodesWatcher::changed) return at once on their first call.
+    /// [`LiveNodesWatcher::changed`](crate::membership::LiveNodesWatcher::changed) return at once on their first call.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.

@@ -18,7 +18,7 @@ use tidings_core::{Generation, Mode, NodeName, StreamEnd};
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// let status = node.status().await?;
 /// println!("{} live and {} unreachable nodes", status.live, status.unreachable);
 /// for warning in &status.warnings {

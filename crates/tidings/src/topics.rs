@@ -1,20 +1,28 @@
-//! [`Subscription`], which delivers the messages and queries on one topic.
+//! Publish/subscribe, and queries that the subscribers of a topic answer.
 //!
-//! Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
-//! only tells each subscription which publishers have new messages, and the subscription fetches them in
-//! batches when its caller is ready. A slow subscriber therefore never blocks the node.
+//! [`Node::publish`](crate::Node::publish) sends a message to every [`Subscription`] of a [`Topic`], on all
+//! nodes. Each subscription delivers one publisher's messages in order, and reports a [`Gap`] if it has missed
+//! some. [`Node::query`](crate::Node::query) sends a [`Query`] to the subscribers instead, and collects their
+//! [`Answers`].
+
+// Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
+// only tells each subscription which publishers have new messages, and the subscription fetches them in
+// batches when its caller is ready. A slow subscriber therefore never blocks the node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidings_core::{Delivery as CoreDelivery, Gap, Gossiper, NodeId, Publication, Time, Topic, TopicReader};
+use tidings_core::{Delivery as CoreDelivery, Gossiper, NodeId, Time, TopicReader};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock;
 use crate::driver::Command;
 use crate::error::Error;
-use crate::queries::Query;
+
+pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};
+
+pub use crate::queries::{Answer, Answers, Query};
 
 /// An item that a [`Subscription`] delivers.
 #[derive(Debug, Clone)]
@@ -35,11 +43,11 @@ pub enum Delivery {
 ///
 /// # Examples
 /// ```
-/// use tidings::Delivery;
+/// use tidings::topics::Delivery;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// let mut releases = node.subscribe("releases").await?;
 /// node.publish("releases", "api 7").await?;
 /// while let Some(delivery) = releases.next().await {

@@ -1,8 +1,10 @@
-//! [`Transport`], the trait with which users replace UDP and TCP, and the adapters that the driver needs for
-//! it.
+//! Custom transports, for nodes that cannot reach each other over UDP and TCP.
 //!
-//! [`DynTransport`] erases the transport's type. [`Incoming`] keeps a receive or accept call alive across the
-//! driver's `select!`, so that implementations do not have to be cancel safe.
+//! Implement [`Transport`] and pass it to [`Builder::transport`](crate::Builder::transport). For tests, the
+//! in-memory [`Network`](crate::testing::Network) is simpler.
+
+// `DynTransport` erases the transport's type. `Incoming` keeps a receive or accept call alive across the
+// driver's `select!`, so that implementations do not have to be cancel safe.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -45,7 +47,8 @@ use crate::reader_stream::ReaderStream;
 /// use std::io;
 /// use std::net::SocketAddr;
 ///
-/// use tidings::{Node, Transport};
+/// use tidings::transport::Transport;
+/// use tidings::Node;
 /// use tokio::net::UdpSocket;
 ///
 /// struct UdpOnly {

@@ -27,7 +27,7 @@ use crate::status_report::DriverView;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
-/// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
 /// node.set("config/color", "green").await?;
 /// let mut watch = node.watch("config/").await?;
 ///

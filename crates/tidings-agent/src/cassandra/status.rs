@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use tidings::WallClock;
+use tidings::topics::WallClock;
 use tidings_api::error::CliError;
 use tidings_api::text::{format_count, format_truncated_list};
 use tidings_api::time::format_timestamp;

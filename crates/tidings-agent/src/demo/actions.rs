@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::Deserialize;
-use tidings::{NetworkFaults, Node, PauseGuard};
+use tidings::Node;
+use tidings::testing::{NetworkFaults, PauseGuard};
 use tidings_api::text::format_count;
 use tidings_daemon::http::problem::{Problem, ProblemKind};
 

@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::{join_all, try_join_all};
-use tidings::{Counters, Error, Event, Generation, Member, Node, NodeState, Notice, Status};
+use tidings::diagnostics::{Counters, Status};
+use tidings::{Error, Event, Generation, Member, Node, NodeState, Notice};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidings::Diagnosis;
+use tidings::diagnostics::Diagnosis;
 use tidings_api::body::StatusBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_cli::client::{Client, ClientArgs};

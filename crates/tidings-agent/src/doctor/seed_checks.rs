@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings::diagnostics::{
+    AddressDiagnosis, ClockDifference, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis,
+};
 use tidings::net::address_argument;
-use tidings::{AddressDiagnosis, ClockDifference, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis};
 use tidings_api::body::StatusBody;
 use tidings_daemon::config::AgentConfig;
 

@@ -9,7 +9,7 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Serialize, Serializer};
-use tidings::Mode;
+use tidings::config::Mode;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text::{format_count, parse_loss_rate};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};

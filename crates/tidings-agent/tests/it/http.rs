@@ -203,7 +203,7 @@ fn routes_that_always_ignored_unknown_parameters_still_do() {
 #[test]
 fn a_target_that_its_owner_marks_as_doubtful_is_not_live_for_prometheus() {
     let agent = Agent::start("api-1", &[]);
-    let doubtful = tidings::Registration::new(80).doubtful("no answer").to_value();
+    let doubtful = tidings::services::Registration::new(80).doubtful("no answer").to_value();
     assert_eq!(agent.http("PUT", "/v1/kv/@self/service/web/1", doubtful.as_bytes()).status, 200);
     let path = "/v1/sd/prometheus?service=web&live=true";
     let labels = agent.fetch(path)[0]["labels"].clone();

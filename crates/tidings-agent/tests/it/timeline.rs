@@ -3,7 +3,8 @@
 use std::net::UdpSocket;
 
 use serde_json::{Value, json};
-use tidings::{Node, Registration};
+use tidings::Node;
+use tidings::services::Registration;
 
 use crate::harness::Agent;
 

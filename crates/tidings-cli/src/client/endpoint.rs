@@ -112,7 +112,7 @@ impl FromStr for ApiEndpoint {
 
 /// A host with the port that is given, or else with [`DEFAULT_API_PORT`].
 fn with_default_port(text: &str) -> Option<String> {
-    if let Some(address) = tidings::parse_address(text, DEFAULT_API_PORT) {
+    if let Some(address) = tidings::config::parse_address(text, DEFAULT_API_PORT) {
         return Some(address.to_string());
     }
     if text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) {

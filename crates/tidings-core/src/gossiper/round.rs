@@ -295,7 +295,7 @@ impl Gossiper {
         }
         // While many owners are changing, fingerprints resolve most differences but some always remain, so
         // deep digests are sent less often.
-        let syns_per_deep_digest = if digest::has_marks(&self.cluster, self.config.datagram) {
+        let syns_per_deep_digest = if digest::syn_uses_fingerprints(&self.cluster, self.config.datagram) {
             SYNS_PER_DEEP_DIGEST_WHEN_BUSY
         } else {
             1

@@ -25,7 +25,7 @@ use crate::wire::message::{
 use crate::wire::size;
 use compare::{DigestComparison, PeerDigest, compare_syn, unlisted_recent_changes};
 pub(crate) use compare::{find_peer_lacks, infer_unlisted_differences};
-pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprints as has_marks};
+pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprints};
 use pack::{DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_fitting_entries};
 
 /// The failure detection and flow control data that is piggybacked on gossip messages, in addition to digests

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use tidings::{Encryption, Node};
+use tidings::Node;
+use tidings::diagnostics::Encryption;
 use tidings_api::error::{CliError, ExitKind};
 use tokio::sync::oneshot;
 use tokio::time::timeout;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings::{Error, Label, Lifetime, Node, Registration, WriteError};
+use tidings::services::{Label, Registration};
+use tidings::{Error, Lifetime, Node, WriteError};
 use tidings_api::error::CliError;
 use tidings_api::text::format_truncated_list;
 use tidings_cassandra::{Member, Observer, SILENCE_TIMEOUT, Status, value};
@@ -240,7 +241,7 @@ fn sanitise_tag_value(text: &str, most: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidings::{ClientKind, Health, LookupError};
+    use tidings::services::{ClientKind, Health, LookupError};
     use tidings_cassandra::{Body, DISCONNECT_AFTER, State};
 
     use super::*;

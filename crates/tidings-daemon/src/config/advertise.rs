@@ -27,7 +27,7 @@ impl AdvertiseAddress {
     /// Reads `10.0.0.7:8434`, `[::1]`, `eth0`, `node-1.example:8434`. If the port is missing, it is the one that the
     /// node listens on.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        if let Some(address) = tidings::parse_address(text, 0) {
+        if let Some(address) = tidings::config::parse_address(text, 0) {
             return Some(Self::Literal(address));
         }
         let (name, port) =
@@ -171,7 +171,7 @@ fn sort_and_dedup(mut names: Vec<String>) -> Vec<String> {
 
 /// Reads an address to listen on.
 pub(super) fn parse_listen_address(text: &str) -> Option<SocketAddr> {
-    tidings::parse_address(text, DEFAULT_GOSSIP_PORT)
+    tidings::config::parse_address(text, DEFAULT_GOSSIP_PORT)
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub(crate) const DEFAULT_INTERNODE_PORT: u16 = 7000;
 /// Reads an IP address, also one in IPv6 without a port and brackets.
 fn parse_ip_address(text: &str, port: u16) -> Option<SocketAddr> {
     let bare = || text.parse::<IpAddr>().ok().map(|ip| (ip, port).into());
-    tidings::parse_address(text, port).or_else(bare)
+    tidings::config::parse_address(text, port).or_else(bare)
 }
 
 pub(crate) fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {

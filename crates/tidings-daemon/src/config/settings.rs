@@ -4,7 +4,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings::{Mode, NodeName};
+use tidings::NodeName;
+use tidings::config::Mode;
 use tidings_api::address::ApiAddress;
 use tidings_api::input::{parse_list, parse_path};
 use tidings_core::Config;
@@ -269,7 +270,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         is_repeatable: false,
         parse_into: |config, given| match given.as_str()? {
             "off" => assign(&mut config.dns_address, None),
-            text => assign(&mut config.dns_address, Some(tidings::parse_address(text, 8600)?)),
+            text => assign(&mut config.dns_address, Some(tidings::config::parse_address(text, 8600)?)),
         },
         to_json: |config| config.dns_address.map_or_else(|| json!("off"), |dns| json!(dns)),
     },
@@ -365,7 +366,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         is_repeatable: false,
         parse_into: |config, given| match given.as_str()? {
             "off" => assign(&mut config.consul_address, None),
-            text => assign(&mut config.consul_address, Some(tidings::parse_address(text, 8500)?)),
+            text => assign(&mut config.consul_address, Some(tidings::config::parse_address(text, 8500)?)),
         },
         to_json: |config| config.consul_address.map_or_else(|| json!("off"), |consul| json!(consul)),
     },
@@ -758,7 +759,7 @@ fn parse_seeds(given: &Value) -> Option<Vec<String>> {
 }
 
 fn is_valid_seed(text: &str) -> bool {
-    if let Some(address) = tidings::parse_address(text, 8434) {
+    if let Some(address) = tidings::config::parse_address(text, 8434) {
         return address.port() != 0;
     }
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');

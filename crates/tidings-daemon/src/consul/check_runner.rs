@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use tidings::Label;
+use tidings::services::Label;
 use tidings_api::time::unix_time_ms;
 use tidings_consul::{Check, Instance, Status};
 use tokio::task::JoinHandle;

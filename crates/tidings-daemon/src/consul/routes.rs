@@ -12,7 +12,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use tidings::Label;
+use tidings::services::Label;
 use tidings_api::text::redact_url_credentials;
 use tidings_consul::{ApiRequest, ReadRequest, RequestError, WatchScope};
 

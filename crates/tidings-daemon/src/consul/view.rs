@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::Value;
-use tidings::{Event, EventKind, Label, MemberState, Node, Notice, Registration, Watch};
+use tidings::services::{Label, Registration};
+use tidings::{Event, EventKind, MemberState, Node, Notice, Watch};
 use tidings_api::time::unix_time_ms;
 use tidings_consul::{Directory, Host, ReadRequest, WatchScope};
 use tokio::sync::{OnceCell, oneshot, watch};

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use tidings::{Error, Label};
+use tidings::Error;
+use tidings::services::Label;
 use tidings_api::time::unix_time_ms;
 use tidings_consul::{Instance, RequestError, Status, WriteRequest, parse_check_service_id};
 use tokio::net::lookup_host;

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use domain::base::iana::Rtype;
 use domain::base::name::Name;
-use tidings::{ClientKind, Error, Instance, Label, LookupError, MemberState, TrafficShare, ZonePreference};
+use tidings::services::{ClientKind, Instance, Label, LookupError, TrafficShare, ZonePreference};
+use tidings::{Error, MemberState};
 use tidings_services::displaced_nodes;
 
 use super::DnsServer;

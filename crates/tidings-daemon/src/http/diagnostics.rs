@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::extract::State;
-use tidings::{ClusterViews, NodeName, NodeView};
+use tidings::NodeName;
+use tidings::diagnostics::{ClusterViews, NodeView};
 use tidings_api::body;
 use tidings_api::time::timestamp_now;
 use tidings_api::timeline::NodeChangeBody;

@@ -15,7 +15,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tidings::{Event, Node, Notice, WallClock, Watch};
+use tidings::topics::WallClock;
+use tidings::{Event, Node, Notice, Watch};
 use tidings_api::body::KeyEntryBody;
 use tidings_api::event::EventBody;
 use tidings_api::time::format_timestamp;

@@ -9,7 +9,7 @@ use axum::Json;
 use axum::extract::State;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidings::Exchange;
+use tidings::diagnostics::Exchange;
 use tidings_api::time::format_timestamp;
 
 use crate::http::problem::Problem;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings::RumorSpread;
+use tidings::config::RumorSpread;
 
 use crate::config::AgentConfig;
 

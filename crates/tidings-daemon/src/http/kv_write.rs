@@ -13,10 +13,8 @@ use axum::http::header::{self, HeaderName};
 use axum::http::request::Parts;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::{
-    ABSENT_REVISION, Error, Generation, Key, Lifetime, Request, RequestError, RequestOutcome, Value, Version,
-    WriteError,
-};
+use tidings::requests::{ABSENT_REVISION, Request, RequestError, RequestOutcome};
+use tidings::{Error, Generation, Key, Lifetime, Value, Version, WriteError};
 use tidings_api::body::WriteReceiptBody;
 use tidings_api::etag::ETag;
 use tidings_api::timeouts::MAX_WAIT;

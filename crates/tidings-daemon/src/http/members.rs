@@ -7,7 +7,7 @@ use axum::extract::{Query, State};
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::RemoveError;
+use tidings::membership::RemoveError;
 use tidings_api::body::{KnownOrForgottenMember, MemberBody, RemovedNodeBody};
 use tidings_api::time::{format_timestamp, timestamp_ago};
 

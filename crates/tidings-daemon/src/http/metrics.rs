@@ -11,7 +11,9 @@ use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
 use cpu_time::ProcessTime;
-use tidings::{DiskHealth, Health, Label, Status, Traffic, UnreachableCause};
+use tidings::diagnostics::{DiskHealth, Status, Traffic};
+use tidings::membership::UnreachableCause;
+use tidings::services::{Health, Label};
 
 use crate::http::problem::Problem;
 use crate::http::state::AppState;

@@ -8,7 +8,8 @@ use axum::extract::{Query, State};
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::{Member, MemberState, NodeState, UnresponsiveNodes};
+use tidings::membership::UnresponsiveNodes;
+use tidings::{Member, MemberState, NodeState};
 use tidings_api::body::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
 
 use crate::http::extract::{self, normalize_flags};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use tidings::{Directory, Label, ZonePreference};
+use tidings::services::{Directory, Label, ZonePreference};
 use tidings_api::text::{closest_match, format_truncated_list};
 
 use crate::http::problem::{Problem, ProblemKind};

@@ -5,7 +5,8 @@
 //! detection for reads.
 
 use axum::http::header::{self, HeaderMap, HeaderName};
-use tidings::{ABSENT_REVISION, Revision};
+use tidings::Revision;
+use tidings::requests::ABSENT_REVISION;
 use tidings_api::etag::ETag;
 
 use crate::http::problem::{Problem, ProblemKind};

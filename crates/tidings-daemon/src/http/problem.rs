@@ -10,7 +10,10 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clap::ValueEnum;
 use rustix::io::Errno;
-use tidings::{Error, PublishError, RemoveError, RequestError, WriteError};
+use tidings::membership::RemoveError;
+use tidings::requests::RequestError;
+use tidings::topics::PublishError;
+use tidings::{Error, WriteError};
 use tidings_api::body::ProblemBody;
 
 use crate::services::catalog::NotReadyError;

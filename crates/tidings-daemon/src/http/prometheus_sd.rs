@@ -13,7 +13,8 @@ use axum::extract::{Query, State};
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidings::{ClientKind, Health, Instance, Label, LookupError, Member, MemberState};
+use tidings::services::{ClientKind, Health, Instance, Label, LookupError};
+use tidings::{Member, MemberState};
 
 use crate::http::extract::normalize_flags;
 use crate::http::problem::{Problem, ProblemKind};

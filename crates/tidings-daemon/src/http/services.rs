@@ -14,8 +14,10 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
-use tidings::{
-    BalancingStrategy, ClientKind, Directory, Error, Instance, Label, LookupError, Ring, ZonePreference,
+use tidings::Error;
+use tidings::routing::Ring;
+use tidings::services::{
+    BalancingStrategy, ClientKind, Directory, Instance, Label, LookupError, ZonePreference,
 };
 use tidings_api::body::{AssignedNodeBody, InstanceBody, InstanceName};
 use tidings_api::check::InstanceWithCheck;

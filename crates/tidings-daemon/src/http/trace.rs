@@ -13,10 +13,9 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::{
-    ABSENT_REVISION, Key, KeyRecord, Lifetime, NodeName, Request, Revision, Trace, TraceArrival, Value,
-    WriteError,
-};
+use tidings::diagnostics::{Trace, TraceArrival};
+use tidings::requests::{ABSENT_REVISION, Request};
+use tidings::{Key, KeyRecord, Lifetime, NodeName, Revision, Value, WriteError};
 use tidings_api::timeouts::MAX_WAIT;
 use tidings_api::trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
 use tidings_services::wave::SpreadModel;

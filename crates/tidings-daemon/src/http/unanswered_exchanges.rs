@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use tidings::{Member, MemberState, WallClock};
+use tidings::topics::WallClock;
+use tidings::{Member, MemberState};
 use tidings_api::body::OneWayNodeBody;
 use tidings_api::time::{format_timestamp, unix_time_ms};
 

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
-use tidings::{
-    Balancer, BalancingStrategy, Directory, Error, Instance, Label, Node, Services, ZonePreference,
-};
+use tidings::services::{Balancer, BalancingStrategy, Directory, Instance, Label, Services, ZonePreference};
+use tidings::{Error, Node};
 use tokio::sync::watch;
 
 /// Which instances of a service to choose among.

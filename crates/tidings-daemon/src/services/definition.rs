@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tidings::{Health, Label, Registration};
+use tidings::services::{Health, Label, Registration};
 use tidings_api::instance::{DefinitionError, Host, missing_port_error, parse_host_and_port, parse_port};
 
 use crate::services::check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};

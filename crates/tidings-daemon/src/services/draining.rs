@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidings::{Error, Health, Label};
+use tidings::Error;
+use tidings::services::{Health, Label};
 use tokio::time::{Instant, sleep};
 
 use crate::services::check::CheckError;
@@ -29,7 +30,7 @@ impl ServiceRegistry {
         service: &Label,
         id: &Label,
         wait: Duration,
-    ) -> Result<Option<tidings::DrainReport>, Error> {
+    ) -> Result<Option<tidings::services::DrainReport>, Error> {
         let names = (service.clone(), id.clone());
         let mut entries = self.entries.lock().await;
         let Some(old) = entries.get(&names) else { return Ok(None) };

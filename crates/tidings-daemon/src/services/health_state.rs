@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidings::WallClock;
+use tidings::topics::WallClock;
 use tidings_api::time::{format_timestamp, timestamp_now};
 
 use crate::services::check::CheckError;

@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tidings::diagnostics::DiskHealth;
 use tidings::net::has_address;
-use tidings::{DiskHealth, Error, Health, Label, Node, Registration, WriteError};
+use tidings::services::{Health, Label, Registration};
+use tidings::{Error, Node, WriteError};
 use tidings_api::check::CheckResultBody;
 use tidings_api::time::{saturating_millis, unix_time_ms};
 use tokio::sync::Mutex;

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidings::{Delivery, Error, Instance, Label, MemberState, Node, Value};
+use tidings::services::{Instance, Label};
+use tidings::topics::Delivery;
+use tidings::{Error, MemberState, Node, Value};
 use tidings_api::check::CheckResultBody;
 use tidings_api::text::redact_url_credentials;
 use tokio::sync::Mutex;

@@ -21,7 +21,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tidings::{DiskHealth, Label};
+use tidings::diagnostics::DiskHealth;
+use tidings::services::Label;
 use tidings_api::time::unix_time_ms;
 
 use crate::disk::{replace_atomically, sync_data};

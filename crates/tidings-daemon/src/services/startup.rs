@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tidings::DiskHealth;
+use tidings::diagnostics::DiskHealth;
 use tidings_api::time::unix_time_ms;
 
 use crate::services::definition::{LocalInstance, RegistrationSource};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 
-use tidings::Label;
+use tidings::services::Label;
 
 use crate::disk::{sync_data, sync_parent_directory};
 use crate::services::definition::LocalInstance;
@@ -123,7 +123,8 @@ impl InstanceJournal {
 mod tests {
     use std::fs;
 
-    use tidings::{DiskHealth, Registration};
+    use tidings::diagnostics::DiskHealth;
+    use tidings::services::Registration;
 
     use super::*;
     use crate::services::definition::RegistrationSource;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidings::Health;
+use tidings::services::Health;
 
 use crate::services::registry::{InstanceKey, RegistryEntries, RegistryEntry};
 

@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use tidings::{Generation, Health, Key, NodeName, Registration, WallClock};
+use tidings::services::{Health, Registration};
+use tidings::topics::WallClock;
+use tidings::{Generation, Key, NodeName};
 use tidings_api::time::{format_timestamp, parse_timestamp};
 use tidings_api::timeline::{EvidenceBody, NodeChangeBody, TimelineChangeBody};
 

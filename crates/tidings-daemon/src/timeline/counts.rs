@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tidings::WallClock;
+use tidings::topics::WallClock;
 use tidings_api::time::{format_timestamp, saturating_millis, unix_time_ms};
 use tidings_api::timeline::{CountBucketBody, CountSeriesBody};
 use tokio::time::Instant;

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::{Node, NodeName, WallClock};
+use tidings::topics::WallClock;
+use tidings::{Node, NodeName};
 use tokio::time::sleep;
 
 use super::changes::{ChangeSubject, TimelineChange};
@@ -31,8 +32,9 @@ impl Timeline {
                 Vec::new()
             } else {
                 let Ok(contacts) = node.contacts().await else { return };
-                let with_suspicion_duration =
-                    |(name, contact): (NodeName, tidings::Contact)| Some((name, contact.suspected_for?));
+                let with_suspicion_duration = |(name, contact): (NodeName, tidings::diagnostics::Contact)| {
+                    Some((name, contact.suspected_for?))
+                };
                 contacts.into_iter().filter_map(with_suspicion_duration).collect()
             };
             let changes = self.lock().diff_suspected_nodes(&suspected);
@@ -98,7 +100,7 @@ mod tests {
     use std::future::poll_fn;
     use std::pin::pin;
 
-    use tidings::Network;
+    use tidings::testing::Network;
     use tokio::time::timeout;
 
     use super::*;

@@ -122,7 +122,9 @@ impl Builder {
     ///
     /// # Examples
     /// ```
-    /// use tidings::{Network, Node, Registration};
+    /// use tidings::services::Registration;
+    /// use tidings::testing::Network;
+    /// use tidings::Node;
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {

@@ -152,7 +152,7 @@ impl Builder {
     /// - [`Error::Name`], [`Error::Config`], [`Error::Seed`] or [`Error::SeedsAndNeighbours`] if a setting is
     ///   invalid.
     /// - [`Error::Bind`] if no socket can be opened to probe from, or if the builder has a
-    ///   [`Transport`](crate::Transport) or a [`Network`](crate::Network), which cannot be diagnosed.
+    ///   [`Transport`](crate::transport::Transport) or a [`Network`](crate::testing::Network), which cannot be diagnosed.
     ///
     /// All other problems are reported in the [`Diagnosis`].
     ///

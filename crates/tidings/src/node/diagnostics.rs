@@ -38,7 +38,7 @@ impl Node {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// node.set_warnings("cache", vec!["the cache is cold: expect slow responses".to_owned()]).await?;
     /// assert_eq!(node.status().await?.warnings.len(), 1);
     /// node.set_warnings("cache", Vec::new()).await?;
@@ -154,11 +154,12 @@ impl Node {
     /// # Examples
     /// ```
     /// use std::time::Duration;
-    /// use tidings::{ArrivalPath, Request};
+    /// use tidings::diagnostics::ArrivalPath;
+    /// use tidings::requests::Request;
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// let trace = node.trace(Request::set("color", "green")?, Duration::from_secs(5)).await?;
     /// assert_eq!(trace.arrivals[0].way, ArrivalPath::Own);
     /// for arrival in trace.arrivals {

@@ -114,7 +114,7 @@ impl Node {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let dir = tempfile::tempdir()?.keep();
-    /// # let builder = tidings::Node::builder("api-1").network(&tidings::Network::new());
+    /// # let builder = tidings::Node::builder("api-1").network(&tidings::testing::Network::new());
     /// let node = builder.data_dir(&dir).start().await?;
     /// let ended = node.ended();
     /// drop(node);

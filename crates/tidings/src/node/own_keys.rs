@@ -61,7 +61,7 @@ impl Node {
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// node.set_with_lifetime([("lease", "7")], Lifetime::ttl(Duration::from_secs(30))).await?;
     /// node.set_with_lifetime([("session", "a"), ("role", "b")], Lifetime::ephemeral()).await?;
     /// let lease = node.get("api-1", "lease").await?.expect("the key was just set");

@@ -59,7 +59,9 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// use tidings::{Network, Node, RequestOutcome};
+    /// use tidings::requests::RequestOutcome;
+    /// use tidings::testing::Network;
+    /// use tidings::Node;
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {

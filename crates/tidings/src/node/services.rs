@@ -31,11 +31,11 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// use tidings::Registration;
+    /// use tidings::services::Registration;
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// node.register("web", "1", &Registration::new(8080)).await?;
     /// let mut services = node.services().await?;
     /// for instance in services.current().await?.iter().filter(|instance| instance.is_live) {
@@ -99,11 +99,11 @@ impl Node {
     /// # Examples
     /// ```
     /// use std::time::Duration;
-    /// use tidings::Registration;
+    /// use tidings::services::Registration;
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// node.register("web", "1", &Registration::new(8080)).await?;
     /// let report = node.drain("web", "1", Duration::from_secs(10)).await?;
     /// if !report.silent.is_empty() {
@@ -164,11 +164,11 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// use tidings::Registration;
+    /// use tidings::services::Registration;
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// node.register("web", "1", &Registration::new(8080)).await?;
     /// let web = node.live_service("web").await?;
     /// for instance in &*web.instances() {
@@ -211,11 +211,11 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// use tidings::{BalancingStrategy, Registration};
+    /// use tidings::services::{BalancingStrategy, Registration};
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// node.register("web", "1", &Registration::new(8080)).await?;
     /// let balancer = node.balancer("web", BalancingStrategy::default()).await?;
     /// if let Some(instance) = balancer.pick().await? {
@@ -241,11 +241,11 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// use tidings::{BalancingStrategy, Instance};
+    /// use tidings::services::{BalancingStrategy, Instance};
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// let is_version_2 = |web: &Instance| web.tags.get("version").is_some_and(|version| version == "2");
     /// let balancer = node.balancer_with_filter("web", BalancingStrategy::default(), is_version_2).await?;
     /// # Ok(())
@@ -264,6 +264,20 @@ impl Node {
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Result<Balancer, Error> {
         Balancer::new(self, Label::new(service)?, strategy, Box::new(filter)).await
+    }
+
+    /// Reports the number of requests that one of this node's instances is handling, for the
+    /// [balancers](crate::services::Balancer) on all nodes.
+    ///
+    /// Call this as often as you like, but at least once a minute, because a load is deleted after a minute
+    /// without a report. The load is published at most once a second, and only when it has changed by at
+    /// least a quarter and by at least one request.
+    ///
+    /// # Errors
+    /// Returns [`Error::Service`] if the service name or the instance ID is invalid. Otherwise fails like
+    /// [`set`](Self::set).
+    pub async fn report_load(&self, service: &str, instance_id: &str, requests: u32) -> Result<(), Error> {
+        self.record_load(load_key(&Label::new(service)?, &Label::new(instance_id)?), requests).await
     }
 
     /// Returns a rendezvous hashing ring of the currently live nodes, which assigns any key to one or more of
@@ -302,7 +316,7 @@ impl Node {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// let limit = node.rate_limit("api", 500.0).await?;
     /// if let Err(delay) = limit.try_acquire(1) {
     ///     println!("too many requests: retry after {delay:?}");

@@ -11,7 +11,7 @@ use crate::fault_injection::{FaultInjector, NetworkFaults};
 
 /// # Testing hooks
 ///
-/// Simulate failures in tests and demonstrations. See also [`Network`](crate::Network).
+/// Simulate failures in tests and demonstrations. See also [`Network`](crate::testing::Network).
 impl Node {
     /// Applies `faults` to everything that this node sends from now on. This replaces earlier faults and
     /// [`Builder::packet_loss`](crate::Builder::packet_loss).

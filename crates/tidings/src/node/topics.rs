@@ -28,11 +28,11 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// use tidings::Delivery;
+    /// use tidings::topics::Delivery;
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// let mut releases = node.subscribe("releases").await?;
     /// node.publish("releases", "api 7").await?;
     /// let Some(Delivery::Message(message)) = releases.next().await else { panic!("expected a message") };
@@ -60,7 +60,7 @@ impl Node {
 
     /// Subscribes to the messages that any node publishes on `topic` from now on.
     ///
-    /// The subscription delivers each message once, in its publisher's order, and a [`Gap`](crate::Gap) in
+    /// The subscription delivers each message once, in its publisher's order, and a [`Gap`](crate::topics::Gap) in
     /// place of messages that were lost. See [`Subscription`] for an example.
     ///
     /// # Errors
@@ -128,11 +128,11 @@ impl Node {
     /// # Examples
     /// ```
     /// use std::time::Duration;
-    /// use tidings::Delivery;
+    /// use tidings::topics::Delivery;
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// let mut subscription = node.subscribe("version").await?;
     /// subscription.answer_queries();
     /// tokio::spawn(async move {
@@ -173,13 +173,13 @@ impl Node {
         Ok(Answers { silent, older, ..answers })
     }
 
-    /// Answers the query with this [id](crate::Query::id), for callers that no longer have the
-    /// [`Query`](crate::Query) itself.
+    /// Answers the query with this [id](crate::topics::Query::id), for callers that no longer have the
+    /// [`Query`](crate::topics::Query) itself.
     ///
     /// Returns whether the querying node is still waiting, and `false` if `id` is malformed.
     ///
     /// # Errors
-    /// Fails like [`Query::answer`](crate::Query::answer).
+    /// Fails like [`Query::answer`](crate::topics::Query::answer).
     ///
     /// # Cancel safety
     /// The answer may still be sent if the future is dropped.

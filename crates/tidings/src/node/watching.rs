@@ -27,7 +27,7 @@ impl Node {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// node.set("service/web", "10.0.0.7:8080").await?;
     /// let watcher = node.live_nodes().await?;
     /// let nodes = watcher.nodes();
@@ -61,7 +61,7 @@ impl Node {
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::Network::new()).start().await?;
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
     /// node.set("service/api", "10.0.0.7:8080").await?;
     /// let mut watch = node.watch("service/").await?;
     /// while let Some(notice) = watch.next().await {

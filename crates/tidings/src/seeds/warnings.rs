@@ -47,7 +47,7 @@ impl SeedWarningLog {
 }
 
 impl DriverView<'_> {
-    /// Returns whether this node has joined its cluster. See [`Status::joined`](crate::Status::joined).
+    /// Returns whether this node has joined its cluster. See [`Status::joined`](crate::diagnostics::Status::joined).
     pub(crate) fn has_joined(&self) -> bool {
         self.stats.seeds.is_none() || self.core.has_joined() || self.is_founder()
     }

@@ -3,7 +3,9 @@
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use tidings::{Error, Network, Node, RequestOutcome, WriteError};
+use tidings::requests::RequestOutcome;
+use tidings::testing::Network;
+use tidings::{Error, Node, WriteError};
 
 /// `set_allowed_requests` must not return before the driver has applied the change, so it stays pending while
 /// the node is paused.

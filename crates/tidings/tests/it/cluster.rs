@@ -6,7 +6,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::{Error, Event, EventKind, Events, Mode, Network, Node, Notice};
+use tidings::config::Mode;
+use tidings::testing::Network;
+use tidings::{Error, Event, EventKind, Events, Node, Notice};
 use tokio::net::UdpSocket;
 
 const ANY_LOOPBACK_PORT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);

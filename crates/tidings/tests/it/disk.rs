@@ -6,9 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use tidings::{
-    ABSENT_REVISION, DiskHealth, Error, EventKind, Health, Lifetime, Node, Notice, Registration, Request,
-};
+use tidings::diagnostics::DiskHealth;
+use tidings::requests::{ABSENT_REVISION, Request};
+use tidings::services::{Health, Registration};
+use tidings::{Error, EventKind, Lifetime, Node, Notice};
 
 mod damage;
 
@@ -245,7 +246,7 @@ async fn announces_its_departure_while_the_disk_hangs() {
 #[tokio::test(start_paused = true)]
 async fn a_dropped_node_writes_no_new_files_and_releases_its_directory() {
     let dir = tempfile::tempdir().expect("a directory");
-    let network = tidings::Network::new();
+    let network = tidings::testing::Network::new();
     let ann = Node::builder("ann").network(&network).start().await.expect("the node starts");
     let mut live_nodes = ann.live_nodes().await.expect("the node is running");
     let bob_dir = dir.path().join("bob");
@@ -270,7 +271,7 @@ async fn a_dropped_node_writes_no_new_files_and_releases_its_directory() {
 #[tokio::test(start_paused = true)]
 async fn a_lease_survives_restarts_of_its_owner() {
     let dir = tempfile::tempdir().expect("a directory");
-    let network = tidings::Network::new();
+    let network = tidings::testing::Network::new();
     let start_node = || Node::builder("owner").network(&network).data_dir(dir.path()).start();
     let renew_request = |lease_revision| {
         Request::set("lease", "ann").map(|request| request.expecting(lease_revision)).expect("a key")

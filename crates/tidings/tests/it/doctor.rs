@@ -3,7 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use tidings::{AddressDiagnosis, Builder, ClockDifference, Diagnosis, Error, Node, StreamDiagnosis};
+use tidings::diagnostics::{AddressDiagnosis, ClockDifference, Diagnosis, StreamDiagnosis};
+use tidings::{Builder, Error, Node};
 use tidings_core::{
     Config, Gossiper, Identity, MessageCodec, MessageSource, Moment, NodeName, Time, Transmit, WallClock,
 };

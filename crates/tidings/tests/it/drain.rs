@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use tidings::{DrainReport, Health, Instance, Lifetime, Network, NetworkFaults, Node, Registration};
+use tidings::services::{DrainReport, Health, Instance, Registration};
+use tidings::testing::{Network, NetworkFaults};
+use tidings::{Lifetime, Node};
 use tokio::time::Instant;
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);

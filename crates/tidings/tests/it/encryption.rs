@@ -5,7 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tidings::{Builder, Encryption, Error, EventKind, Network, Node, Notice, StreamDiagnosis, fingerprints};
+use tidings::config::fingerprints;
+use tidings::diagnostics::{Encryption, StreamDiagnosis};
+use tidings::testing::Network;
+use tidings::{Builder, Error, EventKind, Node, Notice};
 
 mod departed;
 #[cfg(unix)]
@@ -62,7 +65,10 @@ async fn pause_before_retry() {
 }
 
 /// Waits until the node's status satisfies `predicate`, and returns that status.
-async fn wait_for_status(node: &Node, predicate: impl Fn(&tidings::Status) -> bool) -> tidings::Status {
+async fn wait_for_status(
+    node: &Node,
+    predicate: impl Fn(&tidings::diagnostics::Status) -> bool,
+) -> tidings::diagnostics::Status {
     loop {
         let status = node.status().await.expect("the node is running");
         if predicate(&status) {
@@ -105,7 +111,9 @@ async fn a_node_without_the_cluster_key_warns_in_its_status() {
     let wrong_key_node =
         node_builder("wrong", &[ann.address()]).key_file(&other_keys).start().await.expect("the node starts");
     let has_warning = |expected: &'static str| {
-        move |status: &tidings::Status| status.warnings.iter().any(|warning| warning.contains(expected))
+        move |status: &tidings::diagnostics::Status| {
+            status.warnings.iter().any(|warning| warning.contains(expected))
+        }
     };
     let status = wait_for_status(&plaintext_node, has_warning("this node has no key")).await;
     assert!(!status.encrypted && status.live == 1);
@@ -229,7 +237,7 @@ async fn rotates_keys_with_install_use_and_remove() {
         for node in &nodes {
             loop {
                 let descriptions = node.descriptions().await.expect("the node is running");
-                let has_expected_keys = |description: &tidings::NodeDescription| {
+                let has_expected_keys = |description: &tidings::membership::NodeDescription| {
                     description.keys.len() == key_count
                         && description.keys[0] == primary
                         && !description.keys_unsaved

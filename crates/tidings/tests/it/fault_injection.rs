@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings::{Error, MemberState, NetworkFaults, Node};
+use tidings::testing::NetworkFaults;
+use tidings::{Error, MemberState, Node};
 
 async fn start_node(name: &str, seed: Option<&Node>) -> Node {
     Node::builder(name)

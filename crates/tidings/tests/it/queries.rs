@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings::{Builder, Delivery, Error, Node, Subscription};
+use tidings::topics::{Delivery, Subscription};
+use tidings::{Builder, Error, Node};
 
 fn node_builder(name: &str, seeds: &[SocketAddr]) -> Builder {
     let seeds = seeds.iter().map(ToString::to_string);

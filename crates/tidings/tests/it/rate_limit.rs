@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use tidings::{Error, Network, Node, RateLimit};
+use tidings::rate_limit::RateLimit;
+use tidings::testing::Network;
+use tidings::{Error, Node};
 use tokio::time::sleep;
 
 mod first_second;

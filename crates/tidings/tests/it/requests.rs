@@ -4,7 +4,8 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidings::{Builder, Error, Key, Node, Request, RequestOutcome, WriteError};
+use tidings::requests::{Request, RequestOutcome};
+use tidings::{Builder, Error, Key, Node, WriteError};
 use tokio::runtime::Handle;
 
 fn node_builder(name: &str) -> Builder {

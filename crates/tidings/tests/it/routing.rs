@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use tidings::{
-    Balancer, BalancingStrategy, Builder, Error, LiveNode, LiveNodes, LookupError, Network, Node,
-    Registration, ZonePreference,
-};
+use tidings::membership::{LiveNode, LiveNodes};
+use tidings::services::{Balancer, BalancingStrategy, LookupError, Registration, ZonePreference};
+use tidings::testing::Network;
+use tidings::{Builder, Error, Node};
 
 fn web_node_builder(network: &Network, name: &str) -> Builder {
     Node::builder(name).network(network).seeds(["ann"]).register("web", "1", Registration::new(80))
@@ -52,7 +52,7 @@ async fn requests_stay_in_the_local_zone_unless_it_lacks_capacity() {
         Node::builder("fay").network(&network).seeds(["ann"]).zone("a").start().await.unwrap(),
     ];
     let has_new_instances =
-        |instances: &[tidings::Instance]| instances.len() == 2 && instances[1].weight == 2;
+        |instances: &[tidings::services::Instance]| instances.len() == 2 && instances[1].weight == 2;
     nodes[0].live_service("web").await.unwrap().wait_for(has_new_instances).await.unwrap();
     nodes[0].live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 6).await.unwrap();
     let counts = count_requests_by_node(&balancer, 1_000).await;

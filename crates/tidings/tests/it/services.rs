@@ -3,7 +3,9 @@
 
 use std::thread;
 
-use tidings::{BalancingStrategy, Builder, Error, Instance, Lifetime, Network, Node, Registration};
+use tidings::services::{BalancingStrategy, Instance, Registration};
+use tidings::testing::Network;
+use tidings::{Builder, Error, Lifetime, Node};
 
 fn web_node_builder(network: &Network, name: &str) -> Builder {
     Node::builder(name).network(network).seeds(["ann"]).register("web", "1", Registration::new(80))

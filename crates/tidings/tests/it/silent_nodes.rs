@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tidings::{Error, Network, Node};
+use tidings::testing::Network;
+use tidings::{Error, Node};
 use tokio::time::{Instant, timeout};
 
 /// The gossip interval. It is long, so that a stopped node stays silent for several checks before it becomes

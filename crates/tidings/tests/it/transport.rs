@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidings::{ByteStream, Error, Node, Transport};
+use tidings::transport::{ByteStream, Transport};
+use tidings::{Error, Node};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, duplex, split};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -302,7 +303,7 @@ impl Transport for ThrottledTransport {
 }
 
 /// Joins bob to ann, who has a 64 KiB value, over throttled streams. Returns bob's status once he has joined.
-async fn join_over_throttled_streams(pause: Duration) -> tidings::Status {
+async fn join_over_throttled_streams(pause: Duration) -> tidings::diagnostics::Status {
     let hub = Arc::default();
     let ann = Node::builder("ann").transport(HubTransport::new(&hub, 1, true)).start().await.unwrap();
     ann.set("large", vec![7; 64 << 10]).await.unwrap();

@@ -214,7 +214,7 @@ async fn replaying_events_after_a_gap_reproduces_the_snapshot() {
 async fn events_watches_and_subscriptions_convert_into_streams() {
     use futures_util::StreamExt as _;
 
-    let network = tidings::Network::new();
+    let network = tidings::testing::Network::new();
     let node = Node::builder("ann").network(&network).set("color", "green").start().await.unwrap();
     let events = node.events().into_stream();
     let watch_stream = node.watch("color").await.unwrap().into_stream();

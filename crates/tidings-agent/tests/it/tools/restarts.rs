@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
-use tidings::{Balancer, BalancingStrategy, Node};
+use tidings::Node;
+use tidings::services::{Balancer, BalancingStrategy};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;

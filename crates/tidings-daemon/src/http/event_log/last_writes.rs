@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use tidings::{Event, EventKind, Key, NodeName, Value, Version, WallClock};
+use tidings::topics::WallClock;
+use tidings::{Event, EventKind, Key, NodeName, Value, Version};
 
 /// The last write of each key, by owner. Each takes 24 bytes in addition to the key itself.
 #[derive(Debug, Default)]

@@ -111,7 +111,8 @@ fn event_memory_size(event: &Event) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use tidings::{Network, Node};
+    use tidings::Node;
+    use tidings::testing::Network;
 
     use super::*;
 

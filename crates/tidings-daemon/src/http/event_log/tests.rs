@@ -1,6 +1,6 @@
 //! Tests the event log while its ingest task lags behind the node, as it does on a busy machine.
 
-use tidings::Network;
+use tidings::testing::Network;
 use tokio::time::{Instant, sleep};
 
 use super::*;

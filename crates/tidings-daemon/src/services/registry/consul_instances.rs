@@ -1,6 +1,7 @@
 //! Instances that came by Consul's API. They have checks of their own, whose results come from outside.
 
-use tidings::{Registration, WallClock};
+use tidings::services::Registration;
+use tidings::topics::WallClock;
 use tidings_api::check::CheckResultBody;
 use tidings_api::time::{format_timestamp, saturating_millis, unix_time_ms};
 use tidings_consul::{Instance, Status};

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use tidings::{Error, Label};
+use tidings::Error;
+use tidings::services::Label;
 use tidings_consul::{Instance, Status};
 
 use crate::services::definition::LocalInstance;

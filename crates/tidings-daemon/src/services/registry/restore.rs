@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidings::{DiskHealth, Error, Health, Lifetime, Node, Registration};
+use tidings::diagnostics::DiskHealth;
+use tidings::services::{Health, Registration};
+use tidings::{Error, Lifetime, Node};
 use tidings_api::text::format_truncated_list;
 use tidings_api::time::unix_time_ms;
 use tokio::sync::Mutex;

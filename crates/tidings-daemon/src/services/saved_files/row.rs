@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings::{Label, Registration};
+use tidings::services::{Label, Registration};
 use tidings_api::time::saturating_millis;
 
 use crate::services::check::{CheckSchedule, HealthCheck};

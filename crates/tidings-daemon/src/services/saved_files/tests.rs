@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings::{Health, Registration};
+use tidings::services::{Health, Registration};
 
 use super::*;
 use crate::services::check::{CheckSchedule, HealthCheck};

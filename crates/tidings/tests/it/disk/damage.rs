@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use tempfile::TempDir;
-use tidings::{DiskHealth, Node};
+use tidings::Node;
+use tidings::diagnostics::DiskHealth;
 
 use super::{has_warning, node_builder};
 

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tidings::{Error, Node, fingerprints};
+use tidings::config::fingerprints;
+use tidings::{Error, Node};
 
 use super::{
     FIRST_KEY, SECOND_KEY, in_memory_node_builder, start_three_nodes, wait_for_status, write_key_file,

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use tidings::{Error, Node, fingerprints};
+use tidings::config::fingerprints;
+use tidings::{Error, Node};
 use tokio::task::JoinHandle;
 
 use super::{FIRST_KEY, SECOND_KEY, node_builder, write_key_file};

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use tidings::{Network, NetworkFaults, Node, RateLimit};
+use tidings::Node;
+use tidings::rate_limit::RateLimit;
+use tidings::testing::{Network, NetworkFaults};
 use tokio::time::sleep;
 
 const REQUESTS_PER_SECOND: u32 = 500;

@@ -16,6 +16,10 @@ use crate::node::Node;
 /// The interval at which `wait_for_key_sync` checks whether all nodes have the same keys.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// # Encryption keys
+///
+/// Reload this node's key file, and rotate the keys of the whole cluster. A cancelled call can leave a
+/// rotation between two steps. All nodes can still talk to each other then, and repeating the call resumes it.
 impl Node {
     /// Reads this node's key file again and switches to its keys. Returns whether the keys changed. Does
     /// nothing if the node has no key file.
@@ -34,7 +38,7 @@ impl Node {
     }
 
     /// Sets whether this node requires encryption from all nodes, or also accepts unencrypted traffic. See
-    /// [`Encryption`](crate::Encryption). Does nothing if the node has no keys.
+    /// [`Encryption`](crate::diagnostics::Encryption). Does nothing if the node has no keys.
     ///
     /// # Errors
     /// - [`Error::LockedOut`]: the change would lock out live nodes, so it was not made.
@@ -51,7 +55,7 @@ impl Node {
     /// ```no_run
     /// # #[cfg(feature = "encryption")]
     /// # async fn example(node: tidings::Node) -> Result<(), Box<dyn std::error::Error>> {
-    /// node.rotate_keys(&tidings::random_key()?, std::time::Duration::from_secs(30)).await?;
+    /// node.rotate_keys(&tidings::config::random_key()?, std::time::Duration::from_secs(30)).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -68,7 +72,7 @@ impl Node {
     pub async fn rotate_keys(&self, key: &str, timeout: Duration) -> Result<(), Error> {
         self.install_keys(key).await?;
         self.wait_for_key_sync(timeout).await?;
-        let new_fingerprints = crate::fingerprints(key).expect("they were installed just now");
+        let new_fingerprints = crate::config::fingerprints(key).expect("they were installed just now");
         self.use_key(&new_fingerprints[0], false).await?;
         self.wait_for_key_sync(timeout).await?;
         let descriptions = self.descriptions().await?;

@@ -1,0 +1,13 @@
+//! Details about the members of a cluster, and the failure detector's view of them.
+//!
+//! [`Node::members`](crate::Node::members) lists every known node as a [`Member`](crate::Member). To read the
+//! live nodes and their keys from any thread, or to wait for a condition on them, use a [`LiveNodesWatcher`].
+//! [`UnresponsiveNodes`] lists the nodes that still count as live although they do not answer.
+
+pub use tidings_core::{
+    ForgottenNode, Heartbeat, NodeId, PhiBreakdown, RemoveError, RemovedNode, UnreachableCause,
+    UnresponsiveNodes,
+};
+pub use tidings_services::NodeDescription;
+
+pub use crate::live_nodes::{LiveNode, LiveNodes, LiveNodesWatcher};

@@ -1,0 +1,9 @@
+//! Tools for testing programs that embed a node.
+//!
+//! Nodes on an in-memory [`Network`] need no sockets and follow tokio's paused clock, so a test can partition
+//! a cluster and skip minutes ahead at once. [`NetworkFaults`] and [`PauseGuard`] disturb a single node, on
+//! any transport.
+
+pub use crate::fault_injection::NetworkFaults;
+pub use crate::memory_network::Network;
+pub use crate::node::PauseGuard;

@@ -1,4 +1,8 @@
-//! `tidings agent`: the daemon. A node, and the HTTP interface beside it.
+//! The main loop of `tidings agent`: startup, signal handling and shutdown.
+//!
+//! The agent binds its listeners, starts a [`Node`], and then starts the health checks and the HTTP, DNS and
+//! Consul servers around it. SIGHUP reloads the configuration. SIGTERM and SIGINT make the node leave the
+//! cluster, after which the process exits.
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -7,19 +11,22 @@ use std::time::Duration;
 
 use axum::Router;
 use tidings::{Builder, Node};
+use tidings_api::address::ApiAddress;
 use tidings_api::body::ReadyBody;
 use tidings_api::error::{CliError, ExitKind};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
 #[cfg(feature = "consul")]
 use crate::consul;
 use crate::dns::{DnsServer, DnsSockets};
+use crate::http::access::AccessControl;
 use crate::http::event_log::EventLog;
 use crate::http::gossip_timing::GossipTiming;
 use crate::http::state::{AppConfig, AppState};
-use crate::http::{self, ConnectionTracker, StartupGate};
+use crate::http::{self, ConnectionTracker, Listeners, StartupGate};
 use crate::limits;
 use crate::log::LogHandle;
 use crate::loopback::{self, GossipAddressSettings};
@@ -35,28 +42,29 @@ mod reload;
 mod signals;
 mod systemd;
 
-/// Runs a node until it leaves.
+/// Runs the agent until its node leaves the cluster or stops.
 pub(crate) fn run(flags: &AgentFlags) -> Result<(), CliError> {
     let settings = ResolvedConfig::resolve(flags)?;
-    let log = LogHandle::init(&settings.config.log_level, settings.config.log_format);
+    let log_handle = LogHandle::init(&settings.config.log_level, settings.config.log_format);
     settings.print_warnings();
     limits::raise_open_file_limit();
     let builder = node_builder(&settings.config)?;
     let runtime = build_runtime(WORKER_THREADS)?;
-    let ended = runtime.block_on(serve(builder, settings, flags, log));
-    // A disk that does not answer keeps nobody.
+    let result = runtime.block_on(serve(builder, settings, flags, log_handle));
+    // Don't wait for blocking tasks, because a hung disk would keep the process from exiting.
     runtime.shutdown_background();
-    ended
+    result
 }
 
-/// How many threads an agent has: one gossips while another one writes a large answer. More would only take memory.
+/// The number of tokio worker threads. With two, one can gossip while the other writes a large response. More
+/// would only use memory.
 const WORKER_THREADS: usize = 2;
 
-/// What the library says of a start that failed, or of a node that ended.
+/// Converts an error of the library into a message with an exit code and a suggested fix.
 pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
     use tidings::Error::{Advertise, Config, LinkLocal, Name, OtherFamily, Seed, SeedsAndNeighbours};
-    // What the flags say is usage; what the system says is not.
-    let usage = matches!(
+    // Errors caused by the settings are usage errors. Errors from the system are not.
+    let is_usage_error = matches!(
         error,
         Name(_)
             | Config(_)
@@ -66,66 +74,73 @@ pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
             | LinkLocal { .. }
             | OtherFamily { .. }
     );
-    let exit = if usage { ExitKind::Usage } else { ExitKind::Failed };
-    let fix = if let tidings::Error::NameTaken { there, .. } = error {
+    let exit_kind = if is_usage_error { ExitKind::Usage } else { ExitKind::Failed };
+    let fix = if let tidings::Error::NameTaken { there: other_address, .. } = error {
         format!(
-            "give this node another name with --name (the default is the hostname), or stop the process at {there}"
+            "give this node another name with --name (the default is the hostname), or stop the process at {other_address}"
         )
     } else {
         error.suggested_fix().unwrap_or_else(|| "see `tidings agent --help`".to_owned())
     };
-    CliError::new(exit, error.to_string(), fix)
+    CliError::new(exit_kind, error.to_string(), fix)
 }
 
-/// Starts the node; if another process has its name, or its data, again and again until then.
+/// Starts the node, and returns it with the service instances to register at startup.
+///
+/// While another process holds the node's name or the data directory, this function retries until `deadline`.
 async fn start_node(
     builder: Builder,
     config: &AgentConfig,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<(Node, StartupInstances), CliError> {
     if let Some(dir) = &config.data_dir {
         while let Err(error) = lock::acquire(dir).await {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(node_error_to_cli_error(&error));
             }
             tracing::info!("another process uses the data directory: waiting until it ends");
         }
     }
-    let mut is_full = false;
+    let mut is_state_full = false;
     loop {
         let mut builder = match &config.advertise {
-            Some(place) => builder.clone().advertise_one_of(place.wait_until_resolved().await?),
+            Some(advertise) => builder.clone().advertise_one_of(advertise.wait_until_resolved().await?),
             None => builder.clone(),
         };
-        // Heartbeats expire while the agent waits, and an agent of an earlier release may have changed the files.
-        let mut at_start = StartupInstances::new(&config.services, config.data_dir.as_deref());
+        // Read the saved instances again for each attempt: their heartbeats expire while the agent waits, and
+        // an agent of an earlier release may have changed the files.
+        let mut startup_instances = StartupInstances::new(&config.services, config.data_dir.as_deref());
         if !config.serves_consul() {
-            at_start.suspend_consul_checks();
+            startup_instances.suspend_consul_checks();
         }
-        if is_full {
-            at_start.defer_publishing();
+        if is_state_full {
+            startup_instances.defer_publishing();
         }
-        for own in at_start.initially_published() {
-            let told =
-                builder.try_register(own.service.as_str(), own.id.as_str(), own.initial_registration());
-            builder = told.map_err(|error| node_error_to_cli_error(&error))?;
+        for instance in startup_instances.initially_published() {
+            let registered = builder.try_register(
+                instance.service.as_str(),
+                instance.id.as_str(),
+                instance.initial_registration(),
+            );
+            builder = registered.map_err(|error| node_error_to_cli_error(&error))?;
         }
         match builder.start().await {
             Ok(node) => {
-                if let Some(place) = config.advertise.clone() {
-                    tokio::spawn(place.track_address_changes(node.clone()));
+                if let Some(advertise) = config.advertise.clone() {
+                    tokio::spawn(advertise.track_address_changes(node.clone()));
                 }
-                return Ok((node, at_start));
+                return Ok((node, startup_instances));
             }
-            // A crash can leave a saved instance whose key the node was about to refuse.
-            Err(tidings::Error::Write(_)) if !is_full => {
-                is_full = true;
+            // The saved instances exceed the node's state limits. A crash can leave a saved instance whose
+            // key the node was about to refuse.
+            Err(tidings::Error::Write(_)) if !is_state_full => {
+                is_state_full = true;
                 continue;
             }
-            Err(tidings::Error::NameTaken { there, .. }) if Instant::now() < until => {
-                tracing::info!(%there, "another process has the name: waiting until it ends");
+            Err(tidings::Error::NameTaken { there: other_address, .. }) if Instant::now() < deadline => {
+                tracing::info!(there = %other_address, "another process has the name: waiting until it ends");
             }
-            Err(tidings::Error::DataDirInUse { .. }) if Instant::now() < until => {
+            Err(tidings::Error::DataDirInUse { .. }) if Instant::now() < deadline => {
                 tracing::info!("another process uses the data directory: waiting until it ends");
             }
             Err(error) => return Err(node_error_to_cli_error(&error)),
@@ -134,11 +149,12 @@ async fn start_node(
     }
 }
 
-/// What `starting` leads to. `None` if a signal asks for the end before: a start waits for names, networks and other
-/// processes.
-async fn run_unless_shutdown<T>(starting: impl Future<Output = T>, signals: &mut Signals) -> Option<T> {
+/// Runs `startup` to completion, or returns `None` if a shutdown signal arrives first.
+///
+/// Startup can take long, because it waits for DNS names, networks and other processes.
+async fn run_unless_shutdown<T>(startup: impl Future<Output = T>, signals: &mut Signals) -> Option<T> {
     tokio::select! {
-        started = starting => Some(started),
+        output = startup => Some(output),
         () = signals.wait_for_shutdown() => {
             tracing::info!("stopped before the node started");
             None
@@ -146,142 +162,196 @@ async fn run_unless_shutdown<T>(starting: impl Future<Output = T>, signals: &mut
     }
 }
 
-/// Does what signals ask for, until the node is to end. Returns whether it still runs.
-async fn handle_signals(signals: &mut Signals, reload: &mut ConfigReloader<'_>) -> bool {
+/// Handles reload signals until a shutdown signal arrives or the node stops.
+///
+/// Returns `true` after a shutdown signal, in which case the node still has to leave the cluster.
+async fn handle_signals(signals: &mut Signals, reloader: &mut ConfigReloader<'_>) -> bool {
     loop {
         tokio::select! {
-            asked = signals.next_action() => match asked {
+            action = signals.next_action() => match action {
                 SignalAction::Shutdown => return true,
                 SignalAction::Reload => tokio::select! {
-                    () = reload.reload() => {}
+                    () = reloader.reload() => {}
                     () = signals.wait_for_shutdown() => return true,
                 },
             },
-            () = reload.node.stopped() => return false,
+            () = reloader.node.stopped() => return false,
         }
     }
 }
 
+/// Starts the node and all servers, runs until a signal arrives or the node stops, and then shuts down.
 async fn serve(
     builder: Builder,
     settings: ResolvedConfig,
     flags: &AgentFlags,
-    log: LogHandle,
+    log_handle: LogHandle,
 ) -> Result<(), CliError> {
     let config = &settings.config;
-    let name_until = Instant::now() + config.name_conflict_timeout;
+    let name_conflict_deadline = Instant::now() + config.name_conflict_timeout;
     let mut signals = Signals::new()?;
-    let supervised = systemd::spawn_notifier();
-    // The API first: once the node gossips, others count on it, and nothing may fail any more.
-    let listening = run_unless_shutdown(api::bind_listeners(&settings), &mut signals).await;
-    let Some((listeners, api, access)) = listening.transpose()? else { return Ok(()) };
-    let dns = config.dns_address.map(DnsSockets::bind).transpose()?;
-    let entrance = StartupGate::new();
+    let supervisor_notifier = systemd::spawn_notifier();
+    // Bind the listeners first. Once the node gossips, other nodes rely on it, so startup should no longer
+    // fail.
+    let bind_result = run_unless_shutdown(api::bind_listeners(&settings), &mut signals).await;
+    let Some((listeners, api_address, access)) = bind_result.transpose()? else { return Ok(()) };
+    let dns_sockets = config.dns_address.map(DnsSockets::bind).transpose()?;
+    let startup_gate = StartupGate::new();
     let connections = ConnectionTracker::new();
     #[cfg(feature = "consul")]
-    let consul = consul::ConsulListener::bind(config, &connections).await?;
-    let starting = start_node(api::advertise_api_address(builder, &api), config, name_until);
-    let started = tokio::select! {
-        started = run_unless_shutdown(starting, &mut signals) => started,
-        never = entrance.serve(&listeners, &connections, &access) => match never {},
+    let consul_listener = consul::ConsulListener::bind(config, &connections).await?;
+    let node_startup =
+        start_node(api::advertise_api_address(builder, &api_address), config, name_conflict_deadline);
+    let start_result = tokio::select! {
+        start_result = run_unless_shutdown(node_startup, &mut signals) => start_result,
+        never = startup_gate.serve(&listeners, &connections, &access) => match never {},
     };
-    let Some((node, at_start)) = started.transpose()? else { return Ok(()) };
-    let registry = ServiceRegistry::start(node.clone(), at_start)
+    let Some((node, startup_instances)) = start_result.transpose()? else { return Ok(()) };
+    let registry = ServiceRegistry::start(node.clone(), startup_instances)
         .await
         .map_err(|error| node_error_to_cli_error(&error))?;
     #[cfg(feature = "cassandra")]
     crate::cassandra::start_observer(&node, config).await;
     let catalog = ServiceCatalog::new(node.clone());
-    let news = EventLog::spawn(&node, config.data_dir.as_deref())
+    let event_log = EventLog::spawn(&node, config.data_dir.as_deref())
         .await
         .map_err(|error| node_error_to_cli_error(&error))?;
-    let service = AppConfig {
-        api_address: api,
+    let app_config = build_app_config(&settings, api_address, access, &registry, &catalog);
+    let state = Arc::new(AppState::new(node.clone(), Arc::clone(&event_log), app_config));
+
+    let routes = http::router(Router::new(), Arc::clone(&state));
+    startup_gate.open(routes.clone());
+    tokio::spawn(http::join_progress::log_join_progress(Arc::clone(&state)));
+    let http_server = HttpServerTask::spawn(routes, listeners, connections, Arc::clone(&state));
+    let listen_addresses = [("api", state.api_address().address), ("dns", config.dns_address)];
+    tokio::spawn(address_monitor::warn_about_lost_addresses(node.clone(), listen_addresses));
+    #[cfg(feature = "consul")]
+    let consul_address = consul_listener.address();
+    #[cfg(not(feature = "consul"))]
+    let consul_address = None;
+    announce_ready(&node, &state, dns_sockets.as_ref().map(|dns| dns.address), consul_address);
+    if let Some(sockets) = dns_sockets {
+        tokio::spawn(DnsServer { node: node.clone(), catalog }.serve(sockets));
+    }
+    // Sending fails if there is no supervisor, because the notifier task has then already ended.
+    let _ = supervisor_notifier.send(Arc::clone(&state));
+    #[cfg(feature = "consul")]
+    consul_listener.serve(&state).await;
+
+    let mut reloader = ConfigReloader {
+        node: &node,
+        state: &state,
+        registry: Arc::clone(&registry),
+        flags,
+        log: log_handle,
+        running_config: settings.config,
+    };
+    let should_leave = handle_signals(&mut signals, &mut reloader).await;
+    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    // Further signals are ignored from here on, because terminals and supervisors often send two.
+    if should_leave {
+        leave_cluster(&state, deadline).await?;
+    }
+    let has_left = state.is_leaving();
+    stop_background_tasks(http_server, &registry, &event_log, deadline).await;
+    exit_result(&node, has_left)
+}
+
+/// Collects the settings and shared handles that the HTTP handlers need.
+fn build_app_config(
+    settings: &ResolvedConfig,
+    api_address: ApiAddress,
+    access: AccessControl,
+    registry: &Arc<ServiceRegistry>,
+    catalog: &Arc<ServiceCatalog>,
+) -> AppConfig {
+    let config = &settings.config;
+    AppConfig {
+        api_address,
         access,
         allowed_hosts: config.api_hosts.clone(),
         is_ui_enabled: config.is_ui_enabled,
         max_readers: limits::max_event_readers(),
         ready_alone_after: config.ready_alone_after,
-        registry: Arc::clone(&registry),
-        catalog: Arc::clone(&catalog),
+        registry: Arc::clone(registry),
+        catalog: Arc::clone(catalog),
         default_zone: config.zone.clone(),
         gossip_timing: GossipTiming::from(config),
         seeds_source: settings.describe_seeds_origin(),
-        gossip_settings: Some(GossipAddressSettings::new(&settings)),
-    };
-    let desk = Arc::new(AppState::new(node.clone(), Arc::clone(&news), service));
-
-    let routes = http::router(Router::new(), Arc::clone(&desk));
-    entrance.open(routes.clone());
-    tokio::spawn(http::join_progress::log_join_progress(Arc::clone(&desk)));
-    let (stop, stopped) = oneshot::channel::<()>();
-    let server = tokio::spawn(http::serve(routes, listeners, connections, Arc::clone(&desk), async {
-        // A dropped sender stops the server as well as a word does.
-        let _ = stopped.await;
-    }));
-    let served = [("api", desk.api_address().address), ("dns", config.dns_address)];
-    tokio::spawn(address_monitor::warn_about_lost_addresses(node.clone(), served));
-    #[cfg(feature = "consul")]
-    let consul_address = consul.address();
-    #[cfg(not(feature = "consul"))]
-    let consul_address = None;
-    announce_ready(&node, &desk, dns.as_ref().map(|dns| dns.address), consul_address);
-    if let Some(sockets) = dns {
-        tokio::spawn(DnsServer { node: node.clone(), catalog }.serve(sockets));
+        gossip_settings: Some(GossipAddressSettings::new(settings)),
     }
-    // Without a supervisor, nobody waits for this.
-    let _ = supervised.send(Arc::clone(&desk));
-    #[cfg(feature = "consul")]
-    consul.serve(&desk).await;
-
-    let running = settings.config;
-    let mut reload = ConfigReloader {
-        node: &node,
-        state: &desk,
-        registry: Arc::clone(&registry),
-        flags,
-        log,
-        running_config: running,
-    };
-    let leaves = handle_signals(&mut signals, &mut reload).await;
-    let ends = Instant::now() + SHUTDOWN_TIMEOUT;
-    // From here on another signal changes nothing: they come in pairs, from terminals and supervisors.
-    if leaves {
-        leave_cluster(&desk, ends).await?;
-    }
-    let left = desk.is_leaving();
-    drop(stop);
-    // Whoever asked for the departure gets the answer; whoever dawdles does not keep us.
-    let _ = timeout_at(ends.min(Instant::now() + HTTP_SHUTDOWN_TIMEOUT), server).await;
-    // The commands of checks end with the agent.
-    let _ = timeout_at(Instant::now() + CHECK_SHUTDOWN_TIMEOUT, registry.stop()).await;
-    let _ = timeout_at(Instant::now() + HISTORY_SAVE_TIMEOUT, news.wait_until_saved()).await;
-    exit_result(&node, left)
 }
 
-/// How the agent ends, once its node has stopped or `left`.
-fn exit_result(node: &Node, left: bool) -> Result<(), CliError> {
+/// The task that serves the HTTP API. Dropping this value begins a graceful shutdown of the server.
+struct HttpServerTask {
+    shutdown_sender: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl HttpServerTask {
+    fn spawn(
+        routes: Router,
+        listeners: Listeners,
+        connections: ConnectionTracker,
+        state: Arc<AppState>,
+    ) -> Self {
+        let (shutdown_sender, shutdown_receiver) = oneshot::channel();
+        let shutdown_signal = async {
+            // Nothing is ever sent: dropping the sender is the signal.
+            let _ = shutdown_receiver.await;
+        };
+        let task = tokio::spawn(http::serve(routes, listeners, connections, state, shutdown_signal));
+        Self { shutdown_sender, task }
+    }
+
+    /// Stops the server, and waits for the requests in progress, but not beyond `deadline`.
+    async fn shut_down(self, deadline: Instant) {
+        drop(self.shutdown_sender);
+        // The client that asked the agent to leave should get its response, but a slow client must not delay the
+        // exit.
+        let _ = timeout_at(deadline.min(Instant::now() + HTTP_SHUTDOWN_TIMEOUT), self.task).await;
+    }
+}
+
+/// Stops the HTTP server and the health checks, and waits until the event log is saved.
+///
+/// Each step has its own timeout. `deadline` additionally limits the wait for the HTTP server.
+async fn stop_background_tasks(
+    http_server: HttpServerTask,
+    registry: &ServiceRegistry,
+    event_log: &EventLog,
+    deadline: Instant,
+) {
+    http_server.shut_down(deadline).await;
+    // The processes of command checks must not outlive the agent.
+    let _ = timeout_at(Instant::now() + CHECK_SHUTDOWN_TIMEOUT, registry.stop()).await;
+    let _ = timeout_at(Instant::now() + HISTORY_SAVE_TIMEOUT, event_log.wait_until_saved()).await;
+}
+
+/// Returns the agent's exit result after its node has stopped: success only if the node left the cluster
+/// without a name conflict.
+fn exit_result(node: &Node, has_left: bool) -> Result<(), CliError> {
     if let Some(conflict) = node.name_conflict_error() {
         return Err(node_error_to_cli_error(&conflict));
     }
-    if left {
+    if has_left {
         tracing::info!("left");
         return Ok(());
     }
     Err(CliError::new(ExitKind::Failed, "the node has stopped by itself", "see the log above for the cause"))
 }
 
-/// Leaves the cluster, as far as there is time until `ends`.
-async fn leave_cluster(desk: &AppState, ends: Instant) -> Result<(), CliError> {
+/// Leaves the cluster gracefully. If that is not finished by `deadline`, logs a warning and gives up.
+async fn leave_cluster(state: &AppState, deadline: Instant) -> Result<(), CliError> {
     tracing::info!("asked to stop: leaving the cluster");
-    match timeout_at(ends, desk.leave()).await {
-        Ok(left) => left.map_err(|error| node_error_to_cli_error(&error))?,
+    match timeout_at(deadline, state.leave()).await {
+        Ok(result) => result.map_err(|error| node_error_to_cli_error(&error))?,
         Err(_) => tracing::warn!("leaving takes too long: the agent stops now"),
     }
     Ok(())
 }
 
-/// The node of this configuration.
+/// Validates `config`, and returns a node builder with its settings.
 pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     let mut builder = Node::builder(config.validate()?)
         .cluster(&config.cluster)
@@ -311,11 +381,11 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     if let Some(listen) = config.listen {
         builder = builder.listen(listen);
     }
-    if let Some(place) = &config.advertise {
-        builder = builder.advertise_one_of(place.resolve()?);
+    if let Some(advertise) = &config.advertise {
+        builder = builder.advertise_one_of(advertise.resolve()?);
     }
-    if let Some(former) = &config.renamed_from {
-        builder = builder.renamed_from(former);
+    if let Some(former_name) = &config.renamed_from {
+        builder = builder.renamed_from(former_name);
     }
     if let Some(dir) = &config.data_dir {
         builder = builder.data_dir(dir);
@@ -326,29 +396,33 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     Ok(builder)
 }
 
-fn announce_ready(node: &Node, desk: &AppState, dns: Option<SocketAddr>, consul: Option<SocketAddr>) {
+/// Logs that the agent has started, and prints its addresses to stdout as one line of JSON.
+fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul: Option<SocketAddr>) {
     let name = node.name().to_string();
     let gossip = node.address();
-    let api = desk.api_address();
-    let (api, api_socket) = (api.to_string(), api.socket_url());
+    let api_address = state.api_address();
+    let api = api_address.to_string();
+    let api_socket = api_address.socket_url();
     let ready = ReadyBody { ready: true, name, gossip, api, api_socket, dns, consul };
     tracing::info!(name = %ready.name, gossip = %ready.gossip, api = %ready.api, "started");
-    if let Some(page) = desk.ui_url() {
-        tracing::info!("the web page is at {page}");
+    if let Some(url) = state.ui_url() {
+        tracing::info!("the web page is at {url}");
     }
-    if let Some(notice) = desk.loopback_notice() {
+    if let Some(notice) = state.loopback_notice() {
         loopback::log_notice(&notice);
     }
-    let line = serde_json::to_string(&ready).expect("text and numbers are JSON");
-    // An agent goes on when nobody reads its stdout, also if that is a full pipe.
-    let _ = std::thread::Builder::new().spawn(move || writeln!(io::stdout(), "{line}"));
+    let ready_json = serde_json::to_string(&ready).expect("text and numbers are JSON");
+    // Write from a separate thread, so that the agent keeps running if stdout is a full pipe that nobody
+    // reads.
+    let _ = std::thread::Builder::new().spawn(move || writeln!(io::stdout(), "{ready_json}"));
 }
 
-/// How long after the first signal the process has ended.
+/// How long leaving the cluster and stopping the HTTP server may take together, counted from the first
+/// signal.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(7_800);
-/// How long the last answers may take, once the node has stopped.
+/// How long HTTP requests in progress may take to finish after the node has stopped.
 const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the disk may take for the last changes of nodes.
+/// How long to wait at shutdown for the latest membership events to be saved to disk.
 const HISTORY_SAVE_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long the end of all checks may take. It takes no time unless the disk hangs.
+/// How long to wait at shutdown for the health checks to stop. They stop at once unless the disk hangs.
 const CHECK_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);

@@ -18,9 +18,11 @@ pub(crate) mod metrics;
 pub mod mock;
 mod transport;
 
-/// Begins to observe the cluster in the agent's configuration, if there is one. The task ends when `node` stops.
+/// Starts observing the configured Cassandra cluster, if there is one. The spawned task ends when `node`
+/// stops.
 ///
-/// Call this before the agent answers lookups, so that none of them denies that the service exists.
+/// Call this before the agent serves lookups, so that no lookup wrongly reports that the service does not
+/// exist.
 pub(crate) async fn start_observer(node: &Node, config: &AgentConfig) {
     if !config.cassandra.seeds.is_empty() {
         // If this fails, the bridge tries again and reports the error.
@@ -29,7 +31,7 @@ pub(crate) async fn start_observer(node: &Node, config: &AgentConfig) {
     }
 }
 
-/// A node as Cassandra names it: without the port, if that is the usual one.
+/// Formats a node's address as Cassandra does, omitting the port if it is the default internode port.
 pub fn format_node_address(node: &SocketAddr) -> String {
     if node.port() == DEFAULT_INTERNODE_PORT { node.ip().to_string() } else { node.to_string() }
 }

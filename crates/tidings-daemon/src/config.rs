@@ -1,7 +1,8 @@
-//! The configuration of an agent. Flags count before variables, these before the file, and this before the defaults.
+//! The agent's configuration. In order of precedence, values come from flags, environment variables, the
+//! configuration file and the defaults.
 //!
-//! [`SETTINGS`](settings::SETTINGS) is the one list: flags, variables, keys of the file, their help and
-//! `tidings config show` all come from it.
+//! [`SETTINGS`](settings::SETTINGS) is the single list of settings. The flags, the variables, the keys of the
+//! file, their help texts and `tidings config show` are all generated from it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -30,48 +31,51 @@ pub mod settings;
 pub(crate) mod token_scope;
 mod units;
 
-/// What an agent runs with.
+/// The values of all settings of an agent. [`SETTINGS`](settings::SETTINGS) has the help text of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentConfig {
     pub name: Option<String>,
-    /// `None` stands for the address from which this machine reaches the first seed that is on another one.
+    /// The address to gossip on. `None` selects the local address that routes to the first seed on another
+    /// machine.
     pub listen: Option<SocketAddr>,
     pub advertise: Option<AdvertiseAddress>,
     pub seeds: Vec<String>,
     pub neighbours: Vec<String>,
     pub api: ApiAddress,
-    /// The names under which the API is served, beside IP addresses and localhost.
+    /// The host names that the API accepts requests for, in addition to IP addresses and `localhost`.
     pub api_hosts: Vec<String>,
-    /// The file with the tokens of the API. `None` if no request needs one.
+    /// The file with the API's bearer tokens. `None` if no request needs a token.
     pub api_token_file: Option<PathBuf>,
     pub api_token_scope: TokenScope,
-    /// The certificate of the API, and its private key. `None` if the agent speaks plain HTTP.
+    /// The file with the API's TLS certificate. `None` if the agent serves plain HTTP.
     pub api_cert: Option<PathBuf>,
+    /// The file with the private key for `api_cert`.
     pub api_key: Option<PathBuf>,
-    /// Whether the API has a page for people.
+    /// Whether the agent serves its web page.
     pub is_ui_enabled: bool,
     pub cluster: String,
-    /// The file with the keys that encrypt what goes between nodes, and whether to use them.
+    /// The file with the keys that encrypt traffic between nodes. `None` if traffic is not encrypted.
     pub key_file: Option<PathBuf>,
     pub encryption: Encryption,
     pub data_dir: Option<PathBuf>,
-    /// Where DNS is served. `None` if it is not.
+    /// The address of the DNS server. `None` if DNS is disabled.
     pub dns_address: Option<SocketAddr>,
     pub zone: Option<String>,
-    /// How many keys the node owns, in proportion to the weights of the others.
+    /// This node's share of the keys that rendezvous hashing assigns, relative to the weights of other nodes.
     pub weight: u16,
-    /// The instances of services that the file names.
+    /// The service instances that the configuration file defines.
     pub services: Vec<LocalInstance>,
-    /// The Cassandra cluster to observe. Without seeds, there is none.
+    /// The Cassandra cluster to observe. The observer is disabled if this has no seeds.
     #[cfg(feature = "cassandra")]
     pub cassandra: cassandra::CassandraConfig,
-    /// Where Consul's API is served, and which datacentre it tells. `None` if it is not served.
+    /// The address of the Consul-compatible API. `None` if that API is disabled.
     #[cfg(feature = "consul")]
     pub consul_address: Option<SocketAddr>,
+    /// The datacentre name that the Consul-compatible API reports.
     #[cfg(feature = "consul")]
     pub consul_datacenter: String,
     pub renamed_from: Option<String>,
-    /// How long the agent waits at its start while another process has the name.
+    /// How long the agent waits at startup for another process to release the node's name or data directory.
     pub name_conflict_timeout: Duration,
     pub gossip_interval: Duration,
     pub gossip_mode: Mode,
@@ -80,11 +84,11 @@ pub struct AgentConfig {
     pub write_batch_delay: Duration,
     pub rumor_datagrams_per_second: u32,
     pub rumor_bytes_per_second: u32,
-    /// How long messages are kept, and how many keys and bytes they may take.
+    /// How long messages published to topics are kept.
     pub topic_retention: Duration,
     pub max_topic_keys: usize,
     pub max_topic_bytes: usize,
-    /// How many datagrams and bytes rumors about messages may take in a second.
+    /// The maximum number of datagrams per second for rumors about topic messages.
     pub topic_datagrams_per_second: u32,
     pub topic_bytes_per_second: u32,
     pub flow_control: bool,
@@ -95,25 +99,27 @@ pub struct AgentConfig {
     pub tombstone_grace: Duration,
     pub forget_after: Duration,
     pub remote_write_patterns: Vec<String>,
-    /// After how long a node says that it is ready, although no seed has answered. `None` stands for never.
+    /// How long after startup the node reports itself ready even though no seed has answered. `None` means
+    /// never.
     pub ready_alone_after: Option<Duration>,
-    /// What is logged: a level, or a filter.
+    /// A log level such as `info`, or a filter with a level for each module.
     pub log_level: String,
     pub log_format: LogFormat,
 }
 
 impl Default for AgentConfig {
-    /// Defaults that fit a single machine and any network. Those for gossip are the defaults of [`Config`], which gives
-    /// the reasons for them.
+    /// Returns defaults that suit a single machine as well as any network. The gossip defaults come from
+    /// [`Config`], which gives the reasons for them.
     fn default() -> Self {
-        let library = Config::new("tidings");
+        let core_defaults = Config::new("tidings");
         Self {
             name: None,
             listen: None,
             advertise: None,
             seeds: Vec::new(),
             neighbours: Vec::new(),
-            // The API asks for no token unless the user says so. So other machines reach it only if the user says that, too.
+            // By default the API requires no token, so by default it is not reachable from other machines
+            // either.
             api: ApiAddress { address: Some((Ipv4Addr::LOCALHOST, 8435).into()), unix_socket: None },
             api_hosts: Vec::new(),
             api_token_file: None,
@@ -121,7 +127,7 @@ impl Default for AgentConfig {
             api_cert: None,
             api_key: None,
             is_ui_enabled: true,
-            cluster: library.cluster,
+            cluster: core_defaults.cluster,
             key_file: None,
             encryption: Encryption::On,
             data_dir: None,
@@ -137,25 +143,25 @@ impl Default for AgentConfig {
             consul_datacenter: "dc1".to_owned(),
             renamed_from: None,
             name_conflict_timeout: Duration::ZERO,
-            gossip_interval: library.interval,
-            gossip_mode: library.mode,
-            fanout: library.fanout,
-            rumor_spread: library.mongering,
-            write_batch_delay: library.hold,
-            rumor_datagrams_per_second: library.rumor_datagrams,
-            rumor_bytes_per_second: library.rumor_bytes,
-            topic_retention: library.retention,
-            max_topic_keys: library.topic_keys,
-            max_topic_bytes: library.topic_bytes,
-            topic_datagrams_per_second: library.topic_datagrams,
-            topic_bytes_per_second: library.topic_rate,
-            flow_control: library.flow_control,
-            patience: library.patience,
-            max_datagram_bytes: library.datagram,
-            max_keys: library.max_keys,
-            max_bytes: library.max_bytes,
-            tombstone_grace: library.grace,
-            forget_after: library.forget_after,
+            gossip_interval: core_defaults.interval,
+            gossip_mode: core_defaults.mode,
+            fanout: core_defaults.fanout,
+            rumor_spread: core_defaults.mongering,
+            write_batch_delay: core_defaults.hold,
+            rumor_datagrams_per_second: core_defaults.rumor_datagrams,
+            rumor_bytes_per_second: core_defaults.rumor_bytes,
+            topic_retention: core_defaults.retention,
+            max_topic_keys: core_defaults.topic_keys,
+            max_topic_bytes: core_defaults.topic_bytes,
+            topic_datagrams_per_second: core_defaults.topic_datagrams,
+            topic_bytes_per_second: core_defaults.topic_rate,
+            flow_control: core_defaults.flow_control,
+            patience: core_defaults.patience,
+            max_datagram_bytes: core_defaults.datagram,
+            max_keys: core_defaults.max_keys,
+            max_bytes: core_defaults.max_bytes,
+            tombstone_grace: core_defaults.grace,
+            forget_after: core_defaults.forget_after,
             remote_write_patterns: Vec::new(),
             ready_alone_after: Some(Duration::from_secs(30)),
             log_level: "info".to_owned(),
@@ -173,47 +179,48 @@ impl AgentConfig {
         false
     }
 
-    /// The keys of the settings that differ from those of `other`.
+    /// Returns the keys of the settings whose values differ between `self` and `other`.
     pub(crate) fn changed_settings(&self, other: &Self) -> Vec<&'static str> {
-        let differ = |setting: &&settings::SettingSpec| (setting.to_json)(self) != (setting.to_json)(other);
-        settings::SETTINGS.iter().filter(differ).map(|setting| setting.key).collect()
+        let differs = |setting: &&settings::SettingSpec| (setting.to_json)(self) != (setting.to_json)(other);
+        settings::SETTINGS.iter().filter(differs).map(|setting| setting.key).collect()
     }
 
-    /// Checks what no setting can check alone. Returns the name of the node.
+    /// Checks the constraints that involve more than one setting. Returns the node's name, which defaults to
+    /// the hostname.
     pub fn validate(&self) -> Result<String, CliError> {
-        let refuse = |fact: String, fix: &str| CliError::new(ExitKind::Usage, fact, fix);
+        let usage_error = |message: String, fix: &str| CliError::new(ExitKind::Usage, message, fix);
         let Some(name) = self.name.clone().or_else(node_name_from_hostname) else {
             let fix = "give it by --name, by TIDINGS_NAME, or as `name` in the file of --config";
-            let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-            return Err(refuse(
-                format!("the node has no name, and that of this host, {host:?}, can't be one"),
+            let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+            return Err(usage_error(
+                format!("the node has no name, and that of this host, {hostname:?}, can't be one"),
                 fix,
             ));
         };
-        let told = match &self.advertise {
+        let advertised = match &self.advertise {
             Some(AdvertiseAddress::Literal(address)) => Some(*address),
             Some(AdvertiseAddress::InterfaceOrHost { .. }) => None,
             None => self.listen,
         };
         if let Some(address) =
-            told.filter(|address| address.ip().is_unspecified() || address.ip().is_multicast())
+            advertised.filter(|address| address.ip().is_unspecified() || address.ip().is_multicast())
         {
             let fix = "give one that they can send to by --advertise, TIDINGS_ADVERTISE or `advertise`";
-            return Err(refuse(format!("no other node can reach this one at {address}"), fix));
+            return Err(usage_error(format!("no other node can reach this one at {address}"), fix));
         }
         if !self.seeds.is_empty() && !self.neighbours.is_empty() {
-            let both = tidings::Error::SeedsAndNeighbours;
-            return Err(refuse(both.to_string(), &both.suggested_fix().unwrap_or_default()));
+            let error = tidings::Error::SeedsAndNeighbours;
+            return Err(usage_error(error.to_string(), &error.suggested_fix().unwrap_or_default()));
         }
         match (&self.api_cert, &self.api_key) {
             (Some(_), None) => {
-                return Err(refuse(
+                return Err(usage_error(
                     "api_cert is given without api_key".to_owned(),
                     "name the file with the private key of the certificate, too",
                 ));
             }
             (None, Some(_)) => {
-                return Err(refuse(
+                return Err(usage_error(
                     "api_key is given without api_cert".to_owned(),
                     "name the file with the certificate of the key, too",
                 ));
@@ -222,15 +229,18 @@ impl AgentConfig {
         }
         if self.api_token_scope == TokenScope::All && self.api_token_file.is_none() {
             let fix = "name a file with a token by api_token_file, or leave api_token_for out";
-            return Err(refuse("api_token_for is all, and there is no api_token_file".to_owned(), fix));
+            return Err(usage_error("api_token_for is all, and there is no api_token_file".to_owned(), fix));
         }
         Ok(name)
     }
 }
 
-/// The name of this host, if a node can have it. `localhost` is the name of all hosts, so no node has it.
+/// Returns the hostname if it is a valid node name. `localhost` is rejected, because it is not unique.
 pub(crate) fn node_name_from_hostname() -> Option<String> {
-    let host = rustix::system::uname().nodename().to_str().ok()?.to_owned();
-    let is_of_all = host == "localhost" || host.starts_with("localhost.");
-    NodeName::new(&host).ok().filter(|_| !is_of_all).map(|name| name.to_string())
+    let hostname = rustix::system::uname().nodename().to_str().ok()?.to_owned();
+    let is_localhost = hostname == "localhost" || hostname.starts_with("localhost.");
+    if is_localhost {
+        return None;
+    }
+    NodeName::new(&hostname).ok().map(|name| name.to_string())
 }

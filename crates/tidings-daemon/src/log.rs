@@ -1,4 +1,7 @@
-//! The agent's log, on stderr: what is logged, and in which form. Whoever does not read it holds up nobody.
+//! Sets up the agent's log on stderr: its level filter and its format.
+//!
+//! Log lines pass through a bounded queue to a writer thread, so a stalled reader of stderr never blocks the
+//! agent. When the queue is full, lines are dropped and counted.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _};
@@ -15,23 +18,23 @@ use queue::LogQueue;
 
 mod queue;
 
-/// The format of the log.
+/// The output format of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl LogFormat {
-    /// The format of that name.
+    /// Parses the value of the `log_format` setting: `text` or `json`.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         [Self::Text, Self::Json].into_iter().find(|format| format.as_str() == name)
     }
 
-    /// Its name.
+    /// Returns the format's name as it is written in the configuration.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Text => "text",
@@ -40,59 +43,62 @@ impl LogFormat {
     }
 }
 
-/// The log of the agent. What is logged can change while the agent runs.
+/// A handle for changing the log level while the agent runs.
 pub(crate) struct LogHandle(Handle<Targets, Registry>);
 
 impl LogHandle {
-    /// Begins to log.
+    /// Installs the global tracing subscriber and the panic hook, and starts the thread that writes the log.
     pub(crate) fn init(level: &str, format: LogFormat) -> Self {
         let (filter, handle) = reload::Layer::new(parse_validated_filter(level));
-        let colours =
-            io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
-        let lines = tracing_subscriber::fmt::layer().with_writer(|| LogQueueWriter);
-        let lines = match format {
-            LogFormat::Text => lines.with_ansi(colours).boxed(),
-            LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        let use_colours =
+            io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        let format_layer = tracing_subscriber::fmt::layer().with_writer(|| LogQueueWriter);
+        let format_layer = match format {
+            LogFormat::Text => format_layer.with_ansi(use_colours).boxed(),
+            LogFormat::Json => format_layer.json().flatten_event(true).boxed(),
         };
-        tracing_subscriber::registry().with(filter).with(lines).init();
-        let write = || {
-            LOG_QUEUE.run_writer(io::stderr(), |lost| {
-                tracing::warn!("{lost} lines of the log were lost: nobody read it for a while");
+        tracing_subscriber::registry().with(filter).with(format_layer).init();
+        let run_writer = || {
+            LOG_QUEUE.run_writer(io::stderr(), |dropped_lines| {
+                tracing::warn!("{dropped_lines} lines of the log were lost: nobody read it for a while");
             });
         };
-        // Where no thread can be had, the agent does not start, and says so.
-        let _ = thread::Builder::new().name("log".to_owned()).spawn(write);
+        // If no thread can be spawned, building the runtime fails too, and that error is reported.
+        let _ = thread::Builder::new().name("log".to_owned()).spawn(run_writer);
         panic::set_hook(Box::new(log_panic));
         Self(handle)
     }
 
-    /// Logs what `level` says from now on.
+    /// Replaces the log filter with `level`, which must be a valid value of the `log_level` setting.
     pub(crate) fn set_level(&self, level: &str) {
-        // This fails only if the log has ended.
+        // This fails only if the subscriber has been dropped.
         let _ = self.0.reload(parse_validated_filter(level));
     }
 }
 
-/// The lines of the log that are not written yet.
+/// The log lines that have not been written to stderr yet.
 static LOG_QUEUE: LogQueue = LogQueue::new();
 
-/// How many lines of the log were lost, since nobody read it.
+/// Returns the number of log lines that were dropped because stderr was not being read or could not be
+/// written.
 pub(crate) fn dropped_line_count() -> u64 {
     LOG_QUEUE.dropped_lines()
 }
 
-/// Waits until the whole log is written. Returns whether it is: that it is read can't be waited for.
+/// Waits until all queued log lines are written, and returns `true`. Gives up and returns `false` if the
+/// reader of stderr is stalled or too slow.
 pub(crate) fn flush_before_exit() -> bool {
     LOG_QUEUE.flush(is_stderr_writable)
 }
 
-/// Whether stderr takes more without waiting, as a file does, and a pipe that is not full.
+/// Returns whether a write to stderr would not block, as is the case for a file or for a pipe that is not
+/// full.
 fn is_stderr_writable() -> bool {
     let stderr = io::stderr();
     poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], Some(&Timespec::default())) == Ok(1)
 }
 
-/// Takes what is logged at a time.
+/// The writer given to `tracing`, which appends each formatted event to [`LOG_QUEUE`].
 struct LogQueueWriter;
 
 impl io::Write for LogQueueWriter {
@@ -106,33 +112,45 @@ impl io::Write for LogQueueWriter {
     }
 }
 
-/// Says what panicked, as the standard library does. That one would write by itself, and wait for the reader.
-fn log_panic(panic: &panic::PanicHookInfo<'_>) {
+/// The panic hook. Prints the panic as the default hook does, but through the log queue, because the default
+/// hook would block if nobody reads stderr.
+fn log_panic(panic_info: &panic::PanicHookInfo<'_>) {
     let thread = thread::current();
-    let trace = Backtrace::capture();
-    let trace =
-        if trace.status() == BacktraceStatus::Captured { format!("{trace}\n") } else { String::new() };
-    let name = thread.name().unwrap_or("<unnamed>");
-    LOG_QUEUE.push(format!("thread '{name}' {panic}\n{trace}").as_bytes());
+    let backtrace = Backtrace::capture();
+    let backtrace = if backtrace.status() == BacktraceStatus::Captured {
+        format!("{backtrace}\n")
+    } else {
+        String::new()
+    };
+    let thread_name = thread.name().unwrap_or("<unnamed>");
+    LOG_QUEUE.push(format!("thread '{thread_name}' {panic_info}\n{backtrace}").as_bytes());
     // The process may be about to end.
     flush_before_exit();
 }
 
-/// The filter for the value of a setting. The setting accepts only valid filters.
+/// Parses a value of the `log_level` setting that has already been validated. Panics if it is invalid.
 fn parse_validated_filter(level: &str) -> Targets {
     parse_log_filter(level).expect("a level, or modules with levels")
 }
 
-/// The filter in `text`. `None` if it is not valid.
+/// Parses a log filter such as `info` or `warn,tidings=debug`. Returns `None` if `text` is not a valid
+/// filter.
 pub(crate) fn parse_log_filter(text: &str) -> Option<Targets> {
-    let parts = split_directives(text);
-    let is_one = |part: &&str| match part.split_once('=') {
+    let directives = split_directives(text);
+    let is_valid_directive = |directive: &&str| match directive.split_once('=') {
         Some((module, level)) => !module.is_empty() && !level.is_empty(),
-        // A word that is no level may be the name of a module. Any other word is a typing error.
-        None => part.parse::<LevelFilter>().is_ok() || part.starts_with("tidings") || part.contains("::"),
+        // A bare word must be a level or look like a module path. Anything else is probably a typo.
+        None => {
+            directive.parse::<LevelFilter>().is_ok()
+                || directive.starts_with("tidings")
+                || directive.contains("::")
+        }
     };
-    let is_whole = !parts.is_empty() && parts.iter().all(is_one);
-    is_whole.then(|| parts.join(",").parse().ok()).flatten().map(with_module_aliases)
+    let is_valid = !directives.is_empty() && directives.iter().all(is_valid_directive);
+    if !is_valid {
+        return None;
+    }
+    directives.join(",").parse().ok().map(with_module_aliases)
 }
 
 /// The log targets of earlier releases whose modules have been renamed, with their current targets.
@@ -168,21 +186,23 @@ fn with_module_aliases(filter: Targets) -> Targets {
             aliases.push((format!("tidings_daemon::{module}"), level));
         }
     }
-    for (old, new) in RENAMED_TARGETS {
+    for (old_target, new_target) in RENAMED_TARGETS {
         // As in `Targets`, the longest prefix decides. A directive that names the current module takes precedence.
         let directive = filter
             .iter()
-            .filter(|(target, _)| old.starts_with(target) || new.starts_with(target))
-            .max_by_key(|(target, _)| (new == target, target.split("::").count(), new.starts_with(target)));
+            .filter(|(target, _)| old_target.starts_with(target) || new_target.starts_with(target))
+            .max_by_key(|(target, _)| {
+                (new_target == target, target.split("::").count(), new_target.starts_with(target))
+            });
         if let Some((_, level)) = directive {
-            aliases.push(((*new).to_owned(), level));
+            aliases.push(((*new_target).to_owned(), level));
         }
     }
     filter.with_targets(aliases)
 }
 
 fn split_directives(text: &str) -> Vec<&str> {
-    text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect()
+    text.split(',').map(str::trim).filter(|directive| !directive.is_empty()).collect()
 }
 
 #[cfg(test)]
@@ -190,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_or_modules_with_levels_are_a_filter() {
+    fn parses_levels_and_module_directives() {
         for text in ["info", " DEBUG ", "warn,tidings=debug", "info,,", "off", "tidings", "tidings::driver"] {
             assert!(parse_log_filter(text).is_some(), "{text}");
         }

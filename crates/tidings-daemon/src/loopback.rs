@@ -11,7 +11,7 @@ use tidings_api::text::format_truncated_list;
 
 use crate::config::{AdvertiseAddress, ResolvedConfig, SettingOrigin};
 
-/// How many further addresses of this machine a notice lists.
+/// The maximum number of this machine's addresses that a notice lists besides the suggested one.
 const MAX_LISTED_ADDRESSES: usize = 3;
 
 /// The settings that decide whether an agent gossips on loopback.
@@ -39,19 +39,21 @@ impl GossipAddressSettings {
         }
     }
 
-    /// Returns the notice for a running agent that advertises `gossip`, or `None` if it is not confined to loopback.
-    pub fn loopback_notice(&self, gossip: SocketAddr) -> Option<LoopbackNotice> {
-        self.build_notice(gossip, "restart", external_addresses)
+    /// Returns the notice for a running agent that advertises `gossip_address`, or `None` if the agent is not
+    /// confined to loopback.
+    pub fn loopback_notice(&self, gossip_address: SocketAddr) -> Option<LoopbackNotice> {
+        self.build_notice(gossip_address, "restart", external_addresses)
     }
 
     /// Like [`loopback_notice`](Self::loopback_notice), for an agent that has not been started yet.
-    pub fn loopback_notice_before_start(&self, gossip: SocketAddr) -> Option<LoopbackNotice> {
-        self.build_notice(gossip, "start the agent", external_addresses)
+    pub fn loopback_notice_before_start(&self, gossip_address: SocketAddr) -> Option<LoopbackNotice> {
+        self.build_notice(gossip_address, "start the agent", external_addresses)
     }
 
-    /// Returns the settings that keep other machines out.
-    fn settings_to_change(&self, gossip: SocketAddr) -> Vec<&'static str> {
-        let advertises_loopback = is_loopback(gossip);
+    /// Returns the keys of the settings that prevent other machines from joining: `listen`, `advertise`, both
+    /// or neither.
+    fn settings_to_change(&self, gossip_address: SocketAddr) -> Vec<&'static str> {
+        let advertises_loopback = is_loopback(gossip_address);
         let listens_on_loopback = match self.listen {
             // With another advertised address, a proxy or a tunnel forwards the port.
             Some(listen) => is_loopback(listen) && advertises_loopback,
@@ -65,36 +67,37 @@ impl GossipAddressSettings {
 
     fn build_notice(
         &self,
-        gossip: SocketAddr,
-        verb: &str,
+        gossip_address: SocketAddr,
+        action: &str,
         find_addresses: impl FnOnce() -> Option<Vec<IpAddr>>,
     ) -> Option<LoopbackNotice> {
-        let keys = self.settings_to_change(gossip);
-        let first_key = *keys.first()?;
+        let setting_keys = self.settings_to_change(gossip_address);
+        let first_key = *setting_keys.first()?;
         // A host name in `advertise` may resolve to loopback by accident, as a Debian machine's own name does.
-        let chosen = self.listen.is_some_and(is_loopback)
+        let is_explicit = self.listen.is_some_and(is_loopback)
             || matches!(self.advertise, Some(AdvertiseAddress::Literal(address)) if is_loopback(address));
-        let found = find_addresses();
+        let machine_addresses = find_addresses();
         let port = self.listen.map_or(0, |listen| listen.port());
-        let suggestion = found.iter().flatten().next().map(|ip| SocketAddr::new(*ip, port));
-        let flags = suggestion.map(|address| {
+        let suggested_address =
+            machine_addresses.iter().flatten().next().map(|ip| SocketAddr::new(*ip, port));
+        let flags = suggested_address.map(|address| {
             let flags: Vec<_> =
-                keys.iter().map(|key| format!("--{key} {}", address_argument(address))).collect();
+                setting_keys.iter().map(|key| format!("--{key} {}", address_argument(address))).collect();
             flags.join(" ")
         });
-        let fix = match (flags.as_ref().zip(suggestion), &found) {
-            (Some((flags, address)), Some(all)) => {
-                let condition = if chosen { "if they should, " } else { "" };
+        let fix = match (flags.as_ref().zip(suggested_address), &machine_addresses) {
+            (Some((flags, address)), Some(addresses)) => {
+                let condition = if is_explicit { "if they should, " } else { "" };
                 format!(
-                    "{condition}{verb} with {flags}{}{}",
-                    self.describe_fix_without_flags(&keys, address),
-                    describe_other_addresses(all)
+                    "{condition}{action} with {flags}{}{}",
+                    self.describe_fix_without_flags(&setting_keys, address),
+                    describe_other_addresses(addresses)
                 )
             }
             (_, Some(_)) => format!(
-                "this machine has no network address yet; once it has one, {verb} with --{first_key} ADDRESS"
+                "this machine has no network address yet; once it has one, {action} with --{first_key} ADDRESS"
             ),
-            (_, None) => format!("{verb} with --{first_key} and an address of this machine"),
+            (_, None) => format!("{action} with --{first_key} and an address of this machine"),
         };
         let cause = if first_key == "listen" {
             "listening on loopback only"
@@ -103,15 +106,21 @@ impl GossipAddressSettings {
         };
         let origin = self.origin(first_key).map_or_else(String::new, |origin| format!(" ({origin})"));
         let message = format!("{cause}{origin}, so other machines cannot join: {fix}");
-        Some(LoopbackNotice { chosen, addresses: found.unwrap_or_default(), flags, message })
+        Some(LoopbackNotice {
+            chosen: is_explicit,
+            addresses: machine_addresses.unwrap_or_default(),
+            flags,
+            message,
+        })
     }
 
     fn origin(&self, key: &str) -> Option<&SettingOrigin> {
         if key == "listen" { self.listen_origin.as_ref() } else { self.advertise_origin.as_ref() }
     }
 
-    /// Words the same fix for an agent that is configured by variables or a file. Empty if only flags will do.
-    fn describe_fix_without_flags(&self, keys: &[&str], address: SocketAddr) -> String {
+    /// Describes how to apply the fix through environment variables or the configuration file. Returns an
+    /// empty string if it has to be done with flags.
+    fn describe_fix_without_flags(&self, setting_keys: &[&str], address: SocketAddr) -> String {
         let argument = address_argument(address);
         let describe_edit = |key: &&str| match (self.origin(key), &self.config_file) {
             (Some(SettingOrigin::Environment(variable)), _) => Some(format!("{variable}={argument}")),
@@ -120,33 +129,35 @@ impl GossipAddressSettings {
             }
             (Some(SettingOrigin::Flag(_)), _) | (_, None) => None,
         };
-        let edits: Option<Vec<_>> = keys.iter().map(describe_edit).collect();
+        let edits: Option<Vec<_>> = setting_keys.iter().map(describe_edit).collect();
         edits.map_or_else(String::new, |edits| format!(", or with {}", edits.join(" and ")))
     }
 }
 
-/// Lists the addresses after the suggested one, since only the user knows which network the other machines are on.
+/// Lists the machine's addresses other than the first, suggested one, because only the user knows which
+/// network the other machines are on.
 fn describe_other_addresses(addresses: &[IpAddr]) -> String {
-    let others: Vec<_> =
+    let other_addresses: Vec<_> =
         addresses.iter().skip(1).map(|ip| address_argument(SocketAddr::new(*ip, 0))).collect();
-    if others.is_empty() {
+    if other_addresses.is_empty() {
         return String::new();
     }
-    format!(" (this machine also has {})", format_truncated_list(&others, MAX_LISTED_ADDRESSES))
+    format!(" (this machine also has {})", format_truncated_list(&other_addresses, MAX_LISTED_ADDRESSES))
 }
 
 fn is_loopback(address: SocketAddr) -> bool {
     tidings_api::address::is_loopback(address.ip())
 }
 
-/// Returns the addresses of this machine that other machines may reach, or `None` if the system does not list them.
+/// Returns the addresses of this machine that other machines may be able to reach, most likely first. Returns
+/// `None` if the interfaces can't be listed.
 fn external_addresses() -> Option<Vec<IpAddr>> {
     let mut interfaces = if_addrs::get_if_addrs().ok()?;
     interfaces.retain(|interface| !interface.is_loopback() && !interface.is_link_local());
     // Documentation addresses rarely have a route of their own, so this finds the default routes. Nothing is sent.
-    let anywhere: [IpAddr; 2] =
+    let remote_ips: [IpAddr; 2] =
         [Ipv4Addr::new(198, 51, 100, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
-    let default_sources = anywhere.map(|ip| source_address(SocketAddr::new(ip, 9)));
+    let default_sources = remote_ips.map(|ip| source_address(SocketAddr::new(ip, 9)));
     interfaces.sort_by_key(|interface| {
         let ip = interface.ip();
         (!default_sources.contains(&Some(ip)), !interface.is_oper_up(), ip.is_ipv6())
@@ -179,36 +190,36 @@ mod tests {
 
     fn loopback_notice(
         settings: &GossipAddressSettings,
-        gossip: &str,
+        gossip_address: &str,
         addresses: &[&str],
     ) -> Option<LoopbackNotice> {
         let addresses = addresses.iter().map(|ip| ip.parse().unwrap()).collect();
-        settings.build_notice(gossip.parse().unwrap(), "restart", || Some(addresses))
+        settings.build_notice(gossip_address.parse().unwrap(), "restart", || Some(addresses))
     }
 
-    fn fix(settings: &GossipAddressSettings, addresses: &[&str]) -> String {
+    fn suggested_fix(settings: &GossipAddressSettings, addresses: &[&str]) -> String {
         let message = loopback_notice(settings, LOOPBACK, addresses).unwrap().message;
         message.split_once("cannot join: ").unwrap().1.to_owned()
     }
 
     #[test]
-    fn the_fix_fits_the_addresses_of_the_machine() {
-        assert_eq!(fix(&DEFAULTS, &["10.0.0.11"]), "restart with --listen 10.0.0.11");
-        assert_eq!(fix(&DEFAULTS, &["fd00::11"]), "restart with --listen '[fd00::11]'");
+    fn suggests_an_address_that_the_machine_has() {
+        assert_eq!(suggested_fix(&DEFAULTS, &["10.0.0.11"]), "restart with --listen 10.0.0.11");
+        assert_eq!(suggested_fix(&DEFAULTS, &["fd00::11"]), "restart with --listen '[fd00::11]'");
         assert_eq!(
-            fix(&DEFAULTS, &["10.0.0.11", "172.17.0.1"]),
+            suggested_fix(&DEFAULTS, &["10.0.0.11", "172.17.0.1"]),
             "restart with --listen 10.0.0.11 (this machine also has 172.17.0.1)"
         );
-        assert!(fix(&DEFAULTS, &[]).starts_with("this machine has no network address yet; "));
-        let unknown = DEFAULTS.build_notice(LOOPBACK.parse().unwrap(), "restart", || None).unwrap();
-        assert!(unknown.message.ends_with("restart with --listen and an address of this machine"));
+        assert!(suggested_fix(&DEFAULTS, &[]).starts_with("this machine has no network address yet; "));
+        let notice = DEFAULTS.build_notice(LOOPBACK.parse().unwrap(), "restart", || None).unwrap();
+        assert!(notice.message.ends_with("restart with --listen and an address of this machine"));
     }
 
     #[test]
     fn the_fix_names_the_file_or_variable_and_keeps_the_port() {
         let with_file = GossipAddressSettings { config_file: Some("t.toml".to_owned()), ..DEFAULTS };
         assert_eq!(
-            fix(&with_file, &["fd00::11"]),
+            suggested_fix(&with_file, &["fd00::11"]),
             "restart with --listen '[fd00::11]', or with listen = \"[fd00::11]\" in t.toml"
         );
         let with_variable = GossipAddressSettings {
@@ -217,14 +228,14 @@ mod tests {
             ..with_file
         };
         assert_eq!(
-            fix(&with_variable, &["10.0.0.11"]),
+            suggested_fix(&with_variable, &["10.0.0.11"]),
             "if they should, restart with --listen 10.0.0.11:9000, or with TIDINGS_LISTEN=10.0.0.11:9000"
         );
     }
 
     #[test]
     fn the_notice_names_each_setting_that_keeps_other_machines_out() {
-        for (listen, advertise, has_seeds, gossip, expected) in [
+        for (listen, advertise, has_seeds, gossip_address, expected) in [
             ("", "", false, LOOPBACK, Some((false, "--listen 10.0.0.11"))),
             ("", "", true, LOOPBACK, Some((false, "--listen 10.0.0.11"))),
             ("", "", true, "10.0.0.11:8434", None),
@@ -241,18 +252,19 @@ mod tests {
                 Some((false, "--listen 10.0.0.11 --advertise 10.0.0.11")),
             ),
         ] {
-            let named = || AdvertiseAddress::InterfaceOrHost { name: advertise.to_owned(), port: 0 };
-            let place = (!advertise.is_empty())
-                .then(|| advertise.parse().map_or_else(|_| named(), AdvertiseAddress::Literal));
+            let interface_or_host =
+                || AdvertiseAddress::InterfaceOrHost { name: advertise.to_owned(), port: 0 };
+            let advertise_address = (!advertise.is_empty())
+                .then(|| advertise.parse().map_or_else(|_| interface_or_host(), AdvertiseAddress::Literal));
             let settings = GossipAddressSettings {
                 listen: listen.parse().ok(),
-                advertise: place,
+                advertise: advertise_address,
                 has_seeds,
                 ..DEFAULTS
             };
-            let found = loopback_notice(&settings, gossip, &["10.0.0.11"]);
-            let found = found.as_ref().map(|notice| (notice.chosen, notice.flags.as_deref().unwrap()));
-            assert_eq!(found, expected, "{settings:?}");
+            let notice = loopback_notice(&settings, gossip_address, &["10.0.0.11"]);
+            let actual = notice.as_ref().map(|notice| (notice.chosen, notice.flags.as_deref().unwrap()));
+            assert_eq!(actual, expected, "{settings:?}");
         }
     }
 }

@@ -1,4 +1,8 @@
-//! `tidings agent` as a process: how it ends, whatever those around it do.
+//! The entry point of the `tidings agent` process.
+//!
+//! It runs the agent, flushes the log, reports a failure, and makes sure that the process exits even if
+//! nobody reads stderr. As PID 1 of a container, the process acts as an init instead, and runs the agent as
+//! its child.
 
 use std::process::{self, ExitCode};
 use std::thread;
@@ -12,36 +16,36 @@ use crate::log;
 
 mod init;
 
-/// How long the process waits for somebody to read why it failed.
+/// How long printing the final error may block on stderr before the process exits anyway.
 const ERROR_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs an agent until it ends, and reports its failure.
+/// Runs the agent until it ends, prints its error if it failed, and returns the exit code.
 pub fn run(flags: &AgentFlags) -> ExitCode {
     if init::is_pid_1() {
         match init::run() {
             Ok(code) => return code,
-            // The agent can run all the same.
+            // The agent still works without an init, so run it in this process.
             Err(error) => eprintln!("warning: processes that end are not collected: {error}"),
         }
     }
-    let ended = agent::run(flags);
-    let is_read = log::flush_before_exit();
-    let Err(CliError::Message { exit_kind: exit, message: fact, fix }) = ended else {
+    let result = agent::run(flags);
+    let is_log_flushed = log::flush_before_exit();
+    let Err(CliError::Message { exit_kind, message, fix }) = result else {
         return ExitCode::SUCCESS;
     };
-    if !is_read {
-        return ExitCode::from(exit as u8);
+    if !is_log_flushed {
+        return ExitCode::from(exit_kind as u8);
     }
-    force_exit_after(ERROR_REPORT_TIMEOUT, exit);
-    CliError::Message { exit_kind: exit, message: fact, fix }.report()
+    force_exit_after(ERROR_REPORT_TIMEOUT, exit_kind);
+    CliError::Message { exit_kind, message, fix }.report()
 }
 
-/// Ends the process with the code of `exit` after this time, unless it has ended before.
-fn force_exit_after(span: Duration, exit: ExitKind) {
-    let end = move || {
-        thread::sleep(span);
-        process::exit(exit as i32)
+/// Starts a thread that terminates the process with the code of `exit_kind` after `delay`.
+fn force_exit_after(delay: Duration, exit_kind: ExitKind) {
+    let exit_later = move || {
+        thread::sleep(delay);
+        process::exit(exit_kind as i32)
     };
-    // Without a thread, the process waits for its reader.
-    let _ = thread::Builder::new().spawn(end);
+    // If no thread can be spawned, the process exits only once stderr has accepted the error.
+    let _ = thread::Builder::new().spawn(exit_later);
 }

@@ -1,5 +1,7 @@
-//! The services that an agent knows. It registers those of its own node, checks them, and saves them for the next
-//! start.
+//! Service discovery in the agent.
+//!
+//! [`ServiceRegistry`] manages this node's own instances: it publishes them, runs their health checks and
+//! saves them for the next start. [`ServiceCatalog`] answers lookups about the instances of all nodes.
 
 pub(crate) mod catalog;
 mod check;

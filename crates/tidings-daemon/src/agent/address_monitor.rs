@@ -1,4 +1,7 @@
-//! Looks whether this machine still has the addresses that the settings give.
+//! Warns when this machine loses an IP address that the API or the DNS server listens on.
+//!
+//! That can happen when a DHCP lease changes, for example. The warning appears in the log and in
+//! `tidings status`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,27 +10,39 @@ use tidings::Node;
 use tidings::net::has_address;
 use tokio::time::sleep;
 
-/// How often to look.
+/// How often the addresses are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Has the status of `node` name the settings whose address this machine has lost.
-pub(super) async fn warn_about_lost_addresses(node: Node, served: [(&'static str, Option<SocketAddr>); 2]) {
-    let watched = addresses_to_monitor(served);
-    if watched.is_empty() {
-        // No timer has to wake the agent then.
+/// Periodically checks that this machine still has each of `listen_addresses`, and sets a warning on `node`
+/// for each lost one.
+///
+/// Each address comes with the name of its setting. Runs until `node` stops.
+pub(super) async fn warn_about_lost_addresses(
+    node: Node,
+    listen_addresses: [(&'static str, Option<SocketAddr>); 2],
+) {
+    let monitored = addresses_to_monitor(listen_addresses);
+    if monitored.is_empty() {
+        // Return early, so that no timer wakes an idle agent.
         return;
     }
-    let mut said = Vec::new();
+    let mut reported_warnings = Vec::new();
     loop {
-        let lost: Vec<_> =
-            watched.iter().filter_map(|&(setting, address)| lost_address_warning(setting, address)).collect();
+        let warnings: Vec<_> = monitored
+            .iter()
+            .filter_map(|&(setting, address)| lost_address_warning(setting, address))
+            .collect();
         // While an address can't be checked, the warnings stay as they are.
-        if lost != said && watched.iter().all(|(_, address)| has_address(*address).is_some()) {
-            lost.iter().for_each(|lost| tracing::warn!("{lost}"));
-            if node.set_warnings("addresses", lost.clone()).await.is_err() {
+        if warnings != reported_warnings
+            && monitored.iter().all(|(_, address)| has_address(*address).is_some())
+        {
+            for warning in &warnings {
+                tracing::warn!("{warning}");
+            }
+            if node.set_warnings("addresses", warnings.clone()).await.is_err() {
                 return;
             }
-            said = lost;
+            reported_warnings = warnings;
         }
         tokio::select! {
             () = sleep(CHECK_INTERVAL) => {}
@@ -36,20 +51,20 @@ pub(super) async fn warn_about_lost_addresses(node: Node, served: [(&'static str
     }
 }
 
-/// The settings whose address a machine can lose. It keeps its loopback addresses, and the one that stands for all.
-fn addresses_to_monitor(served: [(&str, Option<SocketAddr>); 2]) -> Vec<(&str, SocketAddr)> {
-    let given = served.into_iter().filter_map(|(setting, address)| Some((setting, address?)));
-    given.filter(|(_, address)| !address.ip().is_loopback() && !address.ip().is_unspecified()).collect()
+/// Returns the configured addresses that a machine can lose, which excludes loopback and wildcard addresses.
+fn addresses_to_monitor(listen_addresses: [(&str, Option<SocketAddr>); 2]) -> Vec<(&str, SocketAddr)> {
+    let configured = listen_addresses.into_iter().filter_map(|(setting, address)| Some((setting, address?)));
+    configured.filter(|(_, address)| !address.ip().is_loopback() && !address.ip().is_unspecified()).collect()
 }
 
-/// What to say if this machine does not have the `address` of a `setting`.
+/// Returns a warning that names `setting` if this machine does not have the IP address of `address`.
 fn lost_address_warning(setting: &str, address: SocketAddr) -> Option<String> {
     let ip = address.ip();
     let is_lost = has_address(address) == Some(false);
-    let all = if ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
+    let wildcard = if ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
     is_lost.then(|| {
         format!(
-            "this machine no longer has the address {ip}, which `{setting}` names: set the present one, or {all} for all, and restart the agent"
+            "this machine no longer has the address {ip}, which `{setting}` names: set the present one, or {wildcard} for all, and restart the agent"
         )
     })
 }
@@ -59,9 +74,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_can_be_lost_is_watched() {
-        for kept in ["127.0.0.1:8435", "[::1]:8435", "0.0.0.0:8435", "[::]:8435"] {
-            assert_eq!(addresses_to_monitor([("api", kept.parse().ok()), ("dns", None)]), [], "{kept}");
+    fn does_not_monitor_loopback_or_wildcard_addresses() {
+        for permanent_address in ["127.0.0.1:8435", "[::1]:8435", "0.0.0.0:8435", "[::]:8435"] {
+            assert_eq!(
+                addresses_to_monitor([("api", permanent_address.parse().ok()), ("dns", None)]),
+                [],
+                "{permanent_address}"
+            );
         }
         let api = ([127, 0, 0, 1], 8435).into();
         let dns = ([192, 0, 2, 1], 53).into();
@@ -69,11 +88,11 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_the_machine_lacks_is_named_with_its_setting() {
+    fn warning_names_the_lost_address_and_its_setting() {
         assert_eq!(lost_address_warning("api", ([127, 0, 0, 1], 8435).into()), None);
         assert_eq!(lost_address_warning("api", ([0, 0, 0, 0], 8435).into()), None);
-        let said =
+        let warning =
             lost_address_warning("dns", ([192, 0, 2, 1], 53).into()).expect("no machine has this address");
-        assert!(said.contains("192.0.2.1, which `dns` names"), "{said}");
+        assert!(warning.contains("192.0.2.1, which `dns` names"), "{warning}");
     }
 }

@@ -1,4 +1,6 @@
-//! Opens the places where the agent serves HTTP.
+//! Binds the listeners of the HTTP API at startup, and advertises their address to other nodes.
+//!
+//! The server and its handlers are in [`crate::http`].
 
 use tidings::Builder;
 use tidings_api::address::ApiAddress;
@@ -8,38 +10,43 @@ use crate::config::ResolvedConfig;
 use crate::http::access::AccessControl;
 use crate::http::{BindError, Listeners};
 
-/// Listens where `settings` say. Returns these places, too, with the ports that were free, and who may ask there.
+/// Loads the API's tokens and certificate, and binds its listeners.
+///
+/// Returns the listeners, the address they are bound to (with port 0 replaced by the actual port), and the
+/// access rules.
 pub(super) async fn bind_listeners(
     settings: &ResolvedConfig,
 ) -> Result<(Listeners, ApiAddress, AccessControl), CliError> {
     // The files may be on a hung mount, and the calling task also handles signals.
     let config = settings.config.clone();
-    let reading = tokio::task::spawn_blocking(move || AccessControl::load(&config));
-    let access = reading.await.expect("reading the files does not panic")?;
-    let opened = match (Listeners::bind(&settings.config.api).await, &settings.fallback_api_address) {
-        // The variable may name another agent, for the command line.
-        (Err(BindError { address: place, error }), Some(own)) => {
+    let load_task = tokio::task::spawn_blocking(move || AccessControl::load(&config));
+    let access = load_task.await.expect("reading the files does not panic")?;
+    let bind_result = match (Listeners::bind(&settings.config.api).await, &settings.fallback_api_address) {
+        // `TIDINGS_API` may have been set to point the command line at another agent.
+        (Err(BindError { address, error }), Some(fallback)) => {
             tracing::warn!(
-                %error, "the API can't be served on {place}, as TIDINGS_API says: it is on {own}, as in the file. TIDINGS_API_LISTEN takes precedence over both"
+                %error, "the API can't be served on {address}, as TIDINGS_API says: it is on {fallback}, as in the file. TIDINGS_API_LISTEN takes precedence over both"
             );
-            Listeners::bind(own).await
+            Listeners::bind(fallback).await
         }
-        (opened, _) => opened,
+        (bind_result, _) => bind_result,
     };
-    let (listeners, served) = opened.map_err(|BindError { address: place, error }| {
+    let (listeners, bound_address) = bind_result.map_err(|BindError { address, error }| {
         CliError::new(
             ExitKind::Failed,
-            format!("the API can't be served on {place} ({}): {error}", settings.describe_origin("api")),
+            format!("the API can't be served on {address} ({}): {error}", settings.describe_origin("api")),
             "choose another address with --api (port 0 takes a free one), or stop the process that uses this one",
         )
     })?;
-    access.warnings(&served).iter().for_each(|note| tracing::warn!("{note}"));
-    Ok((listeners, served, access))
+    for warning in access.warnings(&bound_address) {
+        tracing::warn!("{warning}");
+    }
+    Ok((listeners, bound_address, access))
 }
 
-/// Has the node tell others where its API is, if they can reach it.
-pub(super) fn advertise_api_address(builder: Builder, api: &ApiAddress) -> Builder {
-    match api.address.filter(|address| !address.ip().is_loopback()) {
+/// Makes the node advertise the TCP address of its API to other nodes, unless that is a loopback address.
+pub(super) fn advertise_api_address(builder: Builder, api_address: &ApiAddress) -> Builder {
+    match api_address.address.filter(|address| !address.ip().is_loopback()) {
         Some(address) => builder.api_address(address),
         None => builder,
     }

@@ -21,16 +21,18 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Locks the agent's files in `dir` until the process exits.
 ///
 /// # Errors
-/// Another agent holds the lock. Other failures are left to the start of the node, which explains what is wrong with the
-/// directory.
+/// Fails if another agent holds the lock. Other failures are only logged, because starting the node then
+/// fails with a better explanation of what is wrong with the directory.
 pub(super) async fn acquire(dir: &Path) -> Result<(), Error> {
-    let open = |()| File::options().create(true).write(true).truncate(false).open(dir.join(LOCK_FILE_NAME));
+    let open_lock_file =
+        |()| File::options().create(true).write(true).truncate(false).open(dir.join(LOCK_FILE_NAME));
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        let file = create_directory_durably(dir).and_then(open).map_err(TryLockError::Error);
+        let file = create_directory_durably(dir).and_then(open_lock_file).map_err(TryLockError::Error);
         match file.and_then(|file| file.try_lock().map(|()| file)) {
             Ok(file) => {
-                // A write may still be running on a blocking thread when `main` returns.
+                // Never release the lock, because a write may still be running on a blocking thread when
+                // `main` returns.
                 std::mem::forget(file);
                 return Ok(());
             }

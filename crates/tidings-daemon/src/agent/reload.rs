@@ -1,4 +1,7 @@
-//! Reads the configuration again, and takes over the settings that can change while a node runs.
+//! Reloads the configuration on SIGHUP.
+//!
+//! The settings that can change at run time are applied to the running agent. Changes to other settings only
+//! cause a warning that a restart is needed.
 
 use std::sync::Arc;
 use std::thread;
@@ -16,18 +19,19 @@ use crate::http::state::AppState;
 use crate::log::LogHandle;
 use crate::services::ServiceRegistry;
 
-/// What a reload needs: the parts of the agent that it changes, and the flags that it reads again.
+/// Applies a reloaded configuration. Holds the parts of the agent that a reload can change, and the original
+/// command-line flags.
 pub(super) struct ConfigReloader<'a> {
     pub(super) node: &'a Node,
     pub(super) state: &'a AppState,
     pub(super) registry: Arc<ServiceRegistry>,
     pub(super) flags: &'a AgentFlags,
     pub(super) log: LogHandle,
-    /// The configuration that the agent runs with.
+    /// The configuration that is currently in effect.
     pub(super) running_config: AgentConfig,
 }
 
-/// The settings that need no restart, beside the services.
+/// The keys of the settings that can change without a restart. Services can too, but are handled separately.
 const RELOADABLE_SETTINGS: [&str; 10] = [
     "encryption",
     "seed",
@@ -48,35 +52,36 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// This uses a thread of its own: reads from a hung mount never return, and would use up the runtime's blocking pool.
 async fn read_config_files(flags: AgentFlags) -> Result<(ResolvedConfig, AccessControl), CliError> {
-    let read = move || {
+    let read_files = move || {
         let settings = ResolvedConfig::resolve(&flags)?;
         settings.config.validate()?;
         let access = AccessControl::load(&settings.config)?;
         Ok((settings, access))
     };
     let (sender, receiver) = oneshot::channel();
-    let spawned = thread::Builder::new().spawn(move || drop(sender.send(read())));
+    let spawned = thread::Builder::new().spawn(move || drop(sender.send(read_files())));
     spawned.map_err(|error| crate::runtime::system_error("no thread can be started", &error))?;
     timeout(READ_TIMEOUT, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
-        let fact = format!("its files were not read within {} s", READ_TIMEOUT.as_secs());
+        let message = format!("its files were not read within {} s", READ_TIMEOUT.as_secs());
         let fix = "check the mounts of the configuration, token and certificate files, and send SIGHUP again";
-        Err(CliError::new(ExitKind::Failed, fact, fix))
+        Err(CliError::new(ExitKind::Failed, message, fix))
     })
 }
 
 impl ConfigReloader<'_> {
-    /// Reads the configuration again. If something is wrong with it, this is logged, and the agent goes on as before.
+    /// Reloads the configuration. If the new configuration is invalid, logs the error and keeps the current
+    /// one.
     pub(super) async fn reload(&mut self) {
         let node = self.node;
-        let taken = tokio::select! {
-            taken = self.try_reload() => taken,
+        let result = tokio::select! {
+            result = self.try_reload() => result,
             // The agent has to exit after `tidings leave`, even if a file hangs.
             () = node.stopped() => return,
         };
-        match taken {
+        match result {
             Ok(()) => {}
-            Err(CliError::Message { message: fact, fix, .. }) => {
-                tracing::error!(%fix, "the configuration is not valid, and the agent keeps its former one: {fact}");
+            Err(CliError::Message { message, fix, .. }) => {
+                tracing::error!(%fix, "the configuration is not valid, and the agent keeps its former one: {message}");
             }
             Err(CliError::BrokenPipe) => {}
         }
@@ -84,82 +89,96 @@ impl ConfigReloader<'_> {
 
     async fn try_reload(&mut self) -> Result<(), CliError> {
         let (settings, access) = read_config_files(self.flags.clone()).await?;
-        let seeds_from = settings.describe_seeds_origin();
-        let mut new = settings.config;
-        let changed = self.running_config.changed_settings(&new).into_iter().filter(|key| *key != "service");
-        let (mut taken, mut left): (Vec<_>, Vec<_>) =
-            changed.partition(|key| RELOADABLE_SETTINGS.contains(key));
-        let library = |error: tidings::Error| super::node_error_to_cli_error(&error);
-        for key in &taken {
+        let seeds_source = settings.describe_seeds_origin();
+        let mut new_config = settings.config;
+        let changed_keys =
+            self.running_config.changed_settings(&new_config).into_iter().filter(|key| *key != "service");
+        let (mut applied, mut needs_restart): (Vec<_>, Vec<_>) =
+            changed_keys.partition(|key| RELOADABLE_SETTINGS.contains(key));
+        let to_cli_error = |error: tidings::Error| super::node_error_to_cli_error(&error);
+        for key in &applied {
             match *key {
-                "log_level" => self.log.set_level(&new.log_level),
-                "patience" => self.node.set_patience(new.patience).await.map_err(library)?,
+                "log_level" => self.log.set_level(&new_config.log_level),
+                "patience" => self.node.set_patience(new_config.patience).await.map_err(to_cli_error)?,
                 "allow_requests" => {
-                    self.node.set_allowed_requests(&new.remote_write_patterns).await.map_err(library)?;
+                    self.node
+                        .set_allowed_requests(&new_config.remote_write_patterns)
+                        .await
+                        .map_err(to_cli_error)?;
                 }
                 _ => {}
             }
         }
-        let is_other_kind = self.running_config.neighbours.is_empty() != new.neighbours.is_empty();
-        if taken.iter().any(|key| ["seed", "neighbour"].contains(key)) && !is_other_kind {
-            let contacts = if new.neighbours.is_empty() { &new.seeds } else { &new.neighbours };
-            self.node.set_seeds(contacts).await.map_err(library)?;
-            self.state.set_seeds_source(seeds_from);
+        // Switching between seeds and a fixed list of neighbours needs a restart.
+        let switches_topology = self.running_config.neighbours.is_empty() != new_config.neighbours.is_empty();
+        if applied.iter().any(|key| ["seed", "neighbour"].contains(key)) && !switches_topology {
+            let contacts =
+                if new_config.neighbours.is_empty() { &new_config.seeds } else { &new_config.neighbours };
+            self.node.set_seeds(contacts).await.map_err(to_cli_error)?;
+            self.state.set_seeds_source(seeds_source);
         }
-        if taken.contains(&"encryption") && !self.apply_encryption_setting(&mut new).await? {
-            taken.retain(|key| *key != "encryption");
-            left.push("encryption");
+        if applied.contains(&"encryption") && !self.apply_encryption_setting(&mut new_config).await? {
+            applied.retain(|key| *key != "encryption");
+            needs_restart.push("encryption");
         }
-        // The files may have changed under the same names.
-        if self.node.reload_keys().await.map_err(library)? {
-            taken.push("key_file");
+        // The contents of the key, token and certificate files may have changed even if their paths have not.
+        if self.node.reload_keys().await.map_err(to_cli_error)? {
+            applied.push("key_file");
         }
-        let renewed = access.changed_settings(&self.state.access());
-        taken.extend(renewed.into_iter().filter(|key| !taken.contains(key)).collect::<Vec<_>>());
-        access.warnings(self.state.api_address()).iter().for_each(|note| tracing::warn!("{note}"));
+        let changed_access_keys = access.changed_settings(&self.state.access());
+        let additional_keys: Vec<_> =
+            changed_access_keys.into_iter().filter(|key| !applied.contains(key)).collect();
+        applied.extend(additional_keys);
+        for warning in access.warnings(self.state.api_address()) {
+            tracing::warn!("{warning}");
+        }
         self.state.set_access(access);
-        // Instances of the file may have been replaced or taken out since it was read last, also if it is the same.
-        if self.registry.apply_configured_instances(&new.services).await.map_err(library)? {
-            taken.push("service");
+        // Apply the configured instances even if the file is unchanged, because they may have been replaced
+        // or deregistered since the last reload.
+        if self.registry.apply_configured_instances(&new_config.services).await.map_err(to_cli_error)? {
+            applied.push("service");
         }
-        let taken = if taken.is_empty() { "nothing".to_owned() } else { taken.join(", ") };
-        tracing::info!("the configuration was read again: {taken} changed");
-        if is_other_kind {
-            left.push("neighbour");
+        let applied_list = if applied.is_empty() { "nothing".to_owned() } else { applied.join(", ") };
+        tracing::info!("the configuration was read again: {applied_list} changed");
+        if switches_topology {
+            needs_restart.push("neighbour");
         }
-        if !left.is_empty() {
-            tracing::warn!("restart the agent to apply the changes of {}", left.join(", "));
+        if !needs_restart.is_empty() {
+            tracing::warn!("restart the agent to apply the changes of {}", needs_restart.join(", "));
         }
-        // The settings that need a restart keep their old values here. So the next reload warns of them again.
-        let (seeds, neighbours) = if is_other_kind {
+        // Settings that need a restart keep their old values, so that the next reload warns about them again.
+        let (seeds, neighbours) = if switches_topology {
             (self.running_config.seeds.clone(), self.running_config.neighbours.clone())
         } else {
-            (new.seeds, new.neighbours)
+            (new_config.seeds, new_config.neighbours)
         };
         self.running_config = AgentConfig {
             seeds,
             neighbours,
-            remote_write_patterns: new.remote_write_patterns,
-            patience: new.patience,
-            log_level: new.log_level,
-            services: new.services,
-            encryption: new.encryption,
-            api_token_file: new.api_token_file,
-            api_token_scope: new.api_token_scope,
-            api_cert: new.api_cert,
-            api_key: new.api_key,
+            remote_write_patterns: new_config.remote_write_patterns,
+            patience: new_config.patience,
+            log_level: new_config.log_level,
+            services: new_config.services,
+            encryption: new_config.encryption,
+            api_token_file: new_config.api_token_file,
+            api_token_scope: new_config.api_token_scope,
+            api_cert: new_config.api_cert,
+            api_key: new_config.api_key,
             ..self.running_config.clone()
         };
         Ok(())
     }
 
-    /// Demands encryption of all nodes, or no longer does, as `new` says. Returns whether that needs no restart.
-    async fn apply_encryption_setting(&self, new: &mut AgentConfig) -> Result<bool, CliError> {
-        if [new.encryption, self.running_config.encryption].contains(&Encryption::Off) {
-            new.encryption = self.running_config.encryption;
+    /// Makes the node require encryption from other nodes, or stop requiring it, according to `new_config`.
+    ///
+    /// Returns `false` if the change is to or from `off`, which needs a restart. `new_config` is then reset
+    /// to the running value.
+    async fn apply_encryption_setting(&self, new_config: &mut AgentConfig) -> Result<bool, CliError> {
+        if [new_config.encryption, self.running_config.encryption].contains(&Encryption::Off) {
+            new_config.encryption = self.running_config.encryption;
             return Ok(false);
         }
-        let demanded = self.node.require_encryption(new.encryption == Encryption::On).await;
-        demanded.map(|()| true).map_err(|error| super::node_error_to_cli_error(&error))
+        let result = self.node.require_encryption(new_config.encryption == Encryption::On).await;
+        result.map(|()| true).map_err(|error| super::node_error_to_cli_error(&error))
     }
 }

@@ -1,4 +1,6 @@
-//! The signals that a daemon gets.
+//! Translates Unix signals into actions of the agent.
+//!
+//! SIGTERM and SIGINT request a shutdown, and SIGHUP requests a reload of the configuration.
 
 use std::fs;
 use std::future::pending;
@@ -8,53 +10,59 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::runtime::system_error;
 
-/// What a signal asks for.
+/// The action that a signal requests.
 #[derive(PartialEq, Eq)]
 pub(super) enum SignalAction {
-    /// To leave, and end.
+    /// Leave the cluster and exit.
     Shutdown,
-    /// To read the configuration again.
+    /// Reload the configuration.
     Reload,
 }
 
-/// The signals that the agent handles. If an interrupt or a hangup was ignored at the start, it still is, as shells and
-/// `nohup` expect.
+/// The signals that the agent listens for.
+///
+/// If SIGINT or SIGHUP was ignored when the process started, it stays ignored (`None`), as shells and `nohup`
+/// expect.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Option<Signal>,
     hangup: Option<Signal>,
-    /// Whether a hangup arrived while the agent was starting or reloading.
+    /// Whether a SIGHUP arrived while the agent was starting or reloading, and has not been handled yet.
     is_reload_pending: bool,
-    /// `SIGUSR1` and `SIGUSR2`, at which other daemons open their logs again. This one has no log to open. It only
-    /// takes the signals because they would end it otherwise.
+    /// `SIGUSR1` and `SIGUSR2`, which make other daemons reopen their log files. The agent has no log file,
+    /// and handles these signals only because they would otherwise terminate it.
     _user_signals: [Signal; 2],
 }
 
 impl Signals {
     pub(super) fn new() -> Result<Self, CliError> {
-        let ignored = ignored_signal_mask();
-        let take = |kind| signal(kind).map_err(|error| system_error("signals can't be taken", &error));
-        let unless_ignored = |kind: SignalKind| {
-            let is_ignored = ignored >> (kind.as_raw_value() - 1) & 1 == 1;
-            (!is_ignored).then(|| take(kind)).transpose()
+        let ignored_mask = ignored_signal_mask();
+        let listen_for = |kind| signal(kind).map_err(|error| system_error("signals can't be taken", &error));
+        let listen_unless_ignored = |kind: SignalKind| {
+            let is_ignored = ignored_mask >> (kind.as_raw_value() - 1) & 1 == 1;
+            (!is_ignored).then(|| listen_for(kind)).transpose()
         };
         Ok(Self {
-            interrupt: unless_ignored(SignalKind::interrupt())?,
-            hangup: unless_ignored(SignalKind::hangup())?,
+            interrupt: listen_unless_ignored(SignalKind::interrupt())?,
+            hangup: listen_unless_ignored(SignalKind::hangup())?,
             is_reload_pending: false,
-            terminate: take(SignalKind::terminate())?,
-            _user_signals: [take(SignalKind::user_defined1())?, take(SignalKind::user_defined2())?],
+            terminate: listen_for(SignalKind::terminate())?,
+            _user_signals: [
+                listen_for(SignalKind::user_defined1())?,
+                listen_for(SignalKind::user_defined2())?,
+            ],
         })
     }
 
-    /// Returns once a signal asks for the end. A reload that is requested meanwhile is left for [`next`](Self::next).
+    /// Waits for a shutdown signal. A reload that is requested meanwhile is returned by the next call of
+    /// [`next_action`](Self::next_action).
     pub(super) async fn wait_for_shutdown(&mut self) {
         while self.receive_signal().await != SignalAction::Shutdown {
             self.is_reload_pending = true;
         }
     }
 
-    /// What the next signal asks for.
+    /// Returns a pending reload, or else waits for the next signal and returns its action.
     pub(super) async fn next_action(&mut self) -> SignalAction {
         if std::mem::take(&mut self.is_reload_pending) {
             SignalAction::Reload
@@ -79,9 +87,10 @@ async fn recv_optional_signal(signal: &mut Option<Signal>) {
     }
 }
 
-/// The signals that were already ignored when this process started, one bit each. 0 if the system does not tell.
+/// Returns the bit mask of the signals that this process ignores, or 0 if `/proc` is unavailable. Signal `n`
+/// has bit `n - 1`.
 fn ignored_signal_mask() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bits = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    bits.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or_default()
+    let hex_mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    hex_mask.and_then(|hex_mask| u64::from_str_radix(hex_mask.trim(), 16).ok()).unwrap_or_default()
 }

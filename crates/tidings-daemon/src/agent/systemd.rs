@@ -1,4 +1,7 @@
-//! Tells a supervisor that asks for it (systemd, `Type=notify`) how the agent is.
+//! Reports the agent's state to systemd with the `sd_notify` protocol (`Type=notify`).
+//!
+//! The notifier extends the startup timeout until the node is ready, then reports readiness, and then sends
+//! watchdog keep-alives for as long as the node responds. It does nothing unless `NOTIFY_SOCKET` is set.
 
 use std::convert::Infallible;
 use std::env;
@@ -12,40 +15,45 @@ use tokio::time::sleep;
 
 use crate::http::state::AppState;
 
-/// For how long the supervisor waits after each word of an agent that still starts, and how often there is one. It would end one
-/// that waits for its network, for a name or for other nodes otherwise.
+/// The extra startup time that each notification requests, in microseconds. Without it, systemd would kill an
+/// agent that is waiting for its network, a DNS name or other nodes.
 const STARTUP_EXTENSION_MICROS: u32 = 60_000_000;
+/// How often a starting agent requests more startup time.
 const STARTUP_EXTENSION_INTERVAL: Duration = Duration::from_secs(20);
 
-/// Begins to tell the supervisor that the agent starts. Once it has sent its desk, the supervisor learns when the node is ready,
-/// and then that it answers.
+/// Spawns the task that notifies systemd.
+///
+/// Send the agent's state through the returned channel once the node has started. The task then waits for
+/// readiness.
 pub(super) fn spawn_notifier() -> oneshot::Sender<Arc<AppState>> {
-    let (started, desk) = oneshot::channel();
-    tokio::spawn(run_notifier(desk));
-    started
+    let (state_sender, state_receiver) = oneshot::channel();
+    tokio::spawn(run_notifier(state_receiver));
+    state_sender
 }
 
-async fn run_notifier(started: oneshot::Receiver<Arc<AppState>>) {
+async fn run_notifier(state_receiver: oneshot::Receiver<Arc<AppState>>) {
     if env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
-    let ready = async {
-        let desk = started.await.ok()?;
-        desk.wait_until_ready().await;
-        Some(desk)
+    let wait_until_ready = async {
+        let state = state_receiver.await.ok()?;
+        state.wait_until_ready().await;
+        Some(state)
     };
-    let desk = tokio::select! {
-        desk = ready => desk,
+    let state = tokio::select! {
+        state = wait_until_ready => state,
         never = extend_startup_timeout() => match never {},
     };
-    let Some(desk) = desk else { return };
-    let pause = sd_notify::watchdog_enabled()
-        .map_or(Duration::from_secs(1), |span| (span / 3).min(Duration::from_secs(1)));
-    let mut word = NotifyState::Ready;
-    // The node itself has answered then.
-    while desk.is_ready().await.is_ok() {
-        send_notification(std::mem::replace(&mut word, NotifyState::Watchdog)).await;
-        sleep(pause).await;
+    let Some(state) = state else { return };
+    let watchdog_interval = sd_notify::watchdog_enabled()
+        .map_or(Duration::from_secs(1), |watchdog_timeout| {
+            (watchdog_timeout / 3).min(Duration::from_secs(1))
+        });
+    let mut notification = NotifyState::Ready;
+    // `is_ready` succeeds only if the node's driver responds, so a hung driver trips the watchdog.
+    while state.is_ready().await.is_ok() {
+        send_notification(std::mem::replace(&mut notification, NotifyState::Watchdog)).await;
+        sleep(watchdog_interval).await;
     }
 }
 
@@ -56,8 +64,9 @@ async fn extend_startup_timeout() -> Infallible {
     }
 }
 
-/// Sends a word. That waits while the supervisor reads none, so it has a thread of its own.
-async fn send_notification(word: NotifyState<'static>) {
-    // When the supervisor is gone, there is nobody to tell.
-    let _ = spawn_blocking(move || sd_notify::notify(&[word])).await;
+/// Sends one notification. This runs on a blocking thread, because sending blocks while the supervisor is not
+/// reading.
+async fn send_notification(notification: NotifyState<'static>) {
+    // Errors are ignored, because they mean that the supervisor is gone.
+    let _ = spawn_blocking(move || sd_notify::notify(&[notification])).await;
 }

@@ -1,4 +1,7 @@
 //! Registers the nodes of a Cassandra cluster as instances of the service `cassandra`.
+//!
+//! Once a second, the bridge turns the observer's members into service registrations, metrics and status
+//! warnings. The agent's own node owns the registrations, and gossips them like any other instance.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,17 +21,17 @@ use crate::config::cassandra::CassandraConfig;
 
 /// The name of the service. It is also the subject of the warnings in `tidings status`.
 const SERVICE_NAME: &str = "cassandra";
-/// The port for clients, if a node gossips none.
+/// The native protocol (CQL) port to assume if a Cassandra node does not gossip one.
 const DEFAULT_NATIVE_PORT: u16 = 9042;
 /// How often the instances and metrics are updated.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait before trying again if the first contact with the cluster fails.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Instances by their IDs.
+/// Service registrations, keyed by instance ID.
 type InstancesById = BTreeMap<Label, Registration>;
 
-/// What the agent should currently say about the cluster.
+/// The instances and the status warning that the agent should currently publish for the Cassandra cluster.
 #[derive(Debug, Clone, Default)]
 struct ClusterView {
     instances: InstancesById,
@@ -47,14 +50,14 @@ pub(super) async fn run(node: Node, cluster: CassandraConfig) {
 }
 
 /// Polls the cluster forever, and sends a new view at every update interval.
-async fn poll_cluster(cluster: &CassandraConfig, views: watch::Sender<ClusterView>) {
+async fn poll_cluster(cluster: &CassandraConfig, view_sender: watch::Sender<ClusterView>) {
     metrics::publish_gauges(vec![metrics::connected_gauge(false)]);
     let mut driver = loop {
         match ObserverDriver::connect(cluster).await {
             Ok(driver) => break driver,
-            Err(CliError::Message { message: fact, fix, .. }) => {
-                let warning = format!("the Cassandra cluster can't be observed: {fact}: {fix}");
-                views.send_modify(|view| view.warning = Some(warning));
+            Err(CliError::Message { message, fix, .. }) => {
+                let warning = format!("the Cassandra cluster can't be observed: {message}: {fix}");
+                view_sender.send_modify(|view| view.warning = Some(warning));
             }
             Err(CliError::BrokenPipe) => {}
         }
@@ -65,10 +68,11 @@ async fn poll_cluster(cluster: &CassandraConfig, views: watch::Sender<ClusterVie
     }
     loop {
         let now = driver.now();
-        // After a pause of this process, the observer must notice the gap before it is asked who is up.
+        // If this process was paused, the observer must notice the gap in time before it reports which nodes
+        // are up.
         driver.observer.handle_timeout(now);
         metrics::publish_gauges(metrics::collect_gauges(&driver.observer, now));
-        views.send_replace(ClusterView {
+        view_sender.send_replace(ClusterView {
             instances: ring_instances(&driver.observer, now),
             warning: connection_warning(&driver, cluster),
         });
@@ -79,7 +83,7 @@ async fn poll_cluster(cluster: &CassandraConfig, views: watch::Sender<ClusterVie
     }
 }
 
-/// What `tidings status` should say about the connection to the cluster.
+/// Returns a warning for `tidings status` if no Cassandra node responds, or if all seeds are down.
 fn connection_warning(driver: &ObserverDriver, cluster: &CassandraConfig) -> Option<String> {
     let seeds = format_truncated_list(&cluster.seeds.iter().map(ToString::to_string).collect::<Vec<_>>(), 3);
     if !driver.observer.is_connected() {
@@ -98,18 +102,19 @@ fn connection_warning(driver: &ObserverDriver, cluster: &CassandraConfig) -> Opt
     }
 }
 
-/// Applies each view to `node`. Returns an error once `node` has stopped.
-async fn publish_views(node: &Node, mut views: watch::Receiver<ClusterView>) -> Result<(), Error> {
+/// Publishes the instances and warnings of each received view through `node`. Returns an error once `node`
+/// has stopped.
+async fn publish_views(node: &Node, mut view_receiver: watch::Receiver<ClusterView>) -> Result<(), Error> {
     let mut registered = InstancesById::new();
-    let mut reported = Vec::new();
-    while views.changed().await.is_ok() {
-        let view = views.borrow_and_update().clone();
-        let error = sync_registrations(node, &view.instances, &mut registered).await;
+    let mut reported_warnings = Vec::new();
+    while view_receiver.changed().await.is_ok() {
+        let view = view_receiver.borrow_and_update().clone();
+        let sync_error = sync_registrations(node, &view.instances, &mut registered).await;
         let pending_error = set_service_pending(node, registered.is_empty()).await.err();
         let pending_error =
             pending_error.map(|error| format!("the service `{SERVICE_NAME}` can't be updated: {error}"));
-        let warnings: Vec<_> = view.warning.into_iter().chain(error.or(pending_error)).collect();
-        if warnings == reported {
+        let warnings: Vec<_> = view.warning.into_iter().chain(sync_error.or(pending_error)).collect();
+        if warnings == reported_warnings {
             continue;
         }
         for warning in &warnings {
@@ -119,12 +124,15 @@ async fn publish_views(node: &Node, mut views: watch::Receiver<ClusterView>) -> 
             tracing::info!("the Cassandra cluster is being observed normally again");
         }
         node.set_warnings(SERVICE_NAME, warnings.clone()).await?;
-        reported = warnings;
+        reported_warnings = warnings;
     }
     Ok(())
 }
 
-/// Tells all nodes whether the instances are still unknown. A ring always has members, so having none means not knowing them.
+/// Sets or deletes the key that marks the service as pending, which tells all nodes that its instances are
+/// not known yet.
+///
+/// A Cassandra ring always has members, so an empty list of instances means "unknown" rather than "none".
 pub(super) async fn set_service_pending(node: &Node, is_pending: bool) -> Result<(), Error> {
     let key = Registration::pending_key(&Label::new(SERVICE_NAME).expect("a label"));
     let was_pending = node.get(node.name().as_str(), key.as_str()).await?.is_some();
@@ -136,15 +144,17 @@ pub(super) async fn set_service_pending(node: &Node, is_pending: bool) -> Result
     Ok(())
 }
 
-/// Brings `registered` up to date with `wanted`. Returns the first error; failed writes are retried with the next view.
+/// Writes and deletes keys of `node` until `registered` matches `desired`.
+///
+/// Returns the message of the first error, if any. Failed writes are retried with the next view.
 async fn sync_registrations(
     node: &Node,
-    wanted: &InstancesById,
+    desired: &InstancesById,
     registered: &mut InstancesById,
 ) -> Option<String> {
     let service = Label::new(SERVICE_NAME).expect("a label");
     let mut first_error = None;
-    for (id, instance) in wanted {
+    for (id, instance) in desired {
         if registered.get(id) == Some(instance) {
             continue;
         }
@@ -160,8 +170,8 @@ async fn sync_registrations(
             }
         }
     }
-    let gone: Vec<_> = registered.keys().filter(|id| !wanted.contains_key(*id)).cloned().collect();
-    for id in gone {
+    let removed_ids: Vec<_> = registered.keys().filter(|id| !desired.contains_key(*id)).cloned().collect();
+    for id in removed_ids {
         match node.delete(Registration::key(&service, &id)).await {
             // If the key is absent, somebody else has deleted it.
             Ok(_) | Err(Error::Write(WriteError::Absent { .. })) => {
@@ -176,13 +186,14 @@ async fn sync_registrations(
     first_error
 }
 
-/// An instance for each member of the ring.
+/// Builds a service registration for each member of the ring, except members of unknown state that were never
+/// seen running.
 fn ring_instances(observer: &Observer, now: Duration) -> InstancesById {
     let mut instances = InstancesById::new();
     for (node, member) in observer.members().iter().filter(|(_, member)| member.is_in_ring()) {
         let instance = match member.is_up(now, SILENCE_TIMEOUT) {
             Some(is_up) => build_registration(node, member, is_up),
-            // Only a node that was once seen running is worth a fallback.
+            // A node is only useful as a fallback if it was once seen running.
             None if member.last_contact_at().is_none() => continue,
             None if observer.is_connected() => {
                 build_registration(node, member, true).doubtful("waiting for its next heartbeat")
@@ -194,18 +205,20 @@ fn ring_instances(observer: &Observer, now: Duration) -> InstancesById {
     instances
 }
 
-/// The ID of a node, as `10-0-0-7`.
+/// Derives an instance ID from the address of a Cassandra node, for example `10-0-0-7`.
 fn instance_id(node: &SocketAddr) -> Option<Label> {
     Label::new(&format_node_address(node).replace(['[', ']'], "").replace(['.', ':'], "-")).ok()
 }
 
-/// A node as clients should see it.
+/// Builds the service registration of a Cassandra node, with its client address, tags and health.
 fn build_registration(node: &SocketAddr, member: &Member, is_up: bool) -> Registration {
-    let clients = member.value(value::NATIVE_ADDRESS).and_then(|address| address.parse::<SocketAddr>().ok());
-    let clients = clients.filter(|address| !address.ip().is_unspecified() && address.port() != 0);
-    let clients = clients.unwrap_or((node.ip(), DEFAULT_NATIVE_PORT).into());
+    let client_address =
+        member.value(value::NATIVE_ADDRESS).and_then(|address| address.parse::<SocketAddr>().ok());
+    let client_address =
+        client_address.filter(|address| !address.ip().is_unspecified() && address.port() != 0);
+    let client_address = client_address.unwrap_or((node.ip(), DEFAULT_NATIVE_PORT).into());
     let status = member.status();
-    let fault = if status == Status::Shutdown {
+    let failure_reason = if status == Status::Shutdown {
         Some("it was stopped or drained".to_owned())
     } else if !status.is_running() {
         Some(format!("it is {status}"))
@@ -218,25 +231,30 @@ fn build_registration(node: &SocketAddr, member: &Member, is_up: bool) -> Regist
     } else {
         None
     };
-    let mut instance =
-        Registration::new(clients.port()).with_address(clients.ip()).with_tag("status", status.to_string());
-    for (key, number) in [("datacenter", value::DC), ("rack", value::RACK)] {
-        if let Some(text) = member.value(number) {
+    let mut instance = Registration::new(client_address.port())
+        .with_address(client_address.ip())
+        .with_tag("status", status.to_string());
+    for (key, value_id) in [("datacenter", value::DC), ("rack", value::RACK)] {
+        if let Some(text) = member.value(value_id) {
             instance = instance.with_tag(key, sanitise_tag_value(&text, 128));
         }
     }
     instance.zone = member.value(value::RACK).map(|rack| sanitise_tag_value(&rack, 63));
     instance.checked = Some(true);
-    fault.into_iter().fold(instance, Registration::failing)
+    match failure_reason {
+        Some(reason) => instance.failing(reason),
+        None => instance,
+    }
 }
 
-/// The beginning of a text, in `most` bytes at most, and without characters that a tag can't have.
-fn sanitise_tag_value(text: &str, most: usize) -> String {
-    let mut short: String = text.chars().filter(|c| !c.is_control()).collect();
-    while short.len() > most {
-        short.pop();
+/// Removes control characters, which tags can't contain, from `text`, and truncates the result to
+/// `max_bytes`.
+fn sanitise_tag_value(text: &str, max_bytes: usize) -> String {
+    let mut sanitised: String = text.chars().filter(|c| !c.is_control()).collect();
+    while sanitised.len() > max_bytes {
+        sanitised.pop();
     }
-    short
+    sanitised
 }
 
 #[cfg(test)]
@@ -247,29 +265,30 @@ mod tests {
     use super::*;
     use crate::cassandra::mock::{self, MockNode};
 
-    async fn local_node() -> Node {
+    async fn start_local_node() -> Node {
         Node::builder("api-1").listen(([127, 0, 0, 1], 0)).start().await.expect("a free port")
     }
 
     #[tokio::test]
-    async fn a_node_is_an_instance_of_a_service() {
+    async fn registers_a_cassandra_node_as_a_service_instance() {
         let seed = MockNode::default().start();
-        let here = local_node().await;
-        let bridge = tokio::spawn(run(here.clone(), seed.config()));
-        let mut services = here.services().await.expect("it runs");
-        let mut all = services.current().await.expect("it runs");
-        while all.is_empty() {
-            all = services.changed().await.expect("it runs");
+        let node = start_local_node().await;
+        let bridge = tokio::spawn(run(node.clone(), seed.config()));
+        let mut services = node.services().await.expect("it runs");
+        let mut instances = services.current().await.expect("it runs");
+        while instances.is_empty() {
+            instances = services.changed().await.expect("it runs");
         }
-        let one = &all[0];
-        assert!(one.is_live && one.service.as_str() == "cassandra", "{one:?}");
-        assert_eq!(one.id.as_str(), format!("127-0-0-1-{}", seed.address.port()));
-        assert_eq!(one.address.to_string(), "10.0.0.7:9142");
-        let tags: Vec<_> = one.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let instance = &instances[0];
+        assert!(instance.is_live && instance.service.as_str() == "cassandra", "{instance:?}");
+        assert_eq!(instance.id.as_str(), format!("127-0-0-1-{}", seed.address.port()));
+        assert_eq!(instance.address.to_string(), "10.0.0.7:9142");
+        let tags: Vec<_> = instance.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
         assert_eq!(tags, ["datacenter=south", "rack=r1", "status=normal"]);
-        let up = metrics::current_gauges().into_iter().find(|gauge| gauge.name == "tidings_cassandra_up");
-        assert_eq!(up.expect("a metric").samples[0].1, 1.0);
-        here.stop().await;
+        let up_gauge =
+            metrics::current_gauges().into_iter().find(|gauge| gauge.name == "tidings_cassandra_up");
+        assert_eq!(up_gauge.expect("a metric").samples[0].1, 1.0);
+        node.stop().await;
         bridge.await.expect("it ends with the node");
         for body in seed.received_messages() {
             assert!(matches!(body, Body::Syn { .. } | Body::EchoRequest), "{body:?}");
@@ -278,32 +297,36 @@ mod tests {
 
     #[tokio::test]
     async fn the_service_is_pending_until_its_instances_are_registered() {
-        let here = local_node().await;
+        let node = start_local_node().await;
         let service = Label::new(SERVICE_NAME).expect("a label");
-        let mut services = here.services().await.expect("it runs");
-        let instance = InstancesById::from([(
+        let mut services = node.services().await.expect("it runs");
+        let one_instance = InstancesById::from([(
             Label::new("a").expect("a label"),
             Registration::new(DEFAULT_NATIVE_PORT),
         )]);
-        for (instances, expected) in [(InstancesById::new(), Err(LookupError::Unknown)), (instance, Ok(1))] {
-            let (sender, views) = watch::channel(ClusterView::default());
+        for (instances, expected) in
+            [(InstancesById::new(), Err(LookupError::Unknown)), (one_instance, Ok(1))]
+        {
+            let (sender, view_receiver) = watch::channel(ClusterView::default());
             sender.send_replace(ClusterView { instances, warning: None });
             drop(sender);
-            publish_views(&here, views).await.expect("it runs");
-            let known = services.directory().await.expect("it runs");
+            publish_views(&node, view_receiver).await.expect("it runs");
+            let directory = services.directory().await.expect("it runs");
             assert_eq!(
-                known.lookup(ClientKind::Caller, Some(&service), |_| true).map(|all| all.len()),
+                directory
+                    .lookup(ClientKind::Caller, Some(&service), |_| true)
+                    .map(|instances| instances.len()),
                 expected
             );
-            let marker =
-                here.get("api-1", Registration::pending_key(&service).as_str()).await.expect("it runs");
-            assert_eq!(marker.is_some(), expected.is_err());
+            let pending_marker =
+                node.get("api-1", Registration::pending_key(&service).as_str()).await.expect("it runs");
+            assert_eq!(pending_marker.is_some(), expected.is_err());
         }
     }
 
     #[tokio::test]
     async fn the_last_live_instances_become_fallbacks_when_no_node_answers() {
-        let address = |last| SocketAddr::from(([10, 0, 0, last], 7000));
+        let address = |last_octet| SocketAddr::from(([10, 0, 0, last_octet], 7000));
         let stopped = State { heartbeat: i32::MAX, ..mock::normal_state("b") };
         let mut observer = mock::observer_with_states(vec![
             (address(1), mock::normal_state("a")),
@@ -311,32 +334,32 @@ mod tests {
             (address(3), mock::normal_state("c")),
         ]);
         observer.handle_timeout(DISCONNECT_AFTER);
-        let here = local_node().await;
+        let node = start_local_node().await;
         let error = sync_registrations(
-            &here,
+            &node,
             &ring_instances(&observer, 10 * SILENCE_TIMEOUT),
             &mut InstancesById::new(),
         )
         .await;
         assert_eq!(error, None);
 
-        let directory = here.services().await.expect("it runs").directory().await.expect("it runs");
+        let directory = node.services().await.expect("it runs").directory().await.expect("it runs");
         let summary: Vec<_> = directory
             .instances()
             .iter()
-            .map(|one| (one.id.as_str(), one.health, one.is_live, one.is_doubtful))
+            .map(|instance| (instance.id.as_str(), instance.health, instance.is_live, instance.is_doubtful))
             .collect();
         // The third node was never seen running.
         assert_eq!(
             summary,
             [("10-0-0-1", Health::Passing, false, true), ("10-0-0-2", Health::Failing, false, false)]
         );
-        let returned = directory.lookup(ClientKind::Caller, None, |_| true).expect("a fallback");
-        assert_eq!(returned, [&directory.instances()[0]]);
+        let resolved = directory.lookup(ClientKind::Caller, None, |_| true).expect("a fallback");
+        assert_eq!(resolved, [&directory.instances()[0]]);
     }
 
     #[test]
-    fn each_address_is_an_id() {
+    fn derives_instance_ids_from_ipv4_and_ipv6_addresses() {
         for (address, id) in
             [("10.0.0.7:7000", "10-0-0-7"), ("[fd00::7]:7001", "fd00--7-7001"), ("[::1]:7000", "--1")]
         {

@@ -1,4 +1,8 @@
-//! Explains why the observer cannot reach a cluster, and what to do about it.
+//! Builds the errors that explain why the observer cannot reach a Cassandra cluster, each with a suggested
+//! fix.
+//!
+//! Cassandra silently drops gossip that it does not accept, so [`diagnose_ignored_poll`] sends further polls
+//! to find the cause.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,26 +18,34 @@ use crate::config::cassandra::CassandraConfig;
 
 /// The partitioners to try when a node ignores the configured one.
 const KNOWN_PARTITIONERS: [&str; 3] = ["Murmur3Partitioner", "RandomPartitioner", "ByteOrderedPartitioner"];
-/// How long a node has to answer each of those attempts.
+/// How long to wait for a node's reply to a poll with one of the [`KNOWN_PARTITIONERS`].
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const SUPPORTED_RELEASES_HINT: &str = "Tidings can only observe Cassandra 4.0 to 5.0";
 
 pub(super) fn listen_error(cluster: &CassandraConfig, error: &io::Error) -> CliError {
     if matches!(error.kind(), io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable) {
-        let fact = format!("this machine has no route to the first seed: {error}");
-        return CliError::new(ExitKind::Failed, fact, "check the seed's address and this machine's network");
+        let message = format!("this machine has no route to the first seed: {error}");
+        return CliError::new(
+            ExitKind::Failed,
+            message,
+            "check the seed's address and this machine's network",
+        );
     }
-    let place = cluster.listen.map_or_else(|| "a free port".to_owned(), |listen| listen.to_string());
+    let listen_address = cluster.listen.map_or_else(|| "a free port".to_owned(), |listen| listen.to_string());
     let fix = format!(
         "give a free port on an IP address of this machine with {}. Behind NAT, give the outside address with {}",
         cluster.setting_display_name("listen"),
         cluster.setting_display_name("advertise")
     );
-    CliError::new(ExitKind::Failed, format!("can't listen for the nodes' replies on {place}: {error}"), fix)
+    CliError::new(
+        ExitKind::Failed,
+        format!("can't listen for the nodes' replies on {listen_address}: {error}"),
+        fix,
+    )
 }
 
 pub(super) fn connect_error(cluster: &CassandraConfig, seed: SocketAddr, error: &ConnectError) -> CliError {
-    let (fact, fix) = match error {
+    let (message, fix) = match error {
         ConnectError::Io(error) if error.kind() == io::ErrorKind::AddrNotAvailable => (
             format!(
                 "{seed} can't be reached from the address in {}: {error}",
@@ -58,16 +70,17 @@ pub(super) fn connect_error(cluster: &CassandraConfig, seed: SocketAddr, error: 
             "give the node's internode port, which is `storage_port` in cassandra.yaml",
         ),
     };
-    CliError::new(ExitKind::AgentUnreachable, fact, fix)
+    CliError::new(ExitKind::AgentUnreachable, message, fix)
 }
 
-/// The connection attempt is still pending.
+/// Returns the error for a connection attempt to `seed` that has neither succeeded nor failed in time.
 pub(super) fn handshake_timeout_error(seed: SocketAddr) -> CliError {
     let fix = "check that the node is running, and that no firewall blocks its `storage_port`";
     CliError::new(ExitKind::TimedOut, format!("{seed} did not answer the connection attempt"), fix)
 }
 
-/// The seed completed the handshake, but nothing came back.
+/// Returns the error for a seed that completed the handshake, but whose reply never arrived at
+/// `reply_address`.
 pub(super) fn no_reply_error(
     cluster: &CassandraConfig,
     seed: SocketAddr,
@@ -86,7 +99,7 @@ pub(super) fn no_reply_error(
     )
 }
 
-/// A node answers polls, but the list of members never arrives.
+/// Returns the error for a node that answers polls, but whose full member list does not arrive in time.
 pub(super) fn full_fetch_timeout_error() -> CliError {
     CliError::new(
         ExitKind::TimedOut,
@@ -96,8 +109,10 @@ pub(super) fn full_fetch_timeout_error() -> CliError {
     )
 }
 
-/// The node is reachable in both directions, but drops our polls. Cassandra does not say why, so this tries the other
-/// partitioners before it blames the cluster name.
+/// Finds out why `node`, which is reachable in both directions, drops our polls.
+///
+/// Cassandra gives no reason, so this function tries the other partitioners before it blames the cluster
+/// name.
 pub(super) async fn diagnose_ignored_poll(
     cluster: &CassandraConfig,
     node: SocketAddr,
@@ -106,13 +121,15 @@ pub(super) async fn diagnose_ignored_poll(
     if transport.peer_version() > MAX_MESSAGING_VERSION {
         return unsupported_release_error(node);
     }
-    for (id, short_name) in (1..).zip(KNOWN_PARTITIONERS) {
-        let class = format!("org.apache.cassandra.dht.{short_name}");
-        if class != cluster.partitioner && is_poll_answered(transport, node, id, &cluster.name, &class).await
+    for (message_id, short_name) in (1..).zip(KNOWN_PARTITIONERS) {
+        let class_name = format!("org.apache.cassandra.dht.{short_name}");
+        if class_name != cluster.partitioner
+            && is_poll_answered(transport, node, message_id, &cluster.name, &class_name).await
         {
-            let fact = format!("the cluster of {node} does not use the partitioner {}", cluster.partitioner);
+            let message =
+                format!("the cluster of {node} does not use the partitioner {}", cluster.partitioner);
             let fix = format!("give {short_name} with {}", cluster.setting_display_name("partitioner"));
-            return CliError::new(ExitKind::Failed, fact, fix);
+            return CliError::new(ExitKind::Failed, message, fix);
         }
     }
     let fix = format!(
@@ -127,35 +144,42 @@ pub(super) async fn diagnose_ignored_poll(
     )
 }
 
-/// Releases with transactional cluster metadata drop a SYN that lacks the cluster's metadata identifier.
+/// Returns the error for a node newer than Cassandra 5.0. Releases with transactional cluster metadata drop a
+/// SYN that lacks the cluster's metadata identifier.
 fn unsupported_release_error(node: SocketAddr) -> CliError {
-    let fact = format!(
+    let message = format!(
         "{node} runs a release newer than Cassandra 5.0, which ignores gossip from outside the cluster"
     );
-    CliError::new(ExitKind::Failed, fact, SUPPORTED_RELEASES_HINT)
+    CliError::new(ExitKind::Failed, message, SUPPORTED_RELEASES_HINT)
 }
 
-/// Whether `node` answers a poll with this cluster name and partitioner before it answers the echo request `id`.
+/// Sends `node` a poll with the given cluster name and partitioner, followed by an echo request.
+///
+/// Returns whether an ACK arrives before the echo response. Nodes reply in order, so an echo response alone
+/// means that the poll was ignored.
 async fn is_poll_answered(
     transport: &mut Transport,
     node: SocketAddr,
-    id: u64,
-    name: &str,
+    message_id: u64,
+    cluster_name: &str,
     partitioner: &str,
 ) -> bool {
     let digests = vec![Digest { node, generation: 0, version: 0 }];
-    let syn =
-        Body::Syn { cluster: JavaString::from(name), partitioner: JavaString::from(partitioner), digests };
-    transport.send(node, Message::new(id, syn));
-    transport.send(node, Message::new(id, Body::EchoRequest));
-    let first_answer = async {
+    let syn = Body::Syn {
+        cluster: JavaString::from(cluster_name),
+        partitioner: JavaString::from(partitioner),
+        digests,
+    };
+    transport.send(node, Message::new(message_id, syn));
+    transport.send(node, Message::new(message_id, Body::EchoRequest));
+    let first_reply_is_ack = async {
         loop {
             let TransportEvent::Message(from, message) = transport.recv().await else { continue };
             let is_ack = matches!(message.body, Body::Ack { .. });
-            if from == node && (is_ack || message.id == id) {
+            if from == node && (is_ack || message.id == message_id) {
                 return is_ack;
             }
         }
     };
-    timeout(PROBE_TIMEOUT, first_answer).await.unwrap_or(false)
+    timeout(PROBE_TIMEOUT, first_reply_is_ack).await.unwrap_or(false)
 }

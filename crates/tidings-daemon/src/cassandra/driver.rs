@@ -1,4 +1,7 @@
 //! Runs an [`Observer`] on real sockets and timers, and keeps its seed addresses up to date.
+//!
+//! The observer is a state machine without I/O. Both the agent and the command `tidings cassandra` run it
+//! through this driver.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,14 +19,16 @@ use crate::cassandra::transport::{ConnectError, Transport, TransportEvent, sourc
 use crate::config::cassandra::CassandraConfig;
 use crate::config::cassandra::seeds::{self, ResolvedSeeds};
 
-/// How long the seeds have to answer at the start.
+/// How long to wait at startup for the first reply from a seed.
 const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the first full fetch may take. It is several megabytes in a large cluster.
+/// How long the first fetch of all members' state may take. That state is several megabytes in a large
+/// cluster.
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the seed names are resolved again.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An observer with its sockets.
+/// Drives a Cassandra [`Observer`]: feeds it received messages and timeouts, and sends the messages that it
+/// queues.
 #[derive(Debug)]
 pub struct ObserverDriver {
     pub observer: Observer,
@@ -47,12 +52,12 @@ impl ObserverDriver {
         };
         let transport =
             bind_transport(cluster, first_seed).map_err(|error| diagnosis::listen_error(cluster, &error))?;
-        let wall_clock = i32::try_from(time::unix_time_ms() / 1_000).unwrap_or(i32::MAX);
+        let unix_seconds = i32::try_from(time::unix_time_ms() / 1_000).unwrap_or(i32::MAX);
         let identity = Identity::new(
             transport.reply_address(),
             cluster.name.clone(),
             cluster.partitioner.clone(),
-            wall_clock,
+            unix_seconds,
         );
         let mut driver = Self {
             observer: Observer::new(identity, addresses, Duration::ZERO),
@@ -72,17 +77,18 @@ impl ObserverDriver {
         Ok(driver)
     }
 
-    /// The time on the observer's clock.
+    /// Returns the current time on the observer's clock, which starts at zero when the driver is created.
     pub fn now(&self) -> Duration {
         self.started_at.elapsed()
     }
 
-    /// A message for each seed whose name did not resolve in the latest lookup.
+    /// Returns an error message for each seed whose name did not resolve in the latest lookup.
     pub fn lookup_errors(&self) -> &[String] {
         &self.lookup_errors
     }
 
-    /// Whether no seed is usable, so that a restarted observer would not find the cluster.
+    /// Returns whether every seed is down or unresolvable, in which case a restarted observer would not find
+    /// the cluster.
     pub(super) fn are_all_seeds_down(&self) -> bool {
         let is_down = |seed| match self.observer.members().get(seed) {
             Some(member) => member.is_up(self.now(), SILENCE_TIMEOUT) == Some(false),
@@ -114,11 +120,11 @@ impl ObserverDriver {
     /// order, so an echo response without an ACK proves that the network works and the node ignored the poll.
     async fn wait_for_first_reply(&mut self) -> Result<(), CliError> {
         let deadline = Instant::now() + FIRST_REPLY_TIMEOUT;
-        let mut ignoring = BTreeSet::new();
+        let mut ignoring_nodes = BTreeSet::new();
         while !self.observer.is_connected() {
-            let has_failed = |seed| self.is_seed_unreachable(seed) || ignoring.contains(seed);
+            let has_failed = |seed| self.is_seed_unreachable(seed) || ignoring_nodes.contains(seed);
             if self.observer.seeds().iter().all(has_failed) || Instant::now() >= deadline {
-                return Err(self.diagnose_no_reply(ignoring.first().copied()).await);
+                return Err(self.diagnose_no_reply(ignoring_nodes.first().copied()).await);
             }
             self.observer.handle_timeout(self.now());
             while let Some((seed, poll)) = self.observer.poll_send() {
@@ -128,7 +134,7 @@ impl ObserverDriver {
             let wake_at = deadline.min(self.started_at + self.observer.poll_timeout());
             match timeout_at(wake_at, self.transport.recv()).await {
                 Ok(TransportEvent::Message(from, Message { body: Body::EchoResponse, .. })) => {
-                    ignoring.insert(from);
+                    ignoring_nodes.insert(from);
                 }
                 Ok(event) => self.on_transport_event(event),
                 Err(_) => {}
@@ -138,9 +144,10 @@ impl ObserverDriver {
         Ok(())
     }
 
-    /// Explains why no seed answered. `ignoring` is a node that is reachable but ignored its poll.
-    async fn diagnose_no_reply(&mut self, ignoring: Option<SocketAddr>) -> CliError {
-        if let Some(node) = ignoring {
+    /// Returns the error that explains why no seed answered. `ignoring_node` is a node that is reachable but
+    /// ignored its poll, if any.
+    async fn diagnose_no_reply(&mut self, ignoring_node: Option<SocketAddr>) -> CliError {
+        if let Some(node) = ignoring_node {
             return diagnosis::diagnose_ignored_poll(&self.config, node, &mut self.transport).await;
         }
         // A seed that accepted the connection is the most promising one, so its problem is reported first.
@@ -202,7 +209,8 @@ impl ObserverDriver {
         }
     }
 
-    /// Moves to the local address that now leads to the seeds, unless the user chose one.
+    /// Switches to the local IP address that currently routes to the first seed, unless the user configured a
+    /// specific one.
     fn update_source_address(&mut self) -> io::Result<()> {
         let first_seed = self.observer.seeds()[0];
         let ip = source_ip(&self.config, first_seed)?;
@@ -218,7 +226,8 @@ impl ObserverDriver {
     }
 }
 
-/// The local address to connect from: the listen address, or else the one that leads to `seed`.
+/// Returns the local IP address to connect from: the configured listen address if it is a specific one, or
+/// else the address that routes to `seed`.
 fn source_ip(cluster: &CassandraConfig, seed: SocketAddr) -> io::Result<IpAddr> {
     match cluster.listen {
         Some(listen) if !listen.ip().is_unspecified() => Ok(listen.ip()),
@@ -239,12 +248,17 @@ mod tests {
     use crate::cassandra::mock::{self, MockNode};
     use crate::config::cassandra::seeds::CassandraSeed;
 
-    async fn assert_fails(cluster: &CassandraConfig, expected: ExitKind, fact_part: &str, fix_part: &str) {
+    async fn assert_connect_fails(
+        cluster: &CassandraConfig,
+        expected: ExitKind,
+        message_part: &str,
+        fix_part: &str,
+    ) {
         match ObserverDriver::connect(cluster).await {
-            Err(CliError::Message { exit_kind: exit, message: fact, fix }) => {
+            Err(CliError::Message { exit_kind, message, fix }) => {
                 assert!(
-                    exit == expected && fact.contains(fact_part) && fix.contains(fix_part),
-                    "{exit:?}: {fact}: {fix}"
+                    exit_kind == expected && message.contains(message_part) && fix.contains(fix_part),
+                    "{exit_kind:?}: {message}: {fix}"
                 );
             }
             other => panic!("{other:?}"),
@@ -253,53 +267,79 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_cluster_name_or_partitioner_is_identified() {
-        let other_name = MockNode { cluster_name: "other", ..MockNode::default() }.start();
-        assert_fails(&other_name.config(), ExitKind::Failed, "cluster \"shop\"", "`cassandra.cluster`").await;
-        let random = MockNode { partitioner: "RandomPartitioner", ..MockNode::default() }.start();
-        assert_fails(&random.config(), ExitKind::Failed, "partitioner", "RandomPartitioner").await;
+        let other_cluster_node = MockNode { cluster_name: "other", ..MockNode::default() }.start();
+        assert_connect_fails(
+            &other_cluster_node.config(),
+            ExitKind::Failed,
+            "cluster \"shop\"",
+            "`cassandra.cluster`",
+        )
+        .await;
+        let other_partitioner_node =
+            MockNode { partitioner: "RandomPartitioner", ..MockNode::default() }.start();
+        assert_connect_fails(
+            &other_partitioner_node.config(),
+            ExitKind::Failed,
+            "partitioner",
+            "RandomPartitioner",
+        )
+        .await;
         // Any ACK would end the shadow round of a starting node, and with it the node's check for an address collision.
-        for body in other_name.received_messages().into_iter().chain(random.received_messages()) {
+        for body in other_cluster_node
+            .received_messages()
+            .into_iter()
+            .chain(other_partitioner_node.received_messages())
+        {
             assert!(matches!(body, Body::Syn { .. } | Body::EchoRequest), "{body:?}");
         }
     }
 
     #[tokio::test]
     async fn a_seed_that_refuses_or_closes_the_connection_is_explained() {
-        let unlistening = tokio::net::TcpSocket::new_v4().expect("a socket");
-        unlistening.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-        let refusing = mock::config_with_seed(unlistening.local_addr().expect("an address"));
-        assert_fails(&refusing, ExitKind::AgentUnreachable, "can't be reached", "storage_port").await;
+        let bound_socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        bound_socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let refusing_config = mock::config_with_seed(bound_socket.local_addr().expect("an address"));
+        assert_connect_fails(
+            &refusing_config,
+            ExitKind::AgentUnreachable,
+            "can't be reached",
+            "storage_port",
+        )
+        .await;
 
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let closing = mock::config_with_seed(listener.local_addr().expect("an address"));
+        let closing_config = mock::config_with_seed(listener.local_addr().expect("an address"));
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
         for cause in ["TLS", "ScyllaDB"] {
-            assert_fails(&closing, ExitKind::AgentUnreachable, "closed the connection", cause).await;
+            assert_connect_fails(&closing_config, ExitKind::AgentUnreachable, "closed the connection", cause)
+                .await;
         }
     }
 
     #[tokio::test]
-    async fn one_working_seed_is_enough() {
-        let working = MockNode::default().start();
-        let foreign = MockNode { cluster_name: "other", ..MockNode::default() }.start();
+    async fn connects_if_at_least_one_seed_works() {
+        let working_node = MockNode::default().start();
+        let other_cluster_node = MockNode { cluster_name: "other", ..MockNode::default() }.start();
         let seeds = vec![
             CassandraSeed::unresolvable(),
-            mock::seed_from_address(foreign.address),
-            mock::seed_from_address(working.address),
+            mock::seed_from_address(other_cluster_node.address),
+            mock::seed_from_address(working_node.address),
         ];
-        let driver = ObserverDriver::connect(&CassandraConfig { seeds, ..working.config() })
+        let driver = ObserverDriver::connect(&CassandraConfig { seeds, ..working_node.config() })
             .await
             .expect("one seed answers");
-        assert_eq!(driver.observer.members().keys().collect::<Vec<_>>(), [&working.address]);
+        assert_eq!(driver.observer.members().keys().collect::<Vec<_>>(), [&working_node.address]);
         assert_eq!(driver.lookup_errors().len(), 1);
         assert!(!driver.are_all_seeds_down());
 
-        let unresolvable = CassandraConfig { seeds: vec![CassandraSeed::unresolvable()], ..working.config() };
-        assert_fails(&unresolvable, ExitKind::AgentUnreachable, "is not found", "resolve").await;
+        let unresolvable_config =
+            CassandraConfig { seeds: vec![CassandraSeed::unresolvable()], ..working_node.config() };
+        assert_connect_fails(&unresolvable_config, ExitKind::AgentUnreachable, "is not found", "resolve")
+            .await;
     }
 
     #[tokio::test]
-    async fn a_lookup_replaces_the_seeds_unless_it_fails() {
+    async fn seed_lookup_replaces_the_addresses_unless_it_fails() {
         let node = MockNode::default().start();
         let mut driver = ObserverDriver::connect(&node.config()).await.expect("the seed answers");
         driver
@@ -307,9 +347,9 @@ mod tests {
         assert_eq!(driver.observer.seeds(), [node.address]);
         assert!(driver.are_all_seeds_down());
 
-        let moved = MockNode::default().start();
-        driver.on_seeds_resolved(ResolvedSeeds { addresses: vec![moved.address], errors: Vec::new() });
-        assert_eq!(driver.observer.seeds(), [moved.address]);
+        let moved_node = MockNode::default().start();
+        driver.on_seeds_resolved(ResolvedSeeds { addresses: vec![moved_node.address], errors: Vec::new() });
+        assert_eq!(driver.observer.seeds(), [moved_node.address]);
         assert!(!driver.are_all_seeds_down());
     }
 }

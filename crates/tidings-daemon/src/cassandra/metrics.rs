@@ -1,4 +1,6 @@
-//! The metrics of the Cassandra cluster that the agent observes.
+//! Prometheus gauges for the Cassandra cluster that the agent observes.
+//!
+//! The bridge stores the latest values in a global, and the agent's metrics endpoint reads them from there.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -8,10 +10,10 @@ use tidings_cassandra::{Observer, SILENCE_TIMEOUT, value};
 
 use crate::cassandra::format_node_address;
 
-/// The labels of a sample, and its value.
+/// One sample of a gauge: its labels as name-value pairs, and its value.
 type GaugeSample = (Vec<(&'static str, String)>, f64);
 
-/// A gauge with its samples.
+/// A Prometheus gauge with its current samples.
 #[derive(Debug, Clone)]
 pub(crate) struct Gauge {
     pub(crate) name: &'static str,
@@ -19,10 +21,10 @@ pub(crate) struct Gauge {
     pub(crate) samples: Vec<GaugeSample>,
 }
 
-/// The latest values. An agent observes at most one cluster.
+/// The most recently published gauges. A global is enough, because an agent observes at most one cluster.
 static CURRENT_GAUGES: Mutex<Vec<Gauge>> = Mutex::new(Vec::new());
 
-/// The metrics of the observed cluster. This is empty if the agent observes none.
+/// Returns the latest gauges of the observed Cassandra cluster, or none if the agent observes no cluster.
 pub(crate) fn current_gauges() -> Vec<Gauge> {
     CURRENT_GAUGES.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
@@ -41,24 +43,25 @@ pub(super) fn connected_gauge(is_connected: bool) -> Gauge {
 
 /// Computes all metrics. A value that is unknown has no sample, so that it cannot be mistaken for "down" or "healthy".
 pub(super) fn collect_gauges(observer: &Observer, now: Duration) -> Vec<Gauge> {
-    let mut up = Vec::new();
-    let mut ages = Vec::new();
-    let mut behind = Vec::new();
+    let mut up_samples = Vec::new();
+    let mut heartbeat_age_samples = Vec::new();
+    let mut lag_samples = Vec::new();
     let mut schemas = BTreeSet::new();
     for (node, member) in observer.members().iter().filter(|(_, member)| member.is_in_ring()) {
         let node_label = ("node", format_node_address(node));
-        if let Some(heard) = member.last_contact_at() {
-            ages.push((vec![node_label.clone()], now.saturating_sub(heard).as_secs_f64()));
+        if let Some(last_contact_at) = member.last_contact_at() {
+            heartbeat_age_samples
+                .push((vec![node_label.clone()], now.saturating_sub(last_contact_at).as_secs_f64()));
         }
         let Some(is_up) = member.is_up(now, SILENCE_TIMEOUT) else { continue };
-        behind.push((vec![node_label.clone()], count_as_f64(member.replica_lags().len())));
+        lag_samples.push((vec![node_label.clone()], count_as_f64(member.replica_lags().len())));
         let labels = vec![
             node_label,
             ("datacenter", member.value(value::DC).unwrap_or_default()),
             ("rack", member.value(value::RACK).unwrap_or_default()),
             ("status", member.status().to_string()),
         ];
-        up.push((labels, f64::from(is_up)));
+        up_samples.push((labels, f64::from(is_up)));
         if is_up {
             schemas.extend(member.value(value::SCHEMA));
         }
@@ -67,13 +70,13 @@ pub(super) fn collect_gauges(observer: &Observer, now: Duration) -> Vec<Gauge> {
     let gauge = |name, help, samples| Gauge { name, help, samples };
     vec![
         connected_gauge(observer.is_connected()),
-        gauge("tidings_cassandra_up", "Whether a node of the Cassandra cluster is up.", up),
+        gauge("tidings_cassandra_up", "Whether a node of the Cassandra cluster is up.", up_samples),
         gauge(
             "tidings_cassandra_heartbeat_age_seconds",
             "How long ago a node last showed that it runs.",
-            ages,
+            heartbeat_age_samples,
         ),
-        gauge("tidings_cassandra_behind", "How many other nodes a node has outdated state of.", behind),
+        gauge("tidings_cassandra_behind", "How many other nodes a node has outdated state of.", lag_samples),
         gauge(
             "tidings_cassandra_schema_versions",
             "How many schema versions the live nodes have. It is normally 1.",
@@ -93,7 +96,7 @@ mod tests {
     use super::*;
     use crate::cassandra::mock;
 
-    fn values(observer: &Observer, now: Duration, name: &str) -> Vec<f64> {
+    fn gauge_values(observer: &Observer, now: Duration, name: &str) -> Vec<f64> {
         let gauge =
             collect_gauges(observer, now).into_iter().find(|gauge| gauge.name == name).expect("a metric");
         gauge.samples.into_iter().map(|(_, value)| value).collect()
@@ -103,13 +106,16 @@ mod tests {
     fn a_disconnected_observer_reports_nodes_as_neither_up_nor_down() {
         let mut observer =
             mock::observer_with_states(vec![(([10, 0, 0, 1], 7000).into(), mock::normal_state("a"))]);
-        assert_eq!(values(&observer, Duration::ZERO, "tidings_cassandra_connected"), [1.0]);
-        assert_eq!(values(&observer, Duration::ZERO, "tidings_cassandra_up"), [1.0]);
+        assert_eq!(gauge_values(&observer, Duration::ZERO, "tidings_cassandra_connected"), [1.0]);
+        assert_eq!(gauge_values(&observer, Duration::ZERO, "tidings_cassandra_up"), [1.0]);
 
         observer.handle_timeout(DISCONNECT_AFTER);
-        assert_eq!(values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_connected"), [0.0]);
-        assert!(values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_up").is_empty());
-        assert!(values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_schema_versions").is_empty());
-        assert_eq!(values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_heartbeat_age_seconds"), [18.0]);
+        assert_eq!(gauge_values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_connected"), [0.0]);
+        assert!(gauge_values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_up").is_empty());
+        assert!(gauge_values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_schema_versions").is_empty());
+        assert_eq!(
+            gauge_values(&observer, SILENCE_TIMEOUT, "tidings_cassandra_heartbeat_age_seconds"),
+            [18.0]
+        );
     }
 }

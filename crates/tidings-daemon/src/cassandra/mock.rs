@@ -1,4 +1,6 @@
-//! A mock Cassandra node and sample states, for tests.
+//! A mock Cassandra node and sample gossip states, for tests.
+//!
+//! The mock listens on loopback, answers polls and echo requests, and records the messages that it receives.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -12,7 +14,7 @@ use crate::config::cassandra::seeds::CassandraSeed;
 
 const GENERATION: i32 = 1_795_410_657;
 
-/// The configuration of a node that is the only member of its cluster.
+/// The settings of a mock Cassandra node that is the only member of its cluster.
 pub struct MockNode {
     pub(super) cluster_name: &'static str,
     pub(super) partitioner: &'static str,
@@ -36,11 +38,11 @@ impl MockNode {
         let mut transport = Transport::bind(SocketAddr::new(ip, 0), ip, None).expect("a free port");
         let address = transport.reply_address();
         let received = Arc::new(Mutex::new(Vec::new()));
-        let log = Arc::clone(&received);
+        let task_received = Arc::clone(&received);
         tokio::spawn(async move {
             loop {
                 let TransportEvent::Message(from, message) = transport.recv().await else { continue };
-                log.lock().expect("no panic").push(message.body.clone());
+                task_received.lock().expect("no panic").push(message.body.clone());
                 if let Some(reply) = self.build_reply(address, message.body) {
                     transport.send(from, Message::new(message.id, reply));
                 }
@@ -65,12 +67,12 @@ impl MockNode {
 }
 
 impl RunningMockNode {
-    /// The settings for the cluster `shop`, with this node as the seed.
+    /// Returns the observer settings for the cluster `shop`, with this mock node as the only seed.
     pub fn config(&self) -> CassandraConfig {
         config_with_seed(self.address)
     }
 
-    /// The messages that the node has received so far.
+    /// Returns the messages that the mock node has received so far.
     pub fn received_messages(&self) -> Vec<Body> {
         self.received_messages.lock().expect("no panic").clone()
     }
@@ -80,7 +82,7 @@ pub(super) fn seed_from_address(address: SocketAddr) -> CassandraSeed {
     CassandraSeed::parse(&address.to_string()).expect("an address")
 }
 
-/// The settings for the cluster `shop`, with one seed.
+/// Returns the observer settings for the cluster `shop`, with `address` as the only seed.
 pub(super) fn config_with_seed(address: SocketAddr) -> CassandraConfig {
     CassandraConfig {
         seeds: vec![seed_from_address(address)],
@@ -89,7 +91,7 @@ pub(super) fn config_with_seed(address: SocketAddr) -> CassandraConfig {
     }
 }
 
-/// An observer that has received `states` from the first of their nodes, at time zero.
+/// Returns an observer that has received `states` at time zero, in an ACK from the first node in the list.
 pub fn observer_with_states(states: Vec<(SocketAddr, State)>) -> Observer {
     let responder = states[0].0;
     let identity = Identity::new(([10, 0, 0, 9], 7400).into(), "shop".to_owned(), String::new(), GENERATION);
@@ -102,22 +104,22 @@ pub fn observer_with_states(states: Vec<(SocketAddr, State)>) -> Observer {
     observer
 }
 
-/// The state of a running node with a one-byte `token`.
+/// Returns the gossip state of a running Cassandra node that owns the one-byte `token`.
 pub fn normal_state(token: &str) -> State {
     let mut state = State { generation: GENERATION, heartbeat: 100, ..placeholder_state(token) };
-    for (number, text) in [
+    for (value_id, text) in [
         (value::STATUS_WITH_PORT, "NORMAL,-17"),
         (value::DC, "south"),
         (value::RACK, "r1"),
         (value::NATIVE_ADDRESS, "10.0.0.7:9142"),
         (value::RPC_READY, "true"),
     ] {
-        state.values.push((number, JavaString::from(text), 1));
+        state.values.push((value_id, JavaString::from(text), 1));
     }
     state
 }
 
-/// The state that nodes report for one that has been down since they started.
+/// Returns the gossip state that Cassandra nodes report for a peer that has been down since they started.
 pub fn placeholder_state(token: &str) -> State {
     let tokens = JavaString::from(format!("\0\0\0\u{1}{token}\0\0\0\0").as_str());
     State { generation: 0, heartbeat: -1, values: vec![(value::TOKENS, tokens, 1)] }

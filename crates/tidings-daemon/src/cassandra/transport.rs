@@ -29,7 +29,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_INBOUND_CONNECTIONS: usize = 4_096;
 /// How many messages that span several frames are read at the same time.
 const MAX_CONCURRENT_LARGE_READS: usize = 4;
-/// How many messages may wait for one node, or for the observer.
+/// The capacity, in messages, of each node's outbound queue and of the observer's event queue.
 const QUEUE_LEN: usize = 8;
 
 /// Why no connection to a node could be established.
@@ -43,7 +43,7 @@ pub(super) enum ConnectError {
     Handshake(DecodeError),
 }
 
-/// What the connection tasks report.
+/// An event that the connection tasks report to the observer's driver.
 #[derive(Debug)]
 pub(super) enum TransportEvent {
     /// A message arrived from the node with this address.
@@ -52,7 +52,8 @@ pub(super) enum TransportEvent {
     ConnectFinished(SocketAddr, Result<(), ConnectError>),
 }
 
-/// The observer's sockets. Dropping it closes all of them.
+/// The listener and the connections through which the observer talks to Cassandra nodes. Dropping the
+/// transport closes all of them.
 #[derive(Debug)]
 pub(super) struct Transport {
     connector: Connector,
@@ -73,38 +74,39 @@ impl Transport {
         advertise: Option<SocketAddr>,
     ) -> io::Result<Self> {
         let listener = TcpListener::from_std(tidings::net::bind_tcp(listen)?)?;
-        let mut reply_to = advertise.unwrap_or((source_ip, 0).into());
-        if reply_to.port() == 0 {
-            reply_to.set_port(listener.local_addr()?.port());
+        let mut reply_address = advertise.unwrap_or((source_ip, 0).into());
+        if reply_address.port() == 0 {
+            reply_address.set_port(listener.local_addr()?.port());
         }
-        let (event_sender, events) = mpsc::channel(QUEUE_LEN);
-        let mut listener_task = JoinSet::new();
-        listener_task.spawn(accept_connections(listener, event_sender.clone()));
+        let (event_sender, event_receiver) = mpsc::channel(QUEUE_LEN);
+        let mut accept_task = JoinSet::new();
+        accept_task.spawn(accept_connections(listener, event_sender.clone()));
         Ok(Self {
             connector: Connector {
                 source_ip,
-                reply_address: reply_to,
+                reply_address,
                 peer_version: Arc::new(AtomicU8::new(MAX_MESSAGING_VERSION)),
             },
             outbound_queues: BTreeMap::new(),
             writer_tasks: JoinSet::new(),
-            _accept_task: listener_task,
-            event_receiver: events,
+            _accept_task: accept_task,
+            event_receiver,
             event_sender,
         })
     }
 
-    /// The address that the nodes send their replies to.
+    /// Returns the address that Cassandra nodes are asked to send their replies to.
     pub(super) fn reply_address(&self) -> SocketAddr {
         self.connector.reply_address
     }
 
-    /// The address that outbound connections come from.
+    /// Returns the local IP address that outbound connections come from.
     pub(super) fn source_ip(&self) -> IpAddr {
         self.connector.source_ip
     }
 
-    /// Makes new connections come from `ip`. The reply address follows, unless it is an advertised one.
+    /// Makes new connections come from `ip`. The reply address changes to `ip` too, unless a different one is
+    /// advertised.
     pub(super) fn set_source_ip(&mut self, ip: IpAddr) {
         if self.connector.reply_address.ip() == self.connector.source_ip {
             self.connector.reply_address.set_ip(ip);
@@ -112,7 +114,7 @@ impl Transport {
         self.connector.source_ip = ip;
     }
 
-    /// The highest messaging version of the node that completed a handshake last.
+    /// Returns the highest messaging version supported by the node that most recently completed a handshake.
     pub(super) fn peer_version(&self) -> u8 {
         self.connector.peer_version.load(Ordering::Relaxed)
     }
@@ -146,10 +148,10 @@ impl Transport {
     }
 }
 
-/// The local address from which this machine reaches `destination`. Nothing is sent.
+/// Returns the local IP address from which this machine reaches `destination`. No packet is sent.
 pub(super) fn source_ip_for_destination(destination: SocketAddr) -> io::Result<IpAddr> {
-    let any: IpAddr = if destination.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
-    let socket = UdpSocket::bind((any, 0))?;
+    let wildcard: IpAddr = if destination.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
+    let socket = UdpSocket::bind((wildcard, 0))?;
     socket.connect(destination)?;
     Ok(socket.local_addr()?.ip())
 }
@@ -159,7 +161,7 @@ pub(super) fn source_ip_for_destination(destination: SocketAddr) -> io::Result<I
 struct Connector {
     source_ip: IpAddr,
     reply_address: SocketAddr,
-    /// See [`Transport::peer_version`].
+    /// The highest messaging version supported by the node that most recently completed a handshake.
     peer_version: Arc<AtomicU8>,
 }
 
@@ -170,20 +172,24 @@ impl Connector {
     /// a lone node in `CASSANDRA_4` mode would accept TTLs beyond 2038 if we announced version 13. To have no influence, we
     /// announce the node's own version, and repeat the handshake if we guessed wrong.
     async fn connect(&self, to: SocketAddr) -> Result<(TcpStream, u8), ConnectError> {
-        let guess = self.peer_version.load(Ordering::Relaxed).min(MAX_MESSAGING_VERSION);
-        let (stream, accept) = self.handshake(to, guess).await?;
+        let guessed_version = self.peer_version.load(Ordering::Relaxed).min(MAX_MESSAGING_VERSION);
+        let (stream, accept) = self.handshake(to, guessed_version).await?;
         self.peer_version.store(accept.highest, Ordering::Relaxed);
-        let actual = accept.highest.clamp(accept.version, MAX_MESSAGING_VERSION);
-        if actual == guess {
+        let actual_version = accept.highest.clamp(accept.version, MAX_MESSAGING_VERSION);
+        if actual_version == guessed_version {
             return Ok((stream, accept.version));
         }
         // The node records the version after it has answered. Once it closes the connection, it has done so.
         close_and_wait(stream).await;
-        let (stream, accept) = self.handshake(to, actual).await?;
+        let (stream, accept) = self.handshake(to, actual_version).await?;
         Ok((stream, accept.version))
     }
 
-    async fn handshake(&self, to: SocketAddr, highest: u8) -> Result<(TcpStream, Accept), ConnectError> {
+    async fn handshake(
+        &self,
+        to: SocketAddr,
+        highest_version: u8,
+    ) -> Result<(TcpStream, Accept), ConnectError> {
         let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         let socket = socket.map_err(ConnectError::Io)?;
         // Firewalls know the observer by its listen address.
@@ -191,11 +197,11 @@ impl Connector {
             socket.bind((self.source_ip, 0).into()).map_err(ConnectError::Io)?;
         }
         let mut stream = socket.connect(to).await.map_err(ConnectError::Io)?;
-        let initiate = Initiate { highest, ..Initiate::new(self.reply_address) };
+        let initiate = Initiate { highest: highest_version, ..Initiate::new(self.reply_address) };
         stream.write_all(&initiate.encode()).await.map_err(ConnectError::Io)?;
-        let mut answer = [0; Accept::LEN];
-        stream.read_exact(&mut answer).await.map_err(|_| ConnectError::Closed)?;
-        let accept = Accept::decode(&answer).map_err(ConnectError::Handshake)?;
+        let mut accept_bytes = [0; Accept::LEN];
+        stream.read_exact(&mut accept_bytes).await.map_err(|_| ConnectError::Closed)?;
+        let accept = Accept::decode(&accept_bytes).map_err(ConnectError::Handshake)?;
         Ok((stream, accept))
     }
 }
@@ -215,23 +221,25 @@ async fn write_messages(
     events: mpsc::Sender<TransportEvent>,
 ) {
     let connected = timeout(HANDSHAKE_TIMEOUT, connector.connect(to)).await;
-    let (mut stream, version) = match connected.unwrap_or_else(|late| Err(ConnectError::Io(late.into()))) {
-        Ok(connection) => connection,
-        Err(error) => {
-            let _ = events.send(TransportEvent::ConnectFinished(to, Err(error))).await;
-            return;
-        }
-    };
-    let _ = events.send(TransportEvent::ConnectFinished(to, Ok(()))).await;
-    let mut unexpected = [0; 1];
-    loop {
-        let next = tokio::select! {
-            next = messages.recv() => next,
-            () = sleep(IDLE_TIMEOUT) => None,
-            // A node sends nothing on this connection, so it has closed it.
-            _ = stream.read(&mut unexpected) => None,
+    let (mut stream, version) =
+        match connected.unwrap_or_else(|elapsed| Err(ConnectError::Io(elapsed.into()))) {
+            Ok(connection) => connection,
+            Err(error) => {
+                let _ = events.send(TransportEvent::ConnectFinished(to, Err(error))).await;
+                return;
+            }
         };
-        let Some(mut message) = next else { return };
+    let _ = events.send(TransportEvent::ConnectFinished(to, Ok(()))).await;
+    let mut unexpected_byte = [0; 1];
+    loop {
+        let next_message = tokio::select! {
+            next_message = messages.recv() => next_message,
+            () = sleep(IDLE_TIMEOUT) => None,
+            // A node never sends data on this connection, so a completed read means that the node has closed
+            // it.
+            _ = stream.read(&mut unexpected_byte) => None,
+        };
+        let Some(mut message) = next_message else { return };
         message.created = u32::try_from(unix_time_ms() & u64::from(u32::MAX)).unwrap_or_default();
         let bytes = encode_frame(&message.encode(version));
         if !matches!(timeout(STALL_TIMEOUT, stream.write_all(&bytes)).await, Ok(Ok(()))) {
@@ -241,65 +249,66 @@ async fn write_messages(
 }
 
 async fn accept_connections(listener: TcpListener, events: mpsc::Sender<TransportEvent>) {
-    let connections = Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS));
-    let large_reads = Arc::new(Semaphore::new(MAX_CONCURRENT_LARGE_READS));
-    let mut readers = JoinSet::new();
+    let connection_permits = Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS));
+    let large_read_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_LARGE_READS));
+    let mut reader_tasks = JoinSet::new();
     loop {
-        let permit = Arc::clone(&connections).acquire_owned().await;
+        let permit = Arc::clone(&connection_permits).acquire_owned().await;
         let Ok((stream, _)) = listener.accept().await else {
             // The process is probably out of file descriptors.
             sleep(Duration::from_millis(100)).await;
             continue;
         };
         let events = events.clone();
-        let large_reads = Arc::clone(&large_reads);
-        readers.spawn(async move {
+        let large_read_permits = Arc::clone(&large_read_permits);
+        reader_tasks.spawn(async move {
             // Whatever ends the connection, the node opens another one for its next reply.
-            if let Err(error) = read_messages(stream, &events, &large_reads).await {
+            if let Err(error) = read_messages(stream, &events, &large_read_permits).await {
                 tracing::debug!(%error, "closed a connection from a Cassandra node");
             }
             drop(permit);
         });
-        while readers.try_join_next().is_some() {}
+        while reader_tasks.try_join_next().is_some() {}
     }
 }
 
 async fn accept_handshake(stream: &mut TcpStream) -> io::Result<Initiate> {
-    let mut head = [0; Initiate::PREFIX_LEN];
-    stream.read_exact(&mut head).await?;
-    let mut rest = vec![0; Initiate::remaining_len(&head).map_err(io::Error::other)?];
+    let mut prefix = [0; Initiate::PREFIX_LEN];
+    stream.read_exact(&mut prefix).await?;
+    let mut rest = vec![0; Initiate::remaining_len(&prefix).map_err(io::Error::other)?];
     stream.read_exact(&mut rest).await?;
-    let initiate = Initiate::decode(&[&head[..], &rest].concat()).map_err(io::Error::other)?;
+    let initiate = Initiate::decode(&[&prefix[..], &rest].concat()).map_err(io::Error::other)?;
     stream.write_all(&Accept::negotiate(&initiate).map_err(io::Error::other)?.encode()).await?;
     Ok(initiate)
 }
 
-/// Reads what a node sends, until the connection fails or is idle.
+/// Reads messages from an inbound connection and forwards them to `events`, until the connection closes,
+/// fails or is idle.
 async fn read_messages(
     mut stream: TcpStream,
     events: &mpsc::Sender<TransportEvent>,
-    large_reads: &Semaphore,
+    large_read_permits: &Semaphore,
 ) -> io::Result<()> {
     let initiate = timeout(HANDSHAKE_TIMEOUT, accept_handshake(&mut stream)).await??;
-    let mut frames = FrameDecoder::new(initiate.framing);
+    let mut decoder = FrameDecoder::new(initiate.framing);
     let mut buffer = vec![0; 16 << 10];
     let mut large_read_permit = None;
     loop {
-        let limit = if large_read_permit.is_some() { STALL_TIMEOUT } else { IDLE_TIMEOUT };
-        let len = timeout(limit, stream.read(&mut buffer)).await??;
+        let read_timeout = if large_read_permit.is_some() { STALL_TIMEOUT } else { IDLE_TIMEOUT };
+        let len = timeout(read_timeout, stream.read(&mut buffer)).await??;
         if len == 0 {
             return Ok(());
         }
-        frames.push(&buffer[..len]);
-        while let Some(message) = frames.next_message().map_err(io::Error::other)? {
+        decoder.push(&buffer[..len]);
+        while let Some(message) = decoder.next_message().map_err(io::Error::other)? {
             if events.send(TransportEvent::Message(initiate.from, message)).await.is_err() {
                 return Ok(());
             }
         }
-        if !frames.is_mid_message() {
+        if !decoder.is_mid_message() {
             large_read_permit = None;
         } else if large_read_permit.is_none() {
-            large_read_permit = large_reads.acquire().await.ok();
+            large_read_permit = large_read_permits.acquire().await.ok();
         }
     }
 }
@@ -314,8 +323,9 @@ mod tests {
 
     const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    /// Sends a message to a node that supports versions up to `highest`. Returns the handshakes that the node received.
-    async fn handshakes_with(transport: &mut Transport, highest: u8) -> Vec<Initiate> {
+    /// Sends a message to a fake node that supports messaging versions up to `highest_version`. Returns the
+    /// handshakes that the node received.
+    async fn capture_handshakes(transport: &mut Transport, highest_version: u8) -> Vec<Initiate> {
         let listener = TcpListener::bind((LOOPBACK, 0)).await.expect("a free port");
         transport.send(listener.local_addr().expect("an address"), Message::new(1, Body::EchoRequest));
         let mut handshakes = Vec::new();
@@ -324,7 +334,7 @@ mod tests {
             let mut bytes = Initiate::new((LOOPBACK, 0).into()).encode();
             stream.read_exact(&mut bytes).await.expect("a handshake");
             let initiate = Initiate::decode(&bytes).expect("a valid handshake");
-            let accept = Accept { highest, version: highest.min(initiate.highest) };
+            let accept = Accept { highest: highest_version, version: highest_version.min(initiate.highest) };
             stream.write_all(&accept.encode()).await.expect("an open connection");
             handshakes.push(initiate);
             if stream.read(&mut bytes).await.expect("a message or the end") > 0 {
@@ -342,7 +352,7 @@ mod tests {
             (MAX_MESSAGING_VERSION, &[MIN_MESSAGING_VERSION, MAX_MESSAGING_VERSION]),
             (MAX_MESSAGING_VERSION + 1, &[MAX_MESSAGING_VERSION]),
         ] {
-            let handshakes = handshakes_with(&mut transport, node_version).await;
+            let handshakes = capture_handshakes(&mut transport, node_version).await;
             let announced: Vec<_> = handshakes.iter().map(|initiate| initiate.highest).collect();
             assert_eq!(announced, expected, "to a node with version {node_version}");
         }
@@ -350,9 +360,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_handshake_asks_for_replies_at_the_advertised_address() {
-        let public = SocketAddr::from(([192, 0, 2, 9], 7400));
+        let public_address = SocketAddr::from(([192, 0, 2, 9], 7400));
         let mut transport =
-            Transport::bind((LOOPBACK, 0).into(), LOOPBACK, Some(public)).expect("a free port");
-        assert_eq!(handshakes_with(&mut transport, MAX_MESSAGING_VERSION).await[0].from, public);
+            Transport::bind((LOOPBACK, 0).into(), LOOPBACK, Some(public_address)).expect("a free port");
+        assert_eq!(capture_handshakes(&mut transport, MAX_MESSAGING_VERSION).await[0].from, public_address);
     }
 }

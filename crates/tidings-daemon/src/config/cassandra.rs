@@ -1,4 +1,7 @@
-//! The settings that say which Cassandra cluster to observe.
+//! The settings that select the Cassandra cluster to observe.
+//!
+//! The same struct serves as the flags of `tidings cassandra` and as the `[cassandra]` table of the agent's
+//! configuration.
 
 pub(crate) mod seeds;
 
@@ -28,13 +31,14 @@ pub struct CassandraConfig {
     /// listen port
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_advertise_address)]
     pub(crate) advertise: Option<SocketAddr>,
-    /// Whether an agent observes it.
+    /// Whether these settings come from the agent's configuration rather than from the flags of
+    /// `tidings cassandra`. Error messages name the settings accordingly.
     #[arg(skip)]
     pub(crate) is_of_agent: bool,
 }
 
 impl Default for CassandraConfig {
-    /// That of an agent without one: there is nobody to ask.
+    /// Returns the settings of an agent that observes no cluster: there are no seeds.
     fn default() -> Self {
         let partitioner = "org.apache.cassandra.dht.Murmur3Partitioner".to_owned();
         let seeds = Vec::new();
@@ -43,13 +47,13 @@ impl Default for CassandraConfig {
     }
 }
 
-/// The port for other nodes, if none is given.
+/// Cassandra's default `storage_port`, used for seeds that are given without a port.
 pub(crate) const DEFAULT_INTERNODE_PORT: u16 = 7000;
 
-/// Reads an IP address, also one in IPv6 without a port and brackets.
-fn parse_ip_address(text: &str, port: u16) -> Option<SocketAddr> {
-    let bare = || text.parse::<IpAddr>().ok().map(|ip| (ip, port).into());
-    tidings::config::parse_address(text, port).or_else(bare)
+/// Parses an IP address with an optional port. An IPv6 address without a port needs no brackets.
+fn parse_ip_address(text: &str, default_port: u16) -> Option<SocketAddr> {
+    let parse_without_port = || text.parse::<IpAddr>().ok().map(|ip| (ip, default_port).into());
+    tidings::parse_address(text, default_port).or_else(parse_without_port)
 }
 
 pub(crate) fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
@@ -66,22 +70,24 @@ pub(crate) fn parse_advertise_address(text: &str) -> Result<SocketAddr, String> 
 }
 
 pub(crate) fn parse_cluster_name(text: &str) -> Result<String, String> {
-    let fits = (1..=1_024).contains(&text.len());
-    if fits { Ok(text.to_owned()) } else { Err("give 1 to 1024 bytes".to_owned()) }
+    let is_valid = (1..=1_024).contains(&text.len());
+    if is_valid { Ok(text.to_owned()) } else { Err("give 1 to 1024 bytes".to_owned()) }
 }
 
-/// The whole name of a partitioner's class. Short names are those of Cassandra's own.
+/// Parses a partitioner into its fully qualified class name. A name without a package refers to one of
+/// Cassandra's built-in partitioners.
 pub(crate) fn parse_partitioner(text: &str) -> Result<String, String> {
     let text = trim_and_unquote(text);
-    let fits = (1..=1_024).contains(&text.len()) && !text.contains(char::is_whitespace);
-    if !fits {
+    let is_valid = (1..=1_024).contains(&text.len()) && !text.contains(char::is_whitespace);
+    if !is_valid {
         return Err("give the name of a class, as Murmur3Partitioner".to_owned());
     }
     Ok(if text.contains('.') { text.to_owned() } else { format!("org.apache.cassandra.dht.{text}") })
 }
 
 impl CassandraConfig {
-    /// One of these settings, as its user gives it: a flag of the command, or a key in the agent's file.
+    /// Returns the name of a setting as the user writes it, for error messages: a key in the agent's file, or
+    /// a flag of `tidings cassandra`.
     pub(crate) fn setting_display_name(&self, name: &str) -> String {
         if self.is_of_agent { format!("`cassandra.{name}`") } else { format!("--{name}") }
     }

@@ -1,4 +1,8 @@
-//! Reads settings from flags, variables and the file, and decides which of them counts.
+//! Reads settings from flags, environment variables and the configuration file, and merges them in that order
+//! of precedence.
+//!
+//! The origin of each value is recorded, so that error messages and `tidings config show` can say where it
+//! came from.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -24,42 +28,46 @@ use crate::config::normalise::{describe_invalid_name, is_container_platform_vari
 use crate::config::settings::{SETTINGS, SettingSpec};
 use crate::services::parse_service_tables;
 
-/// A configuration, and where each of its settings came from.
+/// The merged configuration, with the origin of each setting and any warnings.
 pub struct ResolvedConfig {
     pub config: AgentConfig,
-    /// Where the file says to serve the API, if `TIDINGS_API` says something else. Other commands read that variable, too,
-    /// so it may name another agent.
+    /// The API address from the configuration file, if `TIDINGS_API` overrode it.
+    ///
+    /// The agent falls back to this address if it can't bind the other one, because client commands also read
+    /// that variable, so it may point to another agent.
     pub(crate) fallback_api_address: Option<ApiAddress>,
     /// The configuration file, if one was given.
     pub(crate) config_file: Option<PathBuf>,
-    /// Where those settings come from that are not at their defaults, by key.
+    /// The origin of each setting that was given explicitly, by key.
     origins: BTreeMap<&'static str, SettingOrigin>,
     warnings: Vec<String>,
 }
 
-/// What the flags of an agent give. A variable counts if its flag is missing.
+/// The command-line flags of `tidings agent`. For each missing flag, this holds the value of its environment
+/// variable, if set.
 #[derive(Debug, Clone)]
 pub struct AgentFlags {
     config_file: Option<PathBuf>,
     values: ConfigLayer,
 }
 
-/// A layer: what the flags and variables give, or what the file gives. It has a value for each setting that is given,
-/// by key.
+/// The settings given by one source, by key. Flags and environment variables form one layer, and the file
+/// another.
 type ConfigLayer = BTreeMap<&'static str, RawSetting>;
 
-/// What a layer gives for a setting.
+/// The value of one setting as the user gave it, before parsing and validation.
 #[derive(Debug, Clone)]
 struct RawSetting {
     value: Value,
     /// The value as the user wrote it.
     source_text: String,
     origin: SettingOrigin,
-    /// In which lines of the file its tables begin, if it is a list of them.
+    /// For the setting `service`, the line of the file on which each `[[service]]` table begins. Empty for
+    /// other settings.
     table_start_lines: Vec<usize>,
 }
 
-/// Where a setting came from.
+/// The flag, environment variable or line of the file that a setting came from.
 #[derive(Debug, Clone)]
 pub enum SettingOrigin {
     Flag(String),
@@ -68,10 +76,12 @@ pub enum SettingOrigin {
 }
 
 impl ResolvedConfig {
-    /// Takes each setting from the highest layer that gives it. An unknown key in the file is an error. An unknown
-    /// variable only gives a warning, since container platforms set some.
+    /// Reads the configuration file, and takes each setting from the source with the highest precedence.
+    ///
+    /// An unknown key in the file is an error. An unknown `TIDINGS_` variable only causes a warning, because
+    /// container platforms set some of those.
     pub fn resolve(flags: &AgentFlags) -> Result<Self, CliError> {
-        let file = flags.config_file.as_deref().map(read_config_file).transpose()?.unwrap_or_default();
+        let file_layer = flags.config_file.as_deref().map(read_config_file).transpose()?.unwrap_or_default();
         let mut settings = Self {
             config: AgentConfig::default(),
             fallback_api_address: None,
@@ -79,74 +89,80 @@ impl ResolvedConfig {
             origins: BTreeMap::new(),
             warnings: unknown_variable_warnings(),
         };
-        // The API comes last: with a certificate, its address may be https://.
-        let (last, first): (Vec<_>, Vec<_>) =
+        // Parse `api` last, because it accepts an `https://` address only if a certificate is configured.
+        let (api_setting, other_settings): (Vec<_>, Vec<_>) =
             SETTINGS.iter().partition(|setting| setting.key == API_SETTING_KEY);
-        for setting in first.into_iter().chain(last) {
-            let above = flags.values.get(setting.key);
-            let below = file.get(setting.key);
-            let above = with_override_variable(setting.key, above);
-            let Some(given) = above.as_ref().or(below) else { continue };
-            let is_shared =
-                setting.key == API_SETTING_KEY && given.origin.is_variable(&setting.env_var_name());
-            let taken = match below.filter(|_| is_shared) {
-                Some(own) => settings.apply_shared_api_variable(setting, given, own)?,
+        for setting in other_settings.into_iter().chain(api_setting) {
+            let from_flags = flags.values.get(setting.key);
+            let from_file = file_layer.get(setting.key);
+            let from_flags = with_override_variable(setting.key, from_flags);
+            let Some(raw) = from_flags.as_ref().or(from_file) else { continue };
+            let is_shared_api_variable =
+                setting.key == API_SETTING_KEY && raw.origin.is_variable(&setting.env_var_name());
+            let effective = match from_file.filter(|_| is_shared_api_variable) {
+                Some(file_value) => settings.apply_shared_api_variable(setting, raw, file_value)?,
                 None => {
-                    given.apply(setting, &mut settings.config)?;
-                    given
+                    raw.apply(setting, &mut settings.config)?;
+                    raw
                 }
             };
-            settings.origins.insert(setting.key, taken.origin.clone());
+            settings.origins.insert(setting.key, effective.origin.clone());
         }
         let AgentConfig { services, zone, .. } = &mut settings.config;
-        for own in services {
-            own.registration.zone = own.registration.zone.take().or_else(|| zone.clone());
+        for instance in services {
+            instance.registration.zone = instance.registration.zone.take().or_else(|| zone.clone());
         }
         Ok(settings)
     }
 
-    /// Takes the API from the variable that other commands read, too. It may name another agent, or one of several places
-    /// where this one serves. Then the file counts. Returns what counts.
+    /// Chooses the API address when both `TIDINGS_API` and the configuration file give one. Returns the value
+    /// that takes effect.
+    ///
+    /// Client commands read that variable too, so it is not necessarily meant for the agent. The file wins if
+    /// the variable is not a valid address to serve, or names only one of the file's listeners. Otherwise the
+    /// variable wins, and the file's address is kept as a fallback.
     fn apply_shared_api_variable<'a>(
         &mut self,
         setting: &SettingSpec,
-        shared: &'a RawSetting,
-        own: &'a RawSetting,
+        from_variable: &'a RawSetting,
+        from_file: &'a RawSetting,
     ) -> Result<&'a RawSetting, CliError> {
-        let mut config = AgentConfig { api_cert: self.config.api_cert.clone(), ..AgentConfig::default() };
-        own.apply(setting, &mut config)?;
-        if shared.apply(setting, &mut self.config).is_err() {
-            let names = format!("{} names no address to serve", setting.env_var_name());
-            self.warnings.push(format!("{names}: {} is served, as the file says", config.api));
-        } else if config.api == self.config.api || !config.api.includes(&self.config.api) {
-            self.fallback_api_address = Some(config.api);
-            return Ok(shared);
+        let mut file_config =
+            AgentConfig { api_cert: self.config.api_cert.clone(), ..AgentConfig::default() };
+        from_file.apply(setting, &mut file_config)?;
+        if from_variable.apply(setting, &mut self.config).is_err() {
+            let problem = format!("{} names no address to serve", setting.env_var_name());
+            self.warnings.push(format!("{problem}: {} is served, as the file says", file_config.api));
+        } else if file_config.api == self.config.api || !file_config.api.includes(&self.config.api) {
+            self.fallback_api_address = Some(file_config.api);
+            return Ok(from_variable);
         }
-        self.config.api = config.api;
-        Ok(own)
+        self.config.api = file_config.api;
+        Ok(from_file)
     }
 
     /// Prints the warnings on stderr.
     pub fn print_warnings(&self) {
         for warning in &self.warnings {
-            // With stderr closed there is nobody to warn.
+            // If stderr is closed, the warning can't be shown anywhere.
             let _ = writeln!(io::stderr(), "warning: {warning}");
         }
     }
 
-    /// Returns the layer that gave the setting `key`, or `None` if the setting has its default.
+    /// Returns the origin of the setting `key`, or `None` if the setting has its default value.
     pub(crate) fn setting_origin(&self, key: &str) -> Option<&SettingOrigin> {
         self.origins.get(key)
     }
 
-    /// Where the setting `key` came from.
+    /// Describes where the setting `key` came from, for example `flag --api` or `default`.
     pub fn describe_origin(&self, key: &str) -> String {
         self.setting_origin(key).map_or_else(|| "default".to_owned(), SettingOrigin::to_string)
     }
 }
 
 impl ResolvedConfig {
-    /// Where the seeds or the neighbours came from, in words. `None` if there are none.
+    /// Describes where the seeds or neighbours were configured, for example `the flag --seed`. Returns `None`
+    /// if they were not configured.
     pub(crate) fn describe_seeds_origin(&self) -> Option<String> {
         let key = if self.config.neighbours.is_empty() { "seed" } else { "neighbour" };
         self.origins.get(key).map(|origin| match origin {
@@ -159,14 +175,17 @@ impl ResolvedConfig {
 
 impl clap::Args for AgentFlags {
     fn augment_args(command: Command) -> Command {
-        let default = AgentConfig::default();
-        let file = Arg::new("config").long("config").value_name("FILE").value_parser(value_parser!(PathBuf));
+        let defaults = AgentConfig::default();
+        let config_arg =
+            Arg::new("config").long("config").value_name("FILE").value_parser(value_parser!(PathBuf));
         let help = format!(
             "A TOML file for what neither flags nor variables give. Its keys: {}",
             toml_paths().join(", ")
         );
-        let by_flag = SETTINGS.iter().filter(|setting| !setting.is_file_only());
-        command.args(by_flag.map(|setting| build_clap_arg(setting, &default))).arg(file.help(help))
+        let flag_settings = SETTINGS.iter().filter(|setting| !setting.is_file_only());
+        command
+            .args(flag_settings.map(|setting| build_clap_arg(setting, &defaults)))
+            .arg(config_arg.help(help))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -176,12 +195,15 @@ impl clap::Args for AgentFlags {
 
 impl FromArgMatches for AgentFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = |setting: &SettingSpec| {
-            raw_setting_from_matches(setting, matches).map(|given| (setting.key, given))
-        };
+        let layer_entry =
+            |setting: &SettingSpec| raw_setting_from_matches(setting, matches).map(|raw| (setting.key, raw));
         Ok(Self {
             config_file: matches.get_one::<PathBuf>("config").cloned(),
-            values: SETTINGS.iter().filter(|setting| !setting.is_file_only()).filter_map(given).collect(),
+            values: SETTINGS
+                .iter()
+                .filter(|setting| !setting.is_file_only())
+                .filter_map(layer_entry)
+                .collect(),
         })
     }
 
@@ -191,20 +213,32 @@ impl FromArgMatches for AgentFlags {
     }
 }
 
-/// Some settings have a second variable, which counts before the usual one and after the flag. Returns what it gives
-/// for the setting `key`, or otherwise `given`.
-fn with_override_variable(key: &str, given: Option<&RawSetting>) -> Option<RawSetting> {
-    let is_flag = given.is_some_and(|given| matches!(given.origin, SettingOrigin::Flag(_)));
-    let own = OVERRIDE_VARIABLES.iter().find(|(setting, _)| *setting == key && !is_flag);
-    let own = own.and_then(|(_, variable)| Some((*variable, std::env::var(variable).ok()?)));
-    let own = own.filter(|(_, text)| normalise_value(json!(text)) != json!(""));
-    let own = own.map(|(variable, text)| RawSetting {
+/// Returns the value of the setting `key` from its entry in [`OVERRIDE_VARIABLES`], if that variable is set,
+/// and otherwise `raw`.
+///
+/// An override variable takes precedence over the setting's usual variable, but not over its flag.
+fn with_override_variable(key: &str, raw: Option<&RawSetting>) -> Option<RawSetting> {
+    let is_flag = raw.is_some_and(|raw| matches!(raw.origin, SettingOrigin::Flag(_)));
+    if is_flag {
+        return raw.cloned();
+    }
+    read_override_variable(key).or_else(|| raw.cloned())
+}
+
+/// Reads the override variable of the setting `key`. Returns `None` if there is none, or if it is unset
+/// or empty.
+fn read_override_variable(key: &str) -> Option<RawSetting> {
+    let (_, variable) = OVERRIDE_VARIABLES.into_iter().find(|(setting_key, _)| *setting_key == key)?;
+    let text = std::env::var(variable).ok()?;
+    if normalise_value(json!(text)) == json!("") {
+        return None;
+    }
+    Some(RawSetting {
         source_text: format!("{text:?}"),
         value: text.into(),
         origin: SettingOrigin::Environment(variable.to_owned()),
         table_start_lines: Vec::new(),
-    });
-    own.or_else(|| given.cloned())
+    })
 }
 
 impl SettingOrigin {
@@ -214,61 +248,64 @@ impl SettingOrigin {
 }
 
 impl RawSetting {
-    /// Puts what was given into `config`.
+    /// Normalises and parses this value, and stores it in `config`.
     fn apply(&self, setting: &SettingSpec, config: &mut AgentConfig) -> Result<(), CliError> {
         (setting.parse_into)(config, &normalise_value(self.value.clone()))
             .ok_or_else(|| self.invalid_value_error(setting))
     }
 
-    /// The error that says what was given where, and what is accepted.
+    /// Builds the error for an invalid value, which shows the value, its origin and the accepted values.
     fn invalid_value_error(&self, setting: &SettingSpec) -> CliError {
         if setting.is_file_only() {
             return self.invalid_table_error();
         }
-        let wrong = if setting.is_repeatable { self.invalid_list_items(setting) } else { Vec::new() };
-        let written = if wrong.is_empty() {
+        let invalid_items = if setting.is_repeatable { self.invalid_list_items(setting) } else { Vec::new() };
+        let source_text = if invalid_items.is_empty() {
             self.source_text.clone()
         } else {
-            wrong.iter().map(Value::to_string).collect::<Vec<_>>().join(", ")
+            invalid_items.iter().map(Value::to_string).collect::<Vec<_>>().join(", ")
         };
-        let texts = if wrong.is_empty() { std::slice::from_ref(&self.value) } else { &wrong };
-        let fault = if setting.key == "name" {
+        let suspect_values =
+            if invalid_items.is_empty() { std::slice::from_ref(&self.value) } else { &invalid_items };
+        let detail = if setting.key == "name" {
             self.value.as_str().and_then(describe_invalid_name)
         } else {
-            let bare = texts.iter().find_map(|text| add_missing_ipv6_brackets(text.as_str()?.trim()));
-            bare.map(|address| format!("an IPv6 address needs brackets before its port: {address}"))
+            let bracketed =
+                suspect_values.iter().find_map(|text| add_missing_ipv6_brackets(text.as_str()?.trim()));
+            bracketed.map(|address| format!("an IPv6 address needs brackets before its port: {address}"))
         };
-        let fault = fault.map_or_else(String::new, |fault| format!(": {fault}"));
-        let fact = format!("{} can't be {written} ({}){fault}", setting.key, self.origin);
-        CliError::new(ExitKind::Usage, fact, format!("give {}", setting.accepted_values))
+        let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
+        let message = format!("{} can't be {source_text} ({}){detail}", setting.key, self.origin);
+        CliError::new(ExitKind::Usage, message, format!("give {}", setting.accepted_values))
     }
 
-    /// The items of a list that are not accepted, each by itself.
+    /// Returns the items of a list value that are invalid when parsed individually.
     fn invalid_list_items(&self, setting: &SettingSpec) -> Vec<Value> {
         let items = self.value.as_array().cloned().unwrap_or_else(|| vec![self.value.clone()]);
-        let parts = |item: Value| match item.as_str() {
+        let split_item = |item: Value| match item.as_str() {
             Some(text) => text.split(',').map(|part| normalise_value(json!(part))).collect(),
             None => vec![item],
         };
-        let is_wrong = |item: &Value| {
+        let is_invalid = |item: &Value| {
             (setting.parse_into)(&mut AgentConfig::default(), &json!([item.clone()])).is_none()
         };
-        items.into_iter().flat_map(parts).filter(is_wrong).collect()
+        items.into_iter().flat_map(split_item).filter(is_invalid).collect()
     }
 
-    /// The error that says which table of the file is wrong, and why.
+    /// Builds the error for an invalid `[[service]]` table, which shows its line in the file and the reason.
     fn invalid_table_error(&self) -> CliError {
-        let Err((place, DefinitionError { message: fact, fix })) = parse_service_tables(&self.value) else {
-            // A host that was not found just now is found.
+        let Err((table_index, DefinitionError { message, fix })) = parse_service_tables(&self.value) else {
+            // Parsing succeeded this time, because a host name that failed to resolve a moment ago resolves
+            // now.
             return CliError::new(ExitKind::Failed, format!("{} was refused", self.origin), "try again");
         };
-        let from = match (&self.origin, self.table_start_lines.get(place)) {
+        let origin = match (&self.origin, self.table_start_lines.get(table_index)) {
             (SettingOrigin::File { path, .. }, Some(line)) => {
                 SettingOrigin::File { path: path.clone(), line: *line }
             }
-            (from, _) => from.clone(),
+            (origin, _) => origin.clone(),
         };
-        CliError::new(ExitKind::Usage, format!("{from} is wrong: {fact}"), fix)
+        CliError::new(ExitKind::Usage, format!("{origin} is wrong: {message}"), fix)
     }
 }
 
@@ -282,9 +319,10 @@ impl fmt::Display for SettingOrigin {
     }
 }
 
-/// The flag of a setting, and the variable that counts if the flag is missing.
-fn build_clap_arg(setting: &SettingSpec, default: &AgentConfig) -> Arg {
-    let help = match (setting.to_json)(default) {
+/// Builds the clap argument of a setting: its flag, its environment variable, and its help with the default
+/// value.
+fn build_clap_arg(setting: &SettingSpec, defaults: &AgentConfig) -> Arg {
+    let help = match (setting.to_json)(defaults) {
         Value::String(text) => format!("{} [default: {text}]", setting.help),
         number @ Value::Number(_) => format!("{} [default: {number}]", setting.help),
         Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => setting.help.to_owned(),
@@ -301,13 +339,14 @@ fn build_clap_arg(setting: &SettingSpec, default: &AgentConfig) -> Arg {
             _ => ValueHint::Other,
         })
         .hide_possible_values(true)
-        // The documentation has it, for those who study the protocol.
+        // `--mode` is only of interest for studying the protocol, so only the manual describes it.
         .hide(setting.key == "mode")
         .action(if setting.is_repeatable { ArgAction::Append } else { ArgAction::Set })
         .help(help)
 }
 
-/// Takes any text, which the setting checks later. Completions offer these values.
+/// A clap value parser that accepts any text, but offers the listed values to shell completion. The setting
+/// validates the text later.
 #[derive(Clone)]
 struct CompletionValueParser(Vec<String>);
 
@@ -319,72 +358,75 @@ impl TypedValueParser for CompletionValueParser {
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        let all = || Box::new(self.0.iter().map(PossibleValue::new)) as Box<dyn Iterator<Item = _>>;
-        (!self.0.is_empty()).then(all)
+        let boxed_values = || Box::new(self.0.iter().map(PossibleValue::new)) as Box<dyn Iterator<Item = _>>;
+        (!self.0.is_empty()).then(boxed_values)
     }
 }
 
-/// What the flag of a setting gives, or its variable if the flag is missing. An empty variable gives nothing, since
-/// compose files and unit files leave out a variable that way.
+/// Returns the value of a setting from its flag, or else from its environment variable.
+///
+/// An empty variable counts as unset, because Compose files and systemd units commonly leave variables empty.
 fn raw_setting_from_matches(setting: &SettingSpec, matches: &ArgMatches) -> Option<RawSetting> {
     let texts: Vec<_> = matches.get_many::<String>(setting.key)?.cloned().collect();
-    let by_variable = matches.value_source(setting.key) == Some(ValueSource::EnvVariable);
-    if by_variable && texts.iter().all(|text| normalise_value(json!(text)) == json!("")) {
+    let is_from_variable = matches.value_source(setting.key) == Some(ValueSource::EnvVariable);
+    if is_from_variable && texts.iter().all(|text| normalise_value(json!(text)) == json!("")) {
         return None;
     }
-    let from = if by_variable {
+    let origin = if is_from_variable {
         SettingOrigin::Environment(setting.env_var_name())
     } else {
         SettingOrigin::Flag(setting.flag_name())
     };
-    let written = texts.iter().map(|text| format!("{text:?}")).collect::<Vec<_>>().join(", ");
-    let value = if setting.is_repeatable && !by_variable { texts.into() } else { texts.concat().into() };
-    Some(RawSetting { value, source_text: written, origin: from, table_start_lines: Vec::new() })
+    let source_text = texts.iter().map(|text| format!("{text:?}")).collect::<Vec<_>>().join(", ");
+    let value = if setting.is_repeatable && !is_from_variable { texts.into() } else { texts.concat().into() };
+    Some(RawSetting { value, source_text, origin, table_start_lines: Vec::new() })
 }
 
 fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
-    let refuse = |fact: String, fix: String| CliError::new(ExitKind::Usage, fact, fix);
+    let usage_error = |message: String, fix: String| CliError::new(ExitKind::Usage, message, fix);
     let bytes = std::fs::read(path).map_err(|error| {
-        let fact = format!("the configuration {} can't be read: {error}", path.display());
-        refuse(fact, "give --config a TOML file that this user may read".to_owned())
+        let message = format!("the configuration {} can't be read: {error}", path.display());
+        usage_error(message, "give --config a TOML file that this user may read".to_owned())
     })?;
     let text = decode_text_file(bytes)
-        .map_err(|why| refuse(format!("the configuration {} is not text", path.display()), why))?;
-    let line = |at: usize| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+        .map_err(|fix| usage_error(format!("the configuration {} is not text", path.display()), fix))?;
+    let line_of_offset = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     let table: BTreeMap<Spanned<String>, Spanned<Value>> = toml::from_str(&text).map_err(|error| {
-        let at = line(error.span().map_or(0, |span| span.start));
-        let fact = format!("{}:{at} is not valid TOML: {}", path.display(), error.message());
-        refuse(fact, "write one `key = value` per line, with text in double quotes".to_owned())
+        let line_number = line_of_offset(error.span().map_or(0, |span| span.start));
+        let message = format!("{}:{line_number} is not valid TOML: {}", path.display(), error.message());
+        usage_error(message, "write one `key = value` per line, with text in double quotes".to_owned())
     })?;
-    let tables = service_table_offsets(&text);
+    let table_offsets = service_table_offsets(&text);
     let mut layer = ConfigLayer::new();
     for (key, value) in table {
-        let at = line(key.span().start);
-        let written = text.get(value.span()).unwrap_or_default().to_owned();
-        for (place, value, written) in flatten_table(key.into_inner(), value.into_inner(), written) {
-            let Some(setting) = SETTINGS.iter().find(|setting| setting.toml_path() == place) else {
-                let fact = format!("{}:{at} has the unknown key {place:?}", path.display());
-                let (nearest, likeness) = closest_setting(&place);
-                let fix = if likeness < TYPO_SIMILARITY_THRESHOLD {
+        let line_number = line_of_offset(key.span().start);
+        let source_text = text.get(value.span()).unwrap_or_default().to_owned();
+        for (toml_path, value, source_text) in
+            flatten_table(key.into_inner(), value.into_inner(), source_text)
+        {
+            let Some(setting) = SETTINGS.iter().find(|setting| setting.toml_path() == toml_path) else {
+                let message = format!("{}:{line_number} has the unknown key {toml_path:?}", path.display());
+                let (closest, similarity) = closest_setting(&toml_path);
+                let fix = if similarity < TYPO_SIMILARITY_THRESHOLD {
                     format!("the keys are {}", toml_paths().join(", "))
                 } else {
-                    format!("did you mean {}? `tidings config show` lists all keys", nearest.toml_path())
+                    format!("did you mean {}? `tidings config show` lists all keys", closest.toml_path())
                 };
-                return Err(refuse(fact, fix));
+                return Err(usage_error(message, fix));
             };
-            let from = SettingOrigin::File { path: path.to_owned(), line: at };
-            let tables =
-                if setting.is_file_only() { tables.iter().copied().map(line).collect() } else { Vec::new() };
-            layer.insert(
-                setting.key,
-                RawSetting { value, source_text: written, origin: from, table_start_lines: tables },
-            );
+            let origin = SettingOrigin::File { path: path.to_owned(), line: line_number };
+            let table_start_lines = if setting.is_file_only() {
+                table_offsets.iter().copied().map(line_of_offset).collect()
+            } else {
+                Vec::new()
+            };
+            layer.insert(setting.key, RawSetting { value, source_text, origin, table_start_lines });
         }
     }
     Ok(layer)
 }
 
-/// Where each table `[[service]]` begins in the text of a file.
+/// Returns the byte offset at which each `[[service]]` table begins in the text of a configuration file.
 fn service_table_offsets(text: &str) -> Vec<usize> {
     #[derive(Deserialize)]
     struct ServiceTables {
@@ -394,68 +436,75 @@ fn service_table_offsets(text: &str) -> Vec<usize> {
     tables.into_iter().map(|table| table.span().start).collect()
 }
 
-/// The settings under a key of the file. If the key is a table of settings, these are the entries of the table.
-fn flatten_table(key: String, value: Value, written: String) -> Vec<(String, Value, String)> {
+/// Expands a top-level key of the file into settings, each as its dotted path, its value and its source text.
+///
+/// A table of settings such as `[cassandra]` yields one item for each entry. Any other key yields a single
+/// item.
+fn flatten_table(key: String, value: Value, source_text: String) -> Vec<(String, Value, String)> {
     let is_table =
-        toml_paths().iter().any(|place| place.split_once('.').is_some_and(|(table, _)| table == key));
+        toml_paths().iter().any(|toml_path| toml_path.split_once('.').is_some_and(|(table, _)| table == key));
     if let (true, Value::Object(table)) = (is_table, &value) {
-        let entry =
-            |(inner, value): (&String, &Value)| (format!("{key}.{inner}"), value.clone(), value.to_string());
-        return table.iter().map(entry).collect();
+        let flatten_entry = |(inner_key, value): (&String, &Value)| {
+            (format!("{key}.{inner_key}"), value.clone(), value.to_string())
+        };
+        return table.iter().map(flatten_entry).collect();
     }
-    vec![(key, value, written)]
+    vec![(key, value, source_text)]
 }
 
-/// The places of all settings in the file.
+/// Returns the dotted TOML paths of all settings.
 fn toml_paths() -> Vec<&'static str> {
     SETTINGS.iter().map(SettingSpec::toml_path).collect()
 }
 
-/// Warnings about variables that begin like settings and are none.
+/// Returns a warning for each environment variable that starts with `TIDINGS_` but is not a setting.
 fn unknown_variable_warnings() -> Vec<String> {
-    let known = |name: &str| {
+    let is_known = |name: &str| {
         OVERRIDE_VARIABLES.iter().any(|(_, variable)| *variable == name)
             || name == CLIENT_ONLY_VARIABLE
             || SETTINGS.iter().any(|setting| !setting.is_file_only() && setting.env_var_name() == name)
     };
     let mut unknown: Vec<_> = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
-    unknown
-        .retain(|name| name.starts_with(ENV_PREFIX) && !known(name) && !is_container_platform_variable(name));
+    unknown.retain(|name| {
+        name.starts_with(ENV_PREFIX) && !is_known(name) && !is_container_platform_variable(name)
+    });
     unknown.sort_unstable();
-    let say = |name: String| {
-        let (nearest, likeness) = closest_setting(&name[ENV_PREFIX.len()..].to_lowercase());
-        let hint = if likeness < TYPO_SIMILARITY_THRESHOLD {
+    let format_warning = |name: String| {
+        let (closest, similarity) = closest_setting(&name[ENV_PREFIX.len()..].to_lowercase());
+        let hint = if similarity < TYPO_SIMILARITY_THRESHOLD {
             String::new()
         } else {
-            format!("; did you mean {}?", nearest.env_var_name())
+            format!("; did you mean {}?", closest.env_var_name())
         };
         format!("{name} is not a setting, and has no effect{hint}")
     };
-    unknown.into_iter().map(say).collect()
+    unknown.into_iter().map(format_warning).collect()
 }
 
-/// The setting whose key, or place in the file, is most like `text`. The number says how alike they are, from 0 to 1.
+/// Returns the setting whose key or TOML path is most similar to `text`, and its Jaro-Winkler similarity from
+/// 0 to 1.
 fn closest_setting(text: &str) -> (&'static SettingSpec, f64) {
-    let alike = |setting: &SettingSpec| {
+    let similarity_to = |setting: &SettingSpec| {
         [setting.key, setting.toml_path()]
             .map(|name| strsim::jaro_winkler(name, text))
             .into_iter()
             .fold(0.0, f64::max)
     };
-    let all = SETTINGS.iter().map(|setting| (setting, alike(setting)));
-    all.max_by(|a, b| a.1.total_cmp(&b.1)).expect("there are settings")
+    let scored = SETTINGS.iter().map(|setting| (setting, similarity_to(setting)));
+    scored.max_by(|a, b| a.1.total_cmp(&b.1)).expect("there are settings")
 }
 
-/// The beginning of the names of all variables.
+/// The prefix of the environment variables of all settings.
 const ENV_PREFIX: &str = "TIDINGS_";
 
-/// The setting whose variable other commands read, too.
+/// The key of the `api` setting, whose variable `TIDINGS_API` is also read by client commands.
 const API_SETTING_KEY: &str = "api";
 
-/// Variables that count before the usual one of their setting. Only agents read `TIDINGS_API_LISTEN`, and `TIDINGS_LOG`
-/// is a short name.
+/// Pairs of a setting's key and a variable that takes precedence over the setting's usual variable.
+///
+/// `TIDINGS_API_LISTEN` exists because only agents read it, and `TIDINGS_LOG` is a shorthand.
 const OVERRIDE_VARIABLES: [(&str, &str); 2] =
     [(API_SETTING_KEY, "TIDINGS_API_LISTEN"), ("log_level", "TIDINGS_LOG")];
 
-/// A variable that other commands read, and agents don't.
+/// An environment variable that only client commands read. The agent does not warn about it.
 const CLIENT_ONLY_VARIABLE: &str = "TIDINGS_API_CA";

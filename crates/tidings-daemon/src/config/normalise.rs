@@ -1,12 +1,15 @@
-//! Cleans values of what shells, editors and container platforms add to them. There is one rule for flags, variables
-//! and the file.
+//! Removes what shells, editors and container platforms add to the values of settings, such as quotes and
+//! carriage returns.
+//!
+//! The same rules apply to flags, environment variables and the configuration file.
 
 use std::fmt::Write as _;
 
 use serde_json::Value;
 use tidings_api::input::trim_and_unquote;
 
-/// A value without the white space and invisible marks around it, and without quotes around the whole.
+/// Strips surrounding whitespace, invisible marks and enclosing quotes from a string, or from each string in
+/// an array.
 pub(super) fn normalise_value(value: Value) -> Value {
     match value {
         Value::String(text) => Value::String(trim_and_unquote(&text).to_owned()),
@@ -15,30 +18,33 @@ pub(super) fn normalise_value(value: Value) -> Value {
     }
 }
 
-/// Whether a container platform sets this variable for a service whose name begins with `tidings`. Kubernetes does.
+/// Returns whether `variable` looks like one that Kubernetes sets for a service whose name begins with
+/// `tidings`, for example `TIDINGS_SERVICE_HOST`.
 pub(super) fn is_container_platform_variable(variable: &str) -> bool {
-    let ends = ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT"].iter().any(|end| variable.ends_with(end));
-    ends || variable.contains("_SERVICE_PORT_")
-        || variable.contains("_PORT_") && {
-            let after = variable.rsplit_once("_PORT_").map_or("", |(_, after)| after);
-            after.starts_with(|c: char| c.is_ascii_digit())
-        }
+    let has_known_suffix =
+        ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT"].iter().any(|suffix| variable.ends_with(suffix));
+    let has_port_number = variable
+        .rsplit_once("_PORT_")
+        .is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()));
+    has_known_suffix || variable.contains("_SERVICE_PORT_") || has_port_number
 }
 
-/// What is wrong with a name: its length, or the characters that it cannot have. They are listed, since some are
-/// invisible or look like allowed ones.
+/// Explains why a node name is invalid: it is too long, or has forbidden characters. Returns `None` if
+/// neither is the case.
+///
+/// Up to five forbidden characters are listed, because some are invisible or look like allowed ones.
 pub(super) fn describe_invalid_name(name: &str) -> Option<String> {
     let len = name.chars().count();
     if len > 64 {
         return Some(format!("it has {len} characters, and at most 64 are allowed"));
     }
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    let wrong: Vec<char> = name.chars().filter(|c| !plain(*c)).collect();
-    let mut text = String::new();
-    for c in wrong.iter().take(5) {
-        let _ = write!(text, "{}{c:?}", if text.is_empty() { "" } else { ", " });
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let invalid_chars: Vec<char> = name.chars().filter(|c| !is_name_char(*c)).collect();
+    let mut char_list = String::new();
+    for c in invalid_chars.iter().take(5) {
+        let _ = write!(char_list, "{}{c:?}", if char_list.is_empty() { "" } else { ", " });
     }
-    (!wrong.is_empty()).then(|| format!("it has {text}"))
+    (!invalid_chars.is_empty()).then(|| format!("it has {char_list}"))
 }
 
 #[cfg(test)]
@@ -50,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_around_a_value_is_none_of_it() {
+    fn strips_whitespace_quotes_and_byte_order_marks() {
         for text in ["prod", " prod\r", "\"prod\"", "'prod'\r\n", "\u{feff}prod", "\" prod \""] {
             assert_eq!(normalise_value(json!(text)), json!("prod"), "{text:?}");
         }
@@ -60,19 +66,19 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_they_are_saved() {
+    fn decodes_utf8_and_utf16_files_and_rejects_other_encodings() {
         let text = "name = \"é\"\n";
-        let wide = |order: fn(u16) -> [u8; 2], mark: [u8; 2]| -> Vec<u8> {
-            mark.into_iter().chain(text.encode_utf16().flat_map(order)).collect()
+        let encode_utf16 = |to_bytes: fn(u16) -> [u8; 2], byte_order_mark: [u8; 2]| -> Vec<u8> {
+            byte_order_mark.into_iter().chain(text.encode_utf16().flat_map(to_bytes)).collect()
         };
         for bytes in [
             text.as_bytes().to_vec(),
-            wide(u16::to_le_bytes, [0xff, 0xfe]),
-            wide(u16::to_be_bytes, [0xfe, 0xff]),
+            encode_utf16(u16::to_le_bytes, [0xff, 0xfe]),
+            encode_utf16(u16::to_be_bytes, [0xfe, 0xff]),
         ] {
             assert_eq!(decode_text_file(bytes).as_deref(), Ok(text));
         }
-        assert!(decode_text_file(b"a\0b\0".to_vec()).is_err_and(|why| why.contains("UTF-16")));
+        assert!(decode_text_file(b"a\0b\0".to_vec()).is_err_and(|error| error.contains("UTF-16")));
         assert_eq!(
             decode_text_file(b"a\n\xe9".to_vec()),
             Err("line 2 is not UTF-8: save it as UTF-8".to_owned())
@@ -80,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_platforms_variables_are_known() {
+    fn recognises_kubernetes_service_variables() {
         for name in [
             "TIDINGS_SERVICE_HOST",
             "TIDINGS_SERVICE_PORT",

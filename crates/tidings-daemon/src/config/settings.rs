@@ -1,4 +1,8 @@
-//! The settings of an agent: one row each.
+//! The table of all agent settings.
+//!
+//! Each entry of [`SETTINGS`] defines a setting's key, its help text, how its value is parsed into
+//! [`AgentConfig`], and how it is displayed. The flag, the environment variable and the key in the file are
+//! derived from the entry.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -17,27 +21,30 @@ use crate::config::{AgentConfig, node_name_from_hostname};
 use crate::log::{LogFormat, parse_log_filter};
 use crate::services::{LocalInstance, parse_service_tables};
 
-/// A setting: its names, its help, and how it is read and shown.
+/// The definition of one setting: its key, its help text, and the functions that parse and display its value.
 pub struct SettingSpec {
-    /// Its key in the file. The flag has `-` in the place of `_`; the variable is `TIDINGS_` and the key in capitals.
+    /// The setting's key, for example `data_dir`. The flag (`--data-dir`) and the environment variable
+    /// (`TIDINGS_DATA_DIR`) are derived from it.
     pub key: &'static str,
-    /// One word for its value, which the help shows after the flag.
+    /// The placeholder that `--help` shows after the flag, for example `FILE` or `ON|OFF`.
     pub(super) value_name: &'static str,
-    /// What it is for.
+    /// The description that `--help` shows.
     pub(super) help: &'static str,
-    /// Which values it accepts, for error messages.
+    /// A description of the valid values, for error messages.
     pub(super) accepted_values: &'static str,
-    /// Whether its flag may be given several times.
+    /// Whether the setting's flag may be given several times.
     pub(super) is_repeatable: bool,
-    /// Puts a value into the configuration. Flags and variables give text, and the file can give any type. Returns
-    /// `None` if the value is not accepted.
+    /// Parses a value and stores it in the configuration, or returns `None` if the value is invalid.
+    ///
+    /// Flags and environment variables supply strings, while the file can supply any type.
     pub(super) parse_into: fn(&mut AgentConfig, &Value) -> Option<()>,
-    /// The value in a configuration. Null if there is none.
+    /// Returns the setting's value in a configuration as JSON, or null if the setting is unset.
     pub to_json: fn(&AgentConfig) -> Value,
 }
 
 impl SettingSpec {
-    /// Its place in the file: its key, or a table and a key in it.
+    /// Returns the setting's path in the configuration file: its key, or `table.key` if it belongs to a
+    /// table.
     pub(super) fn toml_path(&self) -> &'static str {
         match self.key {
             "allow_requests" => "requests.allow",
@@ -50,29 +57,32 @@ impl SettingSpec {
         }
     }
 
-    /// Whether only the file can give it, since its value is a table.
+    /// Returns whether the setting can only be given in the file, because its value consists of tables.
     pub(super) fn is_file_only(&self) -> bool {
         self.key == "service"
     }
 
-    /// Its flag, without the hyphens before it.
+    /// Returns the name of the setting's flag, without the leading `--`.
     pub(super) fn flag_name(&self) -> String {
         self.key.replace('_', "-")
     }
 
-    /// All values that it can have, if they are a few words.
+    /// Returns the setting's keywords for shell completion, such as `on` and `off`. The list is empty if the
+    /// value is free-form.
     pub(super) fn possible_values(&self) -> Vec<String> {
-        let all = self.value_name.contains('|').then(|| self.value_name.to_lowercase());
-        all.iter().flat_map(|all| all.split('|')).map(str::to_owned).collect()
+        if !self.value_name.contains('|') {
+            return Vec::new();
+        }
+        self.value_name.split('|').map(str::to_lowercase).collect()
     }
 
-    /// Its variable in the environment.
+    /// Returns the name of the setting's environment variable.
     pub(super) fn env_var_name(&self) -> String {
         format!("TIDINGS_{}", self.key.to_uppercase())
     }
 }
 
-/// All settings, in the order of the help.
+/// All settings of the agent, in the order in which `--help` lists them.
 pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "name",
@@ -80,8 +90,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The node's name, unique in the cluster, the same after a restart; the host's name by default",
         accepted_values: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
         is_repeatable: false,
-        parse_into: |config, given| {
-            assign(&mut config.name, Some(NodeName::new(given.as_str()?).ok()?.to_string()))
+        parse_into: |config, value| {
+            assign(&mut config.name, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
         },
         to_json: |config| json!(config.name.clone().or_else(node_name_from_hostname)),
     },
@@ -93,7 +103,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                a free one",
         accepted_values: "an address as 10.0.0.7:8434 or [::1]:8434, or auto; port 0 takes a free one",
         is_repeatable: false,
-        parse_into: |config, given| match given.as_str()? {
+        parse_into: |config, value| match value.as_str()? {
             "auto" => assign(&mut config.listen, None),
             text => assign(&mut config.listen, Some(parse_listen_address(text)?)),
         },
@@ -107,8 +117,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "an address as 10.0.0.7:8434 or [::1]:8434, a host, or a network interface as eth0; port 0, or none, stands for \
                   the port listened on",
         is_repeatable: false,
-        parse_into: |config, given| {
-            assign(&mut config.advertise, Some(AdvertiseAddress::parse(given.as_str()?)?))
+        parse_into: |config, value| {
+            assign(&mut config.advertise, Some(AdvertiseAddress::parse(value.as_str()?)?))
         },
         to_json: |config| json!(config.advertise.as_ref().map(ToString::to_string)),
     },
@@ -118,7 +128,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The address of any live node of the cluster. May be given several times, or separated by commas in the variable",
         accepted_values: "a list of HOST:PORT, with IPv6 as [fd00::7]:8434: the flag several times, commas in the variable, [\"a:1\", \"b:2\"] in the file",
         is_repeatable: true,
-        parse_into: |config, given| assign(&mut config.seeds, parse_seeds(given)?),
+        parse_into: |config, value| assign(&mut config.seeds, parse_seeds(value)?),
         to_json: |config| json!(config.seeds),
     },
     SettingSpec {
@@ -128,7 +138,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                neighbours. Given like a seed",
         accepted_values: "a list of HOST:PORT, with IPv6 as [fd00::7]:8434: the flag several times, commas in the variable, [\"a:1\", \"b:2\"] in the file",
         is_repeatable: true,
-        parse_into: |config, given| assign(&mut config.neighbours, parse_seeds(given)?),
+        parse_into: |config, value| assign(&mut config.neighbours, parse_seeds(value)?),
         to_json: |config| json!(config.neighbours),
     },
     SettingSpec {
@@ -140,8 +150,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "an address as 127.0.0.1:8435 or http://127.0.0.1:8435 (https:// with api_cert), a Unix socket as unix:/run/tidings.sock, \
                   or one address and one Unix socket; port 0 takes a free one",
         is_repeatable: true,
-        parse_into: |config, given| {
-            assign(&mut config.api, ApiAddress::parse(given, config.api_cert.is_some())?)
+        parse_into: |config, value| {
+            assign(&mut config.api, ApiAddress::parse(value, config.api_cert.is_some())?)
         },
         to_json: |config| config.api.to_json(),
     },
@@ -153,7 +163,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a list of host names without ports: the flag several times, commas in the variable, [\"a.example\"] in the \
                   file",
         is_repeatable: true,
-        parse_into: |config, given| assign(&mut config.api_hosts, parse_hostnames(given)?),
+        parse_into: |config, value| assign(&mut config.api_hosts, parse_hostnames(value)?),
         to_json: |config| json!(config.api_hosts),
     },
     SettingSpec {
@@ -162,7 +172,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "A file with one or two tokens, one per line. Requests that write need one of them, except on the Unix socket",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.api_token_file, Some(parse_path(given.as_str()?)?)),
+        parse_into: |config, value| assign(&mut config.api_token_file, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.api_token_file),
     },
     SettingSpec {
@@ -171,8 +181,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Which requests need a token: writes, or all but /livez and /readyz",
         accepted_values: "writes or all",
         is_repeatable: false,
-        parse_into: |config, given| {
-            assign(&mut config.api_token_scope, TokenScope::from_name(given.as_str()?)?)
+        parse_into: |config, value| {
+            assign(&mut config.api_token_scope, TokenScope::from_name(value.as_str()?)?)
         },
         to_json: |config| json!(config.api_token_scope.as_str()),
     },
@@ -182,7 +192,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The certificate for HTTPS in PEM, and its intermediate certificates",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.api_cert, Some(parse_path(given.as_str()?)?)),
+        parse_into: |config, value| assign(&mut config.api_cert, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.api_cert),
     },
     SettingSpec {
@@ -191,7 +201,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The private key of the certificate, in PEM",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.api_key, Some(parse_path(given.as_str()?)?)),
+        parse_into: |config, value| assign(&mut config.api_key, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.api_key),
     },
     SettingSpec {
@@ -200,7 +210,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to serve the web page, at /: on or off",
         accepted_values: "on or off",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.is_ui_enabled, parse_on_off(given)?),
+        parse_into: |config, value| assign(&mut config.is_ui_enabled, parse_on_off(value)?),
         to_json: |config| json!(if config.is_ui_enabled { "on" } else { "off" }),
     },
     SettingSpec {
@@ -209,7 +219,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The cluster's name: nodes of different clusters ignore each other",
         accepted_values: "1 to 64 bytes of text without control characters",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.cluster, parse_cluster_name(given)?),
+        parse_into: |config, value| assign(&mut config.cluster, parse_cluster_name(value)?),
         to_json: |config| json!(config.cluster),
     },
     SettingSpec {
@@ -218,7 +228,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "A file with the cluster's encryption keys, one per line, from `tidings keyring generate`. All traffic between nodes is encrypted",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.key_file, Some(parse_path(given.as_str()?)?)),
+        parse_into: |config, value| assign(&mut config.key_file, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.key_file),
     },
     SettingSpec {
@@ -227,7 +237,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to use the key file: on, off, or accept, which also takes unencrypted traffic until all nodes have keys",
         accepted_values: "on, accept or off",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.encryption, given.as_str()?.parse().ok()?),
+        parse_into: |config, value| assign(&mut config.encryption, value.as_str()?.parse().ok()?),
         to_json: |config| json!(config.encryption.to_string()),
     },
     SettingSpec {
@@ -236,7 +246,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Where to save the keys of this node. Without it, they are lost when the agent stops",
         accepted_values: "the path of a directory",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.data_dir, Some(parse_path(given.as_str()?)?)),
+        parse_into: |config, value| assign(&mut config.data_dir, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.data_dir),
     },
     SettingSpec {
@@ -245,8 +255,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The failure domain of this node: a rack, a site or a zone of a cloud. `tidings route` assigns nodes in different ones",
         accepted_values: "1 to 63 bytes of text without control characters",
         is_repeatable: false,
-        parse_into: |config, given| {
-            let zone = given
+        parse_into: |config, value| {
+            let zone = value
                 .as_str()
                 .filter(|zone| (1..=63).contains(&zone.len()) && !zone.contains(char::is_control))?;
             assign(&mut config.zone, Some(zone.to_owned()))
@@ -259,7 +269,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How much `tidings route` assigns to this node, in proportion to the weights of the others; 0 for nothing",
         accepted_values: "a number from 0 to 65535",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.weight, u16::try_from(parse_number(given)?).ok()?),
+        parse_into: |config, value| assign(&mut config.weight, u16::try_from(parse_number(value)?).ok()?),
         to_json: |config| json!(config.weight),
     },
     SettingSpec {
@@ -268,7 +278,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Where to answer DNS for services and nodes, as 127.0.0.1:8600; or off",
         accepted_values: "an address as 127.0.0.1:8600, or off; port 0 takes a free one",
         is_repeatable: false,
-        parse_into: |config, given| match given.as_str()? {
+        parse_into: |config, value| match value.as_str()? {
             "off" => assign(&mut config.dns_address, None),
             text => assign(&mut config.dns_address, Some(tidings::config::parse_address(text, 8600)?)),
         },
@@ -280,7 +290,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The instances of services that this node has, each in a table [[service]] of the file",
         accepted_values: "each instance as a table [[service]] with `name` and `address`",
         is_repeatable: true,
-        parse_into: |config, given| assign(&mut config.services, parse_service_tables(given).ok()?),
+        parse_into: |config, value| assign(&mut config.services, parse_service_tables(value).ok()?),
         to_json: |config| config.services.iter().map(LocalInstance::to_config_json).collect(),
     },
     #[cfg(feature = "cassandra")]
@@ -291,8 +301,8 @@ pub const SETTINGS: &[SettingSpec] = &[
                in the file as `seed` in the table [cassandra]",
         accepted_values: "a list of HOST[:PORT], with IPv6 as [fd00::7]:7000; in the file as seed = [\"db-1\", \"db-2\"] below [cassandra]",
         is_repeatable: true,
-        parse_into: |config, given| {
-            let seeds = parse_list(given)?
+        parse_into: |config, value| {
+            let seeds = parse_list(value)?
                 .into_iter()
                 .map(|seed| crate::config::cassandra::seeds::CassandraSeed::parse(seed).ok());
             assign(&mut config.cassandra.seeds, seeds.collect::<Option<_>>()?)
@@ -306,10 +316,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The name of that cluster, as `nodetool describecluster` prints it",
         accepted_values: "1 to 1024 bytes of text",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.cassandra.name,
-                crate::config::cassandra::parse_cluster_name(given.as_str()?).ok()?,
+                crate::config::cassandra::parse_cluster_name(value.as_str()?).ok()?,
             )
         },
         to_json: |config| json!(config.cassandra.name),
@@ -321,10 +331,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The partitioner of that cluster",
         accepted_values: "the name of a class, as Murmur3Partitioner",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.cassandra.partitioner,
-                crate::config::cassandra::parse_partitioner(given.as_str()?).ok()?,
+                crate::config::cassandra::parse_partitioner(value.as_str()?).ok()?,
             )
         },
         to_json: |config| json!(config.cassandra.partitioner.trim_start_matches("org.apache.cassandra.dht.")),
@@ -336,10 +346,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Where the nodes of that cluster reach the agent: by default a free port of the address that leads to them",
         accepted_values: "an IP address of this machine, as 10.0.0.9 or 10.0.0.9:7000",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.cassandra.listen,
-                Some(crate::config::cassandra::parse_listen_address(given.as_str()?).ok()?),
+                Some(crate::config::cassandra::parse_listen_address(value.as_str()?).ok()?),
             )
         },
         to_json: |config| json!(config.cassandra.listen),
@@ -351,8 +361,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The address that those nodes send their replies to, if NAT hides the listen address from them",
         accepted_values: "an IP address that the nodes can reach, such as 10.0.0.9 or 10.0.0.9:7400",
         is_repeatable: false,
-        parse_into: |config, given| {
-            let address = crate::config::cassandra::parse_advertise_address(given.as_str()?).ok()?;
+        parse_into: |config, value| {
+            let address = crate::config::cassandra::parse_advertise_address(value.as_str()?).ok()?;
             assign(&mut config.cassandra.advertise, Some(address))
         },
         to_json: |config| json!(config.cassandra.advertise),
@@ -364,7 +374,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Where to serve the service half of Consul's API for its clients, as 127.0.0.1:8500; or off",
         accepted_values: "an address as 127.0.0.1:8500, or off; port 0 takes a free one",
         is_repeatable: false,
-        parse_into: |config, given| match given.as_str()? {
+        parse_into: |config, value| match value.as_str()? {
             "off" => assign(&mut config.consul_address, None),
             text => assign(&mut config.consul_address, Some(tidings::config::parse_address(text, 8500)?)),
         },
@@ -377,12 +387,12 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The datacentre that Consul's clients ask for",
         accepted_values: "a name of 1 to 63 of a-z A-Z 0-9 _ -",
         is_repeatable: false,
-        parse_into: |config, given| {
-            let is_plain = |name: &&str| {
+        parse_into: |config, value| {
+            let is_valid_name = |name: &&str| {
                 (1..=63).contains(&name.len())
                     && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
             };
-            assign(&mut config.consul_datacenter, given.as_str().filter(is_plain)?.to_owned())
+            assign(&mut config.consul_datacenter, value.as_str().filter(is_valid_name)?.to_owned())
         },
         to_json: |config| json!(config.consul_datacenter),
     },
@@ -392,8 +402,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The former name of this node: it keeps the data saved under that name",
         accepted_values: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
         is_repeatable: false,
-        parse_into: |config, given| {
-            assign(&mut config.renamed_from, Some(NodeName::new(given.as_str()?).ok()?.to_string()))
+        parse_into: |config, value| {
+            assign(&mut config.renamed_from, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
         },
         to_json: |config| json!(config.renamed_from),
     },
@@ -403,11 +413,11 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How long to wait while another process still uses this node's name",
         accepted_values: "a duration as 30s or 5m, from 0s to 1day",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             let day = Duration::from_secs(24 * 3_600);
             assign(
                 &mut config.name_conflict_timeout,
-                require_in_range(parse_duration(given)?, &(Duration::ZERO..=day))?,
+                require_in_range(parse_duration(value)?, &(Duration::ZERO..=day))?,
             )
         },
         to_json: |config| json!(humantime::format_duration(config.name_conflict_timeout).to_string()),
@@ -418,10 +428,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How often a gossip round begins",
         accepted_values: "a duration as 500ms, 1s or 2m, from 10ms to 1h",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.gossip_interval,
-                require_in_range(parse_duration(given)?, &Config::INTERVAL_RANGE)?,
+                require_in_range(parse_duration(value)?, &Config::INTERVAL_RANGE)?,
             )
         },
         to_json: |config| json!(humantime::format_duration(config.gossip_interval).to_string()),
@@ -432,7 +442,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "In which direction this node exchanges updates in its rounds: push, pull or push-pull",
         accepted_values: "push, pull or push-pull",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.gossip_mode, parse_gossip_mode(given)?),
+        parse_into: |config, value| assign(&mut config.gossip_mode, parse_gossip_mode(value)?),
         to_json: |config| json!(config.gossip_mode.to_string()),
     },
     SettingSpec {
@@ -441,8 +451,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "With how many nodes to gossip in each interval",
         accepted_values: "a number from 1 to 32",
         is_repeatable: false,
-        parse_into: |config, given| {
-            assign(&mut config.fanout, require_in_range(parse_number(given)?, &Config::FANOUT_RANGE)?)
+        parse_into: |config, value| {
+            assign(&mut config.fanout, require_in_range(parse_number(value)?, &Config::FANOUT_RANGE)?)
         },
         to_json: |config| json!(config.fanout),
     },
@@ -453,7 +463,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                an offer), or off",
         accepted_values: "off, ring, ring+EAGER, or (blind|feedback)-(counter|coin)-K, with xPARTNERS after it",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.rumor_spread, given.as_str()?.parse().ok()?),
+        parse_into: |config, value| assign(&mut config.rumor_spread, value.as_str()?.parse().ok()?),
         to_json: |config| json!(config.rumor_spread.to_string()),
     },
     SettingSpec {
@@ -462,10 +472,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How long to collect this node's writes before sending them",
         accepted_values: "a duration as 20ms or 1s, up to 1h",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.write_batch_delay,
-                require_in_range(parse_duration(given)?, &Config::HOLD_RANGE)?,
+                require_in_range(parse_duration(value)?, &Config::HOLD_RANGE)?,
             )
         },
         to_json: |config| json!(humantime::format_duration(config.write_batch_delay).to_string()),
@@ -476,10 +486,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How many datagrams pushed updates may take in a second; the rest waits",
         accepted_values: "a number from 1 to 100000",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.rumor_datagrams_per_second,
-                require_in_range(u32::try_from(parse_number(given)?).ok()?, &Config::RUMOR_DATAGRAMS_RANGE)?,
+                require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::RUMOR_DATAGRAMS_RANGE)?,
             )
         },
         to_json: |config| json!(config.rumor_datagrams_per_second),
@@ -490,10 +500,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How many bytes pushed updates may take in a second",
         accepted_values: "a size as 64KiB, from 1KiB to 16MiB",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.rumor_bytes_per_second,
-                require_in_range(u32::try_from(parse_size(given)?).ok()?, &Config::RUMOR_BYTES_RANGE)?,
+                require_in_range(u32::try_from(parse_size(value)?).ok()?, &Config::RUMOR_BYTES_RANGE)?,
             )
         },
         to_json: |config| json!(format_size(config.rumor_bytes_per_second as usize)),
@@ -504,10 +514,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How long messages on topics are kept at least, for nodes that were away",
         accepted_values: "a duration as 30s or 5m, from 100ms to 1h",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.topic_retention,
-                require_in_range(parse_duration(given)?, &Config::RETENTION_RANGE)?,
+                require_in_range(parse_duration(value)?, &Config::RETENTION_RANGE)?,
             )
         },
         to_json: |config| json!(humantime::format_duration(config.topic_retention).to_string()),
@@ -518,10 +528,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How many messages and topics of this node may be kept, beside its keys",
         accepted_values: "a number from 1 to 16777216; more than half of max_keys counts as half",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.max_topic_keys,
-                require_in_range(parse_number(given)?, &Config::MAX_KEYS_RANGE)?,
+                require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?,
             )
         },
         to_json: |config| json!(config.max_topic_keys),
@@ -532,10 +542,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How many bytes the messages and topics of this node may have, beside its keys",
         accepted_values: "a size as 2MiB, from 1B to 4GiB; more than half of max_bytes counts as half",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.max_topic_bytes,
-                require_in_range(parse_size(given)?, &Config::MAX_BYTES_RANGE)?,
+                require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?,
             )
         },
         to_json: |config| json!(format_size(config.max_topic_bytes)),
@@ -546,10 +556,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How many datagrams pushed messages may take in a second, beside other updates",
         accepted_values: "a number from 1 to 100000",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.topic_datagrams_per_second,
-                require_in_range(u32::try_from(parse_number(given)?).ok()?, &Config::RUMOR_DATAGRAMS_RANGE)?,
+                require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::RUMOR_DATAGRAMS_RANGE)?,
             )
         },
         to_json: |config| json!(config.topic_datagrams_per_second),
@@ -560,10 +570,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How many bytes pushed messages may take in a second",
         accepted_values: "a size as 2MiB, from 1KiB to 16MiB",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.topic_bytes_per_second,
-                require_in_range(u32::try_from(parse_size(given)?).ok()?, &Config::RUMOR_BYTES_RANGE)?,
+                require_in_range(u32::try_from(parse_size(value)?).ok()?, &Config::RUMOR_BYTES_RANGE)?,
             )
         },
         to_json: |config| json!(format_size(config.topic_bytes_per_second as usize)),
@@ -574,7 +584,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to limit this node's writes while the cluster is overloaded: on or off",
         accepted_values: "on or off",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.flow_control, parse_on_off(given)?),
+        parse_into: |config, value| assign(&mut config.flow_control, parse_on_off(value)?),
         to_json: |config| json!(if config.flow_control { "on" } else { "off" }),
     },
     SettingSpec {
@@ -583,10 +593,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "For how many intervals probes of a node have to fail before it is marked as unreachable",
         accepted_values: "a number from 0 to 1000",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.patience,
-                require_in_range(u32::try_from(parse_number(given)?).ok()?, &Config::PATIENCE_RANGE)?,
+                require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::PATIENCE_RANGE)?,
             )
         },
         to_json: |config| json!(config.patience),
@@ -597,10 +607,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How large a datagram may be",
         accepted_values: "a size as 1200B or 8KiB, from 512B to 65507B",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.max_datagram_bytes,
-                require_in_range(parse_size(given)?, &Config::DATAGRAM_SIZE_RANGE)?,
+                require_in_range(parse_size(value)?, &Config::DATAGRAM_SIZE_RANGE)?,
             )
         },
         to_json: |config| json!(format_size(config.max_datagram_bytes)),
@@ -611,8 +621,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How many keys a node may have, including deleted ones that are still remembered",
         accepted_values: "a number from 1 to 16777216",
         is_repeatable: false,
-        parse_into: |config, given| {
-            assign(&mut config.max_keys, require_in_range(parse_number(given)?, &Config::MAX_KEYS_RANGE)?)
+        parse_into: |config, value| {
+            assign(&mut config.max_keys, require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?)
         },
         to_json: |config| json!(config.max_keys),
     },
@@ -622,8 +632,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How many bytes the keys and values of a node may take",
         accepted_values: "a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB",
         is_repeatable: false,
-        parse_into: |config, given| {
-            assign(&mut config.max_bytes, require_in_range(parse_size(given)?, &Config::MAX_BYTES_RANGE)?)
+        parse_into: |config, value| {
+            assign(&mut config.max_bytes, require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?)
         },
         to_json: |config| json!(format_size(config.max_bytes)),
     },
@@ -633,10 +643,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How long a deleted key is remembered; a node that was away for longer gets all keys of this node again",
         accepted_values: "a duration as 10m or 1h, from 10ms to 365d",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.tombstone_grace,
-                require_in_range(parse_duration(given)?, &Config::GRACE_RANGE)?,
+                require_in_range(parse_duration(value)?, &Config::GRACE_RANGE)?,
             )
         },
         to_json: |config| json!(humantime::format_duration(config.tombstone_grace).to_string()),
@@ -647,10 +657,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "After how long all nodes forget one that is unreachable or has left; sixty intervals at least",
         accepted_values: "a duration as 10m or 24h, from 10ms to 3650d",
         is_repeatable: false,
-        parse_into: |config, given| {
+        parse_into: |config, value| {
             assign(
                 &mut config.forget_after,
-                require_in_range(parse_duration(given)?, &Config::FORGET_AFTER_RANGE)?,
+                require_in_range(parse_duration(value)?, &Config::FORGET_AFTER_RANGE)?,
             )
         },
         to_json: |config| json!(humantime::format_duration(config.forget_after).to_string()),
@@ -661,12 +671,12 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "When /readyz reports ready even if no seed has answered: after this time, or never",
         accepted_values: "a duration as 30s or 5m, or never",
         is_repeatable: false,
-        parse_into: |config, given| match given.as_str()? {
+        parse_into: |config, value| match value.as_str()? {
             "never" => assign(&mut config.ready_alone_after, None),
-            _ => assign(&mut config.ready_alone_after, Some(parse_duration(given)?)),
+            _ => assign(&mut config.ready_alone_after, Some(parse_duration(value)?)),
         },
         to_json: |config| match config.ready_alone_after {
-            Some(span) => json!(humantime::format_duration(span).to_string()),
+            Some(delay) => json!(humantime::format_duration(delay).to_string()),
             None => json!("never"),
         },
     },
@@ -676,8 +686,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The log level: error, warn, info, debug or trace; also by module, as warn,tidings=debug. TIDINGS_LOG is a short name for its variable",
         accepted_values: "a level (error, warn, info, debug, trace), or module=level",
         is_repeatable: false,
-        parse_into: |config, given| {
-            let level = given.as_str()?;
+        parse_into: |config, value| {
+            let level = value.as_str()?;
             assign(&mut config.log_level, parse_log_filter(level).map(|_| level.to_owned())?)
         },
         to_json: |config| json!(config.log_level),
@@ -688,7 +698,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The log format: text, or json with one object per line",
         accepted_values: "text or json",
         is_repeatable: false,
-        parse_into: |config, given| assign(&mut config.log_format, LogFormat::from_name(given.as_str()?)?),
+        parse_into: |config, value| assign(&mut config.log_format, LogFormat::from_name(value.as_str()?)?),
         to_json: |config| json!(config.log_format.as_str()),
     },
     SettingSpec {
@@ -699,14 +709,15 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a list of patterns: the flag several times, commas in the variable, allow = [\"config/*\"] below [requests] \
                   in the file",
         is_repeatable: true,
-        parse_into: |config, given| assign(&mut config.remote_write_patterns, parse_key_patterns(given)?),
+        parse_into: |config, value| assign(&mut config.remote_write_patterns, parse_key_patterns(value)?),
         to_json: |config| json!(config.remote_write_patterns),
     },
 ];
 
-/// Sets `place` to `value`. Returns `Some`, so that each `take` above is a single expression.
-fn assign<T>(place: &mut T, value: T) -> Option<()> {
-    *place = value;
+/// Stores `value` in `field`. Always returns `Some`, so that each `parse_into` closure in [`SETTINGS`] can be
+/// a single expression.
+fn assign<T>(field: &mut T, value: T) -> Option<()> {
+    *field = value;
     Some(())
 }
 
@@ -714,57 +725,57 @@ fn require_in_range<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Optio
     range.contains(&value).then_some(value)
 }
 
-/// What is on or off.
-fn parse_on_off(given: &Value) -> Option<bool> {
-    if let Value::Bool(is_on) = given {
+/// Parses `on` or `off` in any letter case, or a TOML boolean.
+fn parse_on_off(value: &Value) -> Option<bool> {
+    if let Value::Bool(is_on) = value {
         return Some(*is_on);
     }
-    match given.as_str()?.to_ascii_lowercase().as_str() {
+    match value.as_str()?.to_ascii_lowercase().as_str() {
         "on" => Some(true),
         "off" => Some(false),
         _ => None,
     }
 }
 
-fn parse_number(given: &Value) -> Option<usize> {
-    match given.as_str() {
+fn parse_number(value: &Value) -> Option<usize> {
+    match value.as_str() {
         Some(text) => text.parse().ok(),
-        None => given.as_u64()?.try_into().ok(),
+        None => value.as_u64()?.try_into().ok(),
     }
 }
 
-fn parse_hostnames(given: &Value) -> Option<Vec<String>> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    let is_host = |name: &str| name == "*" || name.chars().all(plain);
-    let name = |name: &str| is_host(name).then(|| name.trim_end_matches('.').to_owned());
-    parse_list(given)?.into_iter().map(name).collect()
+fn parse_hostnames(value: &Value) -> Option<Vec<String>> {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let is_valid_host = |name: &str| name == "*" || name.chars().all(is_name_char);
+    let parse_hostname = |name: &str| is_valid_host(name).then(|| name.trim_end_matches('.').to_owned());
+    parse_list(value)?.into_iter().map(parse_hostname).collect()
 }
 
-fn parse_cluster_name(given: &Value) -> Option<String> {
-    let name = given.as_str()?;
-    let fits = (1..=64).contains(&name.len()) && !name.chars().any(char::is_control);
-    fits.then(|| name.to_owned())
+fn parse_cluster_name(value: &Value) -> Option<String> {
+    let name = value.as_str()?;
+    let is_valid = (1..=64).contains(&name.len()) && !name.chars().any(char::is_control);
+    is_valid.then(|| name.to_owned())
 }
 
-fn parse_gossip_mode(given: &Value) -> Option<Mode> {
-    given.as_str()?.parse().ok()
+fn parse_gossip_mode(value: &Value) -> Option<Mode> {
+    value.as_str()?.parse().ok()
 }
 
-fn parse_key_patterns(given: &Value) -> Option<Vec<String>> {
-    parse_list(given)?.into_iter().map(|pattern| (!pattern.is_empty()).then(|| pattern.to_owned())).collect()
+fn parse_key_patterns(value: &Value) -> Option<Vec<String>> {
+    parse_list(value)?.into_iter().map(|pattern| (!pattern.is_empty()).then(|| pattern.to_owned())).collect()
 }
 
-fn parse_seeds(given: &Value) -> Option<Vec<String>> {
-    parse_list(given)?.into_iter().map(|seed| is_valid_seed(seed).then(|| seed.to_owned())).collect()
+fn parse_seeds(value: &Value) -> Option<Vec<String>> {
+    parse_list(value)?.into_iter().map(|seed| is_valid_seed(seed).then(|| seed.to_owned())).collect()
 }
 
 fn is_valid_seed(text: &str) -> bool {
     if let Some(address) = tidings::config::parse_address(text, 8434) {
         return address.port() != 0;
     }
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let (host, port) = text.rsplit_once(':').unwrap_or((text, "8434"));
-    !host.is_empty() && host.chars().all(plain) && port.parse::<u16>().is_ok_and(|port| port != 0)
+    !host.is_empty() && host.chars().all(is_name_char) && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
 #[cfg(test)]
@@ -773,52 +784,56 @@ mod tests {
 
     use super::*;
 
-    fn taken(key: &str, given: &Value) -> Option<AgentConfig> {
+    fn parse_setting(key: &str, value: &Value) -> Option<AgentConfig> {
         let mut config = AgentConfig { name: Some("a".to_owned()), ..AgentConfig::default() };
         let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("a setting");
-        (setting.parse_into)(&mut config, given).map(|()| config)
+        (setting.parse_into)(&mut config, value).map(|()| config)
     }
 
-    /// A builder of a node with one change, which the library may refuse.
-    fn builder(change: impl Fn(Builder) -> Builder) -> Builder {
-        change(Node::builder("a").listen(([127, 0, 0, 1], 0)))
+    /// Returns a builder for a node on loopback, after applying `configure` to it.
+    fn loopback_builder(configure: impl Fn(Builder) -> Builder) -> Builder {
+        configure(Node::builder("a").listen(([127, 0, 0, 1], 0)))
     }
 
     #[tokio::test]
-    async fn the_ranges_are_those_of_the_library() {
+    async fn accepts_the_same_ranges_as_the_library() {
         type FormatValue = fn(usize) -> Value;
         type ApplyToBuilder = fn(Builder, usize) -> Builder;
-        let millis: FormatValue = |n| json!(format!("{n}ms"));
-        let number: FormatValue = |n| json!(n);
-        let bytes: FormatValue = |n| json!(format!("{n}B"));
-        let interval: ApplyToBuilder = |builder, n| builder.interval(Duration::from_millis(n as u64));
-        let datagrams: ApplyToBuilder = |builder, n| builder.rumor_budget(u32::try_from(n).unwrap(), 1 << 10);
-        let rumor_bytes: ApplyToBuilder = |builder, n| builder.rumor_budget(1, u32::try_from(n).unwrap());
+        let format_millis: FormatValue = |amount| json!(format!("{amount}ms"));
+        let format_number: FormatValue = |amount| json!(amount);
+        let format_bytes: FormatValue = |amount| json!(format!("{amount}B"));
+        let interval: ApplyToBuilder =
+            |builder, amount| builder.interval(Duration::from_millis(amount as u64));
+        let rumor_datagrams: ApplyToBuilder =
+            |builder, amount| builder.rumor_budget(u32::try_from(amount).unwrap(), 1 << 10);
+        let rumor_bytes: ApplyToBuilder =
+            |builder, amount| builder.rumor_budget(1, u32::try_from(amount).unwrap());
         let grace: ApplyToBuilder = |builder, ms| builder.grace(Duration::from_millis(ms as u64));
-        let forget: ApplyToBuilder = |builder, ms| builder.forget_after(Duration::from_millis(ms as u64));
-        let max_keys: ApplyToBuilder = |builder, n| builder.state_limits(n, 1);
-        let max_bytes: ApplyToBuilder = |builder, n| builder.state_limits(1, n);
-        for (key, least, most, write, change) in [
-            ("interval", 10, 3_600_000, millis, interval),
-            ("fanout", 1, 32, number, Builder::fanout as ApplyToBuilder),
-            ("datagram", 512, 65_507, bytes, Builder::datagram as ApplyToBuilder),
-            ("rumor_datagrams", 1, 100_000, number, datagrams),
-            ("rumor_bytes", 1 << 10, 1 << 24, bytes, rumor_bytes),
-            ("max_keys", 1, 1 << 24, number, max_keys),
-            ("max_bytes", 1, 1 << 32, bytes, max_bytes),
-            ("grace", 10, 365 * 24 * 3_600_000, millis, grace),
-            ("forget_after", 10, 3_650 * 24 * 3_600_000, millis, forget),
+        let forget_after: ApplyToBuilder =
+            |builder, ms| builder.forget_after(Duration::from_millis(ms as u64));
+        let max_keys: ApplyToBuilder = |builder, amount| builder.state_limits(amount, 1);
+        let max_bytes: ApplyToBuilder = |builder, amount| builder.state_limits(1, amount);
+        for (key, min, max, format_value, apply) in [
+            ("interval", 10, 3_600_000, format_millis, interval),
+            ("fanout", 1, 32, format_number, Builder::fanout as ApplyToBuilder),
+            ("datagram", 512, 65_507, format_bytes, Builder::datagram as ApplyToBuilder),
+            ("rumor_datagrams", 1, 100_000, format_number, rumor_datagrams),
+            ("rumor_bytes", 1 << 10, 1 << 24, format_bytes, rumor_bytes),
+            ("max_keys", 1, 1 << 24, format_number, max_keys),
+            ("max_bytes", 1, 1 << 32, format_bytes, max_bytes),
+            ("grace", 10, 365 * 24 * 3_600_000, format_millis, grace),
+            ("forget_after", 10, 3_650 * 24 * 3_600_000, format_millis, forget_after),
         ] {
-            for (given, fits) in [(least - 1, false), (least, true), (most, true), (most + 1, false)] {
-                assert_eq!(taken(key, &write(given)).is_some(), fits, "{key} = {given}");
-                let started = builder(|builder| change(builder, given)).start().await;
-                assert_eq!(!matches!(started, Err(Error::Config(_))), fits, "{key} = {given}");
+            for (value, is_valid) in [(min - 1, false), (min, true), (max, true), (max + 1, false)] {
+                assert_eq!(parse_setting(key, &format_value(value)).is_some(), is_valid, "{key} = {value}");
+                let start_result = loopback_builder(|builder| apply(builder, value)).start().await;
+                assert_eq!(!matches!(start_result, Err(Error::Config(_))), is_valid, "{key} = {value}");
             }
         }
     }
 
     #[tokio::test]
-    async fn seeds_and_names_are_those_of_the_library() {
+    async fn accepts_the_same_seeds_and_cluster_names_as_the_library() {
         for seed in [
             "a:1",
             "[::1]:1",
@@ -832,29 +847,33 @@ mod tests {
             "::1",
             "[::1]:0",
         ] {
-            let started = builder(|builder| builder.seeds([seed])).start().await;
-            assert_eq!(taken("seed", &json!([seed])).is_some(), started.is_ok(), "{seed}");
+            let start_result = loopback_builder(|builder| builder.seeds([seed])).start().await;
+            assert_eq!(parse_setting("seed", &json!([seed])).is_some(), start_result.is_ok(), "{seed}");
         }
         for cluster in ["a", "é b", "", "a\nb", &"c".repeat(64), &"c".repeat(65)] {
-            let started = builder(|builder| builder.cluster(cluster)).start().await;
-            assert_eq!(taken("cluster", &json!(cluster)).is_some(), started.is_ok(), "{cluster:?}");
+            let start_result = loopback_builder(|builder| builder.cluster(cluster)).start().await;
+            assert_eq!(
+                parse_setting("cluster", &json!(cluster)).is_some(),
+                start_result.is_ok(),
+                "{cluster:?}"
+            );
         }
     }
 
     #[test]
-    fn what_is_shown_is_accepted_again() {
+    fn default_values_round_trip_through_json() {
         let config = AgentConfig { name: Some("a".to_owned()), ..AgentConfig::default() };
         for setting in SETTINGS {
-            let shown = (setting.to_json)(&config);
-            if !shown.is_null() {
-                assert_eq!(taken(setting.key, &shown).as_ref(), Some(&config), "{}", setting.key);
+            let value = (setting.to_json)(&config);
+            if !value.is_null() {
+                assert_eq!(parse_setting(setting.key, &value).as_ref(), Some(&config), "{}", setting.key);
             }
         }
     }
 
     #[test]
-    fn the_file_gives_each_its_type() {
-        for (key, wrong) in [
+    fn rejects_values_of_the_wrong_toml_type() {
+        for (key, invalid) in [
             ("name", json!(5)),
             ("listen", json!(8434)),
             ("seed", json!([1])),
@@ -863,44 +882,49 @@ mod tests {
             ("fanout", json!(1.0)),
             ("max_bytes", json!(1_024)),
         ] {
-            assert_eq!(taken(key, &wrong), None, "{key} = {wrong}");
+            assert_eq!(parse_setting(key, &invalid), None, "{key} = {invalid}");
         }
     }
 
     #[test]
-    fn the_api_may_be_given_as_other_commands_take_it() {
-        let api = |text: &str| taken("api", &json!(text)).map(|config| config.api.to_string());
+    fn api_setting_accepts_an_http_url_with_an_ip_address() {
+        let parse_api = |text: &str| parse_setting("api", &json!(text)).map(|config| config.api.to_string());
         for text in ["127.0.0.1:1", "http://127.0.0.1:1", "http://127.0.0.1:1/"] {
-            assert_eq!(api(text).as_deref(), Some("127.0.0.1:1"));
+            assert_eq!(parse_api(text).as_deref(), Some("127.0.0.1:1"));
         }
-        assert_eq!(api("http://localhost:1"), None);
-        assert_eq!(api("https://127.0.0.1:1"), None);
+        assert_eq!(parse_api("http://localhost:1"), None);
+        assert_eq!(parse_api("https://127.0.0.1:1"), None);
     }
 
     #[test]
-    fn what_is_said_of_a_range_is_so() {
-        let time = |time: &Duration| humantime::format_duration(*time).to_string();
-        let times = |range: &RangeInclusive<Duration>| (time(range.start()), time(range.end()));
-        let sizes = |range: &RangeInclusive<usize>| (format_size(*range.start()), format_size(*range.end()));
-        let keys = Config::MAX_KEYS_RANGE;
-        let bytes = Config::RUMOR_BYTES_RANGE;
-        for (key, (least, most)) in [
-            ("interval", times(&Config::INTERVAL_RANGE)),
+    fn error_messages_state_the_actual_ranges() {
+        let format_duration = |duration: &Duration| humantime::format_duration(*duration).to_string();
+        let format_duration_range =
+            |range: &RangeInclusive<Duration>| (format_duration(range.start()), format_duration(range.end()));
+        let format_size_range =
+            |range: &RangeInclusive<usize>| (format_size(*range.start()), format_size(*range.end()));
+        let keys_range = Config::MAX_KEYS_RANGE;
+        let bytes_range = Config::RUMOR_BYTES_RANGE;
+        for (key, (min, max)) in [
+            ("interval", format_duration_range(&Config::INTERVAL_RANGE)),
             ("fanout", (Config::FANOUT_RANGE.start().to_string(), Config::FANOUT_RANGE.end().to_string())),
             (
                 "patience",
                 (Config::PATIENCE_RANGE.start().to_string(), Config::PATIENCE_RANGE.end().to_string()),
             ),
-            ("datagram", sizes(&Config::DATAGRAM_SIZE_RANGE)),
-            ("max_keys", (keys.start().to_string(), keys.end().to_string())),
-            ("max_bytes", sizes(&Config::MAX_BYTES_RANGE)),
-            ("rumor_bytes", sizes(&(*bytes.start() as usize..=*bytes.end() as usize))),
+            ("datagram", format_size_range(&Config::DATAGRAM_SIZE_RANGE)),
+            ("max_keys", (keys_range.start().to_string(), keys_range.end().to_string())),
+            ("max_bytes", format_size_range(&Config::MAX_BYTES_RANGE)),
+            (
+                "rumor_bytes",
+                format_size_range(&(*bytes_range.start() as usize..=*bytes_range.end() as usize)),
+            ),
         ] {
             let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("there is one");
-            let said = format!("from {least} to {most}");
+            let expected_suffix = format!("from {min} to {max}");
             assert!(
-                setting.accepted_values.ends_with(&said),
-                "{key}: {:?} does not end with {said:?}",
+                setting.accepted_values.ends_with(&expected_suffix),
+                "{key}: {:?} does not end with {expected_suffix:?}",
                 setting.accepted_values
             );
         }

@@ -1,22 +1,22 @@
-//! Which requests need a token.
+//! The `api_token_for` setting, which selects the HTTP requests that need a bearer token.
 
-/// Which requests need a token.
+/// The set of HTTP requests that need a bearer token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TokenScope {
-    /// Those that change something.
+    /// Only requests that change something need a token.
     #[default]
     Writes,
-    /// All but those for which no request needs one: see [`is_token_exempt`].
+    /// All requests need a token, except reads of the health probes, the web page and `/openapi.json`.
     All,
 }
 
 impl TokenScope {
-    /// The value of that name.
+    /// Parses the value of the setting: `writes` or `all`.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        [Self::Writes, Self::All].into_iter().find(|which| which.as_str() == name)
+        [Self::Writes, Self::All].into_iter().find(|scope| scope.as_str() == name)
     }
 
-    /// Its name.
+    /// Returns the scope's name as it is written in the configuration.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Writes => "writes",

@@ -1,32 +1,37 @@
-//! Durations and sizes, as people write them.
+//! Parses and formats the durations and byte sizes in settings, such as `500ms` and `64KiB`.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-/// The units of sizes, largest first.
+/// The suffixes of sizes with their values in bytes, largest first.
 const SIZE_UNITS: [(&str, usize); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
-/// Reads `500ms`, `1s`, `2m`.
-pub(super) fn parse_duration(given: &Value) -> Option<Duration> {
-    humantime::parse_duration(given.as_str()?).ok()
+/// Parses a duration such as `500ms`, `1s` or `2m`.
+pub(super) fn parse_duration(value: &Value) -> Option<Duration> {
+    humantime::parse_duration(value.as_str()?).ok()
 }
 
-/// Reads `1200B`, `64KiB`, `8 MiB`: a whole number with a unit. Without a unit, it would not be clear what a number
-/// means.
-pub(super) fn parse_size(given: &Value) -> Option<usize> {
-    let text = given.as_str()?;
-    let (number, unit) = SIZE_UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, unit)))?;
+/// Parses a size such as `1200B`, `64KiB` or `8 MiB` into bytes. The number must be an integer, and the unit
+/// is required because a bare number would be ambiguous.
+pub(super) fn parse_size(value: &Value) -> Option<usize> {
+    let text = value.as_str()?;
+    let (number, unit_bytes) =
+        SIZE_UNITS.iter().find_map(|(suffix, unit_bytes)| Some((text.strip_suffix(suffix)?, unit_bytes)))?;
     let number = number.trim_end();
-    let digits = number.bytes().all(|byte| byte.is_ascii_digit());
-    number.parse::<usize>().ok().filter(|_| digits)?.checked_mul(*unit)
+    let is_all_digits = number.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_all_digits {
+        return None;
+    }
+    number.parse::<usize>().ok()?.checked_mul(*unit_bytes)
 }
 
-/// Writes a size in the largest unit that leaves a whole number.
+/// Formats a size in the largest unit that divides it exactly.
 pub(super) fn format_size(bytes: usize) -> String {
-    let fits = SIZE_UNITS.iter().find(|(_, unit)| bytes != 0 && bytes.is_multiple_of(*unit));
-    let (name, unit) = fits.unwrap_or(&("B", 1));
-    format!("{}{name}", bytes / unit)
+    let largest_unit =
+        SIZE_UNITS.iter().find(|(_, unit_bytes)| bytes != 0 && bytes.is_multiple_of(*unit_bytes));
+    let (suffix, unit_bytes) = largest_unit.unwrap_or(&("B", 1));
+    format!("{}{suffix}", bytes / unit_bytes)
 }
 
 #[cfg(test)]
@@ -37,19 +42,20 @@ mod tests {
 
     #[test]
     fn sizes_are_whole_numbers_with_a_unit() {
-        let read = |text: &str| parse_size(&json!(text));
+        let parse = |text: &str| parse_size(&json!(text));
         assert_eq!(
-            ["1200B", "64 KiB", "8MiB", "4GiB"].map(read),
+            ["1200B", "64 KiB", "8MiB", "4GiB"].map(parse),
             [1_200, 65_536, 8 << 20, 4 << 30].map(Some)
         );
-        for wrong in ["", "B", "8", "1.5MiB", "8MB", " MiB", "+8B", "-8B", "8mib", "99999999999999999999B"] {
-            assert_eq!(read(wrong), None, "{wrong:?}");
+        for invalid in ["", "B", "8", "1.5MiB", "8MB", " MiB", "+8B", "-8B", "8mib", "99999999999999999999B"]
+        {
+            assert_eq!(parse(invalid), None, "{invalid:?}");
         }
-        assert_eq!(read("18014398509481984KiB"), None, "more than can be counted");
+        assert_eq!(parse("18014398509481984KiB"), None, "more than can be counted");
     }
 
     #[test]
-    fn sizes_are_shown_in_their_largest_unit() {
+    fn formats_sizes_in_the_largest_exact_unit() {
         assert_eq!([1_200, 65_536, 8 << 20, 1_025].map(format_size), ["1200B", "64KiB", "8MiB", "1025B"]);
     }
 }

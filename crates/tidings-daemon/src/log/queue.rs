@@ -1,19 +1,21 @@
-//! Lines on their way to stderr. A thread of its own writes them, so that nobody else waits for whoever reads
-//! them.
+//! A bounded queue between the threads that log and the thread that writes to stderr.
+//!
+//! Only the writer thread ever blocks on stderr. When the queue is full, new lines are dropped, and their
+//! number is logged later.
 
 use std::io::Write;
 use std::mem::take;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How many bytes can wait. A line that finds no room is lost.
+/// The capacity of the queue in bytes. A line that does not fit is dropped.
 const MAX_QUEUED_BYTES: usize = 512 << 10;
-/// How long the end of the process waits for a reader who takes nothing, and for one who goes on taking
-/// lines.
+/// How long a flush waits without progress before it concludes that the reader has stalled.
 const FLUSH_STALL_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a flush may take in total, even if the reader keeps making progress.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lines that wait for their writer.
+/// A bounded queue of log lines that are waiting for the writer thread.
 pub(super) struct LogQueue {
     state: Mutex<LogQueueState>,
     state_changed: Condvar,
@@ -21,96 +23,100 @@ pub(super) struct LogQueue {
 
 struct LogQueueState {
     queued_bytes: Vec<u8>,
-    /// Whether the writer has taken lines that are not written yet.
+    /// Whether the writer thread has removed lines from the queue that it has not finished writing.
     is_writing: bool,
-    /// How many lines were written, and how many were lost.
+    /// The total number of lines written successfully.
     written_lines: u64,
+    /// The total number of lines lost because the queue was full or the write failed.
     dropped_lines: u64,
-    /// How many of the lost ones the log has not told yet.
+    /// The number of lines dropped from a full queue that have not been reported in the log yet.
     unreported_drops: u64,
 }
 
 impl LogQueue {
-    /// None yet.
+    /// Creates an empty queue.
     pub(super) const fn new() -> Self {
-        let waiting = LogQueueState {
+        let state = LogQueueState {
             queued_bytes: Vec::new(),
             is_writing: false,
             written_lines: 0,
             dropped_lines: 0,
             unreported_drops: 0,
         };
-        Self { state: Mutex::new(waiting), state_changed: Condvar::new() }
+        Self { state: Mutex::new(state), state_changed: Condvar::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, LogQueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds what was logged at a time. If there is no room for it, it is lost.
+    /// Appends the text of one log event, or drops it if the queue is full. Never waits for the writer.
     pub(super) fn push(&self, text: &[u8]) {
-        let mut waiting = self.lock();
-        if waiting.queued_bytes.len() + text.len() > MAX_QUEUED_BYTES {
-            waiting.dropped_lines += 1;
-            waiting.unreported_drops += 1;
+        let mut state = self.lock();
+        if state.queued_bytes.len() + text.len() > MAX_QUEUED_BYTES {
+            state.dropped_lines += 1;
+            state.unreported_drops += 1;
         } else {
-            waiting.queued_bytes.extend_from_slice(text);
+            state.queued_bytes.extend_from_slice(text);
             self.state_changed.notify_all();
         }
     }
 
-    /// How many lines were lost.
+    /// Returns the total number of lines that were lost.
     pub(super) fn dropped_lines(&self) -> u64 {
         self.lock().dropped_lines
     }
 
-    /// Writes all lines to `out`, for ever. `tell` logs how many were lost.
-    pub(super) fn run_writer(&self, mut out: impl Write, tell: impl Fn(u64)) {
+    /// Writes queued lines to `output` forever. After lines were dropped, calls `report_drops` with their
+    /// number.
+    pub(super) fn run_writer(&self, mut output: impl Write, report_drops: impl Fn(u64)) {
         loop {
-            self.write_next_batch(&mut out, &tell);
+            self.write_next_batch(&mut output, &report_drops);
         }
     }
 
-    /// Waits for lines, and writes them.
-    fn write_next_batch(&self, out: &mut impl Write, tell: impl Fn(u64)) {
-        let mut waiting = self
+    /// Waits until the queue is not empty, and then writes all of its lines.
+    fn write_next_batch(&self, output: &mut impl Write, report_drops: impl Fn(u64)) {
+        let mut state = self
             .state_changed
-            .wait_while(self.lock(), |waiting| waiting.queued_bytes.is_empty())
+            .wait_while(self.lock(), |state| state.queued_bytes.is_empty())
             .unwrap_or_else(PoisonError::into_inner);
-        waiting.is_writing = true;
-        let text = take(&mut waiting.queued_bytes);
-        let untold = take(&mut waiting.unreported_drops);
-        drop(waiting);
-        if untold > 0 {
-            // There is room again. This line comes behind those that were there before the loss.
-            tell(untold);
+        state.is_writing = true;
+        let batch = take(&mut state.queued_bytes);
+        let unreported_drops = take(&mut state.unreported_drops);
+        drop(state);
+        if unreported_drops > 0 {
+            // The queue has space again. The report appears after the lines that were queued before the loss.
+            report_drops(unreported_drops);
         }
-        // Each line is written at once, so that it stays whole where another process writes to the same
-        // place.
-        for line in text.split_inclusive(|byte| *byte == b'\n') {
-            let is_written = out.write_all(line).is_ok();
-            let mut waiting = self.lock();
-            waiting.written_lines += u64::from(is_written);
-            // A reader who is gone needs no line about it.
-            waiting.dropped_lines += u64::from(!is_written);
+        // Write each line with a single call, so that it is not split by other processes that write to the
+        // same pipe.
+        for line in batch.split_inclusive(|byte| *byte == b'\n') {
+            let is_written = output.write_all(line).is_ok();
+            let mut state = self.lock();
+            state.written_lines += u64::from(is_written);
+            // A failed write is counted but not reported in the log, because nobody would receive the report.
+            state.dropped_lines += u64::from(!is_written);
         }
         self.lock().is_writing = false;
         self.state_changed.notify_all();
     }
 
-    /// Waits until all lines are written. Returns whether they are: nobody may read them.
+    /// Waits until all lines are written, and returns `true`. Returns `false` if the reader stalls or
+    /// [`FLUSH_TIMEOUT`] passes.
     ///
-    /// `has_room` says whether their destination takes more. If it does, the reader is not at fault: the writer is late.
-    pub(super) fn flush(&self, has_room: impl Fn() -> bool) -> bool {
-        let until = Instant::now() + FLUSH_TIMEOUT;
-        let mut waiting = self.lock();
-        let is_busy = |waiting: &mut LogQueueState| waiting.is_writing || !waiting.queued_bytes.is_empty();
-        while is_busy(&mut waiting) {
-            let before = waiting.written_lines;
-            let waited = self.state_changed.wait_timeout_while(waiting, FLUSH_STALL_TIMEOUT, is_busy);
-            waiting = waited.unwrap_or_else(PoisonError::into_inner).0;
-            let is_stuck = waiting.written_lines == before && !has_room();
-            if is_busy(&mut waiting) && (is_stuck || Instant::now() >= until) {
+    /// While `is_output_writable` returns `true`, a lack of progress does not count as a stall, because the
+    /// writer thread is merely late.
+    pub(super) fn flush(&self, is_output_writable: impl Fn() -> bool) -> bool {
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        let mut state = self.lock();
+        let is_busy = |state: &mut LogQueueState| state.is_writing || !state.queued_bytes.is_empty();
+        while is_busy(&mut state) {
+            let written_before = state.written_lines;
+            let wait_result = self.state_changed.wait_timeout_while(state, FLUSH_STALL_TIMEOUT, is_busy);
+            state = wait_result.unwrap_or_else(PoisonError::into_inner).0;
+            let is_stalled = state.written_lines == written_before && !is_output_writable();
+            if is_busy(&mut state) && (is_stalled || Instant::now() >= deadline) {
                 return false;
             }
         }
@@ -127,10 +133,10 @@ mod tests {
 
     use super::*;
 
-    /// Takes a line when somebody reads it, as a full pipe does.
-    struct Pipe(SyncSender<String>);
+    /// A writer that blocks until each line is received, as a full pipe does.
+    struct BlockingPipe(SyncSender<String>);
 
-    impl Write for Pipe {
+    impl Write for BlockingPipe {
         fn write(&mut self, line: &[u8]) -> io::Result<usize> {
             let text = String::from_utf8_lossy(line).into_owned();
             self.0.send(text).map_err(|_| io::ErrorKind::BrokenPipe)?;
@@ -142,58 +148,64 @@ mod tests {
         }
     }
 
-    /// Lines with their writer, and what is read of them.
-    fn piped() -> (Arc<LogQueue>, Receiver<String>) {
-        let lines = Arc::new(LogQueue::new());
+    /// Creates a queue and starts its writer thread. Returns the queue and the receiver of the written lines.
+    fn spawn_queue_with_writer() -> (Arc<LogQueue>, Receiver<String>) {
+        let queue = Arc::new(LogQueue::new());
         let (sender, reader) = sync_channel(0);
-        let writer = Arc::clone(&lines);
+        let writer_queue = Arc::clone(&queue);
         thread::spawn(move || {
-            writer.run_writer(Pipe(sender), |lost| writer.push(format!("{lost} lost\n").as_bytes()));
+            writer_queue.run_writer(BlockingPipe(sender), |dropped_lines| {
+                writer_queue.push(format!("{dropped_lines} lost\n").as_bytes());
+            });
         });
-        (lines, reader)
+        (queue, reader)
     }
 
     #[test]
-    fn nobody_waits_for_a_reader_who_stands_still_and_the_loss_is_told_in_its_place() {
-        let (lines, reader) = piped();
-        let long = [&[b'x'; 1_023][..], b"\n"].concat();
-        let mut added = 0;
-        while lines.dropped_lines() < 7 {
-            lines.push(&long);
-            added += 1;
+    fn drops_lines_while_the_reader_stalls_and_reports_the_loss_in_order() {
+        let (queue, reader) = spawn_queue_with_writer();
+        let long_line = [&[b'x'; 1_023][..], b"\n"].concat();
+        let mut pushed_lines = 0;
+        while queue.dropped_lines() < 7 {
+            queue.push(&long_line);
+            pushed_lines += 1;
         }
-        assert!(!lines.flush(|| false), "the end does not wait, either");
-        let read = reader.iter().position(|line| line == "7 lost\n");
-        assert_eq!(read, Some(added - 7), "all others come before");
-        lines.push(b"last\n");
+        assert!(!queue.flush(|| false), "flush gives up on a stalled reader");
+        let report_position = reader.iter().position(|line| line == "7 lost\n");
+        assert_eq!(
+            report_position,
+            Some(pushed_lines - 7),
+            "the report follows all lines that were not dropped"
+        );
+        queue.push(b"last\n");
         assert_eq!(reader.recv().as_deref(), Ok("last\n"));
-        assert!(lines.flush(|| true));
-        assert_eq!(lines.dropped_lines(), 7);
+        assert!(queue.flush(|| true));
+        assert_eq!(queue.dropped_lines(), 7);
     }
 
     #[test]
-    fn the_end_waits_for_a_writer_that_is_late() {
-        let lines = LogQueue::new();
-        lines.push(b"last\n");
-        let (wake, woken) = sync_channel(1);
+    fn flush_waits_for_a_delayed_writer_thread() {
+        let queue = LogQueue::new();
+        queue.push(b"last\n");
+        let (wake_sender, wake_receiver) = sync_channel(1);
         thread::scope(|scope| {
-            let lines = &lines;
-            scope.spawn(move || woken.recv().map(|()| lines.write_next_batch(&mut io::sink(), drop)));
-            // The writer gets its turn only after the end has waited for it in vain.
-            let has_room = move || {
-                let _ = wake.try_send(());
+            let queue = &queue;
+            scope.spawn(move || wake_receiver.recv().map(|()| queue.write_next_batch(&mut io::sink(), drop)));
+            // Let the writer run only after the flush has already waited once without progress.
+            let is_output_writable = move || {
+                let _ = wake_sender.try_send(());
                 true
             };
-            assert!(lines.flush(has_room));
+            assert!(queue.flush(is_output_writable));
         });
     }
 
     #[test]
-    fn a_reader_who_is_gone_keeps_nobody() {
-        let (lines, reader) = piped();
+    fn closed_pipe_drops_lines_without_blocking_flush() {
+        let (queue, reader) = spawn_queue_with_writer();
         drop(reader);
-        lines.push(b"a\nb\n");
-        assert!(lines.flush(|| true));
-        assert_eq!(lines.dropped_lines(), 2);
+        queue.push(b"a\nb\n");
+        assert!(queue.flush(|| true));
+        assert_eq!(queue.dropped_lines(), 2);
     }
 }

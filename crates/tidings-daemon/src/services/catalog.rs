@@ -1,4 +1,7 @@
-//! The instances of all nodes, as this agent knows them. HTTP, DNS and clients that wait for a change share them.
+//! The agent's view of the service instances of all nodes.
+//!
+//! The HTTP API and the DNS server share one catalog. It wraps the library's [`Directory`], refuses to answer
+//! until the node is ready, notifies blocking queries of changes, and caches load balancers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -8,7 +11,7 @@ use tidings::services::{Balancer, BalancingStrategy, Directory, Instance, Label,
 use tidings::{Error, Node};
 use tokio::sync::watch;
 
-/// Which instances of a service to choose among.
+/// The tags, node and zone that restrict which instances of a service a lookup may return.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct InstanceFilter {
     pub(crate) tags: Vec<(String, String)>,
@@ -23,78 +26,74 @@ impl InstanceFilter {
     }
 }
 
-/// Why this agent can't answer for its cluster. That is not "there is none": whoever takes it for that drops
-/// what runs.
+/// The reason why this agent can't answer a lookup yet.
+///
+/// This must not be reported as an empty result, because clients would then drop instances that are running.
 #[derive(Debug)]
 pub enum NotReadyError {
     /// The node has not joined its cluster.
     NotJoined,
-    /// A node is still finding out which instances this service has.
+    /// Some node has marked this service as pending, because it is still discovering the instances.
     ServicePending(Label),
     NodeFailed(Error),
 }
 
 impl NotReadyError {
-    /// Why `known` can't say which instances `service` has.
-    pub(crate) fn from_directory(known: &Directory, service: Option<&Label>) -> Self {
-        service
-            .filter(|service| known.is_pending(service))
-            .cloned()
-            .map_or(Self::NotJoined, Self::ServicePending)
+    /// Returns the reason why `directory` can't list the instances of `service`.
+    pub(crate) fn from_directory(directory: &Directory, service: Option<&Label>) -> Self {
+        match service {
+            Some(service) if directory.is_pending(service) => Self::ServicePending(service.clone()),
+            _ => Self::NotJoined,
+        }
     }
 }
 
-/// What this agent knows of services.
+/// The service instances of all nodes, as far as this agent knows them.
 #[derive(Debug)]
 pub struct ServiceCatalog {
     node: Node,
-    /// From when on the node counts as ready, although it has not joined.
+    /// The time from which the node counts as ready even if it has not joined a cluster. Unset means never.
     ready_alone_at: OnceLock<Instant>,
     services: tokio::sync::Mutex<Option<Services>>,
-    /// Tells those who wait that instances have changed.
+    /// Notifies subscribers whenever instances change.
     change_sender: watch::Sender<()>,
     is_watcher_running: Mutex<bool>,
     balancers: tokio::sync::Mutex<BTreeMap<(Label, BalancingStrategy, InstanceFilter), Balancer>>,
 }
 
-/// How many balancers are kept at most. After that, all of them are dropped.
+/// The maximum number of cached balancers. When the cache is full, it is cleared.
 const MAX_CACHED_BALANCERS: usize = 1_000;
 
 impl ServiceCatalog {
     pub fn new(node: Node) -> Arc<Self> {
         let services = tokio::sync::Mutex::default();
         let balancers = tokio::sync::Mutex::default();
-        let changes = watch::Sender::new(());
-        let is_followed = Mutex::new(false);
-        let ready_alone = OnceLock::new();
-        Arc::new(Self {
-            node,
-            ready_alone_at: ready_alone,
-            services,
-            change_sender: changes,
-            is_watcher_running: is_followed,
-            balancers,
-        })
+        let change_sender = watch::Sender::new(());
+        let is_watcher_running = Mutex::new(false);
+        let ready_alone_at = OnceLock::new();
+        Arc::new(Self { node, ready_alone_at, services, change_sender, is_watcher_running, balancers })
     }
 
-    /// Sets from when on the node counts as ready, although it has not joined.
-    pub(crate) fn set_ready_alone_at(&self, from: Instant) {
-        // It is set once, at the start.
-        let _ = self.ready_alone_at.set(from);
+    /// Sets the time from which the node counts as ready even if it has not joined a cluster.
+    pub(crate) fn set_ready_alone_at(&self, ready_at: Instant) {
+        // This is called once at startup, so the value can't be set already.
+        let _ = self.ready_alone_at.set(ready_at);
     }
 
-    /// What the agent may say of services. It says nothing before the node has joined its cluster, or counts as ready.
-    /// It counts as ready alone only while it has not found its cluster.
+    /// Returns the service directory, provided that the node is ready to answer lookups.
+    ///
+    /// The node is ready once it has joined its cluster. It is also ready after `ready_alone_at`, unless it
+    /// has found its cluster and is still joining.
     pub(crate) async fn ready_directory(&self) -> Result<Arc<Directory>, NotReadyError> {
-        let known = self.current_directory().await?;
-        if known.has_joined() {
-            return Ok(known);
+        let directory = self.current_directory().await?;
+        if directory.has_joined() {
+            return Ok(directory);
         }
-        let has_waited = self.ready_alone_at.get().is_some_and(|from| Instant::now() >= *from);
+        let has_waited = self.ready_alone_at.get().is_some_and(|ready_at| Instant::now() >= *ready_at);
         if !has_waited || self.node.status().await?.joining {
             return Err(NotReadyError::NotJoined);
         }
-        // The node may have joined since the first look.
+        // Read the directory again, because the node may have joined in the meantime.
         Ok(self.current_directory().await?)
     }
 
@@ -104,17 +103,19 @@ impl ServiceCatalog {
         self.ready_directory().await.map(drop)
     }
 
-    /// Returns an error unless the node has joined its cluster. Before that, it can't say what is not there.
+    /// Returns an error unless the node has joined its cluster. Until then, the node can't tell whether
+    /// something does not exist or is merely unknown.
     pub(crate) async fn ensure_joined(&self) -> Result<(), NotReadyError> {
         if self.current_directory().await?.has_joined() { Ok(()) } else { Err(NotReadyError::NotJoined) }
     }
 
-    /// The instances that the node has heard of, its own among them. There may be more.
+    /// Returns the instances that the node knows, including its own. The list may be incomplete until the
+    /// node has joined.
     pub(crate) async fn known_instances(&self) -> Result<Arc<[Instance]>, Error> {
         Ok(Arc::clone(self.current_directory().await?.instances()))
     }
 
-    /// What the node has heard of services. There may be more.
+    /// Returns the current service directory without checking readiness, so it may be incomplete.
     pub(crate) async fn current_directory(&self) -> Result<Arc<Directory>, Error> {
         let mut services = self.services.lock().await;
         let services = match &mut *services {
@@ -124,33 +125,34 @@ impl ServiceCatalog {
         services.directory().await
     }
 
-    /// Returns a receiver that is told whenever instances change. While nobody has such a receiver, no task runs for
-    /// it.
+    /// Returns a receiver that is notified whenever instances change. The task that watches for changes runs
+    /// only while there are receivers.
     pub(crate) fn subscribe_to_changes(self: &Arc<Self>) -> watch::Receiver<()> {
-        let changes = self.change_sender.subscribe();
-        let mut is_followed = self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner);
-        if !std::mem::replace(&mut *is_followed, true) {
+        let receiver = self.change_sender.subscribe();
+        let mut is_watcher_running = self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*is_watcher_running {
+            *is_watcher_running = true;
             tokio::spawn(Arc::clone(self).forward_changes());
         }
-        changes
+        receiver
     }
 
     async fn forward_changes(self: Arc<Self>) {
         let mut services = self.node.services().await.ok();
         // Something may have changed before this task began to watch.
         self.change_sender.send_replace(());
-        while let Some(known) = &mut services {
+        while let Some(subscription) = &mut services {
             tokio::select! {
-                changed = known.changed() => {
+                changed = subscription.changed() => {
                     if changed.is_err() {
                         services = None;
                     }
                     self.change_sender.send_replace(());
                 }
                 () = self.change_sender.closed() => {
-                    let mut is_followed = self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut is_watcher_running = self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner);
                     if self.change_sender.receiver_count() == 0 {
-                        *is_followed = false;
+                        *is_watcher_running = false;
                         return;
                     }
                 }
@@ -159,26 +161,31 @@ impl ServiceCatalog {
         *self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner) = false;
     }
 
-    /// The balancer of a service, or of some of its instances. It is kept between requests, since it learns from its earlier choices.
+    /// Returns the balancer for a service, strategy and filter, and creates it if necessary.
+    ///
+    /// Balancers are cached between requests, because each choice depends on the earlier ones.
     pub(crate) async fn cached_balancer(
         &self,
         service: &Label,
-        by: BalancingStrategy,
-        choice: InstanceFilter,
+        strategy: BalancingStrategy,
+        filter: InstanceFilter,
     ) -> Result<Balancer, Error> {
         let mut balancers = self.balancers.lock().await;
-        let which = (service.clone(), by, choice.clone());
-        if let Some(balancer) = balancers.get(&which) {
+        let cache_key = (service.clone(), strategy, filter.clone());
+        if let Some(balancer) = balancers.get(&cache_key) {
             return Ok(balancer.clone());
         }
         if balancers.len() >= MAX_CACHED_BALANCERS {
             balancers.clear();
         }
-        let within = choice.zone_scope.clone();
-        let fits = move |instance: &Instance| choice.matches(instance);
-        let balancer =
-            self.node.balancer_with_filter(service.as_str(), by, fits).await?.with_zone_preference(within);
-        balancers.insert(which, balancer.clone());
+        let zone_preference = filter.zone_scope.clone();
+        let matches_filter = move |instance: &Instance| filter.matches(instance);
+        let balancer = self
+            .node
+            .balancer_with_filter(service.as_str(), strategy, matches_filter)
+            .await?
+            .with_zone_preference(zone_preference);
+        balancers.insert(cache_key, balancer.clone());
         Ok(balancer)
     }
 }

@@ -1,7 +1,10 @@
-//! The checks by which an agent finds out whether an instance can serve.
+//! Health checks, by which an agent finds out whether a service instance can serve clients.
 //!
-//! [`tcp`] and [`http`] make the checks of both APIs, the agent's own and Consul's. Each API supplies only its request, its
-//! redirect rule and the meaning of a status.
+//! [`tcp`] and [`http`] run the checks of both the agent's own API and its Consul-compatible API. Each API
+//! supplies only the request, the redirect rule and the meaning of an HTTP status.
+//!
+//! A check that fails for a reason on the agent's side, such as a lack of file descriptors, is inconclusive
+//! and leaves the instance's health unchanged.
 
 mod command;
 pub(crate) mod http;
@@ -17,64 +20,70 @@ use rustix::io::Errno;
 use tidings_api::instance::{DefinitionError, parse_port};
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// How to find out whether an instance can serve.
+/// The kind and the target of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HealthCheck {
-    /// It answers `GET` with a status of 2xx. The host may be missing: then it is the instance's own.
+    /// Passes if a `GET` request returns a 2xx status. If `host` is `None`, the instance's own IP address is
+    /// used.
     Http { host: Option<String>, port: u16, path: String },
-    /// It takes a connection.
+    /// Passes if a TCP connection is accepted. If `host` is `None`, the instance's own IP address is used.
     Tcp { host: Option<String>, port: u16 },
-    /// It is registered again within this time.
+    /// Passes as long as the instance is registered again within this duration. Each registration is a
+    /// heartbeat.
     Ttl(Duration),
-    /// The command ends with exit code 0.
+    /// Passes if this shell command exits with code 0.
     Command(String),
 }
 
-/// A check, and how often it is made.
+/// A health check together with its interval and timeouts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CheckSchedule {
     pub(crate) check: HealthCheck,
     pub(crate) interval: Duration,
-    /// How long a check may take. After that, it has failed.
+    /// How long a single check may take before it counts as failed.
     pub(crate) timeout: Duration,
-    /// For how long the instance may fail before it is deregistered. `None` stands for ever.
+    /// How long the instance may keep failing before it is deregistered. `None` means that it is never
+    /// deregistered.
     pub(crate) remove_after: Option<Duration>,
 }
 
-/// Why an instance can't serve, or why a check could not find out.
+/// The reason why a health check failed or was inconclusive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CheckError {
-    /// What all nodes are told. It has no address and no output of a command.
+    /// A short reason that is gossiped to all nodes. It never contains addresses or command output.
     pub(crate) reason: String,
-    /// What else this agent knows, in a few words.
+    /// Additional detail that is not gossiped, such as the address and the operating system's error.
     detail: String,
-    /// What the instance answered, or the command printed: the first [`MAX_OUTPUT_BYTES`] bytes.
+    /// The first [`MAX_OUTPUT_BYTES`] bytes of the HTTP response body or of the command's output.
     output: String,
-    /// Whether it is the agent that lacks something. That says nothing of the instance.
+    /// Whether the cause lies with the agent, for example a lack of file descriptors. Such a result says
+    /// nothing about the instance's health.
     pub(crate) is_agent_failure: bool,
 }
 
-/// The time limit of a check, if the user sets none: this, or the time between two checks if that is shorter.
+/// The default timeout of a check. If the check's interval is shorter, the interval is used instead.
 pub(crate) const DEFAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// By how much a timer is late at least if the agent stood still: because its process was stopped, for example.
+/// How late a timer must fire for the agent to conclude that its own process was paused, for example by
+/// SIGSTOP.
 const PAUSE_DETECTION_THRESHOLD: Duration = Duration::from_millis(500);
-/// How many bytes of the output of a command, or of an answer, are kept.
+/// The maximum number of bytes kept of a command's output or of an HTTP response body.
 pub(super) const MAX_OUTPUT_BYTES: usize = 2 << 10;
 
 impl HealthCheck {
-    /// Reads `http://[HOST]:PORT/PATH`, `tcp://[HOST]:PORT`, `ttl:DURATION` or `cmd:COMMAND`.
+    /// Parses `http://[HOST]:PORT/PATH`, `tcp://[HOST]:PORT`, `ttl:DURATION` or `cmd:COMMAND`.
     pub(crate) fn parse(text: &str) -> Result<Self, DefinitionError> {
         let text = text.trim();
-        if let Some(span) = text.strip_prefix("ttl:") {
-            let span = humantime::parse_duration(span.trim())
-                .map_err(|_| DefinitionError::new(format!("{span:?} is no duration"), "give ttl:15s"))?;
-            let is_fit = (Duration::from_millis(100)..=Duration::from_secs(24 * 3_600)).contains(&span);
-            return is_fit.then_some(Self::Ttl(span)).ok_or_else(|| {
-                DefinitionError::new(
+        if let Some(ttl_text) = text.strip_prefix("ttl:") {
+            let ttl = humantime::parse_duration(ttl_text.trim())
+                .map_err(|_| DefinitionError::new(format!("{ttl_text:?} is no duration"), "give ttl:15s"))?;
+            let is_in_range = (Duration::from_millis(100)..=Duration::from_secs(24 * 3_600)).contains(&ttl);
+            if !is_in_range {
+                return Err(DefinitionError::new(
                     format!("{text} is too short or too long"),
                     "give a ttl from 100ms to 24h",
-                )
-            });
+                ));
+            }
+            return Ok(Self::Ttl(ttl));
         }
         if let Some(command) = text.strip_prefix("cmd:") {
             let command = command.trim();
@@ -87,7 +96,8 @@ impl HealthCheck {
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         match scheme.to_ascii_lowercase().as_str() {
             "http" => {
-                let (authority, path) = rest.find(['/', '?']).map_or((rest, ""), |at| rest.split_at(at));
+                let (authority, path) =
+                    rest.find(['/', '?']).map_or((rest, ""), |index| rest.split_at(index));
                 let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
                 path.parse::<Uri>().map_err(|error| {
                     DefinitionError::new(
@@ -113,22 +123,22 @@ impl HealthCheck {
         }
     }
 
-    /// Whether it asks at the address of the instance.
+    /// Returns whether the check connects to the instance's own IP address, because it names no host.
     pub(super) fn uses_instance_address(&self) -> bool {
         matches!(self, Self::Http { host: None, .. } | Self::Tcp { host: None, .. })
     }
 
-    /// Whether a web page, another program or another node may ask for it. Only the agent's own file may have a
-    /// command.
+    /// Returns whether this check may be registered through the API. Commands are allowed only in the agent's
+    /// configuration file, because a web page or another program must not be able to run them.
     pub(crate) fn is_allowed_via_api(&self) -> bool {
         !matches!(self, Self::Command(_))
     }
 }
 
-/// Reads `[HOST]:PORT`.
-fn parse_authority(text: &str, usual: Option<u16>) -> Result<(Option<String>, u16), DefinitionError> {
+/// Parses `[HOST]:PORT`. The host may be omitted, and so may the port if there is a `default_port`.
+fn parse_authority(text: &str, default_port: Option<u16>) -> Result<(Option<String>, u16), DefinitionError> {
     if text.contains('@') {
-        // The text is not repeated: errors get into logs.
+        // Don't include the text in the error, because it may contain a password and errors are logged.
         return Err(DefinitionError::new(
             "the host of the check has a user",
             "give HOST:PORT: checks have no passwords",
@@ -138,10 +148,10 @@ fn parse_authority(text: &str, usual: Option<u16>) -> Result<(Option<String>, u1
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
         _ => (text, None),
     };
-    let port = port.map(parse_port).transpose()?.or(usual);
+    let port = port.map(parse_port).transpose()?.or(default_port);
     let port = port.ok_or_else(|| DefinitionError::new(format!("{text:?} has no port"), "give HOST:PORT"))?;
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');
-    if !host.chars().all(plain) {
+    let is_host_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');
+    if !host.chars().all(is_host_char) {
         return Err(DefinitionError::new(
             format!("{host:?} is no host"),
             "give a name or an IP address, or none for the instance's own",
@@ -151,13 +161,14 @@ fn parse_authority(text: &str, usual: Option<u16>) -> Result<(Option<String>, u1
 }
 
 impl CheckSchedule {
-    /// How long to wait for the next check: the usual time if the last results are settled, and otherwise a fifth of
-    /// it.
+    /// Returns the delay before the next check: the full interval if the instance's health is settled, and
+    /// otherwise a fifth of it, to confirm a change quickly.
     pub(crate) fn next_check_delay(&self, is_settled: bool) -> Duration {
         if is_settled { self.interval } else { self.interval / 5 }
     }
 
-    /// Checks the instance at `address` once.
+    /// Runs the check once against the instance at `address`. A TTL check has nothing to run, and returns
+    /// `Ok`.
     pub(crate) async fn run(&self, address: SocketAddr) -> Result<(), CheckError> {
         match &self.check {
             HealthCheck::Http { host, port, path } => {
@@ -172,7 +183,7 @@ impl CheckSchedule {
     }
 }
 
-/// The time limit of a running check.
+/// The start time and the timeout of a running check.
 #[derive(Debug, Clone, Copy)]
 struct CheckDeadline {
     started_at: Instant,
@@ -180,15 +191,17 @@ struct CheckDeadline {
 }
 
 impl CheckDeadline {
-    fn after(limit: Duration) -> Self {
-        Self { started_at: Instant::now(), timeout: limit }
+    fn after(timeout: Duration) -> Self {
+        Self { started_at: Instant::now(), timeout }
     }
 
     fn remaining(self) -> Duration {
         self.timeout.saturating_sub(self.started_at.elapsed())
     }
 
-    /// Runs `check` until the deadline. If the timer fires much too late, the agent was paused and the fault is its own.
+    /// Runs `check`, and fails if it has not finished by the deadline.
+    ///
+    /// If the timer fires much too late, the agent was paused, so the error is marked as an agent failure.
     async fn run<T>(self, check: impl Future<Output = Result<T, CheckError>>) -> Result<T, CheckError> {
         match timeout(self.remaining(), check).await {
             Ok(result) => result,
@@ -213,43 +226,45 @@ impl CheckError {
         }
     }
 
-    /// The same fault, with what the instance answered, or the command printed.
+    /// Attaches the beginning of an HTTP response body or of a command's output to this error.
     fn with_output(self, output: &[u8]) -> Self {
         let output = String::from_utf8_lossy(&output[..output.len().min(MAX_OUTPUT_BYTES)]);
         Self { output: truncate_to_bytes(output.trim(), MAX_OUTPUT_BYTES).to_owned(), ..self }
     }
 
-    /// The output, or what else is known of the fault.
+    /// Returns the captured output, or the error message if there is no output.
     pub(super) fn output_or_message(&self) -> String {
         if self.output.is_empty() { self.to_string() } else { self.output.clone() }
     }
 
-    /// The same fault, as one of the agent.
+    /// Marks this error as caused by the agent rather than by the instance.
     pub(super) fn into_agent_failure(self) -> Self {
         Self { is_agent_failure: true, ..self }
     }
 
-    /// A fault that `error` explains. It is the agent's own if its machine had no room, no file or no way for a check.
+    /// Builds a check error from an I/O error. It is marked as an agent failure if the local machine lacked
+    /// memory, file descriptors or a network route.
     fn from_io_error(reason: &str, detail: impl fmt::Display, error: &io::Error) -> Self {
-        let fault = |reason| Self::new(reason, format_args!("{detail}{error}"));
+        let build_error = |reason| Self::new(reason, format_args!("{detail}{error}"));
         if is_local_resource_error(error) {
-            fault("the check did not start").into_agent_failure()
+            build_error("the check did not start").into_agent_failure()
         } else {
-            fault(reason)
+            build_error(reason)
         }
     }
 }
 
-/// The beginning of `text`, with at most this many bytes.
-pub(crate) fn truncate_to_bytes(text: &str, most: usize) -> &str {
-    let mut end = most.min(text.len());
+/// Returns the longest prefix of `text` that has at most `max_bytes` bytes and ends at a character boundary.
+pub(crate) fn truncate_to_bytes(text: &str, max_bytes: usize) -> &str {
+    let mut end = max_bytes.min(text.len());
     while !text.is_char_boundary(end) {
         end -= 1;
     }
     &text[..end]
 }
 
-/// Whether `error` says that this process or its machine lacks something.
+/// Returns whether `error` means that this process or machine lacks a resource, such as file descriptors,
+/// memory, a route or a DNS server.
 fn is_local_resource_error(error: &io::Error) -> bool {
     const LOCAL_RESOURCE_ERRNOS: [Errno; 8] = [
         Errno::MFILE,
@@ -261,11 +276,12 @@ fn is_local_resource_error(error: &io::Error) -> bool {
         Errno::NETDOWN,
         Errno::NETUNREACH,
     ];
-    // The system's resolver has numbers of its own, which the standard library turns into text.
+    // `getaddrinfo` has its own error codes, which the standard library exposes only as text.
     let text = error.to_string();
-    let has_no_resolver =
-        ["emporary failure in name resolution", "Try again"].iter().any(|e| text.contains(e));
-    Errno::from_io_error(error).is_some_and(|error| LOCAL_RESOURCE_ERRNOS.contains(&error)) || has_no_resolver
+    let is_resolver_unavailable =
+        ["emporary failure in name resolution", "Try again"].iter().any(|message| text.contains(message));
+    Errno::from_io_error(error).is_some_and(|error| LOCAL_RESOURCE_ERRNOS.contains(&error))
+        || is_resolver_unavailable
 }
 
 impl fmt::Display for CheckError {
@@ -277,35 +293,41 @@ impl fmt::Display for CheckError {
 
 impl std::error::Error for CheckError {}
 
-/// Waits for `span` in which the agent runs all the time. If it stood still, or its machine slept, nobody could reach it,
-/// and the span begins anew.
-pub(crate) async fn sleep_restarting_on_pause(span: Duration) {
-    sleep_restarting_on_pause_with_clock(span, SystemTime::now).await;
+/// Sleeps until the agent has run for `duration` without interruption. This is used to wait for TTL
+/// heartbeats.
+///
+/// If the process is paused or the machine is suspended, no heartbeat can reach the agent, so the wait starts
+/// over.
+pub(crate) async fn sleep_restarting_on_pause(duration: Duration) {
+    sleep_restarting_on_pause_with_clock(duration, SystemTime::now).await;
 }
 
-async fn sleep_restarting_on_pause_with_clock(span: Duration, wall: impl Fn() -> SystemTime) {
-    let step = (span / 16).clamp(Duration::from_millis(50), Duration::from_secs(1));
-    let mut last = Instant::now();
-    let mut shown = wall();
-    let mut until = last + span;
+async fn sleep_restarting_on_pause_with_clock(duration: Duration, wall_clock: impl Fn() -> SystemTime) {
+    let step = (duration / 16).clamp(Duration::from_millis(50), Duration::from_secs(1));
+    let mut last_tick = Instant::now();
+    let mut last_wall_time = wall_clock();
+    let mut deadline = last_tick + duration;
     loop {
-        let next = until.min(last + step);
-        sleep_until(next).await;
+        let wake_at = deadline.min(last_tick + step);
+        sleep_until(wake_at).await;
         let now = Instant::now();
-        let shows = wall();
-        // Only the wall clock goes on while the machine sleeps. If somebody sets it, the span begins anew for nothing.
-        let slept = shows.duration_since(shown).unwrap_or_default().saturating_sub(now - last);
-        if now > next + PAUSE_DETECTION_THRESHOLD || slept > PAUSE_DETECTION_THRESHOLD {
-            until = now + span;
-        } else if now >= until {
+        let wall_time = wall_clock();
+        // Only the wall clock advances while the machine is suspended. Setting the clock forward also
+        // restarts the wait, needlessly.
+        let suspended_for =
+            wall_time.duration_since(last_wall_time).unwrap_or_default().saturating_sub(now - last_tick);
+        if now > wake_at + PAUSE_DETECTION_THRESHOLD || suspended_for > PAUSE_DETECTION_THRESHOLD {
+            deadline = now + duration;
+        } else if now >= deadline {
             return;
         }
-        last = now;
-        shown = shows;
+        last_tick = now;
+        last_wall_time = wall_time;
     }
 }
 
-/// The host and port to check. Without a `host`, it is that of the instance.
+/// Returns the `HOST:PORT` to connect to. Without a `host`, the IP address of the instance at `address` is
+/// used.
 fn target_host_port(host: Option<&str>, port: u16, address: SocketAddr) -> String {
     match host {
         Some(host) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
@@ -314,14 +336,15 @@ fn target_host_port(host: Option<&str>, port: u16, address: SocketAddr) -> Strin
     }
 }
 
-/// The HTTP check of the agent's own API: a `GET` that passes with a status of 2xx. Redirects are not followed.
-async fn check_http_get(place: &str, path: &str, limit: Duration) -> Result<(), CheckError> {
-    let url = format!("http://{place}{path}");
+/// Runs an HTTP check of the agent's own API: a `GET` that passes with a 2xx status. Redirects are not
+/// followed.
+async fn check_http_get(host_port: &str, path: &str, timeout: Duration) -> Result<(), CheckError> {
+    let url = format!("http://{host_port}{path}");
     let mut request = http::CheckRequest::get(url.parse().map_err(http::invalid_request_error)?);
     let user_agent = HeaderValue::from_static(concat!("tidings/", env!("CARGO_PKG_VERSION")));
     request.headers.insert(header::USER_AGENT, user_agent);
     request.headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
-    let http::CheckResponse { status, body } = http::check(request, limit).await?;
+    let http::CheckResponse { status, body } = http::check(request, timeout).await?;
     if status.is_success() {
         return Ok(());
     }
@@ -335,7 +358,7 @@ impl fmt::Display for HealthCheck {
                 write!(f, "http://{}:{port}{path}", host.as_deref().unwrap_or_default())
             }
             Self::Tcp { host, port } => write!(f, "tcp://{}:{port}", host.as_deref().unwrap_or_default()),
-            Self::Ttl(span) => write!(f, "ttl:{}", humantime::format_duration(*span)),
+            Self::Ttl(duration) => write!(f, "ttl:{}", humantime::format_duration(*duration)),
             Self::Command(command) => write!(f, "cmd:{command}"),
         }
     }
@@ -346,69 +369,76 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_timeout_is_the_fault_of_the_agent_only_if_it_was_paused() {
-        let hang = || {
+    async fn timeout_is_an_agent_failure_only_if_the_agent_was_paused() {
+        let run_hanging_check = || {
             CheckDeadline::after(DEFAULT_CHECK_TIMEOUT).run(std::future::pending::<Result<(), CheckError>>())
         };
-        assert_eq!(hang().await, Err(CheckError::new("no result within 2s", "")));
-        let (paused, ()) = tokio::join!(hang(), tokio::time::advance(10 * DEFAULT_CHECK_TIMEOUT));
-        assert!(paused.expect_err("it never ends").is_agent_failure);
+        assert_eq!(run_hanging_check().await, Err(CheckError::new("no result within 2s", "")));
+        let (paused_result, ()) =
+            tokio::join!(run_hanging_check(), tokio::time::advance(10 * DEFAULT_CHECK_TIMEOUT));
+        assert!(paused_result.expect_err("it never ends").is_agent_failure);
     }
 
     #[test]
-    fn an_ipv6_host_without_brackets_gets_them() {
-        let instance = SocketAddr::from(([127, 0, 0, 1], 1));
+    fn adds_brackets_to_a_bare_ipv6_host() {
+        let instance_address = SocketAddr::from(([127, 0, 0, 1], 1));
         assert_eq!(
-            [Some("::1"), Some("[::1]")].map(|host| target_host_port(host, 80, instance)),
+            [Some("::1"), Some("[::1]")].map(|host| target_host_port(host, 80, instance_address)),
             ["[::1]:80"; 2]
         );
     }
 
-    /// What the agent lacks says nothing of an instance.
+    /// A shortage of resources on the agent's side says nothing about the instance's health.
     #[test]
-    fn what_the_agent_lacks_is_told_from_what_an_instance_refuses() {
-        let is_own = |error: Errno| CheckError::from_io_error("", "", &error.into()).is_agent_failure;
+    fn distinguishes_local_resource_errors_from_instance_failures() {
+        let is_agent_failure =
+            |error: Errno| CheckError::from_io_error("", "", &error.into()).is_agent_failure;
         assert!(
-            [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::ADDRNOTAVAIL].map(is_own)
+            [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::ADDRNOTAVAIL]
+                .map(is_agent_failure)
                 == [true; 5]
         );
         assert!(
-            [Errno::CONNREFUSED, Errno::CONNRESET, Errno::HOSTUNREACH, Errno::ACCESS].map(is_own)
+            [Errno::CONNREFUSED, Errno::CONNRESET, Errno::HOSTUNREACH, Errno::ACCESS].map(is_agent_failure)
                 == [false; 4]
         );
     }
 
-    /// Time passes on its own here, in one leap at the end of each pause, unless the test says how.
+    /// Tokio's paused clock advances to each timer automatically. `advance` jumps past the timers, which
+    /// simulates a paused process.
     #[tokio::test(start_paused = true)]
-    async fn a_span_in_which_the_agent_stood_still_begins_anew() {
-        let begun = Instant::now();
-        let span = Duration::from_secs(15);
-        let watched = tokio::spawn(sleep_restarting_on_pause(span));
+    async fn sleep_restarts_after_the_agent_was_paused() {
+        let started_at = Instant::now();
+        let duration = Duration::from_secs(15);
+        let sleep_task = tokio::spawn(sleep_restarting_on_pause(duration));
         tokio::time::sleep(Duration::from_secs(10)).await;
         tokio::time::advance(Duration::from_secs(25)).await;
-        watched.await.expect("it ends");
-        assert!(begun.elapsed() >= Duration::from_secs(50), "{:?}", begun.elapsed());
-        let begun = Instant::now();
-        sleep_restarting_on_pause(span).await;
-        assert!(begun.elapsed() < span + PAUSE_DETECTION_THRESHOLD);
+        sleep_task.await.expect("it ends");
+        assert!(started_at.elapsed() >= Duration::from_secs(50), "{:?}", started_at.elapsed());
+        let started_at = Instant::now();
+        sleep_restarting_on_pause(duration).await;
+        assert!(started_at.elapsed() < duration + PAUSE_DETECTION_THRESHOLD);
     }
 
-    /// The machine sleeps for an hour after ten seconds, and no clock but that on the wall shows it.
+    /// After ten seconds the machine is suspended for an hour, which only the wall clock shows.
     #[tokio::test(start_paused = true)]
-    async fn a_span_in_which_the_machine_slept_begins_anew() {
-        let begun = Instant::now();
-        let span = Duration::from_secs(15);
+    async fn sleep_restarts_after_the_machine_was_suspended() {
+        let started_at = Instant::now();
+        let duration = Duration::from_secs(15);
         let hour = Duration::from_secs(3_600);
-        let slept = || if begun.elapsed() > Duration::from_secs(10) { hour } else { Duration::ZERO };
-        sleep_restarting_on_pause_with_clock(span, || SystemTime::UNIX_EPOCH + begun.elapsed() + slept())
-            .await;
-        let watched = begun.elapsed();
-        assert!((25..27).contains(&watched.as_secs()), "{watched:?}");
+        let suspended_for =
+            || if started_at.elapsed() > Duration::from_secs(10) { hour } else { Duration::ZERO };
+        sleep_restarting_on_pause_with_clock(duration, || {
+            SystemTime::UNIX_EPOCH + started_at.elapsed() + suspended_for()
+        })
+        .await;
+        let elapsed = started_at.elapsed();
+        assert!((25..27).contains(&elapsed.as_secs()), "{elapsed:?}");
     }
 
     #[test]
-    fn checks_are_read_as_people_write_them() {
-        for (text, shown) in [
+    fn parses_valid_checks_and_explains_invalid_ones() {
+        for (text, expected) in [
             ("http://127.0.0.1:8080/health", "http://127.0.0.1:8080/health"),
             (" HTTP://web.example ", "http://web.example:80/"),
             ("http://:8080", "http://:8080/"),
@@ -420,10 +450,10 @@ mod tests {
             ("cmd: test -f /ready", "cmd:test -f /ready"),
         ] {
             let check = HealthCheck::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-            assert_eq!(check.to_string(), shown);
-            assert_eq!(HealthCheck::parse(shown), Ok(check));
+            assert_eq!(check.to_string(), expected);
+            assert_eq!(HealthCheck::parse(expected), Ok(check));
         }
-        for (text, why) in [
+        for (text, expected_error) in [
             ("https://a:443/", "https is not checked"),
             ("tcp://a", "has no port"),
             ("tcp://a:0", "is no port"),
@@ -436,7 +466,7 @@ mod tests {
             ("", "is no check"),
         ] {
             let error = HealthCheck::parse(text).expect_err(text).to_string();
-            assert!(error.contains(why), "{text}: {error}");
+            assert!(error.contains(expected_error), "{text}: {error}");
         }
     }
 }

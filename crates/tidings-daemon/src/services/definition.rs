@@ -1,4 +1,7 @@
-//! Reads an instance as users give it: in the agent's file, on the command line, or over HTTP.
+//! Parses and validates service definitions from the configuration file, the command line and the HTTP API.
+//!
+//! A [`ServiceDefinition`] is the raw input. It becomes a [`LocalInstance`], which the registry checks, saves
+//! and publishes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,18 +20,19 @@ use crate::services::check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
 use crate::services::heartbeat::TtlHeartbeat;
 use crate::services::restart_detection::DrainState;
 
-/// An instance as a user gives it. A client can also send back what an answer shows.
+/// A service instance to register. An instance from a response can be sent back unchanged, because its
+/// read-only fields are ignored.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "InstanceToRegister")]
 pub(crate) struct ServiceDefinition {
-    /// The service, if it is given here, too.
+    /// The name of the service. It is optional in a request, and must match the name in the path if given.
     #[serde(alias = "service")]
     #[schemars(with = "Option<String>")]
     name: Option<ScalarText>,
     #[schemars(with = "Option<String>")]
     id: Option<ScalarText>,
-    /// `HOST:PORT`, `HOST_LOOKUP_INTERVAL` or `:PORT`. Without a host, it is the node's own.
+    /// The instance's address as `HOST:PORT`, `HOST` or `:PORT`. The host defaults to the node's own address.
     #[schemars(with = "Option<String>")]
     address: Option<ScalarText>,
     #[schemars(with = "Option<u16>")]
@@ -37,21 +41,22 @@ pub(crate) struct ServiceDefinition {
     tags: Option<TagsInput>,
     weight: Option<u16>,
     zone: Option<String>,
-    /// `passing` (the default), `failing` or `maintenance`.
+    /// The instance's health: `passing` (the default), `failing` or `maintenance`.
     #[schemars(with = "Option<String>")]
     health: Option<Health>,
-    /// How to check it, as `http://:8080/health`, `tcp://:8080` or `ttl:15s`.
+    /// The health check, for example `http://:8080/health`, `tcp://:8080` or `ttl:15s`.
     check: Option<String>,
-    /// The time between two checks, as `5s`.
+    /// The interval between health checks, for example `5s`.
     #[schemars(with = "Option<String>")]
     every: Option<ScalarText>,
-    /// The time limit of a check, as `2s`.
+    /// The timeout of a single health check, for example `2s`.
     #[schemars(with = "Option<String>")]
     timeout: Option<ScalarText>,
-    /// For how long it may fail before it is deregistered, as `10m`: for ever by default.
+    /// How long the instance may keep failing before it is deregistered, for example `10m`. By default it is
+    /// never deregistered.
     #[schemars(with = "Option<String>")]
     remove_after: Option<ScalarText>,
-    /// Fields that only answers have. They are ignored.
+    /// This field and the following ones appear only in responses. They are accepted and ignored.
     #[serde(rename = "node")]
     #[schemars(skip)]
     _node: Option<IgnoredAny>,
@@ -78,7 +83,7 @@ pub(crate) struct ServiceDefinition {
     _since: Option<IgnoredAny>,
 }
 
-/// A text that may be written as a number or a boolean.
+/// A string field that also accepts a number or a boolean, for example `id = 7`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged)]
 enum ScalarText {
@@ -88,7 +93,7 @@ enum ScalarText {
     Flag(bool),
 }
 
-/// Tags as an object, or as `KEY=VALUE`.
+/// Tags, given either as an object or as a list of `KEY=VALUE` strings.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum TagsInput {
@@ -96,35 +101,39 @@ enum TagsInput {
     List(Vec<String>),
 }
 
-/// An instance of this agent's node.
+/// A service instance that is registered on this agent's node, with its health check and drain state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalInstance {
     pub(crate) service: Label,
     pub(crate) id: Label,
-    /// Its health counts if the instance has no check, and is a word of its heartbeats. With another check, it only says
-    /// whether the instance is in maintenance.
+    /// The address, tags and health as they were registered.
+    ///
+    /// Without a check, this health is published as it is. With a TTL check, it is the health that the last
+    /// heartbeat reported. With any other check, it only says whether the instance is in maintenance.
     pub(crate) registration: Registration,
     pub(crate) check_schedule: Option<CheckSchedule>,
-    /// The last heartbeat, if the check is `ttl:` and there has been one.
+    /// The last heartbeat of a TTL check. `None` for other checks, and before the first heartbeat.
     pub(crate) heartbeat: Option<TtlHeartbeat>,
-    /// Is there while the instance is drained.
+    /// The state of the current drain. `None` unless the instance is drained.
     pub(crate) drain_state: Option<DrainState>,
     pub(crate) source: RegistrationSource,
-    /// What one of Consul's clients registered, with its checks. Tidings does not check it then.
+    /// The registration and checks of an instance that was registered through the Consul API. Those checks
+    /// replace `check_schedule`.
     pub(crate) consul_instance: Option<Box<tidings_consul::Instance>>,
 }
 
-/// Who registered an instance.
+/// The way in which an instance was registered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RegistrationSource {
-    /// The agent's file. An instance that is gone from the file is deregistered.
+    /// Defined in the agent's configuration file. The instance is deregistered when it is removed from the
+    /// file.
     File,
-    /// A program or the command line, over HTTP.
+    /// Registered over HTTP, by a program or the command line.
     Api,
 }
 
-/// The fields that an instance is registered with, and what each accepts.
+/// The fields of a service definition, each with a description of its valid values for error messages.
 const FIELD_HINTS: [(&str, &str); 12] = [
     ("name", LABEL_HINT),
     ("id", LABEL_HINT),
@@ -141,9 +150,9 @@ const FIELD_HINTS: [(&str, &str); 12] = [
 ];
 const LABEL_HINT: &str = "1 to 63 of a-z, 0-9 and -";
 
-/// How often an instance is checked by default.
+/// The default interval between health checks.
 const DEFAULT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The shortest and the longest time between two checks. The same holds for the time limit of a check.
+/// The valid range of a check's interval, timeout and `remove_after`.
 const CHECK_DURATION_RANGE: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(24 * 3_600);
 
@@ -159,7 +168,7 @@ impl fmt::Display for ScalarText {
 }
 
 impl ServiceDefinition {
-    /// Reads the body of a request.
+    /// Parses the JSON body of a registration request.
     pub(crate) fn from_json(text: &str) -> Result<Self, DefinitionError> {
         serde_json::from_str(text).map_err(|error| match serde_json::from_str(text) {
             Ok(fields) => explain_deserialize_error(&fields, &error),
@@ -167,42 +176,43 @@ impl ServiceDefinition {
         })
     }
 
-    /// Reads a table of the agent's file.
+    /// Parses a `[[service]]` table of the configuration file.
     fn from_config_table(table: &Value) -> Result<Self, DefinitionError> {
         Self::deserialize(table).map_err(|error| explain_deserialize_error(table, &error))
     }
 
-    /// Checks the fields, and returns the instance. `path` has the service and the ID from the path of a request. If
-    /// the fields give them, too, they have to be the same. If the address has a host name, it is looked up, which can
-    /// take a while.
+    /// Validates the definition, and converts it into an instance.
+    ///
+    /// `path_labels` holds the service name and the ID from a request's path. If the definition also has
+    /// them, they must match. A host name in the address is resolved, so this function may block.
     pub(crate) fn into_instance(
         self,
-        path: Option<(Label, Label)>,
+        path_labels: Option<(Label, Label)>,
         source: RegistrationSource,
     ) -> Result<LocalInstance, DefinitionError> {
         let address = non_empty_text(self.address).unwrap_or_default();
         let (host, port) = parse_host_and_port(&address)?;
         let port = match (port, non_empty_text(self.port).map(|port| parse_port(&port)).transpose()?) {
-            (Some(port), Some(other)) if port != other => {
+            (Some(port), Some(port_field)) if port != port_field => {
                 return Err(DefinitionError::new(
-                    format!("there are two ports, {port} and {other}"),
+                    format!("there are two ports, {port} and {port_field}"),
                     "give one",
                 ));
             }
-            (port, other) => port.or(other).ok_or_else(|| missing_port_error(&address))?,
+            (port, port_field) => port.or(port_field).ok_or_else(|| missing_port_error(&address))?,
         };
-        let label = |text: String| Label::new(&text).map_err(DefinitionError::from);
-        let name = non_empty_text(self.name).map(label).transpose()?;
-        let id = non_empty_text(self.id).map(label).transpose()?;
-        let (service, id) = match path {
-            Some((service, other)) => (
+        let parse_label = |text: String| Label::new(&text).map_err(DefinitionError::from);
+        let name = non_empty_text(self.name).map(parse_label).transpose()?;
+        let id = non_empty_text(self.id).map(parse_label).transpose()?;
+        let (service, id) = match path_labels {
+            Some((service, path_id)) => (
                 ensure_body_matches_path(service, name, "service")?,
-                ensure_body_matches_path(other, id, "ID")?,
+                ensure_body_matches_path(path_id, id, "ID")?,
             ),
             None => {
                 let name =
                     name.ok_or_else(|| DefinitionError::new("the service has no name", "give it as `name`"))?;
-                (name, id.map_or_else(|| label(port.to_string()), Ok)?)
+                (name, id.map_or_else(|| parse_label(port.to_string()), Ok)?)
             }
         };
         let mut registration = Registration::new(port);
@@ -212,10 +222,10 @@ impl ServiceDefinition {
         registration.zone = self.zone.filter(|zone| !zone.trim().is_empty());
         registration.health = self.health.unwrap_or_default();
         registration.check()?;
-        let spans = [self.every, self.timeout, self.remove_after].map(non_empty_text);
-        let checked = parse_check_schedule(self.check.as_deref(), spans)?;
-        if let Some(CheckSchedule { check, .. }) =
-            checked.as_ref().filter(|checked| !checked.check.is_allowed_via_api())
+        let durations = [self.every, self.timeout, self.remove_after].map(non_empty_text);
+        let schedule = parse_check_schedule(self.check.as_deref(), durations)?;
+        if let Some(CheckSchedule { check, .. }) = &schedule
+            && !check.is_allowed_via_api()
             && source == RegistrationSource::Api
         {
             let fix =
@@ -225,16 +235,18 @@ impl ServiceDefinition {
                 fix,
             ));
         }
-        let is_asked = checked.as_ref().is_some_and(|checked| !matches!(checked.check, HealthCheck::Ttl(_)));
-        if is_asked && registration.health == Health::Failing {
-            // Only the check decides whether the instance fails. Who sends heartbeats says it with them.
+        let has_active_check =
+            schedule.as_ref().is_some_and(|schedule| !matches!(schedule.check, HealthCheck::Ttl(_)));
+        if has_active_check && registration.health == Health::Failing {
+            // With an active check, only the check decides whether the instance is failing. With a TTL check,
+            // the heartbeat may say so.
             registration.health = Health::Passing;
         }
         Ok(LocalInstance {
             service,
             id,
             registration,
-            check_schedule: checked,
+            check_schedule: schedule,
             heartbeat: None,
             drain_state: None,
             source,
@@ -243,19 +255,23 @@ impl ServiceDefinition {
     }
 }
 
-/// What was given, if it is not empty.
+/// Converts an optional field to a string, and treats an empty string as absent.
 fn non_empty_text(text: Option<ScalarText>) -> Option<String> {
     text.map(|text| text.to_string()).filter(|text| !text.is_empty())
 }
 
-/// The name in the path. It is an error if the body has another one.
-fn ensure_body_matches_path(path: Label, body: Option<Label>, what: &str) -> Result<Label, DefinitionError> {
-    match body {
-        Some(body) if body != path => Err(DefinitionError::new(
-            format!("the path has the {what} {path}, and the body {body}"),
+/// Returns the label from the request's path, or an error if the body has a different one.
+fn ensure_body_matches_path(
+    from_path: Label,
+    from_body: Option<Label>,
+    field_name: &str,
+) -> Result<Label, DefinitionError> {
+    match from_body {
+        Some(from_body) if from_body != from_path => Err(DefinitionError::new(
+            format!("the path has the {field_name} {from_path}, and the body {from_body}"),
             "give the same one, or leave it out of the body",
         )),
-        _ => Ok(path),
+        _ => Ok(from_path),
     }
 }
 
@@ -265,7 +281,7 @@ impl TagsInput {
             Self::Object(tags) => tags.into_iter().map(|(key, value)| (key, value.to_string())).collect(),
             Self::List(tags) => {
                 let tags = tags.into_iter().filter(|tag| !tag.trim().is_empty());
-                let pair = |tag: String| {
+                let parse_tag = |tag: String| {
                     let (key, value) = tag.split_once('=').ok_or_else(|| {
                         DefinitionError::new(
                             format!("the tag {tag:?} is not KEY=VALUE"),
@@ -274,146 +290,158 @@ impl TagsInput {
                     })?;
                     Ok((key.to_owned(), value.trim().to_owned()))
                 };
-                tags.map(pair).collect::<Result<_, DefinitionError>>()?
+                tags.map(parse_tag).collect::<Result<_, DefinitionError>>()?
             }
         };
-        let mut all = BTreeMap::new();
+        let mut tag_map = BTreeMap::new();
         for (key, value) in pairs {
-            if let Some(other) = all.insert(key.trim().to_owned(), value) {
+            if let Some(previous_value) = tag_map.insert(key.trim().to_owned(), value) {
                 let key = key.trim();
-                let fact = format!("the tag {key:?} is there twice, once as {other:?}");
-                return Err(DefinitionError::new(fact, "give one of them: a tag has one value"));
+                let message = format!("the tag {key:?} is there twice, once as {previous_value:?}");
+                return Err(DefinitionError::new(message, "give one of them: a tag has one value"));
             }
         }
-        Ok(all)
+        Ok(tag_map)
     }
 }
 
 impl LocalInstance {
-    /// Whether an operator took it out of service.
+    /// Returns whether an operator has put the instance into maintenance.
     pub(crate) fn is_in_maintenance(&self) -> bool {
         self.registration.health == Health::Maintenance
     }
 
-    pub(crate) fn set_maintenance(&mut self, is_on: bool) {
-        if self.is_in_maintenance() != is_on {
-            self.registration.health = if is_on { Health::Maintenance } else { Health::Passing };
+    pub(crate) fn set_maintenance(&mut self, enabled: bool) {
+        if self.is_in_maintenance() != enabled {
+            self.registration.health = if enabled { Health::Maintenance } else { Health::Passing };
         }
     }
 
-    /// For how long a heartbeat is valid, if the check is `ttl:`.
+    /// Returns how long a heartbeat stays valid, or `None` if the instance has no TTL check.
     pub(super) fn ttl(&self) -> Option<Duration> {
         if let HealthCheck::Ttl(ttl) = self.check_schedule.as_ref()?.check { Some(ttl) } else { None }
     }
 
-    /// The instance as the agent's file has it.
+    /// Returns the instance as JSON, with the fields of a `[[service]]` table in the configuration file.
     pub(crate) fn to_config_json(&self) -> Value {
         let Registration { address, port, tags, weight, zone, health, .. } = &self.registration;
         let address = address.map_or_else(|| format!(":{port}"), |ip| SocketAddr::new(ip, *port).to_string());
-        let mut shown = json!({
+        let mut table = json!({
             "name": self.service.as_str(), "id": self.id.as_str(), "address": address, "tags": tags, "weight": weight,
             "zone": zone, "health": health,
         });
-        if let Some(CheckSchedule { check, interval: every, timeout: limit, remove_after }) =
-            &self.check_schedule
-        {
-            shown["check"] = json!(check.to_string());
-            shown["every"] = json!(humantime::format_duration(*every).to_string());
-            shown["timeout"] = json!(humantime::format_duration(*limit).to_string());
-            if let Some(span) = remove_after {
-                shown["remove_after"] = json!(humantime::format_duration(*span).to_string());
+        if let Some(CheckSchedule { check, interval, timeout, remove_after }) = &self.check_schedule {
+            table["check"] = json!(check.to_string());
+            table["every"] = json!(humantime::format_duration(*interval).to_string());
+            table["timeout"] = json!(humantime::format_duration(*timeout).to_string());
+            if let Some(delay) = remove_after {
+                table["remove_after"] = json!(humantime::format_duration(*delay).to_string());
             }
         }
-        shown
+        table
     }
 }
 
-/// The instances in the agent's file. The error has the place of the wrong table, from 0.
+/// Parses the `[[service]]` tables of the configuration file. An error includes the zero-based index of the
+/// invalid table.
 pub(crate) fn parse_service_tables(tables: &Value) -> Result<Vec<LocalInstance>, (usize, DefinitionError)> {
     let tables = tables.as_array().map_or_else(|| std::slice::from_ref(tables), Vec::as_slice);
-    let mut all: Vec<LocalInstance> = Vec::new();
-    for (place, table) in tables.iter().enumerate() {
+    let mut instances: Vec<LocalInstance> = Vec::new();
+    for (index, table) in tables.iter().enumerate() {
         let name = ["name", "service"].iter().find_map(|key| table.get(key)?.as_str());
-        let name = name.map_or_else(String::new, |name| format!(" ({name})"));
-        let wrong = |DefinitionError { message: fact, fix }| {
-            (place, DefinitionError::new(format!("[[service]] number {}{name}: {fact}", place + 1), fix))
+        let name_suffix = name.map_or_else(String::new, |name_suffix| format!(" ({name_suffix})"));
+        let with_table_context = |DefinitionError { message, fix }| {
+            (
+                index,
+                DefinitionError::new(
+                    format!("[[service]] number {}{name_suffix}: {message}", index + 1),
+                    fix,
+                ),
+            )
         };
         if !table.is_object() {
-            return Err((place, DefinitionError::new("services are tables", "begin each with [[service]]")));
+            return Err((index, DefinitionError::new("services are tables", "begin each with [[service]]")));
         }
-        let own = ServiceDefinition::from_config_table(table)
-            .and_then(|wanted| wanted.into_instance(None, RegistrationSource::File))
-            .map_err(wrong)?;
-        if all.iter().any(|other| (&other.service, &other.id) == (&own.service, &own.id)) {
-            let fact = format!("the ID {} is there twice", own.id);
-            return Err(wrong(DefinitionError::new(fact, "give each instance its own `id`")));
+        let instance = ServiceDefinition::from_config_table(table)
+            .and_then(|definition| definition.into_instance(None, RegistrationSource::File))
+            .map_err(with_table_context)?;
+        if instances.iter().any(|other| (&other.service, &other.id) == (&instance.service, &instance.id)) {
+            let message = format!("the ID {} is there twice", instance.id);
+            return Err(with_table_context(DefinitionError::new(message, "give each instance its own `id`")));
         }
-        all.push(own);
+        instances.push(instance);
     }
-    Ok(all)
+    Ok(instances)
 }
 
-/// Why these are not the fields of an instance. `error` is what the parser says of them.
+/// Turns serde's `error` for the definition `fields` into a message that names the invalid or unknown field
+/// and suggests a fix.
 fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> DefinitionError {
-    let Value::Object(all) = fields else {
+    let Value::Object(object) = fields else {
         return DefinitionError::new(
             "an instance is an object, and this is something else",
             EXPECTED_OBJECT_HINT,
         );
     };
-    let is_wrong = |(key, value): &(&String, &Value)| {
+    let is_invalid_field = |(key, value): &(&String, &Value)| {
         ServiceDefinition::deserialize(&json!({ key.as_str(): value })).is_err()
     };
-    let Some((key, value)) = all.iter().find(is_wrong) else {
+    let Some((key, value)) = object.iter().find(is_invalid_field) else {
         return DefinitionError::new(error.to_string(), "give each field once");
     };
-    let known = if key == "service" { "name" } else { key };
-    if let Some((_, accepts)) = FIELD_HINTS.iter().find(|(field, _)| *field == known) {
-        return DefinitionError::new(format!("{key} can't be {value}"), format!("give {accepts}"));
+    let canonical_key = if key == "service" { "name" } else { key };
+    if let Some((_, accepted_values)) = FIELD_HINTS.iter().find(|(field, _)| *field == canonical_key) {
+        return DefinitionError::new(format!("{key} can't be {value}"), format!("give {accepted_values}"));
     }
-    let names = FIELD_HINTS.map(|(field, _)| field);
-    let likeness = |name: &&str| strsim::jaro_winkler(name, key);
-    let nearest = names.into_iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b))).unwrap_or_default();
-    let fix = format!("did you mean {nearest}? The fields are {}", names.join(", "));
+    let field_names = FIELD_HINTS.map(|(field, _)| field);
+    let similarity = |name: &&str| strsim::jaro_winkler(name, key);
+    let closest =
+        field_names.into_iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).unwrap_or_default();
+    let fix = format!("did you mean {closest}? The fields are {}", field_names.join(", "));
     DefinitionError::new(format!("{key:?} is an unknown field"), fix)
 }
 
-/// What to do about something that is no instance.
+/// The suggested fix for a definition that is not a JSON object.
 const EXPECTED_OBJECT_HINT: &str =
     "give its fields, as {\"address\": \":8080\", \"check\": \"http://:8080/health\"}";
 
 fn parse_check_schedule(
     check: Option<&str>,
-    [every, limit, remove_after]: [Option<String>; 3],
+    [interval, timeout, remove_after]: [Option<String>; 3],
 ) -> Result<Option<CheckSchedule>, DefinitionError> {
-    let span = |text: &str, what: &str| {
-        let span = humantime::parse_duration(text).ok().filter(|span| CHECK_DURATION_RANGE.contains(span));
-        span.ok_or_else(|| {
-            DefinitionError::new(format!("{text:?} can't be {what}"), "give 100ms to 24h, with the unit")
+    let parse_duration = |text: &str, description: &str| {
+        let duration =
+            humantime::parse_duration(text).ok().filter(|duration| CHECK_DURATION_RANGE.contains(duration));
+        duration.ok_or_else(|| {
+            DefinitionError::new(
+                format!("{text:?} can't be {description}"),
+                "give 100ms to 24h, with the unit",
+            )
         })
     };
     let check = check.filter(|check| !check.trim().is_empty()).map(HealthCheck::parse).transpose()?;
     let Some(check) = check else {
-        let without = |what| {
+        let missing_check_error = |field_name| {
             DefinitionError::new(
-                format!("{what} is a setting of a check, and there is none"),
+                format!("{field_name} is a setting of a check, and there is none"),
                 "give `check`, too",
             )
         };
-        return match (every, limit, remove_after) {
-            (Some(_), ..) => Err(without("`every`")),
-            (_, Some(_), _) => Err(without("`timeout`")),
-            (.., Some(_)) => Err(without("`remove_after`")),
+        return match (interval, timeout, remove_after) {
+            (Some(_), ..) => Err(missing_check_error("`every`")),
+            (_, Some(_), _) => Err(missing_check_error("`timeout`")),
+            (.., Some(_)) => Err(missing_check_error("`remove_after`")),
             (None, None, None) => Ok(None),
         };
     };
-    let every =
-        every.map_or(Ok(DEFAULT_CHECK_INTERVAL), |text| span(&text, "the time between two checks"))?;
-    let limit = limit
-        .map_or(Ok(every.min(DEFAULT_CHECK_TIMEOUT)), |text| span(&text, "the time limit of a check"))?;
+    let interval = interval
+        .map_or(Ok(DEFAULT_CHECK_INTERVAL), |text| parse_duration(&text, "the time between two checks"))?;
+    let timeout = timeout.map_or(Ok(interval.min(DEFAULT_CHECK_TIMEOUT)), |text| {
+        parse_duration(&text, "the time limit of a check")
+    })?;
     let remove_after =
-        remove_after.map(|text| span(&text, "the time that an instance may fail")).transpose()?;
-    Ok(Some(CheckSchedule { check, interval: every, timeout: limit, remove_after }))
+        remove_after.map(|text| parse_duration(&text, "the time that an instance may fail")).transpose()?;
+    Ok(Some(CheckSchedule { check, interval, timeout, remove_after }))
 }
 
 #[cfg(test)]
@@ -422,31 +450,39 @@ mod tests {
 
     use super::*;
 
-    fn read(table: Value) -> Result<LocalInstance, DefinitionError> {
-        parse_service_tables(&json!([table])).map(|mut all| all.remove(0)).map_err(|(_, wrong)| wrong)
+    fn parse_table(table: Value) -> Result<LocalInstance, DefinitionError> {
+        parse_service_tables(&json!([table]))
+            .map(|mut instances| instances.remove(0))
+            .map_err(|(_, error)| error)
     }
 
     #[test]
-    fn an_instance_is_read_as_people_write_it() {
-        let own = read(
+    fn parses_a_service_table_with_defaults_and_numeric_values() {
+        let instance = parse_table(
             json!({"name": "Web", "address": ":8080", "tags": ["version=2", ""], "check": "http://:8080/health"}),
         );
-        let own = own.expect("it is an instance");
-        assert_eq!((own.service.as_str(), own.id.as_str()), ("web", "8080"));
-        assert_eq!((own.registration.address, own.registration.port), (None, 8080));
-        assert_eq!(own.registration.tags.get("version").map(String::as_str), Some("2"));
-        assert_eq!(own.check_schedule.expect("a check").interval, DEFAULT_CHECK_INTERVAL);
+        let instance = instance.expect("it is an instance");
+        assert_eq!((instance.service.as_str(), instance.id.as_str()), ("web", "8080"));
+        assert_eq!((instance.registration.address, instance.registration.port), (None, 8080));
+        assert_eq!(instance.registration.tags.get("version").map(String::as_str), Some("2"));
+        assert_eq!(instance.check_schedule.expect("a check").interval, DEFAULT_CHECK_INTERVAL);
         for address in [json!("10.0.0.7:80"), json!("10.0.0.7")] {
-            let own =
-                read(json!({"name": "web", "id": 7, "address": address, "port": 80})).expect("an instance");
-            assert_eq!((own.id.as_str(), own.registration.address), ("7", Some([10, 0, 0, 7].into())));
+            let instance = parse_table(json!({"name": "web", "id": 7, "address": address, "port": 80}))
+                .expect("an instance");
+            assert_eq!(
+                (instance.id.as_str(), instance.registration.address),
+                ("7", Some([10, 0, 0, 7].into()))
+            );
         }
-        assert_eq!(read(json!({"name": "web", "address": 8080})).expect("a port").registration.port, 8080);
+        assert_eq!(
+            parse_table(json!({"name": "web", "address": 8080})).expect("a port").registration.port,
+            8080
+        );
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
-        for (table, why) in [
+    fn explains_each_kind_of_invalid_definition() {
+        for (table, expected_error) in [
             (json!({"address": ":1"}), "has no name"),
             (json!({"name": "web"}), "port is missing"),
             (json!({"name": "web", "address": ":1", "port": 2}), "two ports"),
@@ -474,21 +510,21 @@ mod tests {
             (json!({"name": "web", "port": 1, "check": "tcp://:1", "every": 5}), "with the unit"),
             (json!({"name": "a_b", "port": 1}), "can't have '_'"),
         ] {
-            let error = read(table.clone()).expect_err("it is wrong").to_string();
-            assert!(error.contains(why), "{table}: {error}");
+            let error = parse_table(table.clone()).expect_err("it is wrong").to_string();
+            assert!(error.contains(expected_error), "{table}: {error}");
         }
-        let twice = json!([{"name": "web", "port": 1}, {"name": "web", "port": 1}]);
-        let (place, wrong) = parse_service_tables(&twice).expect_err("it is there twice");
-        assert_eq!(place, 1);
-        assert!(wrong.message.contains("[[service]] number 2 (web): the ID 1 is there twice"), "{wrong}");
-        let command = ServiceDefinition {
+        let duplicate_tables = json!([{"name": "web", "port": 1}, {"name": "web", "port": 1}]);
+        let (index, error) = parse_service_tables(&duplicate_tables).expect_err("it is there twice");
+        assert_eq!(index, 1);
+        assert!(error.message.contains("[[service]] number 2 (web): the ID 1 is there twice"), "{error}");
+        let command_definition = ServiceDefinition {
             check: Some("cmd:true".to_owned()),
             port: Some(ScalarText::Integer(1)),
             name: Some(ScalarText::Plain("a".to_owned())),
             ..ServiceDefinition::default()
         };
         assert!(
-            command
+            command_definition
                 .into_instance(None, RegistrationSource::Api)
                 .expect_err("a command")
                 .message
@@ -497,23 +533,23 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_an_object() {
-        for (text, why) in [
+    fn requires_a_json_object_and_ignores_response_only_fields() {
+        for (text, expected_error) in [
             ("[]", "an instance is an object"),
             ("\"web\"", "an instance is an object"),
             ("{\"port\": }", "is no JSON"),
             ("{\"port\": 1, \"port\": 2}", "duplicate field"),
         ] {
-            let wrong = ServiceDefinition::from_json(text).expect_err("it is wrong");
-            assert!(wrong.message.contains(why), "{text}: {wrong}");
+            let error = ServiceDefinition::from_json(text).expect_err("it is wrong");
+            assert!(error.message.contains(expected_error), "{text}: {error}");
         }
-        let shown =
+        let response_json =
             r#"{"service": "web", "id": "1", "address": "::1", "port": 80, "live": true, "node": "a"}"#;
-        let own = ServiceDefinition::from_json(shown)
-            .and_then(|wanted| wanted.into_instance(None, RegistrationSource::Api))
+        let instance = ServiceDefinition::from_json(response_json)
+            .and_then(|definition| definition.into_instance(None, RegistrationSource::Api))
             .expect("an instance");
         assert_eq!(
-            own.registration.address,
+            instance.registration.address,
             Some(Ipv6Addr::LOCALHOST.into()),
             "what is shown can be sent back"
         );

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-/// Bounds the memory that clients can occupy by disconnecting.
+/// The maximum number of concurrent tasks. It bounds the memory that clients can occupy by sending requests
+/// and disconnecting.
 const MAX_TASKS: usize = 256;
 
 /// Runs futures on tasks of their own, a bounded number at a time.
@@ -24,7 +25,8 @@ impl Default for DetachedTasks {
 }
 
 impl DetachedTasks {
-    /// Returns the output of `change`. If the caller is dropped, `change` either never starts or runs to completion.
+    /// Runs `change` on its own task and returns its output. If the caller is dropped, `change` either never
+    /// starts or runs to completion.
     pub(crate) async fn run_to_completion<T: Send + 'static>(
         &self,
         change: impl Future<Output = T> + Send + 'static,
@@ -51,13 +53,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_change_outlives_its_caller() {
+    async fn change_completes_after_its_caller_is_dropped() {
         let tasks = DetachedTasks::default();
-        let (proceed, may_proceed) = oneshot::channel();
-        let (finish, finished) = oneshot::channel();
-        let change = async move { finish.send(may_proceed.await.is_ok()) };
+        let (proceed_sender, proceed_receiver) = oneshot::channel();
+        let (result_sender, result_receiver) = oneshot::channel();
+        let change = async move { result_sender.send(proceed_receiver.await.is_ok()) };
         assert!(tasks.run_to_completion(change).now_or_never().is_none());
-        proceed.send(()).expect("the change is still waiting");
-        assert_eq!(finished.await, Ok(true));
+        proceed_sender.send(()).expect("the change is still waiting");
+        assert_eq!(result_receiver.await, Ok(true));
     }
 }

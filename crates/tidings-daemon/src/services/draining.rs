@@ -1,4 +1,8 @@
-//! Takes instances of this agent's node out of service until they have ended and are back.
+//! Draining: takes an instance of this node out of service until its process has been restarted.
+//!
+//! A drain ends by itself when the instance's check shows that the process stopped and came back, or when
+//! `restart_detection` sees a new socket listening on its port. Maintenance, in contrast, ends only on an
+//! operator's command.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -15,111 +19,128 @@ use crate::services::heartbeat::TtlHeartbeat;
 use crate::services::registry::{InstanceKey, RegistryEntry, ServiceRegistry};
 use crate::services::restart_detection::DrainState;
 
-/// How often an agent looks whether a drained instance is back.
+/// How often the agent checks whether a drained instance has restarted.
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// After how long the status names an instance that is still drained.
+/// How long an instance may stay drained before the node's status warns about it.
 const LONG_DRAIN_THRESHOLD: Duration = Duration::from_secs(600);
-/// The reason of a check that could not connect. Unlike a timeout or an error status, one such result shows that the process is gone.
+/// The [`CheckError::reason`] of a check that could not connect. Unlike a timeout or an error status, a
+/// single such result shows that the process is gone.
 const CONNECT_FAILED_REASON: &str = "it takes no connection";
 
 impl ServiceRegistry {
-    /// Takes an instance out of service until it has ended and is back. Returns which nodes know it once all live ones do, or after
-    /// `wait`. `None` if there is no such instance.
+    /// Takes an instance out of service until its process has restarted.
+    ///
+    /// Waits until all live nodes know of the drain, or for `timeout`, and returns a report of which nodes
+    /// know. Returns `None` if there is no such instance.
     pub(crate) async fn drain(
         self: &Arc<Self>,
         service: &Label,
         id: &Label,
-        wait: Duration,
-    ) -> Result<Option<tidings::services::DrainReport>, Error> {
-        let names = (service.clone(), id.clone());
+        timeout: Duration,
+    ) -> Result<Option<tidings::DrainReport>, Error> {
+        let instance_key = (service.clone(), id.clone());
         let mut entries = self.entries.lock().await;
-        let Some(old) = entries.get(&names) else { return Ok(None) };
-        // An operator who took it out for maintenance wants to end that.
-        if !old.instance.is_in_maintenance() {
-            // A second drain applies to the process that runs now, which may already be the successor of the first.
-            let is_down = old.instance.is_known_down() || old.is_failing_active_check();
-            let drained = Some(DrainState::capture(old.instance.socket_address(&self.node), is_down));
-            let own = LocalInstance { drain_state: drained, ..old.instance.clone() };
-            let results = old.health_state.clone();
+        let Some(old_entry) = entries.get(&instance_key) else { return Ok(None) };
+        // An instance in maintenance stays there, because only an operator may end maintenance.
+        if !old_entry.instance.is_in_maintenance() {
+            // A second drain applies to the process that is running now, which may already have replaced the
+            // one that was drained first.
+            let is_down = old_entry.instance.is_known_down() || old_entry.is_failing_active_check();
+            let drain_state =
+                Some(DrainState::capture(old_entry.instance.socket_address(&self.node), is_down));
+            let instance = LocalInstance { drain_state, ..old_entry.instance.clone() };
+            let health_state = old_entry.health_state.clone();
             // Probe at once: after a crash, the instance may be back before its next regular check.
-            let delay = (!own.has_ttl_check()).then_some(Duration::ZERO);
-            self.install_entry(&mut entries, own, results, delay);
+            let delay = (!instance.has_ttl_check()).then_some(Duration::ZERO);
+            self.install_entry(&mut entries, instance, health_state, delay);
         }
-        let saved = self.save_instance(&entries, &names);
+        let pending_save = self.save_instance(&entries, &instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
-        // This writes what the entry says now.
-        let (drained, ()) = tokio::join!(self.node.drain(service.as_str(), id.as_str(), wait), saved);
-        drained.map(Some)
+        // `Node::drain` marks the key as drained, so that it matches the entry.
+        let (drain_result, ()) =
+            tokio::join!(self.node.drain(service.as_str(), id.as_str(), timeout), pending_save);
+        drain_result.map(Some)
     }
 
-    /// Ends to tell others how the instances are, since the node leaves, and takes them out of service.
+    /// Stops all health checks and blocks further health updates. Called when the node begins to leave,
+    /// because leaving takes its instances out of service.
     pub(crate) async fn stop_publishing_health(&self) {
         let entries = self.entries.lock().await;
         self.is_leaving.store(true, Ordering::Relaxed);
-        entries.values().for_each(RegistryEntry::abort_check_task);
+        for entry in entries.values() {
+            entry.abort_check_task();
+        }
     }
 
-    /// Puts a drained instance back in service if another process listens at its port. Returns whether it is still drained.
-    async fn undrain_if_restarted(self: Arc<Self>, names: &InstanceKey) -> bool {
-        let own = match self.entries.lock().await.get(names) {
-            Some(RegistryEntry { instance: own, .. }) if own.drain_state.is_some() => own.clone(),
+    /// Returns a drained instance to service if a new process listens on its port.
+    ///
+    /// Returns `false` if the instance was already gone or no longer drained, in which case the caller can
+    /// stop polling.
+    async fn undrain_if_restarted(self: Arc<Self>, instance_key: &InstanceKey) -> bool {
+        let instance = match self.entries.lock().await.get(instance_key) {
+            Some(RegistryEntry { instance, .. }) if instance.drain_state.is_some() => instance.clone(),
             _ => return false,
         };
-        let place = own.socket_address(&self.node);
-        if own.drain_state.as_ref().is_some_and(|drained| drained.has_restarted(place)) {
+        let address = instance.socket_address(&self.node);
+        if instance.drain_state.as_ref().is_some_and(|drain| drain.has_restarted(address)) {
             // Replacing the entry aborts the calling task, so another task does it.
-            let _ = tokio::spawn(self.return_to_service(own)).await;
+            let _ = tokio::spawn(self.return_to_service(instance)).await;
         }
         true
     }
 
-    /// Puts an instance back in service that was drained, and that another process serves now.
-    async fn return_to_service(self: Arc<Self>, seen: LocalInstance) {
-        let first = seen.run_first_check(&self.node).await;
+    /// Ends the drain of an instance whose process has restarted. Does nothing if the entry no longer matches
+    /// the `observed` instance.
+    async fn return_to_service(self: Arc<Self>, observed: LocalInstance) {
+        let first_check = observed.run_first_check(&self.node).await;
         let mut entries = self.entries.lock().await;
-        let names = seen.key();
-        // It may have been replaced or drained again meanwhile, or taken out by an operator.
-        let is_unchanged = |old: &&RegistryEntry| {
-            old.instance.drain_state == seen.drain_state && old.instance.has_same_check_and_address(&seen)
+        let instance_key = observed.key();
+        // While the check ran, the instance may have been replaced, drained again or put into maintenance.
+        let is_unchanged = |old_entry: &&RegistryEntry| {
+            old_entry.instance.drain_state == observed.drain_state
+                && old_entry.instance.has_same_check_and_address(&observed)
         };
-        let Some(old) = entries.get(&names).filter(is_unchanged) else { return };
-        let own = LocalInstance { drain_state: None, ..old.instance.clone() };
-        let mut results = if own.has_ttl_check() { old.health_state.clone() } else { HealthState::default() };
-        if let Some((result, took)) = first {
-            results.record_last_check(&result, Some(took));
-            results.apply_result_immediately(result);
+        let Some(old_entry) = entries.get(&instance_key).filter(is_unchanged) else { return };
+        let instance = LocalInstance { drain_state: None, ..old_entry.instance.clone() };
+        let mut health_state =
+            if instance.has_ttl_check() { old_entry.health_state.clone() } else { HealthState::default() };
+        if let Some((result, duration)) = first_check {
+            health_state.record_last_check(&result, Some(duration));
+            health_state.apply_result_immediately(result);
         }
-        let service = own.service.as_str();
-        let id = own.id.as_str();
+        let service = instance.service.as_str();
+        let id = instance.id.as_str();
         tracing::info!(service, id, "an instance that was drained has ended, and is back");
-        let told = self.publish_registration(service, id, &own.to_registration(&results)).await;
-        let delay = (!own.has_ttl_check()).then(|| own.next_check_delay(&results));
-        self.install_entry(&mut entries, own, results, delay).publish_error =
-            told.err().map(|error| error.to_string());
-        let saved = self.save_instance(&entries, &names);
+        let publish_result =
+            self.publish_registration(service, id, &instance.to_registration(&health_state)).await;
+        let delay = (!instance.has_ttl_check()).then(|| instance.next_check_delay(&health_state));
+        self.install_entry(&mut entries, instance, health_state, delay).publish_error =
+            publish_result.err().map(|error| error.to_string());
+        let pending_save = self.save_instance(&entries, &instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
-        saved.await;
+        pending_save.await;
     }
 }
 
 impl LocalInstance {
-    /// Whether a missed heartbeat, or a check that came by Consul's API, says that the instance is down.
+    /// Returns whether a missed TTL heartbeat or a failing Consul check shows that the instance is down.
     pub(super) fn is_known_down(&self) -> bool {
         self.heartbeat.is_some_and(TtlHeartbeat::is_missed) || self.is_failing_consul_check()
     }
 
-    /// Ends the drain if the drained process is known to be gone. Call this when a check passes. Returns whether it ended.
+    /// Ends the drain if the drained process is known to have exited, and returns whether it did so. Call
+    /// this when a check passes.
     pub(super) fn end_drain_if_restarted(&mut self) -> bool {
-        self.drain_state.take_if(|drained| drained.has_ended).is_some()
+        self.drain_state.take_if(|drain| drain.has_ended).is_some()
     }
 
-    /// Stays out of service if the instance that it replaces was.
-    pub(super) fn inherit_drain_and_maintenance(&mut self, old: &Self) {
+    /// Copies the drain and the maintenance mode from `previous`, the registration that this one replaces.
+    pub(super) fn inherit_drain_and_maintenance(&mut self, previous: &Self) {
         // A drain is about one process, and an instance at another address is another process.
-        self.drain_state = old.drain_state.clone().filter(|_| self.has_same_address(old));
-        if old.is_in_maintenance() {
+        self.drain_state = previous.drain_state.clone().filter(|_| self.has_same_address(previous));
+        if previous.is_in_maintenance() {
             self.registration.health = Health::Maintenance;
         }
     }
@@ -132,40 +153,47 @@ impl RegistryEntry {
             && self.health_state.last_error().is_some()
     }
 
-    /// Takes the result of a check, or a missing heartbeat, which took no time. Returns whether other nodes are to be told, and
-    /// whether the state of a drain has changed.
+    /// Records the result of a check, and ends the drain if the result shows that the drained process has
+    /// exited or restarted. `duration` is `None` for a missed heartbeat.
+    ///
+    /// Returns whether the health changed in a way that other nodes must learn, and whether the drain state
+    /// changed.
     pub(super) fn apply_check_result(
         &mut self,
         result: Result<(), CheckError>,
-        took: Option<Duration>,
+        duration: Option<Duration>,
     ) -> (bool, bool) {
-        let before = self.instance.drain_state.clone();
-        if let (Some(drained), Err(fault)) = (&mut self.instance.drain_state, &result) {
-            drained.has_ended |= fault.reason == CONNECT_FAILED_REASON && !fault.is_agent_failure;
+        let drain_before = self.instance.drain_state.clone();
+        if let (Some(drain), Err(error)) = (&mut self.instance.drain_state, &result) {
+            drain.has_ended |= error.reason == CONNECT_FAILED_REASON && !error.is_agent_failure;
         }
-        let take = |results: &mut HealthState, result: Result<(), CheckError>| {
-            results.record_last_check(&result, took);
-            if took.is_some() {
-                results.apply_result(result)
+        let apply_to = |health_state: &mut HealthState, result: Result<(), CheckError>| {
+            health_state.record_last_check(&result, duration);
+            if duration.is_some() {
+                health_state.apply_result(result)
             } else {
-                results.apply_result_immediately(result)
+                health_state.apply_result_immediately(result)
             }
         };
-        // What failed already when it was drained may be well before it ends. An agent that starts knows nothing of that.
-        let may_end = self.health_state.is_passing() || self.health_state.last_check().is_none();
-        let is_news = take(&mut self.health_state, result.clone());
-        let fails = !self.health_state.is_passing() && self.health_state.inconclusive_error().is_none();
-        let has_ended = may_end && fails && self.instance.drain_state.take().is_some();
-        if has_ended || result.is_ok() && self.instance.end_drain_if_restarted() {
-            // It is back with the first check that passes, as after a start.
+        // A failure shows that the process has exited only if the instance was passing, because one that was
+        // already failing may recover without a restart. An agent that has just started has no earlier result
+        // to go by.
+        let was_passing_or_unchecked =
+            self.health_state.is_passing() || self.health_state.last_check().is_none();
+        let should_publish = apply_to(&mut self.health_state, result.clone());
+        let is_failing = !self.health_state.is_passing() && self.health_state.inconclusive_error().is_none();
+        let has_ended = was_passing_or_unchecked && is_failing && self.instance.drain_state.take().is_some();
+        if has_ended || (result.is_ok() && self.instance.end_drain_if_restarted()) {
+            // Reset the health, so that the first passing check returns the instance to service, as it does
+            // after startup.
             self.drained_since = None;
             self.health_state = HealthState::default();
-            take(&mut self.health_state, result);
+            apply_to(&mut self.health_state, result);
         }
-        (is_news, self.instance.drain_state != before)
+        (should_publish, self.instance.drain_state != drain_before)
     }
 
-    /// Whether it has been drained for so long that somebody may have forgotten it.
+    /// Returns whether the instance has been drained for so long that the operator may have forgotten it.
     pub(super) fn is_drain_overdue(&self) -> bool {
         self.instance.drain_state.is_some()
             && self.drained_since.is_some_and(|since| since.elapsed() >= LONG_DRAIN_THRESHOLD)
@@ -173,17 +201,17 @@ impl RegistryEntry {
 }
 
 /// Polls a drained instance until it has restarted and is in service again.
-pub(super) async fn watch_for_restart(registry: Weak<ServiceRegistry>, names: InstanceKey) {
-    let begun = Instant::now();
-    let mut is_reported = false;
+pub(super) async fn watch_for_restart(registry: Weak<ServiceRegistry>, instance_key: InstanceKey) {
+    let started_at = Instant::now();
+    let mut has_warned = false;
     loop {
         sleep(RESTART_POLL_INTERVAL).await;
         let Some(registry) = registry.upgrade() else { return };
-        if !is_reported && begun.elapsed() > LONG_DRAIN_THRESHOLD {
-            is_reported = true;
+        if !has_warned && started_at.elapsed() > LONG_DRAIN_THRESHOLD {
+            has_warned = true;
             registry.update_warnings(&*registry.entries.lock().await).await;
         }
-        if !registry.undrain_if_restarted(&names).await {
+        if !registry.undrain_if_restarted(&instance_key).await {
             return;
         }
     }

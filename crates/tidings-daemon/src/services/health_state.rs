@@ -1,4 +1,7 @@
-//! The health of an instance, from the results of its checks.
+//! Derives the health of an instance from the results of its checks.
+//!
+//! To avoid flapping, the health changes only after several consecutive results agree. Inconclusive results,
+//! caused by a failure of the agent itself, leave it unchanged.
 
 use std::time::{Duration, Instant};
 
@@ -8,84 +11,87 @@ use tidings_api::time::{format_timestamp, timestamp_now};
 use crate::services::check::CheckError;
 use crate::services::heartbeat::TtlHeartbeat;
 
-/// How many failures in a row make an instance failing.
+/// The number of consecutive failed checks after which a passing instance is failing.
 const FAILURE_THRESHOLD: u32 = 3;
-/// How many successes in a row make a failing instance pass again.
+/// The number of consecutive successful checks after which a failing instance is passing again.
 const SUCCESS_THRESHOLD: u32 = 2;
-/// How many fast re-checks an instance gets before it has ever passed. Together they take one interval.
+/// The number of fast re-checks for an instance that has never passed. Together they take one check interval.
 const STARTUP_RECHECKS: u32 = 5;
 
-/// The results of an instance's checks so far.
+/// The health of one instance, and the recent check results that it is based on.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HealthState {
     hysteresis: HealthHysteresis,
-    /// Why the last check failed.
+    /// The error of the last conclusive check. `None` if that check passed, or if there has been none.
     last_error: Option<CheckError>,
-    /// Why the instance counts as failing: the result of the check that made it so.
+    /// The reason given by the check that made the instance failing. Later failures do not replace it.
     failure_reason: Option<String>,
-    /// Since when the instance fails, as far as this agent has seen it.
+    /// When this agent first saw the instance failing. `None` while it is passing.
     failing_since: Option<Instant>,
-    /// Why the last check could not find out anything.
+    /// The error of the last check, if that check was inconclusive because of an agent failure.
     inconclusive_error: Option<CheckError>,
     last_check: Option<LastCheck>,
-    /// How many checks were made, including those that could not find out anything.
+    /// The number of checks run so far, including inconclusive ones.
     check_count: u32,
 }
 
-/// The last check of an instance.
+/// The outcome of an instance's most recent check, as the API reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LastCheck {
     pub(super) checked_at: String,
-    /// `None` if the check could not find out anything.
+    /// Whether the check passed. `None` if it was inconclusive.
     pub(super) has_passed: Option<bool>,
-    /// How long it took. `None` for a heartbeat.
+    /// How long the check took. `None` for a heartbeat.
     pub(super) duration: Option<Duration>,
-    /// How many checks in a row have failed.
+    /// The number of consecutive failed checks up to and including this one.
     pub(super) consecutive_failures: u32,
-    /// What the instance answered, or why the check failed. Empty if it passed.
+    /// The output of a failed check, or its error message if there was no output. Empty if the check passed.
     pub(super) output: String,
 }
 
-/// Counts results in a row, and decides by them whether the instance passes.
+/// The passing or failing state of an instance, which flips only after enough consecutive results contradict
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct HealthHysteresis {
     is_passing: bool,
-    /// Whether a check passed since the agent started.
+    /// Whether any check has passed since the agent started.
     has_ever_passed: bool,
-    /// How many checks in a row contradict `is_passing`.
+    /// The number of consecutive check results that contradict `is_passing`.
     contrary_result_streak: u32,
 }
 
 impl HealthState {
-    /// Takes a heartbeat, or the lack of one, at the time when it happened.
+    /// Applies a received or missed TTL heartbeat, and records it as the last check with the heartbeat's own
+    /// timestamp.
     pub(super) fn apply_heartbeat(&mut self, heartbeat: TtlHeartbeat, ttl: Duration) {
         let result = heartbeat.state.to_check_result(ttl);
         self.record_last_check(&result, None);
         self.apply_result_immediately(result);
-        if let Some(last) = &mut self.last_check {
-            last.checked_at = format_timestamp(WallClock(heartbeat.at_ms));
+        if let Some(last_check) = &mut self.last_check {
+            last_check.checked_at = format_timestamp(WallClock(heartbeat.at_ms));
         }
     }
 
-    /// Notes the last check.
-    pub(super) fn record_last_check(&mut self, result: &Result<(), CheckError>, took: Option<Duration>) {
+    /// Records `result` as the most recent check, for display. This does not change the instance's health.
+    pub(super) fn record_last_check(&mut self, result: &Result<(), CheckError>, duration: Option<Duration>) {
         self.check_count = self.check_count.saturating_add(1);
-        let before = self.last_check.as_ref().map_or(0, |last| last.consecutive_failures);
+        let previous_failures =
+            self.last_check.as_ref().map_or(0, |last_check| last_check.consecutive_failures);
         let has_passed = match result {
             Ok(()) => Some(true),
-            Err(fault) => (!fault.is_agent_failure).then_some(false),
+            Err(error) => (!error.is_agent_failure).then_some(false),
         };
-        let failures = match has_passed {
+        let consecutive_failures = match has_passed {
             Some(true) => 0,
-            Some(false) => before.saturating_add(1),
-            None => before,
+            Some(false) => previous_failures.saturating_add(1),
+            None => previous_failures,
         };
         let output = result.as_ref().err().map(CheckError::output_or_message).unwrap_or_default();
         self.last_check = Some(LastCheck {
             checked_at: timestamp_now(),
             has_passed,
-            duration: took,
-            consecutive_failures: failures,
+            duration,
+            consecutive_failures,
             output,
         });
     }
@@ -94,24 +100,26 @@ impl HealthState {
         self.last_check.as_ref()
     }
 
-    /// Takes the result of a check. Returns whether other nodes are to be told.
+    /// Counts a check result towards the thresholds. Returns whether the health or the failure reason
+    /// changed, so that other nodes must be updated.
     pub(super) fn apply_result(&mut self, result: Result<(), CheckError>) -> bool {
         let Some(result) = self.filter_inconclusive(result) else { return false };
         let has_changed = self.hysteresis.count_result(result.is_ok());
         self.update_failure_details(result, has_changed)
     }
 
-    /// Takes a result that counts at once, without others in a row: that of the first check, a heartbeat, or a missing
-    /// heartbeat.
+    /// Like [`apply_result`](Self::apply_result), but sets the health at once, ignoring the thresholds. Used
+    /// for the first check, and for received and missed heartbeats.
     pub(super) fn apply_result_immediately(&mut self, result: Result<(), CheckError>) -> bool {
         let Some(result) = self.filter_inconclusive(result) else { return false };
         let has_changed = self.hysteresis.set_passing(result.is_ok());
         self.update_failure_details(result, has_changed)
     }
 
-    /// Returns the result, unless the agent could not check. Then the health of the instance stays as it was.
+    /// Returns `result` if it is conclusive. An agent failure is stored as `inconclusive_error` instead, and
+    /// yields `None`.
     fn filter_inconclusive(&mut self, result: Result<(), CheckError>) -> Option<Result<(), CheckError>> {
-        self.inconclusive_error = result.as_ref().err().filter(|fault| fault.is_agent_failure).cloned();
+        self.inconclusive_error = result.as_ref().err().filter(|error| error.is_agent_failure).cloned();
         self.inconclusive_error.is_none().then_some(result)
     }
 
@@ -121,25 +129,25 @@ impl HealthState {
             if self.is_passing() { None } else { self.failing_since.or_else(|| Some(Instant::now())) };
         let is_first_failure =
             self.failure_reason.is_none() && !self.is_passing() && self.last_error.is_some();
-        let is_news = has_changed || is_first_failure;
-        if is_news {
-            self.failure_reason = self.last_error.as_ref().map(|fault| fault.reason.clone());
+        let should_publish = has_changed || is_first_failure;
+        if should_publish {
+            self.failure_reason = self.last_error.as_ref().map(|error| error.reason.clone());
         }
-        is_news
+        should_publish
     }
 
-    /// Whether the instance passes. Before the first check it does not.
+    /// Returns whether the instance is passing. It is not passing before its first check.
     pub(super) fn is_passing(&self) -> bool {
         self.hysteresis.is_passing
     }
 
-    /// For how long the instance has failed.
+    /// Returns how long the instance has been failing, or zero if it is not failing.
     pub(super) fn failing_duration(&self) -> Duration {
         self.failing_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Whether the next check can wait for the usual time: the last result agrees with the health of the instance, and the
-    /// instance is no longer starting.
+    /// Returns whether the next check can wait for the full interval: the last result agrees with the
+    /// instance's health, and the fast re-checks after startup are over.
     pub(super) fn is_settled(&self) -> bool {
         let is_starting = !self.hysteresis.has_ever_passed && self.check_count <= STARTUP_RECHECKS;
         !is_starting && self.hysteresis.contrary_result_streak == 0
@@ -153,24 +161,24 @@ impl HealthState {
         self.last_error.as_ref()
     }
 
-    /// Why the last check could not find out how the instance is. `None` if it did.
+    /// Returns the error of the last check if that check was inconclusive, and otherwise `None`.
     pub(super) fn inconclusive_error(&self) -> Option<&CheckError> {
         self.inconclusive_error.as_ref()
     }
 }
 
 impl HealthHysteresis {
-    /// Counts a check. Returns whether the health of the instance has changed.
+    /// Counts the result of a check. Returns whether the instance's health has changed.
     fn count_result(&mut self, has_passed: bool) -> bool {
         if has_passed == self.is_passing {
             self.contrary_result_streak = 0;
             return false;
         }
         self.contrary_result_streak += 1;
-        // The first success since the agent started is enough.
-        let enough = if self.is_passing { FAILURE_THRESHOLD } else { SUCCESS_THRESHOLD };
-        let is_first = has_passed && !self.has_ever_passed;
-        if self.contrary_result_streak < enough && !is_first {
+        let threshold = if self.is_passing { FAILURE_THRESHOLD } else { SUCCESS_THRESHOLD };
+        // The first success since the agent started counts at once.
+        let is_first_success = has_passed && !self.has_ever_passed;
+        if self.contrary_result_streak < threshold && !is_first_success {
             return false;
         }
         *self = Self {
@@ -182,13 +190,13 @@ impl HealthHysteresis {
     }
 
     fn set_passing(&mut self, is_passing: bool) -> bool {
-        let is_news = self.is_passing != is_passing;
+        let has_changed = self.is_passing != is_passing;
         *self = Self {
             is_passing,
             has_ever_passed: self.has_ever_passed || is_passing,
             contrary_result_streak: 0,
         };
-        is_news
+        has_changed
     }
 }
 
@@ -197,48 +205,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_failures_make_it_failing_and_two_successes_bring_it_back() {
-        let mut counter = HealthHysteresis::default();
-        let mut after = |checks: &[bool]| {
-            for check in checks {
-                counter.count_result(*check);
+    fn fails_after_three_failures_and_recovers_after_two_successes() {
+        let mut hysteresis = HealthHysteresis::default();
+        let mut is_passing_after = |outcomes: &[bool]| {
+            for has_passed in outcomes {
+                hysteresis.count_result(*has_passed);
             }
-            counter.is_passing
+            hysteresis.is_passing
         };
-        assert!(!after(&[]) && !after(&[false]) && after(&[true]), "the first success is enough");
-        assert!(after(&[false, false]) && after(&[true, false, false]) && !after(&[false]));
-        assert!(!after(&[true, false, true]) && after(&[true]));
+        assert!(
+            !is_passing_after(&[]) && !is_passing_after(&[false]) && is_passing_after(&[true]),
+            "the first success is enough"
+        );
+        assert!(
+            is_passing_after(&[false, false])
+                && is_passing_after(&[true, false, false])
+                && !is_passing_after(&[false])
+        );
+        assert!(!is_passing_after(&[true, false, true]) && is_passing_after(&[true]));
     }
 
     #[test]
-    fn a_check_that_never_passed_returns_to_its_interval() {
-        for fault in
+    fn fast_startup_rechecks_end_even_if_the_check_never_passes() {
+        for error in
             [CheckError::new("refused", ""), CheckError::new("no free file", "").into_agent_failure()]
         {
-            let mut results = HealthState::default();
+            let mut health_state = HealthState::default();
             let settled = [(); 7].map(|()| {
-                results.record_last_check(&Err(fault.clone()), Some(Duration::ZERO));
-                results.apply_result(Err(fault.clone()));
-                results.is_settled()
+                health_state.record_last_check(&Err(error.clone()), Some(Duration::ZERO));
+                health_state.apply_result(Err(error.clone()));
+                health_state.is_settled()
             });
             assert_eq!(settled, [false, false, false, false, false, true, true]);
             assert!(
-                results.apply_result(Ok(())) && results.is_passing(),
+                health_state.apply_result(Ok(())) && health_state.is_passing(),
                 "the first success is still enough"
             );
         }
     }
 
     #[test]
-    fn the_reason_is_that_of_the_change() {
-        let failed = |reason: &str| Err(CheckError::new(reason, ""));
-        let mut results = HealthState::default();
-        assert_eq!(results.failure_reason(), "it was not checked yet");
-        assert!(results.apply_result(failed("a")) && !results.apply_result(failed("b")));
-        assert_eq!(results.failure_reason(), "a", "another reason for the same state is no news");
-        assert!(results.apply_result(Ok(())) && results.is_settled());
-        assert!(!results.apply_result(failed("c")) && !results.is_settled());
-        assert!(!results.apply_result(failed("d")) && results.apply_result(failed("e")));
-        assert_eq!((results.failure_reason(), results.is_passing()), ("e", false));
+    fn keeps_the_reason_of_the_check_that_changed_the_health() {
+        let failure = |reason: &str| Err(CheckError::new(reason, ""));
+        let mut health_state = HealthState::default();
+        assert_eq!(health_state.failure_reason(), "it was not checked yet");
+        assert!(health_state.apply_result(failure("a")) && !health_state.apply_result(failure("b")));
+        assert_eq!(health_state.failure_reason(), "a", "another reason for the same state is no news");
+        assert!(health_state.apply_result(Ok(())) && health_state.is_settled());
+        assert!(!health_state.apply_result(failure("c")) && !health_state.is_settled());
+        assert!(!health_state.apply_result(failure("d")) && health_state.apply_result(failure("e")));
+        assert_eq!((health_state.failure_reason(), health_state.is_passing()), ("e", false));
     }
 }

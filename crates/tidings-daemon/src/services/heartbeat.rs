@@ -1,4 +1,7 @@
-//! The last heartbeat of an instance with a `ttl:` check. It is saved, so that a restart neither renews nor cancels it.
+//! The last heartbeat of an instance with a `ttl:` check.
+//!
+//! The heartbeat is saved with the instance, so that restarting the agent neither renews nor cancels it.
+//! These heartbeats come from service instances, and are unrelated to the gossip heartbeats of nodes.
 
 use std::time::Duration;
 
@@ -7,10 +10,11 @@ use tidings_api::time::saturating_millis;
 
 use crate::services::check::CheckError;
 
-/// The last heartbeat, or the moment at which one was missed.
+/// The time and the state of an instance's last TTL heartbeat, or the time at which its TTL expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TtlHeartbeat {
-    /// Milliseconds since the Unix epoch. No other clock is comparable across a reboot.
+    /// The time in milliseconds since the Unix epoch. The wall clock is used because no other clock is
+    /// comparable across a reboot.
     pub(super) at_ms: u64,
     pub(super) state: HeartbeatState,
 }
@@ -30,12 +34,13 @@ impl TtlHeartbeat {
         self.state == HeartbeatState::Missed
     }
 
-    /// How much of `ttl` is left at `now_ms`. It is at most `ttl`, even if the clock was set back.
+    /// Returns how much of `ttl` is left at `now_ms`. The result is at most `ttl`, even if the clock was set
+    /// back.
     pub(super) fn remaining_ttl(self, ttl: Duration, now_ms: u64) -> Duration {
         ttl.saturating_sub(Duration::from_millis(now_ms.saturating_sub(self.at_ms)))
     }
 
-    /// The heartbeat as it is at `now_ms`: missed, if `ttl` has run out since.
+    /// Returns this heartbeat marked as missed if `ttl` has run out by `now_ms`, and unchanged otherwise.
     pub(super) fn expire_if_overdue(self, ttl: Duration, now_ms: u64) -> Self {
         if self.is_missed() || !self.remaining_ttl(ttl, now_ms).is_zero() {
             return self;
@@ -45,7 +50,7 @@ impl TtlHeartbeat {
 }
 
 impl HeartbeatState {
-    /// What this state means as the result of a check.
+    /// Converts this heartbeat state into the result of a health check.
     pub(super) fn to_check_result(self, ttl: Duration) -> Result<(), CheckError> {
         match self {
             Self::Passing => Ok(()),
@@ -63,15 +68,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_while_the_agent_was_down_counts() {
+    fn ttl_expires_by_wall_clock_and_survives_a_clock_set_back() {
         let ttl = Duration::from_secs(8);
-        let beat = TtlHeartbeat { at_ms: 100_000, state: HeartbeatState::Passing };
-        assert_eq!(beat.remaining_ttl(ttl, 103_000), Duration::from_secs(5));
-        assert_eq!(beat.expire_if_overdue(ttl, 107_999), beat);
-        let missed = beat.expire_if_overdue(ttl, 113_000);
+        let heartbeat = TtlHeartbeat { at_ms: 100_000, state: HeartbeatState::Passing };
+        assert_eq!(heartbeat.remaining_ttl(ttl, 103_000), Duration::from_secs(5));
+        assert_eq!(heartbeat.expire_if_overdue(ttl, 107_999), heartbeat);
+        let missed = heartbeat.expire_if_overdue(ttl, 113_000);
         assert_eq!(missed, TtlHeartbeat { at_ms: 108_000, state: HeartbeatState::Missed });
         // The clock is set back.
-        assert_eq!(beat.remaining_ttl(ttl, 0), ttl);
+        assert_eq!(heartbeat.remaining_ttl(ttl, 0), ttl);
         assert_eq!(missed.expire_if_overdue(ttl, 0), missed);
     }
 }

@@ -1,8 +1,10 @@
-//! The instances of this agent's node: registers them, checks them, and tells all nodes of them.
+//! The registry of this node's service instances: registers them, runs their health checks, and publishes
+//! them as keys of the node.
 //!
-//! An instance is on disk twice: with its check in the saved services, and as a key of the node. A start rewrites the key from
-//! the saved instance, so a change is atomic as long as no key exists without one. A new instance is therefore saved before its
-//! key is written, and a key is deleted before its instance is.
+//! An instance is on disk twice: with its check in the saved services, and as a key of the node. At startup
+//! the key is rewritten from the saved instance, so a change is atomic as long as no key exists without a
+//! saved instance. A new instance is therefore saved before its key is written, and a key is deleted before
+//! its saved instance is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -40,23 +42,25 @@ mod restore;
 #[cfg(feature = "consul")]
 pub(crate) use consul_updates::UpdateEffect;
 
-/// The instances of this agent's node.
+/// The service instances of this agent's node, with the tasks that check and save them.
 #[derive(Debug)]
 pub struct ServiceRegistry {
     pub(super) node: Node,
-    /// `None` without a data directory. Then the instances that were registered over HTTP are lost at a restart.
+    /// Saves instances to disk. `None` without a data directory, in which case instances registered over HTTP
+    /// are lost at a restart.
     saver: Option<BackgroundSaver>,
-    /// The condition in which the saved instances were found at the start.
+    /// Whether the files with the saved instances were intact at startup.
     disk_health_at_start: DiskHealth,
     pub(super) entries: Mutex<RegistryEntries>,
-    /// Instances whose key survived a restart without their check. Never lock `entries` while holding this.
+    /// The instances whose key survived a restart while their saved check was lost. Never lock `entries`
+    /// while holding this lock.
     lost_checks: Mutex<BTreeSet<InstanceKey>>,
     detached_tasks: DetachedTasks,
-    /// Whether the node leaves. Others are no longer told how its instances are then.
+    /// Whether the node is leaving the cluster, in which case health changes are no longer published.
     pub(super) is_leaving: AtomicBool,
 }
 
-/// The service and the ID of an instance.
+/// The service name and the ID that identify an instance on this node.
 pub(super) type InstanceKey = (Label, Label);
 pub(super) type RegistryEntries = BTreeMap<InstanceKey, RegistryEntry>;
 
@@ -64,34 +68,35 @@ pub(super) type RegistryEntries = BTreeMap<InstanceKey, RegistryEntry>;
 pub(super) struct RegistryEntry {
     pub(super) instance: LocalInstance,
     pub(super) health_state: HealthState,
-    /// Why other nodes could not be told of the instance the last time.
+    /// The error of the last attempt to write the instance's key. `None` if the key is up to date.
     pub(super) publish_error: Option<String>,
-    /// Since when it is drained, as far as this agent has seen it.
+    /// When this agent began to track the instance's drain. `None` unless the instance is drained.
     pub(super) drained_since: Option<Instant>,
     check_task: Option<AbortOnDrop>,
-    /// When `task` was started.
+    /// When `check_task` was started.
     check_task_started_at: Instant,
-    /// Looks whether the instance is back, while it is drained.
+    /// The task that polls for a restart of the instance while it is drained.
     _restart_watcher: Option<AbortOnDrop>,
 }
 
-/// A task for an instance. It ends when this is dropped.
+/// A handle that aborts its task when dropped.
 #[derive(Debug)]
 struct AbortOnDrop(JoinHandle<()>);
 
-/// An instance of this node, and why its last check failed.
+/// A local instance together with the error of its last check, if that failed or was inconclusive.
 #[derive(Debug, Clone)]
 pub struct LocalInstanceStatus {
     pub(crate) instance: LocalInstance,
     pub(crate) check_error: Option<String>,
 }
 
-/// The result of a check, and how long it took.
+/// The result of a check, and how long the check took.
 type TimedCheckResult = (Result<(), CheckError>, Duration);
 
-/// How long a registration waits for the first check, so that its answer says whether the instance passes.
+/// How long a registration waits for the first check, so that the response can say whether the instance
+/// passes.
 const FIRST_CHECK_WAIT: Duration = Duration::from_secs(1);
-/// After how long the status names an instance whose first check has no result.
+/// How long an instance's first check may run before the node's status warns about it.
 const FIRST_CHECK_OVERDUE_AFTER: Duration = Duration::from_secs(5);
 
 impl Drop for AbortOnDrop {
@@ -101,63 +106,69 @@ impl Drop for AbortOnDrop {
 }
 
 impl LocalInstance {
-    /// The registration that all nodes are told.
-    pub(super) fn to_registration(&self, results: &HealthState) -> Registration {
-        let told = match &self.consul_instance {
+    /// Builds the registration that is gossiped to all nodes, from the instance's definition, health and
+    /// drain state.
+    pub(super) fn to_registration(&self, health_state: &HealthState) -> Registration {
+        let registration = match &self.consul_instance {
             Some(consul) => self.registration_from_consul(consul),
-            None => self.registration_from_check(results),
+            None => self.registration_from_check(health_state),
         };
-        if self.drain_state.is_some() && told.health != Health::Maintenance { told.drained() } else { told }
+        let is_drained = self.drain_state.is_some() && registration.health != Health::Maintenance;
+        if is_drained { registration.drained() } else { registration }
     }
 
-    fn registration_from_check(&self, results: &HealthState) -> Registration {
+    fn registration_from_check(&self, health_state: &HealthState) -> Registration {
         let health = match (&self.check_schedule, self.registration.health) {
             (_, Health::Maintenance) => Health::Maintenance,
-            (Some(_), _) if results.is_passing() => Health::Passing,
+            (Some(_), _) if health_state.is_passing() => Health::Passing,
             (Some(_), _) => Health::Failing,
             (None, health) => health,
         };
-        let is_checked_to_fail = self.check_schedule.is_some() && health == Health::Failing;
-        let reason = is_checked_to_fail.then(|| results.failure_reason().chars().filter(|c| !c.is_control()));
-        let mut told = self.registration.clone();
-        told.health = health;
-        told.reason = reason.map(|reason| reason.take(MAX_REASON_LEN).collect());
-        told.checked = Some(self.check_schedule.is_some());
-        told
+        let is_failing_check = self.check_schedule.is_some() && health == Health::Failing;
+        let reason =
+            is_failing_check.then(|| health_state.failure_reason().chars().filter(|c| !c.is_control()));
+        let mut registration = self.registration.clone();
+        registration.health = health;
+        registration.reason = reason.map(|reason| reason.take(MAX_REASON_LEN).collect());
+        registration.checked = Some(self.check_schedule.is_some());
+        registration
     }
 
-    /// The registration that all nodes are told when the agent starts.
+    /// Builds the registration to publish at startup, before any check has run.
     pub(crate) fn initial_registration(&self) -> Registration {
         self.to_registration(&self.restored_health_state())
     }
 
-    /// What is known of its health when the agent starts. Only a heartbeat outlasts a restart.
+    /// Returns the instance's health state at startup. Only a TTL heartbeat survives a restart, not the
+    /// results of other checks.
     fn restored_health_state(&self) -> HealthState {
-        let mut results = HealthState::default();
+        let mut health_state = HealthState::default();
         if let Some((heartbeat, ttl)) = self.heartbeat.zip(self.ttl()) {
-            results.apply_heartbeat(heartbeat, ttl);
+            health_state.apply_heartbeat(heartbeat, ttl);
         }
-        results
+        health_state
     }
 
     pub(super) fn has_same_address(&self, other: &Self) -> bool {
-        let place = |own: &Self| (own.registration.address, own.registration.port);
-        place(self) == place(other)
+        let endpoint = |instance: &Self| (instance.registration.address, instance.registration.port);
+        endpoint(self) == endpoint(other)
     }
 
-    /// Whether it has the same check as `other`, and the same address.
+    /// Returns whether this instance has the same health check and the same address as `other`.
     pub(super) fn has_same_check_and_address(&self, other: &Self) -> bool {
-        let asked = |own: &Self| own.check_schedule.as_ref().map(|checked| checked.check.clone());
-        asked(self) == asked(other) && self.has_same_address(other)
+        let check_kind =
+            |instance: &Self| instance.check_schedule.as_ref().map(|schedule| schedule.check.clone());
+        check_kind(self) == check_kind(other) && self.has_same_address(other)
     }
 
-    /// Takes over what outlasts a new registration from the instance that this one replaces.
-    fn inherit_state_from(&mut self, old: &Self) {
-        self.inherit_drain_and_maintenance(old);
-        self.heartbeat = old.heartbeat.filter(|_| self.has_same_check_and_address(old));
+    /// Copies the drain, the maintenance mode and the last heartbeat from `previous`, the registration that
+    /// this one replaces, as far as they still apply.
+    fn inherit_state_from(&mut self, previous: &Self) {
+        self.inherit_drain_and_maintenance(previous);
+        self.heartbeat = previous.heartbeat.filter(|_| self.has_same_check_and_address(previous));
     }
 
-    /// This registration as a heartbeat that arrives now.
+    /// Returns a TTL heartbeat with the current time and the health of this registration.
     fn to_heartbeat(&self) -> TtlHeartbeat {
         let is_failing = self.registration.health == Health::Failing;
         let state = if is_failing { HeartbeatState::Failing } else { HeartbeatState::Passing };
@@ -168,274 +179,329 @@ impl LocalInstance {
         self.ttl().is_some()
     }
 
-    /// How long after these results the next check or heartbeat is due.
-    pub(super) fn next_check_delay(&self, results: &HealthState) -> Duration {
+    /// Returns the time until the next check should run or, for a TTL check, until the next heartbeat is due.
+    pub(super) fn next_check_delay(&self, health_state: &HealthState) -> Duration {
         match (self.ttl(), &self.check_schedule) {
             (Some(ttl), _) => ttl,
-            (None, Some(checked)) if results.last_check().is_some() => {
-                checked.next_check_delay(results.is_settled() && self.drain_state.is_none())
+            (None, Some(schedule)) if health_state.last_check().is_some() => {
+                schedule.next_check_delay(health_state.is_settled() && self.drain_state.is_none())
             }
             (None, _) => Duration::ZERO,
         }
     }
 
-    /// Runs its check once. `None` if it has none to run, or if the result does not come soon.
+    /// Runs the instance's check once. Returns `None` if there is no active check, or if it takes longer than
+    /// [`FIRST_CHECK_WAIT`].
     pub(super) async fn run_first_check(&self, node: &Node) -> Option<TimedCheckResult> {
-        let checked = self.check_schedule.as_ref().filter(|_| !self.has_ttl_check())?;
-        let begun = Instant::now();
-        let result = timeout(FIRST_CHECK_WAIT, checked.run(self.socket_address(node))).await.ok()?;
-        Some((result, begun.elapsed()))
+        let schedule = self.check_schedule.as_ref().filter(|_| !self.has_ttl_check())?;
+        let started_at = Instant::now();
+        let result = timeout(FIRST_CHECK_WAIT, schedule.run(self.socket_address(node))).await.ok()?;
+        Some((result, started_at.elapsed()))
     }
 }
 
-/// How many characters of a reason are told. Reasons are ASCII, so a character is a byte.
+/// The maximum length of a published failure reason. Reasons are ASCII, so this is both characters and bytes.
 const MAX_REASON_LEN: usize = 128;
 
-/// Joins the instances that were known before with those in the agent's file. The first list has the instances in the
-/// file, and those that were registered over HTTP. An instance that was in maintenance still is. The second list has
-/// the instances that were in the file before, and are not in it now.
+/// Merges the previously known instances with those in the configuration file, and returns two lists.
+///
+/// The first list holds the configured instances and those registered over HTTP. A configured instance keeps
+/// its earlier state, such as maintenance mode. The second list holds the instances that have been removed
+/// from the file.
 pub(super) fn merge_saved_and_configured(
     saved: Vec<LocalInstance>,
     configured: &[LocalInstance],
 ) -> (Vec<LocalInstance>, Vec<LocalInstance>) {
-    let is_same =
-        |one: &LocalInstance, other: &LocalInstance| (&one.service, &one.id) == (&other.service, &other.id);
-    let mut all = configured.to_vec();
-    for own in &mut all {
-        if let Some(old) = saved.iter().find(|old| is_same(old, own)) {
-            own.inherit_state_from(old);
+    let has_same_key = |left: &LocalInstance, right: &LocalInstance| {
+        (&left.service, &left.id) == (&right.service, &right.id)
+    };
+    let mut merged = configured.to_vec();
+    for instance in &mut merged {
+        if let Some(saved_instance) =
+            saved.iter().find(|saved_instance| has_same_key(saved_instance, instance))
+        {
+            instance.inherit_state_from(saved_instance);
         }
     }
-    let others: Vec<_> =
-        saved.into_iter().filter(|old| !configured.iter().any(|own| is_same(old, own))).collect();
-    let (gone, kept): (Vec<_>, Vec<_>) =
-        others.into_iter().partition(|old| old.source == RegistrationSource::File);
-    all.extend(kept);
-    (all, gone)
+    let unconfigured: Vec<_> = saved
+        .into_iter()
+        .filter(|saved_instance| !configured.iter().any(|instance| has_same_key(saved_instance, instance)))
+        .collect();
+    let (removed_from_config, api_instances): (Vec<_>, Vec<_>) = unconfigured
+        .into_iter()
+        .partition(|saved_instance| saved_instance.source == RegistrationSource::File);
+    merged.extend(api_instances);
+    (merged, removed_from_config)
 }
 
 impl ServiceRegistry {
-    /// Registers an instance. It replaces the one with the same service and ID. This counts as a heartbeat, too.
-    pub(crate) async fn register(self: &Arc<Self>, own: LocalInstance) -> Result<LocalInstanceStatus, Error> {
-        let is_known = self
+    /// Registers an instance, replacing any with the same service and ID. For a TTL check, the registration
+    /// also counts as a heartbeat.
+    pub(crate) async fn register(
+        self: &Arc<Self>,
+        instance: LocalInstance,
+    ) -> Result<LocalInstanceStatus, Error> {
+        let has_same_check = self
             .entries
             .lock()
             .await
-            .get(&own.key())
-            .is_some_and(|old| old.instance.has_same_check_and_address(&own));
-        let first = if is_known { None } else { own.run_first_check(&self.node).await };
-        Ok(self.detached_tasks.run_to_completion(Arc::clone(self).upsert_instance(own, true, first)).await?.0)
+            .get(&instance.key())
+            .is_some_and(|old_entry| old_entry.instance.has_same_check_and_address(&instance));
+        let first_check = if has_same_check { None } else { instance.run_first_check(&self.node).await };
+        let upsert = Arc::clone(self).upsert_instance(instance, true, first_check);
+        let (status, _) = self.detached_tasks.run_to_completion(upsert).await?;
+        Ok(status)
     }
 
-    /// Registers an instance, with the result of its `first` check if there is one. Returns it, and whether it was not
-    /// registered so before.
+    /// Inserts or replaces an instance, publishes it and saves it. `first_check` is the result of a check
+    /// that the caller has already run.
+    ///
+    /// Returns the instance's status, and whether the instance is new or differs from its previous
+    /// registration.
     async fn upsert_instance(
         self: Arc<Self>,
-        mut own: LocalInstance,
+        mut instance: LocalInstance,
         is_heartbeat: bool,
-        first: Option<TimedCheckResult>,
+        first_check: Option<TimedCheckResult>,
     ) -> Result<(LocalInstanceStatus, bool), Error> {
         let mut entries = self.entries.lock().await;
-        let names = own.key();
-        let beat = own.ttl().filter(|_| is_heartbeat).map(|ttl| (own.to_heartbeat(), ttl));
-        let old = entries.get(&names);
-        self.carry_over_state(&mut own, old).await?;
-        if let Some(old) = old.filter(|old| old.instance == own && beat.is_none()) {
-            // This writes nothing, unless somebody has changed the key of the instance.
-            self.publish_registration(&names.0, &names.1, &old.instance.to_registration(&old.health_state))
-                .await?;
-            return Ok((old.to_status(), false));
+        let instance_key = instance.key();
+        let new_heartbeat = instance.ttl().filter(|_| is_heartbeat).map(|ttl| (instance.to_heartbeat(), ttl));
+        let old_entry = entries.get(&instance_key);
+        self.carry_over_state(&mut instance, old_entry).await?;
+        if let Some(old_entry) =
+            old_entry.filter(|old_entry| old_entry.instance == instance && new_heartbeat.is_none())
+        {
+            // This writes nothing, unless the instance's key was changed outside the registry.
+            self.publish_registration(
+                &instance_key.0,
+                &instance_key.1,
+                &old_entry.instance.to_registration(&old_entry.health_state),
+            )
+            .await?;
+            return Ok((old_entry.to_status(), false));
         }
-        let is_new = old.is_none();
-        let has_changed = old.is_none_or(|old| old.instance != own);
-        let old = old.filter(|old| old.instance.has_same_check_and_address(&own));
-        let mut results = old.map_or_else(HealthState::default, |old| old.health_state.clone());
-        if let Some((heartbeat, ttl)) = beat {
-            own.heartbeat = Some(heartbeat);
-            results.apply_heartbeat(heartbeat, ttl);
-            if results.is_passing() {
-                own.end_drain_if_restarted();
+        let is_new = old_entry.is_none();
+        let has_changed = old_entry.is_none_or(|old_entry| old_entry.instance != instance);
+        let old_entry =
+            old_entry.filter(|old_entry| old_entry.instance.has_same_check_and_address(&instance));
+        let mut health_state =
+            old_entry.map_or_else(HealthState::default, |old_entry| old_entry.health_state.clone());
+        if let Some((heartbeat, ttl)) = new_heartbeat {
+            instance.heartbeat = Some(heartbeat);
+            health_state.apply_heartbeat(heartbeat, ttl);
+            if health_state.is_passing() {
+                instance.end_drain_if_restarted();
             }
-        } else if let Some((first, took)) = first {
-            results.record_last_check(&first, Some(took));
-            results.apply_result_immediately(first);
+        } else if let Some((result, duration)) = first_check {
+            health_state.record_last_check(&result, Some(duration));
+            health_state.apply_result_immediately(result);
         }
         // Restarting an unchanged check would let frequent registrations postpone it forever.
-        let keeps_check =
-            beat.is_none() && old.is_some_and(|old| old.instance.check_schedule == own.check_schedule);
-        let delay = (!keeps_check).then(|| own.next_check_delay(&results));
+        let keeps_check = new_heartbeat.is_none()
+            && old_entry
+                .is_some_and(|old_entry| old_entry.instance.check_schedule == instance.check_schedule);
+        let delay = (!keeps_check).then(|| instance.next_check_delay(&health_state));
         if is_new {
-            self.save_and_publish_new(&own, &results).await?;
+            self.save_and_publish_new(&instance, &health_state).await?;
         } else {
-            self.publish_registration(&names.0, &names.1, &own.to_registration(&results)).await?;
+            self.publish_registration(
+                &instance_key.0,
+                &instance_key.1,
+                &instance.to_registration(&health_state),
+            )
+            .await?;
         }
-        let known = self.install_entry(&mut entries, own, results, delay).to_status();
-        let saved = (!is_new).then(|| self.save_instance(&entries, &names));
-        self.lost_checks.lock().await.remove(&names);
+        let status = self.install_entry(&mut entries, instance, health_state, delay).to_status();
+        let pending_save = (!is_new).then(|| self.save_instance(&entries, &instance_key));
+        self.lost_checks.lock().await.remove(&instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
-        if let Some(saved) = saved {
-            saved.await;
+        if let Some(pending_save) = pending_save {
+            pending_save.await;
         }
-        Ok((known, has_changed))
+        Ok((status, has_changed))
     }
 
-    /// Gives a new registration the state that a registration does not reset.
+    /// Copies into `instance` the state that survives re-registration, such as a drain or maintenance mode.
     async fn carry_over_state(
         &self,
-        own: &mut LocalInstance,
-        old: Option<&RegistryEntry>,
+        instance: &mut LocalInstance,
+        old_entry: Option<&RegistryEntry>,
     ) -> Result<(), Error> {
-        if let Some(old) = old {
+        if let Some(old) = old_entry {
             if old.instance.drain_state.is_some()
-                && own.source == RegistrationSource::Api
-                && own.is_in_maintenance()
+                && instance.source == RegistrationSource::Api
+                && instance.is_in_maintenance()
             {
-                // Answers show it so, and a client can send them back.
-                own.registration.health = old.instance.registration.health;
+                // Responses show a drained instance as in maintenance, and a client may send such a response
+                // back as its registration.
+                instance.registration.health = old.instance.registration.health;
             }
-            own.inherit_state_from(&old.instance);
-        } else if let Some(key) = restore::published_registration(&self.node, &own.key()).await? {
-            // An agent wrote this key, and the saved instance was lost. Maintenance still ends only by command.
-            if key.checked.is_some() && key.health == Health::Maintenance && !key.is_drained() {
-                own.set_maintenance(true);
+            instance.inherit_state_from(&old.instance);
+        } else if let Some(published) = restore::published_registration(&self.node, &instance.key()).await? {
+            // An agent wrote this key, but the saved instance was lost. Keep its maintenance mode, which only
+            // an operator may end.
+            if published.checked.is_some()
+                && published.health == Health::Maintenance
+                && !published.is_drained()
+            {
+                instance.set_maintenance(true);
             }
         }
         Ok(())
     }
 
-    /// Saves a new instance, and then writes its key. If the node refuses the key, nothing remains.
-    async fn save_and_publish_new(&self, own: &LocalInstance, results: &HealthState) -> Result<(), Error> {
-        self.save_changes(BTreeMap::from([(own.key(), Some(own.clone()))])).await;
-        let told = self.publish_registration(&own.service, &own.id, &own.to_registration(results)).await;
-        if told.is_err() {
-            self.save_changes(BTreeMap::from([(own.key(), None)])).await;
+    /// Saves a new instance, and then writes its key. If the node refuses the key, the saved instance is
+    /// removed again.
+    async fn save_and_publish_new(
+        &self,
+        instance: &LocalInstance,
+        health_state: &HealthState,
+    ) -> Result<(), Error> {
+        self.save_changes(BTreeMap::from([(instance.key(), Some(instance.clone()))])).await;
+        let publish_result = self
+            .publish_registration(&instance.service, &instance.id, &instance.to_registration(health_state))
+            .await;
+        if publish_result.is_err() {
+            self.save_changes(BTreeMap::from([(instance.key(), None)])).await;
         }
-        told
+        publish_result
     }
 
-    /// Tells all nodes of an instance. If there is no room to explain its health, they are told without the explanation.
+    /// Writes the instance's key, which gossip then spreads. If that exceeds a size limit, retries without
+    /// the failure reason and the check outputs.
     pub(super) async fn publish_registration(
         &self,
         service: &str,
         id: &str,
-        told: &Registration,
+        registration: &Registration,
     ) -> Result<(), Error> {
         if self.is_leaving.load(Ordering::Relaxed) {
             return Err(WriteError::Leaving.into());
         }
-        let is_full = |error: &Error| {
+        let is_too_large = |error: &Error| {
             matches!(error, Error::Write(WriteError::TooManyBytes { .. } | WriteError::ValueTooLong { .. }))
         };
-        match self.node.register(service, id, told).await {
-            Err(error) if is_full(&error) => {
-                self.node.register(service, id, &strip_health_details(told)).await
+        match self.node.register(service, id, registration).await {
+            Err(error) if is_too_large(&error) => {
+                self.node.register(service, id, &strip_health_details(registration)).await
             }
-            told => told,
+            result => result,
         }
     }
 
-    /// Deregisters an instance. Returns whether there was one.
+    /// Deregisters an instance. Returns whether the instance or its key existed.
     pub(crate) async fn deregister(self: &Arc<Self>, service: &Label, id: &Label) -> Result<bool, Error> {
         self.detached_tasks
             .run_to_completion(Arc::clone(self).remove_instance((service.clone(), id.clone())))
             .await
     }
 
-    async fn remove_instance(self: Arc<Self>, names: InstanceKey) -> Result<bool, Error> {
+    async fn remove_instance(self: Arc<Self>, instance_key: InstanceKey) -> Result<bool, Error> {
         let mut entries = self.entries.lock().await;
-        let had_key = self.node.deregister(&names.0, &names.1).await?;
-        let saved = entries.remove(&names).map(|_| self.save_instance(&entries, &names));
-        self.lost_checks.lock().await.remove(&names);
+        let had_key = self.node.deregister(&instance_key.0, &instance_key.1).await?;
+        let pending_save = entries.remove(&instance_key).map(|_| self.save_instance(&entries, &instance_key));
+        self.lost_checks.lock().await.remove(&instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
-        let Some(saved) = saved else { return Ok(had_key) };
-        saved.await;
+        let Some(pending_save) = pending_save else { return Ok(had_key) };
+        pending_save.await;
         Ok(true)
     }
 
-    /// Deregisters an instance, if it has failed for as long as it may.
+    /// Deregisters an instance if it has been failing for longer than its `remove_after`.
     async fn deregister_if_failed_too_long(self: Arc<Self>, (service, id): (Label, Label)) {
         let mut entries = self.entries.lock().await;
-        let names = (service, id);
-        if !entries.get(&names).is_some_and(RegistryEntry::has_failed_too_long) {
+        let instance_key = (service, id);
+        if !entries.get(&instance_key).is_some_and(RegistryEntry::has_failed_too_long) {
             return;
         }
-        let service = names.0.as_str();
-        let id = names.1.as_str();
-        // If the node can't say it now, the next check is followed by another attempt.
+        let service = instance_key.0.as_str();
+        let id = instance_key.1.as_str();
+        // If deleting the key fails, the next check triggers another attempt.
         if self.node.deregister(service, id).await.is_ok() {
             tracing::warn!(service, id, "an instance is deregistered, since it failed for as long as it may");
-            entries.remove(&names);
-            let saved = self.save_instance(&entries, &names);
+            entries.remove(&instance_key);
+            let pending_save = self.save_instance(&entries, &instance_key);
             self.update_warnings(&entries).await;
             drop(entries);
-            saved.await;
+            pending_save.await;
         }
     }
 
-    /// Takes an instance out of service, or puts it back. `None` if there is none.
+    /// Turns maintenance mode on or off for an instance, and ends any drain. Returns `None` if there is no
+    /// such instance.
     pub(crate) async fn set_maintenance(
         self: &Arc<Self>,
         service: &Label,
         id: &Label,
-        is_on: bool,
+        enabled: bool,
     ) -> Result<Option<LocalInstanceStatus>, Error> {
         self.detached_tasks
-            .run_to_completion(Arc::clone(self).apply_maintenance((service.clone(), id.clone()), is_on))
+            .run_to_completion(Arc::clone(self).apply_maintenance((service.clone(), id.clone()), enabled))
             .await
     }
 
     async fn apply_maintenance(
         self: Arc<Self>,
-        names: InstanceKey,
-        is_on: bool,
+        instance_key: InstanceKey,
+        enabled: bool,
     ) -> Result<Option<LocalInstanceStatus>, Error> {
         let mut entries = self.entries.lock().await;
-        let Some(entry) = entries.get_mut(&names) else { return Ok(None) };
-        let mut own = LocalInstance { drain_state: None, ..entry.instance.clone() };
-        own.set_maintenance(is_on);
-        self.publish_registration(&names.0, &names.1, &own.to_registration(&entry.health_state)).await?;
-        entry.instance = own;
+        let Some(entry) = entries.get_mut(&instance_key) else { return Ok(None) };
+        let mut instance = LocalInstance { drain_state: None, ..entry.instance.clone() };
+        instance.set_maintenance(enabled);
+        self.publish_registration(
+            &instance_key.0,
+            &instance_key.1,
+            &instance.to_registration(&entry.health_state),
+        )
+        .await?;
+        entry.instance = instance;
         entry.drained_since = None;
         entry.publish_error = None;
-        let known = entry.to_status();
-        let saved = self.save_instance(&entries, &names);
+        let status = entry.to_status();
+        let pending_save = self.save_instance(&entries, &instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
-        saved.await;
-        Ok(Some(known))
+        pending_save.await;
+        Ok(Some(status))
     }
 
-    /// An instance of this node. `None` if there is none with these names.
+    /// Returns the status of a local instance, or `None` if there is none with this service and ID.
     pub(crate) async fn find_instance(&self, service: &Label, id: &Label) -> Option<LocalInstanceStatus> {
         self.entries.lock().await.get(&(service.clone(), id.clone())).map(RegistryEntry::to_status)
     }
 
-    /// Takes over the instances in the agent's file, after the file was read again. As after a restart, each is there
-    /// as the file has it. Returns whether something has changed.
+    /// Applies the instances of a reloaded configuration file. As after a restart, each is registered as the
+    /// file defines it, and those removed from the file are deregistered.
+    ///
+    /// Returns whether any instance changed.
     pub(crate) async fn apply_configured_instances(
         self: &Arc<Self>,
         configured: &[LocalInstance],
     ) -> Result<bool, Error> {
-        let known: Vec<_> = self.entries.lock().await.values().map(|entry| entry.instance.clone()).collect();
-        let (_, gone) = merge_saved_and_configured(known, configured);
-        let mut has_changed = !gone.is_empty();
-        for own in gone {
-            self.deregister(&own.service, &own.id).await?;
+        let current: Vec<_> =
+            self.entries.lock().await.values().map(|entry| entry.instance.clone()).collect();
+        let (_, removed_from_config) = merge_saved_and_configured(current, configured);
+        let mut has_changed = !removed_from_config.is_empty();
+        for instance in removed_from_config {
+            self.deregister(&instance.service, &instance.id).await?;
         }
-        for own in configured {
-            has_changed |= Arc::clone(self).upsert_instance(own.clone(), false, None).await?.1;
+        for instance in configured {
+            let (_, is_updated) = Arc::clone(self).upsert_instance(instance.clone(), false, None).await?;
+            has_changed |= is_updated;
         }
         Ok(has_changed)
     }
 
-    /// Ends all checks, and the commands that run for them.
+    /// Stops all health checks, kills their running commands, and saves the instances for the last time.
     pub(crate) async fn stop(&self) {
         let entries = std::mem::take(&mut *self.entries.lock().await);
         for mut task in entries.into_values().filter_map(|entry| entry.check_task) {
             task.0.abort();
-            // This returns an error, since the task was aborted.
+            // Wait until the task has been dropped. The result is only the cancellation error.
             let _ = (&mut task.0).await;
         }
         if let Some(saver) = &self.saver {
@@ -443,66 +509,77 @@ impl ServiceRegistry {
         }
     }
 
-    /// The last check of each instance of a service, by its ID.
+    /// Returns the latest check result of each local instance of `service`, by instance ID.
     pub(crate) async fn latest_checks(&self, service: &str) -> BTreeMap<String, CheckResultBody> {
         let entries = self.entries.lock().await;
-        let of_service = entries.iter().filter(|((name, _), _)| name.as_str() == service);
-        of_service.map(|((_, id), entry)| (id.to_string(), entry.to_check_body())).collect()
+        let service_entries =
+            entries.iter().filter(|((service_name, _), _)| service_name.as_str() == service);
+        service_entries.map(|((_, id), entry)| (id.to_string(), entry.to_check_body())).collect()
     }
 
-    /// The health of each instance of this node.
+    /// Returns the service name, the ID and the health of each local instance.
     pub(crate) async fn instance_healths(&self) -> Vec<(Label, Label, Health)> {
         let entries = self.entries.lock().await;
         let health = |entry: &RegistryEntry| entry.instance.to_registration(&entry.health_state).health;
-        entries.iter().map(|((name, id), entry)| (name.clone(), id.clone(), health(entry))).collect()
+        entries
+            .iter()
+            .map(|((service_name, id), entry)| (service_name.clone(), id.clone(), health(entry)))
+            .collect()
     }
 
-    /// Inserts or replaces the entry of an instance. Its next check or heartbeat is due after `delay`. Without one, the check
-    /// of the replaced entry keeps running.
+    /// Inserts or replaces the entry of an instance, and starts its background tasks.
+    ///
+    /// The next check or heartbeat is due after `delay`. If `delay` is `None`, the check task of the replaced
+    /// entry keeps running.
     pub(super) fn install_entry<'a>(
         self: &Arc<Self>,
         entries: &'a mut RegistryEntries,
-        own: LocalInstance,
-        results: HealthState,
+        instance: LocalInstance,
+        health_state: HealthState,
         delay: Option<Duration>,
     ) -> &'a mut RegistryEntry {
-        let names = own.key();
-        let (task, checking_since) = match (entries.remove(&names), delay) {
-            (Some(old), None) => (old.check_task, old.check_task_started_at),
+        let instance_key = instance.key();
+        let (check_task, check_task_started_at) = match (entries.remove(&instance_key), delay) {
+            (Some(old_entry), None) => (old_entry.check_task, old_entry.check_task_started_at),
             (_, delay) => {
-                let run = |checked| {
-                    run_check_loop(Arc::downgrade(self), own.clone(), checked, delay.unwrap_or_default())
-                };
-                let checking_since = Instant::now();
-                (
-                    own.check_schedule.clone().map(|checked| AbortOnDrop(tokio::spawn(run(checked)))),
-                    checking_since,
-                )
+                let started_at = Instant::now();
+                let check_task = instance.check_schedule.clone().map(|schedule| {
+                    let check_loop = run_check_loop(
+                        Arc::downgrade(self),
+                        instance.clone(),
+                        schedule,
+                        delay.unwrap_or_default(),
+                    );
+                    AbortOnDrop(tokio::spawn(check_loop))
+                });
+                (check_task, started_at)
             }
         };
-        let drained_since = own.drain_state.is_some().then(Instant::now);
-        let lookout = drained_since
-            .map(|_| AbortOnDrop(tokio::spawn(watch_for_restart(Arc::downgrade(self), own.key()))));
+        let drained_since = instance.drain_state.is_some().then(Instant::now);
+        let restart_watcher = drained_since
+            .map(|_| AbortOnDrop(tokio::spawn(watch_for_restart(Arc::downgrade(self), instance.key()))));
         let entry = RegistryEntry {
-            instance: own,
-            health_state: results,
+            instance,
+            health_state,
             publish_error: None,
             drained_since,
-            check_task: task,
-            check_task_started_at: checking_since,
-            _restart_watcher: lookout,
+            check_task,
+            check_task_started_at,
+            _restart_watcher: restart_watcher,
         };
-        entries.entry(names).or_insert(entry)
+        entries.entry(instance_key).or_insert(entry)
     }
 
-    /// Takes the result of a check. Returns how long to wait for the next one. `None` if the instance is gone.
+    /// Handles the result of a check: updates the instance's health, publishes it and saves it if necessary.
+    ///
+    /// Returns the delay before the next check, or `None` if the instance is no longer registered.
     async fn on_check_result(
         self: &Arc<Self>,
-        names: &(Label, Label),
-        (result, took): TimedCheckResult,
+        instance_key: &(Label, Label),
+        (result, duration): TimedCheckResult,
     ) -> Option<Duration> {
         let mut entries = self.entries.lock().await;
-        let entry = entries.get_mut(names)?;
+        let entry = entries.get_mut(instance_key)?;
         let is_missed_heartbeat = entry.instance.has_ttl_check();
         let has_expired =
             is_missed_heartbeat && !entry.instance.heartbeat.is_some_and(TtlHeartbeat::is_missed);
@@ -510,80 +587,84 @@ impl ServiceRegistry {
             entry.instance.heartbeat =
                 Some(TtlHeartbeat { at_ms: unix_time_ms(), state: HeartbeatState::Missed });
         }
-        let was_blind = entry.health_state.inconclusive_error().is_some();
-        let (is_news, has_drain_changed) =
-            entry.apply_check_result(result, (!is_missed_heartbeat).then_some(took));
-        let pause = entry.instance.next_check_delay(&entry.health_state);
-        let service = names.0.as_str();
-        let id = names.1.as_str();
-        if is_news {
+        let was_inconclusive = entry.health_state.inconclusive_error().is_some();
+        let (has_health_changed, has_drain_changed) =
+            entry.apply_check_result(result, (!is_missed_heartbeat).then_some(duration));
+        let delay = entry.instance.next_check_delay(&entry.health_state);
+        let service = instance_key.0.as_str();
+        let id = instance_key.1.as_str();
+        if has_health_changed {
             match entry.health_state.last_error() {
                 None => tracing::info!(service, id, "an instance passes its check"),
                 Some(error) => tracing::warn!(service, id, %error, "an instance fails its check"),
             }
         }
-        if let Some(error) = entry.health_state.inconclusive_error().filter(|_| !was_blind) {
+        if !was_inconclusive && let Some(error) = entry.health_state.inconclusive_error() {
             tracing::warn!(service, id, %error, "an instance can't be checked, and its health stays as it was");
         }
-        // This also repeats what could not be told before. If all nodes were told already, it writes nothing.
-        let told = self
+        // Publish after every check, so that a failed write is retried. Nothing is written if the key is up
+        // to date.
+        let publish_result = self
             .publish_registration(service, id, &entry.instance.to_registration(&entry.health_state))
             .await;
-        let was_told = entry.publish_error.is_none();
-        entry.publish_error = told.err().map(|error| error.to_string());
-        if let Some(error) = entry.publish_error.as_ref().filter(|_| was_told) {
+        let was_published = entry.publish_error.is_none();
+        entry.publish_error = publish_result.err().map(|error| error.to_string());
+        if was_published && let Some(error) = &entry.publish_error {
             tracing::warn!(service, id, %error, "the health of an instance can't be sent to other nodes");
         }
         if entry.has_failed_too_long() && !has_drain_changed {
-            // The task that checks the instance ends with it. So another one removes it.
-            tokio::spawn(Arc::clone(self).deregister_if_failed_too_long(names.clone()));
+            // Removing the entry aborts its check task, which is the current task. So another task has to
+            // remove it.
+            tokio::spawn(Arc::clone(self).deregister_if_failed_too_long(instance_key.clone()));
         }
         if has_drain_changed || has_expired {
-            // Whoever waits for this check does not wait for the disk.
-            drop(self.save_instance(&entries, names));
+            // The save is queued even though the future is dropped. Health checks must not wait for the disk.
+            drop(self.save_instance(&entries, instance_key));
         }
         self.update_warnings(&entries).await;
-        Some(pause)
+        Some(delay)
     }
 
-    /// Has an instance saved as it is now. The answer is there once it is, or the disk is in trouble: wait for it without
-    /// the lock.
+    /// Queues the current state of an instance, or its removal, to be saved.
+    ///
+    /// The returned future completes once the save was attempted or has timed out. Release the lock on
+    /// `entries` before awaiting it.
     pub(super) fn save_instance(
         &self,
         entries: &RegistryEntries,
-        names: &(Label, Label),
+        instance_key: &(Label, Label),
     ) -> impl Future<Output = ()> + Send + use<> {
-        let now = entries.get(names).map(|entry| entry.instance.clone());
-        self.save_changes(BTreeMap::from([(names.clone(), now)]))
+        let current = entries.get(instance_key).map(|entry| entry.instance.clone());
+        self.save_changes(BTreeMap::from([(instance_key.clone(), current)]))
     }
 
     fn save_changes(&self, changes: InstanceChanges) -> impl Future<Output = ()> + Send + use<> {
-        let saved = self.saver.as_ref().map(|saver| saver.save(changes));
+        let pending_save = self.saver.as_ref().map(|saver| saver.save(changes));
         async move {
-            if let Some(saved) = saved {
-                saved.await;
+            if let Some(pending_save) = pending_save {
+                pending_save.await;
             }
         }
     }
 
-    /// Says in the status of the node what is wrong with its instances.
+    /// Recomputes the warnings about local instances that the node's status shows.
     pub(super) async fn update_warnings(&self, entries: &RegistryEntries) {
-        let troubles = warnings::collect_warnings(entries, &*self.lost_checks.lock().await);
-        // A node that has stopped has no status.
-        let _ = self.node.set_warnings("services", troubles).await;
+        let messages = warnings::collect_warnings(entries, &*self.lost_checks.lock().await);
+        // This fails only if the node has stopped, and then there is no status to update.
+        let _ = self.node.set_warnings("services", messages).await;
     }
 }
 
-/// The registration without its reason, and without the outputs of the checks that came by Consul's API.
-fn strip_health_details(told: &Registration) -> Registration {
-    let mut short = told.clone();
-    short.reason = None;
-    let checks = short.consul.as_mut().and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
+/// Returns a copy of `registration` without its failure reason and without the outputs of its Consul checks.
+fn strip_health_details(registration: &Registration) -> Registration {
+    let mut stripped = registration.clone();
+    stripped.reason = None;
+    let checks = stripped.consul.as_mut().and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
     // Each check is `[id, name, status, output]`.
     for output in checks.into_iter().flatten().filter_map(|check| check.get_mut(3)) {
         *output = "".into();
     }
-    short
+    stripped
 }
 
 impl LocalInstance {
@@ -598,11 +679,12 @@ impl LocalInstance {
 }
 
 impl RegistryEntry {
-    /// Whether the instance has failed for as long as it may. An operator who took it out of service wants it back.
+    /// Returns whether the instance has been failing for at least its `remove_after`. An instance in
+    /// maintenance is exempt, because the operator intends to bring it back.
     fn has_failed_too_long(&self) -> bool {
-        let most = self.instance.check_schedule.as_ref().and_then(|checked| checked.remove_after);
+        let remove_after = self.instance.check_schedule.as_ref().and_then(|schedule| schedule.remove_after);
         !self.instance.is_in_maintenance()
-            && most.is_some_and(|most| self.health_state.failing_duration() >= most)
+            && remove_after.is_some_and(|remove_after| self.health_state.failing_duration() >= remove_after)
     }
 
     pub(super) fn is_first_check_overdue(&self) -> bool {
@@ -610,79 +692,90 @@ impl RegistryEntry {
             && self.check_task_started_at.elapsed() >= FIRST_CHECK_OVERDUE_AFTER
     }
 
-    /// Ends its checks.
+    /// Stops the task that runs the instance's health check.
     pub(super) fn abort_check_task(&self) {
-        self.check_task.iter().for_each(|task| task.0.abort());
+        if let Some(task) = &self.check_task {
+            task.0.abort();
+        }
     }
 
-    /// Its check, and how that went the last time.
+    /// Describes the instance's check and its latest result, for the API.
     fn to_check_body(&self) -> CheckResultBody {
-        let Some(CheckSchedule { check, interval: every, .. }) = &self.instance.check_schedule else {
+        let Some(CheckSchedule { check, interval, .. }) = &self.instance.check_schedule else {
             return self.instance.worst_consul_check();
         };
-        let last = self.health_state.last_check();
-        let every = if let HealthCheck::Ttl(span) = check { span } else { every };
+        let last_check = self.health_state.last_check();
+        let interval = if let HealthCheck::Ttl(ttl) = check { ttl } else { interval };
         CheckResultBody {
-            at: last.map(|last| last.checked_at.clone()),
-            passed: last.and_then(|last| last.has_passed),
-            took_ms: last.and_then(|last| last.duration).map(saturating_millis),
-            failures: last.map(|last| last.consecutive_failures),
-            output: last.map(|last| last.output.clone()).filter(|output| !output.is_empty()),
+            at: last_check.map(|last_check| last_check.checked_at.clone()),
+            passed: last_check.and_then(|last_check| last_check.has_passed),
+            took_ms: last_check.and_then(|last_check| last_check.duration).map(saturating_millis),
+            failures: last_check.map(|last_check| last_check.consecutive_failures),
+            output: last_check
+                .map(|last_check| last_check.output.clone())
+                .filter(|output| !output.is_empty()),
             what: Some(check.to_string()),
-            every_ms: Some(saturating_millis(*every)),
+            every_ms: Some(saturating_millis(*interval)),
             ..CheckResultBody::with_state(STATE_ANSWERED)
         }
     }
 
     fn to_status(&self) -> LocalInstanceStatus {
-        let fault = self.health_state.inconclusive_error().or(self.health_state.last_error());
-        LocalInstanceStatus { instance: self.instance.clone(), check_error: fault.map(ToString::to_string) }
+        let error = self.health_state.inconclusive_error().or(self.health_state.last_error());
+        LocalInstanceStatus { instance: self.instance.clone(), check_error: error.map(ToString::to_string) }
     }
 }
 
-/// Checks an instance as long as it is registered. The first check or heartbeat is due after `pause`.
+/// Runs an instance's health check repeatedly for as long as the instance is registered. The first check or
+/// heartbeat is due after `delay`.
 async fn run_check_loop(
     registry: Weak<ServiceRegistry>,
-    own: LocalInstance,
-    checked: CheckSchedule,
-    mut pause: Duration,
+    instance: LocalInstance,
+    schedule: CheckSchedule,
+    mut delay: Duration,
 ) {
-    let names = own.key();
-    let is_at_node = own.registration.address.is_none() && checked.check.uses_instance_address();
-    let mut had = None;
+    let instance_key = instance.key();
+    let uses_node_address = instance.registration.address.is_none() && schedule.check.uses_instance_address();
+    let mut last_local_ip = None;
     loop {
-        let outcome = if let HealthCheck::Ttl(ttl) = checked.check {
-            // Each heartbeat replaces this task by a new one.
-            sleep_restarting_on_pause(pause).await;
+        let outcome = if let HealthCheck::Ttl(ttl) = schedule.check {
+            // Each heartbeat replaces this task with a new one, so finishing the sleep means that a heartbeat
+            // was missed.
+            sleep_restarting_on_pause(delay).await;
             (HeartbeatState::Missed.to_check_result(ttl), ttl)
         } else {
-            sleep(pause).await;
-            let begun = Instant::now();
-            // The node may have another address by now.
-            let Some(place) = registry.upgrade().map(|registry| own.socket_address(&registry.node)) else {
+            sleep(delay).await;
+            let started_at = Instant::now();
+            // Get the address each time, because the node's own address may have changed.
+            let Some(address) = registry.upgrade().map(|registry| instance.socket_address(&registry.node))
+            else {
                 return;
             };
-            had = Some(place.ip()).filter(|_| is_at_node && has_address(place) == Some(true)).or(had);
+            if uses_node_address && has_address(address) == Some(true) {
+                last_local_ip = Some(address.ip());
+            }
             let result = tokio::select! {
-                result = checked.run(place) => result,
+                result = schedule.run(address) => result,
                 never = warn_if_first_check_overdue(&registry) => match never {},
             };
-            // What a machine does not answer at an address that it has lost says nothing of the instance.
-            let is_lost = had == Some(place.ip()) && has_address(place) == Some(false);
-            let lost = || {
-                CheckError::new("the machine has lost the address of its node", place.ip())
+            // If the machine has lost the IP address that was checked, a failure says nothing about the
+            // instance.
+            let is_lost = last_local_ip == Some(address.ip()) && has_address(address) == Some(false);
+            let address_lost_error = || {
+                CheckError::new("the machine has lost the address of its node", address.ip())
                     .into_agent_failure()
             };
-            let result = result.map_err(|fault| if is_lost { lost() } else { fault });
-            (result, begun.elapsed())
+            let result = result.map_err(|error| if is_lost { address_lost_error() } else { error });
+            (result, started_at.elapsed())
         };
         let Some(registry) = registry.upgrade() else { return };
-        let Some(next) = registry.on_check_result(&names, outcome).await else { return };
-        pause = next;
+        let Some(next_delay) = registry.on_check_result(&instance_key, outcome).await else { return };
+        delay = next_delay;
     }
 }
 
-/// Updates the status while a check takes long, because it may be the first one of its instance.
+/// Refreshes the status warnings once a check has run for [`FIRST_CHECK_OVERDUE_AFTER`], because it may be
+/// the instance's first check. Never returns.
 async fn warn_if_first_check_overdue(registry: &Weak<ServiceRegistry>) -> Infallible {
     sleep(FIRST_CHECK_OVERDUE_AFTER).await;
     if let Some(registry) = registry.upgrade() {

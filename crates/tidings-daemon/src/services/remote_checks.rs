@@ -1,5 +1,7 @@
-//! The last checks of a service's instances, on all nodes. Each node knows those of its own, and the agents ask each other by
-//! queries.
+//! Collects the latest health check results of a service's instances from all nodes.
+//!
+//! Check results are not gossiped, so each agent knows only those of its own instances. Agents request them
+//! from each other with a query on the topic `tidings/checks`, and cache the replies briefly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -16,70 +18,75 @@ use tokio::time::Instant;
 use crate::services::check::{MAX_OUTPUT_BYTES, truncate_to_bytes};
 use crate::services::registry::ServiceRegistry;
 
-/// The topic of the queries. The question is the name of a service, and the answer a JSON object with a [`CheckResultBody`] for each
-/// ID.
+/// The topic of the queries. A query holds the name of a service, and a reply is a JSON object that maps
+/// instance IDs to [`CheckResultBody`] values.
 const CHECKS_TOPIC: &str = "tidings/checks";
-/// How long nodes have to answer.
+/// How long to wait for the replies of other nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Whoever asks within this time gets the same answer, so that many who look cost as much as one.
+/// How long replies are cached, so that many clients that poll at once cause only one query.
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// Of how many services answers are kept.
+/// The maximum number of services whose replies are cached.
 const MAX_CACHED_SERVICES: usize = 64;
-/// How many bytes a text of another node has at most, beside the output.
+/// The maximum length of a text field in another node's reply, other than the check's output.
 const MAX_TEXT_FIELD_BYTES: usize = 1 << 10;
 
-/// The states of a [`CheckResultBody`].
+/// The `state` of a [`CheckResultBody`] whose node reported the instance's check.
 pub(crate) const STATE_ANSWERED: &str = "answered";
+/// The `state` of an instance that has no health check.
 pub(crate) const STATE_NO_CHECK: &str = "none";
+/// The `state` of an instance whose node did not reply, or is not live.
 const STATE_NO_REPLY: &str = "silent";
+/// The `state` of an instance whose node does not serve these queries, as is the case for older releases.
 const STATE_OLDER_RELEASE: &str = "older";
 
-/// Answers the questions of other nodes, until the node stops.
+/// Answers other nodes' queries for this node's check results, until the node stops.
 pub(crate) async fn serve_check_queries(node: Node, registry: Weak<ServiceRegistry>) {
-    let Ok(mut questions) = node.subscribe(CHECKS_TOPIC).await else { return };
+    let Ok(mut subscription) = node.subscribe(CHECKS_TOPIC).await else { return };
     drop(node);
-    questions.answer_queries();
-    while let Some(delivery) = questions.next().await {
+    subscription.answer_queries();
+    while let Some(delivery) = subscription.next().await {
         let Delivery::Query(query) = delivery else { continue };
         let Some(registry) = registry.upgrade() else { return };
         let checks = local_checks(&registry, query.value.as_str().unwrap_or_default()).await;
-        // If the node has stopped, the next delivery says so.
+        // If this fails because the node has stopped, the subscription ends too.
         let _ = query.answer(encode_within_value_limit(checks)).await;
     }
 }
 
-/// The last checks of this node's instances of a service, as all may know them.
+/// Returns the latest checks of this node's instances of `service`, by instance ID, with passwords redacted.
 async fn local_checks(registry: &ServiceRegistry, service: &str) -> BTreeMap<String, CheckResultBody> {
     let checks = registry.latest_checks(service).await.into_iter();
     checks.map(|(id, check)| (id, redact_passwords(check))).collect()
 }
 
-/// The checks as JSON. If they don't fit into a value, their outputs are shortened, and then left out. What still has no room
-/// is missing.
+/// Encodes `checks` as JSON of at most [`Value::MAX_LEN`] bytes.
+///
+/// If the checks don't fit, their outputs are first shortened and then removed. If that is not enough, whole
+/// checks are dropped.
 fn encode_within_value_limit(mut checks: BTreeMap<String, CheckResultBody>) -> Vec<u8> {
-    let write = |checks: &BTreeMap<_, _>| serde_json::to_vec(checks).expect("text and numbers are JSON");
-    for most in [MAX_OUTPUT_BYTES, MAX_OUTPUT_BYTES / 8, 0] {
-        checks = checks.into_iter().map(|(id, check)| (id, truncate_output(check, most))).collect();
-        let text = write(&checks);
-        if text.len() <= Value::MAX_LEN {
-            return text;
+    let encode = |checks: &BTreeMap<_, _>| serde_json::to_vec(checks).expect("text and numbers are JSON");
+    for max_bytes in [MAX_OUTPUT_BYTES, MAX_OUTPUT_BYTES / 8, 0] {
+        checks = checks.into_iter().map(|(id, check)| (id, truncate_output(check, max_bytes))).collect();
+        let encoded = encode(&checks);
+        if encoded.len() <= Value::MAX_LEN {
+            return encoded;
         }
     }
-    while write(&checks).len() > Value::MAX_LEN {
-        let half = checks.keys().nth(checks.len() / 2).cloned();
-        checks.split_off(&half.unwrap_or_default());
+    while encode(&checks).len() > Value::MAX_LEN {
+        let middle_key = checks.keys().nth(checks.len() / 2).cloned();
+        checks.split_off(&middle_key.unwrap_or_default());
     }
-    write(&checks)
+    encode(&checks)
 }
 
-/// The answers of other nodes to the last questions.
+/// A short-lived cache of other nodes' check results, by service.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteChecks(Mutex<BTreeMap<Label, Arc<Mutex<CachedReplies>>>>);
 
-/// The last answers about a service, and when they came.
+/// The time and the replies of the last query for one service. `None` before the first query.
 type CachedReplies = Option<(Instant, Arc<CheckReplies>)>;
 
-/// What other nodes answered.
+/// The replies to one query: the checks of each node by instance ID, and the nodes that gave no usable reply.
 #[derive(Debug, Default)]
 struct CheckReplies {
     checks_by_node: BTreeMap<String, BTreeMap<String, CheckResultBody>>,
@@ -87,7 +94,8 @@ struct CheckReplies {
 }
 
 impl RemoteChecks {
-    /// The last checks of these instances of `service`, in their order.
+    /// Returns the latest check result of each of `instances`, in the same order. Queries the other nodes if
+    /// necessary.
     pub(crate) async fn latest_checks(
         &self,
         node: &Node,
@@ -95,85 +103,88 @@ impl RemoteChecks {
         service: &Label,
         instances: &[&Instance],
     ) -> Result<Vec<CheckResultBody>, Error> {
-        let me = node.name();
-        let is_asked = |one: &&&Instance| one.node != *me && one.checked != Some(false);
-        let asked = if instances.iter().any(|one| is_asked(&one)) {
-            self.query_cached(node, service).await?
-        } else {
-            Arc::default()
-        };
-        let own = local_checks(registry, service.as_str()).await;
-        let check = |one: &&Instance| {
-            let name = one.node.as_str();
-            let id = one.id.as_str();
-            let of_node = if one.node == *me { Some(&own) } else { asked.checks_by_node.get(name) };
-            match of_node {
-                _ if one.checked == Some(false) => CheckResultBody::with_state(STATE_NO_CHECK),
-                // A program at the node may have registered it without the agent.
+        let local_name = node.name();
+        let needs_query =
+            instances.iter().any(|instance| instance.node != *local_name && instance.checked != Some(false));
+        let replies = if needs_query { self.query_cached(node, service).await? } else { Arc::default() };
+        let own_checks = local_checks(registry, service.as_str()).await;
+        let check_for = |instance: &&Instance| {
+            let node_name = instance.node.as_str();
+            let id = instance.id.as_str();
+            let node_checks = if instance.node == *local_name {
+                Some(&own_checks)
+            } else {
+                replies.checks_by_node.get(node_name)
+            };
+            match node_checks {
+                _ if instance.checked == Some(false) => CheckResultBody::with_state(STATE_NO_CHECK),
+                // The ID can be missing, because a program may have written the instance's key without going
+                // through the agent's registry.
                 Some(checks) => {
                     checks.get(id).cloned().unwrap_or_else(|| CheckResultBody::with_state(STATE_NO_CHECK))
                 }
-                None if asked.unresponsive_nodes.contains(name) => {
+                None if replies.unresponsive_nodes.contains(node_name) => {
                     CheckResultBody::with_state(STATE_NO_REPLY)
                 }
                 None => CheckResultBody::with_state(STATE_OLDER_RELEASE),
             }
         };
-        Ok(instances.iter().map(check).collect())
+        Ok(instances.iter().map(check_for).collect())
     }
 
     async fn query_cached(&self, node: &Node, service: &Label) -> Result<Arc<CheckReplies>, Error> {
-        let last = {
-            let mut all = self.0.lock().await;
-            if all.len() >= MAX_CACHED_SERVICES && !all.contains_key(service) {
-                all.clear();
+        let cache_entry = {
+            let mut cache = self.0.lock().await;
+            if cache.len() >= MAX_CACHED_SERVICES && !cache.contains_key(service) {
+                cache.clear();
             }
-            Arc::clone(all.entry(service.clone()).or_default())
+            Arc::clone(cache.entry(service.clone()).or_default())
         };
-        // Others who ask meanwhile wait for this answer.
-        let mut last = last.lock().await;
-        if let Some((at, asked)) = &*last
-            && at.elapsed() < CACHE_TTL
+        // Hold this lock during the query, so that concurrent callers wait and share its replies.
+        let mut cache_entry = cache_entry.lock().await;
+        if let Some((fetched_at, replies)) = &*cache_entry
+            && fetched_at.elapsed() < CACHE_TTL
         {
-            return Ok(Arc::clone(asked));
+            return Ok(Arc::clone(replies));
         }
-        let asked = Arc::new(query_cluster(node, service).await?);
-        *last = Some((Instant::now(), Arc::clone(&asked)));
-        Ok(asked)
+        let replies = Arc::new(query_cluster(node, service).await?);
+        *cache_entry = Some((Instant::now(), Arc::clone(&replies)));
+        Ok(replies)
     }
 }
 
 async fn query_cluster(node: &Node, service: &Label) -> Result<CheckReplies, Error> {
-    let answers = node.query(CHECKS_TOPIC, service.as_str(), QUERY_TIMEOUT).await?;
+    let outcome = node.query(CHECKS_TOPIC, service.as_str(), QUERY_TIMEOUT).await?;
     let members = node.members().await?.into_iter();
-    let gone = members.filter(|member| member.standing != MemberState::Live).map(|member| member.name);
-    let silent = answers.silent.into_iter().chain(answers.missing.into_keys()).chain(gone);
-    let mut asked = CheckReplies {
-        unresponsive_nodes: silent.map(|name| name.to_string()).collect(),
+    let non_live_nodes =
+        members.filter(|member| member.standing != MemberState::Live).map(|member| member.name);
+    let unresponsive = outcome.silent.into_iter().chain(outcome.missing.into_keys()).chain(non_live_nodes);
+    let mut replies = CheckReplies {
+        unresponsive_nodes: unresponsive.map(|name| name.to_string()).collect(),
         ..CheckReplies::default()
     };
-    for answer in answers.answers {
-        let name = answer.node.to_string();
+    for answer in outcome.answers {
+        let node_name = answer.node.to_string();
         match serde_json::from_slice::<BTreeMap<String, CheckResultBody>>(answer.value.as_bytes()) {
             Ok(checks) => {
                 let checks =
                     checks.into_iter().map(|(id, check)| (id, sanitize_remote_check(check))).collect();
-                asked.checks_by_node.entry(name).or_insert(checks);
+                replies.checks_by_node.entry(node_name).or_insert(checks);
             }
-            // Another program may answer on the topic.
-            Err(_) => drop(asked.unresponsive_nodes.insert(name)),
+            // Some other program may be answering on this topic.
+            Err(_) => drop(replies.unresponsive_nodes.insert(node_name)),
         }
     }
-    Ok(asked)
+    Ok(replies)
 }
 
-/// The same with an output of at most this many bytes.
-fn truncate_output(mut check: CheckResultBody, most: usize) -> CheckResultBody {
-    check.output = check.output.map(|output| truncate_to_bytes(&output, most).to_owned());
+/// Truncates the output of `check` to at most `max_bytes`.
+fn truncate_output(mut check: CheckResultBody, max_bytes: usize) -> CheckResultBody {
+    check.output = check.output.map(|output| truncate_to_bytes(&output, max_bytes).to_owned());
     check
 }
 
-/// The same for all who ask: without the passwords in URLs.
+/// Removes the credentials from URLs in the description and the output of `check`, so that anyone may see it.
 fn redact_passwords(mut check: CheckResultBody) -> CheckResultBody {
     for text in [&mut check.what, &mut check.output] {
         *text = text.take().map(|text| redact_url_credentials(&text));
@@ -181,7 +192,8 @@ fn redact_passwords(mut check: CheckResultBody) -> CheckResultBody {
     check
 }
 
-/// What another node says, within the bounds of what this one would say.
+/// Applies this node's own limits to a check received from another node: redacts passwords, truncates text
+/// and replaces unknown states.
 fn sanitize_remote_check(check: CheckResultBody) -> CheckResultBody {
     let mut check = redact_passwords(check);
     for text in [&mut check.at, &mut check.what] {
@@ -197,44 +209,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_fits_into_a_value() {
-        let check = |output: &str| CheckResultBody {
+    fn shrinks_a_reply_to_fit_the_value_size_limit() {
+        let check_with_output = |output: &str| CheckResultBody {
             output: Some(output.to_owned()),
             what: Some("http://:80/".to_owned()),
             ..CheckResultBody::with_state(STATE_ANSWERED)
         };
-        let all = |number: usize| {
-            (0..number).map(|id| (id.to_string(), check(&"\u{1}".repeat(MAX_OUTPUT_BYTES)))).collect()
+        let build_checks = |count: usize| {
+            (0..count)
+                .map(|id| (id.to_string(), check_with_output(&"\u{1}".repeat(MAX_OUTPUT_BYTES))))
+                .collect()
         };
-        for (number, kept) in [(1, 1), (100, 100), (10_000, 625)] {
-            let text = encode_within_value_limit(all(number));
-            assert!(text.len() <= Value::MAX_LEN);
-            let read: BTreeMap<String, CheckResultBody> =
-                serde_json::from_slice(&text).expect("our own answer");
-            assert_eq!(read.len(), kept, "of {number}");
+        for (count, expected_count) in [(1, 1), (100, 100), (10_000, 625)] {
+            let encoded = encode_within_value_limit(build_checks(count));
+            assert!(encoded.len() <= Value::MAX_LEN);
+            let decoded: BTreeMap<String, CheckResultBody> =
+                serde_json::from_slice(&encoded).expect("our own answer");
+            assert_eq!(decoded.len(), expected_count, "of {count}");
         }
     }
 
     #[test]
-    fn what_another_node_says_is_bounded() {
-        let long = || Some("é".repeat(10_000));
+    fn truncates_and_redacts_checks_from_other_nodes() {
+        let long_text = || Some("é".repeat(10_000));
         let check = CheckResultBody {
-            at: long(),
-            output: long(),
-            what: long(),
+            at: long_text(),
+            output: long_text(),
+            what: long_text(),
             ..CheckResultBody::with_state("odd")
         };
-        let short = sanitize_remote_check(check);
+        let sanitised = sanitize_remote_check(check);
         let len = |text: &Option<String>| text.as_ref().map_or(0, String::len);
         assert_eq!(
-            (len(&short.at), len(&short.output), len(&short.what)),
+            (len(&sanitised.at), len(&sanitised.output), len(&sanitised.what)),
             (MAX_TEXT_FIELD_BYTES, MAX_OUTPUT_BYTES, MAX_TEXT_FIELD_BYTES)
         );
-        assert_eq!(short.state, STATE_ANSWERED);
-        let secret = || Some("curl http://ann:word@db/".to_owned());
+        assert_eq!(sanitised.state, STATE_ANSWERED);
+        let text_with_password = || Some("curl http://ann:word@db/".to_owned());
         let check = sanitize_remote_check(CheckResultBody {
-            output: secret(),
-            what: secret(),
+            output: text_with_password(),
+            what: text_with_password(),
             ..CheckResultBody::default()
         });
         assert_eq!([check.output, check.what], [(); 2].map(|()| Some("curl http://***@db/".to_owned())));

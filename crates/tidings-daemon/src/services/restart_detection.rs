@@ -1,8 +1,10 @@
-//! Finds out that a drained instance has ended and is back, also if that took too little time for its check to fail.
+//! Detects that a drained instance has restarted, even if the restart was too quick for its health check to
+//! fail.
 //!
-//! A program that starts again listens on new sockets. So the sockets that listen at the instance's port are noted when it
-//! is drained. If none of them does so any more, and another one does, the instance is back. If none listened, the process had
-//! already ended, and any socket is a new one.
+//! A restarted program listens on new sockets. When an instance is drained, the agent therefore reads the
+//! inodes of the sockets that listen on its port from `/proc`. The instance has restarted once all of those
+//! are gone and another socket listens. If nothing listened at the time of the drain, the process had already
+//! exited, so any socket is a new one.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -12,47 +14,52 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use tidings::net::has_address;
 
-/// What was there when an instance was drained.
+/// The state of an instance's process at the time of its drain, against which a restart is detected.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct DrainState {
-    /// The system that ran. Another one has started all instances again.
+    /// The kernel's boot ID at the time of the drain. A different ID means that the machine, and so the
+    /// instance, has restarted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     boot: Option<String>,
-    /// The sockets at the instance's port, by their numbers. There are none if it runs on another machine, or if the system does not
-    /// tell.
+    /// The inodes of the sockets that listened on the instance's port. Empty if the instance runs on another
+    /// machine, or if `/proc` is unavailable.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     sockets: BTreeSet<u64>,
-    /// Whether `sockets` is empty because nothing listened, rather than because the agent could not look.
+    /// Whether `sockets` is empty because nothing listened, rather than because the agent could not list the
+    /// sockets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     nothing_listened: bool,
-    /// Whether its check has shown that the process is gone. The next check that passes then ends the drain.
+    /// Whether the instance's check has shown that the process is gone. If so, the next passing check ends
+    /// the drain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_ended: bool,
 }
 
 impl DrainState {
-    /// What is there now, for an instance at `place`. `is_down` says that its check is already failing.
-    pub(super) fn capture(place: SocketAddr, is_down: bool) -> Self {
-        let is_here = has_address(place) == Some(true);
-        let seen = if is_here { listening_socket_inodes(place).ok() } else { None };
-        let nothing_listened = seen.as_ref().is_some_and(BTreeSet::is_empty);
-        let sockets = seen.unwrap_or_default();
+    /// Records the boot ID and the sockets that currently listen at `address`. `is_down` says whether the
+    /// instance's check is already failing.
+    pub(super) fn capture(address: SocketAddr, is_down: bool) -> Self {
+        let is_local = has_address(address) == Some(true);
+        let inodes = if is_local { listening_socket_inodes(address).ok() } else { None };
+        let nothing_listened = inodes.as_ref().is_some_and(BTreeSet::is_empty);
+        let sockets = inodes.unwrap_or_default();
         // A process that still listens may recover before it is stopped.
         let has_ended = is_down && sockets.is_empty();
         Self { boot: read_boot_id(), sockets, nothing_listened, has_ended }
     }
 
-    /// Whether the system has started again since then.
+    /// Returns whether the machine has rebooted since the drain began.
     pub(super) fn is_from_earlier_boot(&self) -> bool {
         self.boot.is_some() && self.boot != read_boot_id()
     }
 
-    /// Whether another process than then listens at `place`.
-    pub(super) fn has_restarted(&self, place: SocketAddr) -> bool {
-        let can_tell = self.nothing_listened || !self.sockets.is_empty();
-        can_tell
-            && listening_socket_inodes(place)
-                .is_ok_and(|now| !now.is_empty() && now.is_disjoint(&self.sockets))
+    /// Returns whether `address` now has listening sockets, none of which existed when the drain began.
+    pub(super) fn has_restarted(&self, address: SocketAddr) -> bool {
+        let has_baseline = self.nothing_listened || !self.sockets.is_empty();
+        has_baseline
+            && listening_socket_inodes(address).is_ok_and(|current_inodes| {
+                !current_inodes.is_empty() && current_inodes.is_disjoint(&self.sockets)
+            })
     }
 }
 
@@ -60,48 +67,57 @@ fn read_boot_id() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
 }
 
-/// The sockets of this machine that accept connections at `place`. This fails on systems without `/proc`.
-fn listening_socket_inodes(place: SocketAddr) -> io::Result<BTreeSet<u64>> {
-    let mut all = read_listening_sockets("/proc/self/net/tcp")?;
+/// Returns the inodes of the local sockets that accept TCP connections at `address`. Fails on systems without
+/// `/proc`.
+fn listening_socket_inodes(address: SocketAddr) -> io::Result<BTreeSet<u64>> {
+    let mut listeners = read_listening_sockets("/proc/self/net/tcp")?;
     match read_listening_sockets("/proc/self/net/tcp6") {
         // The kernel has no IPv6.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        ipv6 => all.extend(ipv6?),
+        ipv6 => listeners.extend(ipv6?),
     }
-    let accepts = |ip: IpAddr| ip.is_unspecified() || ip == place.ip().to_canonical();
-    let those = all.into_iter().filter(|(at, _)| at.port() == place.port() && accepts(at.ip()));
-    Ok(those.map(|(_, socket)| socket).collect())
+    let accepts_ip = |ip: IpAddr| ip.is_unspecified() || ip == address.ip().to_canonical();
+    let matching =
+        listeners.into_iter().filter(|(bound, _)| bound.port() == address.port() && accepts_ip(bound.ip()));
+    Ok(matching.map(|(_, inode)| inode).collect())
 }
 
-fn read_listening_sockets(table: &str) -> io::Result<Vec<(SocketAddr, u64)>> {
-    let mut all = Vec::new();
-    for line in BufReader::new(File::open(table)?).lines().skip(1) {
-        // Those that listen come first, and connections can be many.
+fn read_listening_sockets(table_path: &str) -> io::Result<Vec<(SocketAddr, u64)>> {
+    let mut listeners = Vec::new();
+    for line in BufReader::new(File::open(table_path)?).lines().skip(1) {
+        // The kernel lists listening sockets first. Stop after them, because there can be very many
+        // connections.
         let Some(listener) = parse_proc_net_line(&line?) else { break };
-        all.push(listener);
+        listeners.push(listener);
     }
-    Ok(all)
+    Ok(listeners)
 }
 
-/// The address and the number of a socket, in a line of the system's table. `None` if it does not listen.
+/// Parses a line of `/proc/net/tcp` or `/proc/net/tcp6` into the socket's local address and inode. Returns
+/// `None` if the socket is not listening.
 fn parse_proc_net_line(line: &str) -> Option<(SocketAddr, u64)> {
-    let mut words = line.split_ascii_whitespace().skip(1);
-    let (address, port) = words.next()?.split_once(':')?;
-    let _ = words.next()?;
-    let state = words.next()?;
+    let mut fields = line.split_ascii_whitespace().skip(1);
+    let (address_hex, port_hex) = fields.next()?.split_once(':')?;
+    let _ = fields.next()?;
+    let state = fields.next()?;
+    // `0A` is `TCP_LISTEN`.
     if state != "0A" {
         return None;
     }
-    // Each word of an address is written as a number of this machine.
-    let bytes = (0..address.len() / 8)
-        .map(|word| Some(u32::from_str_radix(address.get(8 * word..8 * word + 8)?, 16).ok()?.to_ne_bytes()))
+    // The kernel prints each 32-bit word of the address as a hexadecimal number in native byte order.
+    let bytes = (0..address_hex.len() / 8)
+        .map(|word| {
+            Some(u32::from_str_radix(address_hex.get(8 * word..8 * word + 8)?, 16).ok()?.to_ne_bytes())
+        })
         .collect::<Option<Vec<_>>>()?
         .concat();
     let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
         Ok(bytes) => IpAddr::from(Ipv4Addr::from(bytes)),
         Err(_) => IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(bytes.as_slice()).ok()?)).to_canonical(),
     };
-    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), words.nth(5)?.parse().ok()?))
+    let port = u16::from_str_radix(port_hex, 16).ok()?;
+    let inode = fields.nth(5)?.parse().ok()?;
+    Some((SocketAddr::new(ip, port), inode))
 }
 
 #[cfg(test)]
@@ -111,36 +127,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instance_is_back_once_another_socket_listens() {
-        for any in ["127.0.0.1:0", "0.0.0.0:0", "[::1]:0", "[::]:0"] {
+    fn detects_a_restart_once_a_new_socket_listens() {
+        for bind_address in ["127.0.0.1:0", "0.0.0.0:0", "[::1]:0", "[::]:0"] {
             // Some machines have no IPv6.
-            let Ok(first) = TcpListener::bind(any) else { continue };
-            let place = first.local_addr().expect("an address");
-            let asked = match place {
-                SocketAddr::V4(_) => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), place.port()),
-                SocketAddr::V6(_) => SocketAddr::new(Ipv6Addr::LOCALHOST.into(), place.port()),
+            let Ok(first_listener) = TcpListener::bind(bind_address) else { continue };
+            let address = first_listener.local_addr().expect("an address");
+            let instance_address = match address {
+                SocketAddr::V4(_) => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), address.port()),
+                SocketAddr::V6(_) => SocketAddr::new(Ipv6Addr::LOCALHOST.into(), address.port()),
             };
-            let drained = DrainState::capture(asked, true);
+            let drained = DrainState::capture(instance_address, true);
             assert!(!drained.has_ended, "it fails its check, but it still listens");
-            assert_eq!(drained.sockets.len(), 1, "{any}");
-            assert!(!drained.has_restarted(asked) && !drained.is_from_earlier_boot());
-            drop(first);
-            assert!(!drained.has_restarted(asked), "nothing listens");
-            let crashed = DrainState::capture(asked, false);
-            assert!(!crashed.has_restarted(asked));
-            let again = TcpListener::bind(place).expect("the port is free again");
-            assert!(drained.has_restarted(asked) && crashed.has_restarted(asked), "{any}");
-            drop(again);
+            assert_eq!(drained.sockets.len(), 1, "{bind_address}");
+            assert!(!drained.has_restarted(instance_address) && !drained.is_from_earlier_boot());
+            drop(first_listener);
+            assert!(!drained.has_restarted(instance_address), "nothing listens");
+            let crashed = DrainState::capture(instance_address, false);
+            assert!(!crashed.has_restarted(instance_address));
+            let second_listener = TcpListener::bind(address).expect("the port is free again");
+            assert!(
+                drained.has_restarted(instance_address) && crashed.has_restarted(instance_address),
+                "{bind_address}"
+            );
+            drop(second_listener);
         }
     }
 
     #[test]
-    fn nothing_is_concluded_of_other_machines() {
-        let own = TcpListener::bind("0.0.0.0:0").expect("a free port");
-        let port = own.local_addr().expect("an address").port();
-        let elsewhere = SocketAddr::from(([192, 0, 2, 1], port));
-        assert_eq!(DrainState::capture(elsewhere, false).sockets, BTreeSet::new());
-        assert!(!DrainState::capture(elsewhere, false).has_restarted(elsewhere));
+    fn never_detects_a_restart_on_another_machine() {
+        let listener = TcpListener::bind("0.0.0.0:0").expect("a free port");
+        let port = listener.local_addr().expect("an address").port();
+        let remote_address = SocketAddr::from(([192, 0, 2, 1], port));
+        assert_eq!(DrainState::capture(remote_address, false).sockets, BTreeSet::new());
+        assert!(!DrainState::capture(remote_address, false).has_restarted(remote_address));
         let rebooted = DrainState { boot: Some("another".to_owned()), ..DrainState::default() };
         assert!(rebooted.is_from_earlier_boot() && !DrainState::default().is_from_earlier_boot());
     }

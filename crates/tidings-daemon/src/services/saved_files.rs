@@ -1,4 +1,5 @@
-//! The files `services` and `services.journal` in the data directory.
+//! The on-disk format of the saved service instances: the snapshot `services` and the journal
+//! `services.journal` in the data directory.
 //!
 //! They hold the instances of this node with their checks. The node's keys are derived from them at each start. Check
 //! definitions are only here, because they can contain secrets and keys are gossiped.
@@ -31,22 +32,23 @@ use checksum::LineFormat;
 use recovery::RecoveryReader;
 use row::{InstanceRow, JournalRecord};
 
-/// The version of the format. Earlier releases refuse any other.
+/// The version of the file format. Earlier releases refuse any other version.
 const FORMAT_VERSION: u32 = 1;
 /// The last line of `services`.
 const SNAPSHOT_FOOTER: &[u8] = b"]}";
-/// How often a file is read before an error counts as permanent.
+/// How many times reading a file is attempted before the error counts as permanent.
 const MAX_READ_ATTEMPTS: usize = 3;
 
-/// The location of the saved instances.
+/// The path of the `services` snapshot, from which the paths of its journal and count file are derived.
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceFiles(PathBuf);
 
-/// The saved instances, and the condition in which the files were found.
+/// The instances read from the saved files, and any damage found in those files.
 #[derive(Debug, Default)]
 pub(super) struct LoadedInstances {
     pub(super) instances: Vec<LocalInstance>,
-    /// What could not be read. Instances may be missing or out of date.
+    /// A description of each part that could not be read. If there are any, instances may be missing or out
+    /// of date.
     pub(super) damage_reports: Vec<String>,
     /// Whether the journal ends in the middle of a line, as it may after a power cut.
     pub(super) is_journal_torn: bool,
@@ -54,11 +56,11 @@ pub(super) struct LoadedInstances {
     pub(super) is_legacy_format: bool,
 }
 
-/// A `services` file that was just written.
+/// The size and the timestamp of a `services` snapshot that was just written.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WrittenSnapshot {
     pub(super) len: usize,
-    /// The time in microseconds, which ties a journal to this file.
+    /// The Unix time of writing in microseconds, which ties a journal to this snapshot.
     pub(super) written_at_micros: u128,
 }
 
@@ -85,13 +87,15 @@ impl ServiceFiles {
         self.0.with_extension("count")
     }
 
-    /// Reads everything that is intact. This changes no file.
+    /// Reads the snapshot and the journal, and returns every intact instance with a report of any damage.
+    /// Modifies no file.
     pub(super) fn load(&self) -> LoadedInstances {
         let mut recovery = RecoveryReader::default();
         let journal = read_with_retries(&self.journal_path());
         match read_with_retries(&self.0) {
             Ok(Some(bytes)) => recovery.read_snapshot(&bytes),
-            // The journal is only ever created after the file.
+            // The journal is only ever created after the snapshot, so a journal alone means that the snapshot
+            // was lost.
             Ok(None) if matches!(journal, Ok(Some(_))) => {
                 recovery.record_damage("`services` is missing".to_owned());
             }
@@ -102,30 +106,30 @@ impl ServiceFiles {
             Ok(bytes) => {
                 let bytes = bytes.unwrap_or_default();
                 recovery.read_journal(&bytes);
-                recovery.check_journal_len(
-                    bytes.len(),
-                    &read_with_retries(&self.count_path()).ok().flatten().unwrap_or_default(),
-                );
+                let count_line = read_with_retries(&self.count_path()).ok().flatten().unwrap_or_default();
+                recovery.check_journal_len(bytes.len(), &count_line);
             }
             Err(error) => recovery.record_damage(format!("`services.journal` can't be read: {error}")),
         }
         recovery.finish()
     }
 
-    /// Preserves both files as `*.damaged-TIME`, so that they can be overwritten.
+    /// Backs up the snapshot and the journal as `*.damaged-TIME`, so that the originals can be overwritten.
     pub(super) fn back_up_damaged_files(&self) -> io::Result<()> {
         let suffix = format!(".damaged-{}", unix_time_ms());
         for path in [self.0.clone(), self.journal_path()] {
-            let mut aside = path.clone().into_os_string();
-            aside.push(&suffix);
+            let mut backup_path = path.clone().into_os_string();
+            backup_path.push(&suffix);
             match read_with_retries(&path) {
                 Ok(None) => {}
-                // A copy leaves the intact lines in place, in case the agent crashes before it has saved them again.
+                // Copy rather than rename, so that the intact lines stay in place if the agent crashes before
+                // it has saved them again.
                 Ok(Some(_)) => {
-                    let copied = fs::copy(&path, &aside).and_then(|_| sync_data(&File::open(&aside)?));
-                    copied.inspect_err(|_| _ = fs::remove_file(&aside))?;
+                    let copy_result =
+                        fs::copy(&path, &backup_path).and_then(|_| sync_data(&File::open(&backup_path)?));
+                    copy_result.inspect_err(|_| _ = fs::remove_file(&backup_path))?;
                 }
-                Err(_) => fs::rename(&path, &aside)?,
+                Err(_) => fs::rename(&path, &backup_path)?,
             }
         }
         Ok(())
@@ -134,41 +138,52 @@ impl ServiceFiles {
     /// Replaces `services` with these instances. Once this returns, they survive a crash of the machine.
     pub(super) fn write_snapshot<'a>(
         &self,
-        all: impl ExactSizeIterator<Item = &'a LocalInstance>,
+        instances: impl ExactSizeIterator<Item = &'a LocalInstance>,
     ) -> io::Result<WrittenSnapshot> {
-        let stamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-        let header =
-            format!(r#"{{"format":{FORMAT_VERSION},"written":{stamp},"count":{},"services":["#, all.len());
+        let written_at_micros = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        let header = format!(
+            r#"{{"format":{FORMAT_VERSION},"written":{written_at_micros},"count":{},"services":["#,
+            instances.len()
+        );
         let mut bytes = LineFormat::HEADER.add_checksum(header.as_bytes());
-        for (index, own) in all.enumerate() {
+        for (index, instance) in instances.enumerate() {
             bytes.extend_from_slice(if index == 0 { b"\n" } else { b",\n" });
-            bytes.extend(LineFormat::ROW.add_checksum(&serde_json::to_vec(&InstanceRow::new(own))?));
+            bytes.extend(LineFormat::ROW.add_checksum(&serde_json::to_vec(&InstanceRow::new(instance))?));
         }
         bytes.extend([b"\n", SNAPSHOT_FOOTER, b"\n"].concat());
         replace_atomically(&self.0, &bytes)?;
-        Ok(WrittenSnapshot { len: bytes.len(), written_at_micros: stamp })
+        Ok(WrittenSnapshot { len: bytes.len(), written_at_micros })
     }
 }
 
-/// The journal line with the new state of an instance, or `None` if it was deregistered. `stamp` is that of [`WrittenSnapshot`].
+/// Encodes a journal line with the new state of an instance. If `instance` is `None`, the line records a
+/// deregistration.
+///
+/// The line's checksum is salted with the timestamp of the snapshot that the journal continues.
 pub(super) fn encode_journal_line(
-    stamp: u128,
+    snapshot_written_at_micros: u128,
     (service, id): &(Label, Label),
-    own: Option<&LocalInstance>,
+    instance: Option<&LocalInstance>,
 ) -> io::Result<Vec<u8>> {
-    let gone = || JournalRecord::Deregistered { service: service.to_string(), id: id.to_string() };
-    let change = own.map_or_else(gone, |own| JournalRecord::Registered(Box::new(InstanceRow::new(own))));
-    let mut line = LineFormat::for_journal(stamp).add_checksum(&serde_json::to_vec(&change)?);
+    let deregistered = || JournalRecord::Deregistered { service: service.to_string(), id: id.to_string() };
+    let record = instance.map_or_else(deregistered, |instance| {
+        JournalRecord::Registered(Box::new(InstanceRow::new(instance)))
+    });
+    let mut line =
+        LineFormat::for_journal(snapshot_written_at_micros).add_checksum(&serde_json::to_vec(&record)?);
     line.push(b'\n');
     Ok(line)
 }
 
-/// The content of `services.count` for a journal of `len` bytes. It never gets shorter as the journal grows.
-pub(super) fn encode_count_line(stamp: u128, len: u64) -> Vec<u8> {
-    LineFormat::for_journal(stamp).add_checksum(format!(r#"{{"journal":{{"bytes":{len}}}}}"#).as_bytes())
+/// Encodes the content of `services.count` for a journal of `len` bytes.
+///
+/// The content never gets shorter as the journal grows, so the file can be overwritten without truncating it.
+pub(super) fn encode_count_line(snapshot_written_at_micros: u128, len: u64) -> Vec<u8> {
+    LineFormat::for_journal(snapshot_written_at_micros)
+        .add_checksum(format!(r#"{{"journal":{{"bytes":{len}}}}}"#).as_bytes())
 }
 
-/// The content of a file, or `None` if there is no such file.
+/// Reads a file, trying up to [`MAX_READ_ATTEMPTS`] times. Returns `None` if the file does not exist.
 fn read_with_retries(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let mut attempts = 1;
     loop {

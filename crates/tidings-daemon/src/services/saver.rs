@@ -1,4 +1,7 @@
-//! Has the instances of this agent's node saved in the background, until the disk takes them.
+//! Saves this node's service instances on a background task, and retries until the disk accepts them.
+//!
+//! Callers wait only briefly for a save, so a slow or failing disk does not block registrations. Disk
+//! problems appear as warnings in the node's status.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,91 +15,104 @@ use tokio::time::timeout;
 use crate::services::saved_files::ServiceFiles;
 use crate::services::store::{InstanceChanges, InstanceStore};
 
-/// Saves changes of instances. The task behind it ends when this is dropped.
+/// A handle to the task that saves changes of instances. The task ends when the handle is dropped.
 #[derive(Debug)]
 pub(super) struct BackgroundSaver {
     queue: SaveQueue,
-    /// The number of the last change.
+    /// The sequence number of the latest requested save.
     requested_seq: watch::Sender<u64>,
-    /// The number of the last change that the disk took, or did not take.
+    /// The sequence number of the latest save that was attempted, whether or not it succeeded.
     attempted_seq: watch::Receiver<u64>,
-    /// The number of the last change for which a caller gave up waiting.
+    /// The sequence number of the latest save for which a caller gave up waiting.
     overdue_seq: Arc<AtomicU64>,
 }
 
-/// The disk, and what it is to take next.
+/// The instance store and the changes that are waiting to be written to it, shared with the background task.
 #[derive(Debug, Clone)]
 struct SaveQueue {
     store: Arc<Mutex<InstanceStore>>,
     pending_changes: Arc<Mutex<InstanceChanges>>,
 }
 
-/// How long a caller waits for the disk at most. A disk in trouble must not keep an instance in service.
+/// The longest time that a caller waits for a save, because a failing disk must not keep an instance in
+/// service.
 const SAVE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// After how long the status says that the disk does not answer.
+/// How long a save may run before the node's status warns that the disk is not responding.
 const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(3);
-/// The subject of the warnings in the status.
+/// The subject under which this module's warnings are set in the node's status.
 const WARNING_SUBJECT: &str = "saved services";
-/// How long after a failure the disk is tried again.
+/// How long to wait before retrying a failed save.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl BackgroundSaver {
-    /// Begins to save into `saved`. The status of `node` tells if that fails. Damaged files are set aside first.
-    pub(super) fn spawn(saved: ServiceFiles, is_damaged: bool, node: Node) -> Self {
-        let disk = SaveQueue {
-            store: Arc::new(Mutex::new(InstanceStore::new(saved, is_damaged))),
+    /// Spawns the task that saves to `files`, and reports failures in the status of `node`. If `is_damaged`
+    /// is set, the files are backed up before the first write.
+    pub(super) fn spawn(files: ServiceFiles, is_damaged: bool, node: Node) -> Self {
+        let queue = SaveQueue {
+            store: Arc::new(Mutex::new(InstanceStore::new(files, is_damaged))),
             pending_changes: Arc::default(),
         };
-        let (last, numbers) = watch::channel(0);
-        let (done, tried) = watch::channel(0);
-        tokio::spawn(run_save_loop(disk.clone(), node, numbers, done));
-        Self { queue: disk, requested_seq: last, attempted_seq: tried, overdue_seq: Arc::default() }
+        let (requested_sender, requested_receiver) = watch::channel(0);
+        let (attempted_sender, attempted_receiver) = watch::channel(0);
+        tokio::spawn(run_save_loop(queue.clone(), node, requested_receiver, attempted_sender));
+        Self {
+            queue,
+            requested_seq: requested_sender,
+            attempted_seq: attempted_receiver,
+            overdue_seq: Arc::default(),
+        }
     }
 
-    /// Saves how instances are now. Returns once that was tried, or after a second: a disk that does not take it now is
-    /// tried again and again. While an earlier change is overdue, this does not wait at all.
+    /// Queues `changes` to be saved, whether or not the returned future is awaited.
+    ///
+    /// The future completes once the save has been attempted, or after [`SAVE_WAIT_TIMEOUT`]. It completes at
+    /// once while an earlier save is overdue. Failed saves are retried in the background.
     pub(super) fn save(&self, changes: InstanceChanges) -> impl Future<Output = ()> + Send + use<> {
         lock(&self.queue.pending_changes).extend(changes);
-        let mut number = 0;
-        self.requested_seq.send_modify(|last| {
-            *last += 1;
-            number = *last;
+        let mut seq = 0;
+        self.requested_seq.send_modify(|requested_seq| {
+            *requested_seq += 1;
+            seq = *requested_seq;
         });
-        let mut tried = self.attempted_seq.clone();
-        let overdue = Arc::clone(&self.overdue_seq);
+        let mut attempted_receiver = self.attempted_seq.clone();
+        let overdue_seq = Arc::clone(&self.overdue_seq);
         async move {
-            let is_stalled = *tried.borrow() < overdue.load(Ordering::Relaxed);
-            if !is_stalled
-                && timeout(SAVE_WAIT_TIMEOUT, tried.wait_for(|tried| *tried >= number)).await.is_err()
-            {
-                overdue.fetch_max(number, Ordering::Relaxed);
+            let is_stalled = *attempted_receiver.borrow() < overdue_seq.load(Ordering::Relaxed);
+            if is_stalled {
+                return;
+            }
+            let attempted = attempted_receiver.wait_for(|attempted_seq| *attempted_seq >= seq);
+            if timeout(SAVE_WAIT_TIMEOUT, attempted).await.is_err() {
+                overdue_seq.fetch_max(seq, Ordering::Relaxed);
             }
         }
     }
 
-    /// Leaves a file on the disk that has all, also for earlier releases.
+    /// Saves any pending changes, and merges the journal into the snapshot, because some earlier releases
+    /// read only the snapshot.
     pub(super) async fn close(&self) {
-        let disk = self.queue.clone();
-        let closing = tokio::task::spawn_blocking(move || {
-            let mut store = lock(&disk.store);
-            store.save(std::mem::take(&mut *lock(&disk.pending_changes)))?;
+        let queue = self.queue.clone();
+        let close_task = tokio::task::spawn_blocking(move || {
+            let mut store = lock(&queue.store);
+            store.save(std::mem::take(&mut *lock(&queue.pending_changes)))?;
             store.close()
         });
-        // If that fails, what was saved before is still there.
-        let _ = closing.await;
+        // If this fails, the previously saved state is still on disk.
+        let _ = close_task.await;
     }
 }
 
 async fn run_save_loop(
-    disk: SaveQueue,
+    queue: SaveQueue,
     node: Node,
-    mut last: watch::Receiver<u64>,
-    done: watch::Sender<u64>,
+    mut requested_receiver: watch::Receiver<u64>,
+    attempted_sender: watch::Sender<u64>,
 ) {
-    let mut fails = false;
-    while last.changed().await.is_ok() {
-        while let Err(error) = save_once(&disk, &node, &mut last, &done).await {
-            if !std::mem::replace(&mut fails, true) {
+    let mut is_failing = false;
+    while requested_receiver.changed().await.is_ok() {
+        while let Err(error) = save_once(&queue, &node, &mut requested_receiver, &attempted_sender).await {
+            if !is_failing {
+                is_failing = true;
                 tracing::error!(%error, "the services can't be saved; other nodes still receive them");
             }
             let warning = format!(
@@ -105,11 +121,11 @@ async fn run_save_loop(
             );
             // The node may have stopped.
             let _ = node.set_warnings(WARNING_SUBJECT, vec![warning]).await;
-            if let Ok(Err(_)) = timeout(RETRY_INTERVAL, last.changed()).await {
+            if let Ok(Err(_)) = timeout(RETRY_INTERVAL, requested_receiver.changed()).await {
                 return;
             }
         }
-        if std::mem::take(&mut fails) {
+        if std::mem::take(&mut is_failing) {
             tracing::info!("the services can be saved again");
             let _ = node.set_warnings(WARNING_SUBJECT, Vec::new()).await;
         }
@@ -117,35 +133,36 @@ async fn run_save_loop(
 }
 
 async fn save_once(
-    disk: &SaveQueue,
+    queue: &SaveQueue,
     node: &Node,
-    last: &mut watch::Receiver<u64>,
-    done: &watch::Sender<u64>,
+    requested_receiver: &mut watch::Receiver<u64>,
+    attempted_sender: &watch::Sender<u64>,
 ) -> io::Result<()> {
-    let number = *last.borrow_and_update();
-    let disk = disk.clone();
-    let mut saving = tokio::task::spawn_blocking(move || {
-        let mut store = lock(&disk.store);
-        let changes = std::mem::take(&mut *lock(&disk.pending_changes));
+    let seq = *requested_receiver.borrow_and_update();
+    let queue = queue.clone();
+    let mut save_task = tokio::task::spawn_blocking(move || {
+        let mut store = lock(&queue.store);
+        let changes = std::mem::take(&mut *lock(&queue.pending_changes));
         store.save(changes)
     });
-    let saved = match timeout(DISK_STALL_THRESHOLD, &mut saving).await {
-        Ok(saved) => saved,
+    let save_result = match timeout(DISK_STALL_THRESHOLD, &mut save_task).await {
+        Ok(save_result) => save_result,
         Err(_) => {
             let warning = "the disk does not answer while the services of this node are saved, and a restart brings the \
                            former ones back: check the disk";
             // The node may have stopped.
             let _ = node.set_warnings(WARNING_SUBJECT, vec![warning.to_owned()]).await;
-            let saved = saving.await;
+            let save_result = save_task.await;
             let _ = node.set_warnings(WARNING_SUBJECT, Vec::new()).await;
-            saved
+            save_result
         }
     };
-    done.send_replace(number);
-    saved.unwrap_or_else(|error| Err(io::Error::other(error)))
+    attempted_sender.send_replace(seq);
+    save_result.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// What a panic leaves is whole: each change is one step.
+/// Locks `mutex`, ignoring poisoning. A panic can't leave the data inconsistent, because each change is a
+/// single step.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,7 @@
-//! The instances with which an agent starts: those in its configuration file, and those that it saved before.
+//! Loads the instances with which an agent starts: those in its configuration file, and those that it saved
+//! before.
+//!
+//! This happens before the node starts, so that the node's first published state already contains them.
 
 use std::path::Path;
 
@@ -9,48 +12,52 @@ use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::registry::merge_saved_and_configured;
 use crate::services::saved_files::{LoadedInstances, ServiceFiles};
 
-/// The instances of a node when its agent starts.
+/// The configured and the saved service instances, merged and ready to start the registry with.
 #[derive(Debug)]
 pub struct StartupInstances {
-    /// Where instances are saved. `None` without a data directory.
+    /// The files in which instances are saved. `None` without a data directory.
     pub(super) files: Option<ServiceFiles>,
-    /// The instances that the node has.
+    /// The instances to register at startup.
     pub(super) instances: Vec<LocalInstance>,
-    /// Those that were in the agent's file before, and are not in it now.
+    /// The saved instances that came from the configuration file and are no longer in it.
     pub(super) removed_from_config: Vec<LocalInstance>,
-    /// The condition in which the saved instances were found, and what was damaged.
+    /// Whether the files with the saved instances were intact.
     pub(super) disk_health: DiskHealth,
+    /// A description of each problem found in the files.
     pub(super) damage_reports: Vec<String>,
     /// Whether the saved instances are published one by one after the node has started, instead of with its first state.
     pub(super) is_publishing_deferred: bool,
 }
 
 impl StartupInstances {
-    /// The instances of the agent's file, and those that were registered before.
+    /// Loads the instances saved in `data_dir`, and merges them with the `configured` ones.
     pub fn new(configured: &[LocalInstance], data_dir: Option<&Path>) -> Self {
-        let saved = data_dir.map(ServiceFiles::in_data_dir);
-        let loaded = saved.as_ref().map(ServiceFiles::load).unwrap_or_default();
-        let disk = loaded.disk_health();
-        let LoadedInstances { instances, damage_reports: damage, is_legacy_format: is_legacy, .. } = loaded;
-        let (mut all, gone) = merge_saved_and_configured(instances, configured);
+        let files = data_dir.map(ServiceFiles::in_data_dir);
+        let loaded = files.as_ref().map(ServiceFiles::load).unwrap_or_default();
+        let disk_health = loaded.disk_health();
+        let LoadedInstances { instances, damage_reports, is_legacy_format, .. } = loaded;
+        let (mut merged, removed_from_config) = merge_saved_and_configured(instances, configured);
         let now_ms = unix_time_ms();
-        for own in &mut all {
-            own.account_for_downtime(now_ms, is_legacy);
+        for instance in &mut merged {
+            instance.account_for_downtime(now_ms, is_legacy_format);
         }
         // After damage, a saved instance may be older than its key, which must not be overwritten before they are compared.
         Self {
-            files: saved,
-            instances: all,
-            removed_from_config: gone,
-            disk_health: disk,
-            damage_reports: damage,
-            is_publishing_deferred: disk != DiskHealth::Well,
+            files,
+            instances: merged,
+            removed_from_config,
+            disk_health,
+            damage_reports,
+            is_publishing_deferred: disk_health != DiskHealth::Well,
         }
     }
 
-    /// Fails the checks that Consul's clients registered. They only run while the agent serves Consul's API.
+    /// Marks the checks registered through the Consul API as critical. Call this if that API is disabled,
+    /// because they will not run.
     pub(crate) fn suspend_consul_checks(&mut self) {
-        self.instances.iter_mut().for_each(LocalInstance::suspend_consul_checks);
+        for instance in &mut self.instances {
+            instance.suspend_consul_checks();
+        }
     }
 
     /// Leaves the saved instances out of the node's first state, so that one that does not fit cannot prevent the start.
@@ -58,25 +65,27 @@ impl StartupInstances {
         self.is_publishing_deferred = true;
     }
 
-    /// The instances that belong in the node's first state.
+    /// Returns the instances to include in the node's first state. If publishing is deferred, these are only
+    /// the configured ones.
     pub(crate) fn initially_published(&self) -> impl Iterator<Item = &LocalInstance> {
         self.instances
             .iter()
-            .filter(|own| !self.is_publishing_deferred || own.source == RegistrationSource::File)
+            .filter(|instance| !self.is_publishing_deferred || instance.source == RegistrationSource::File)
     }
 }
 
 impl LocalInstance {
-    /// Accounts for the time during which the agent was down.
-    fn account_for_downtime(&mut self, now_ms: u64, is_legacy: bool) {
+    /// Expires the heartbeats that ran out while the agent was down. For a drained instance, such an expiry
+    /// shows that its process has exited.
+    fn account_for_downtime(&mut self, now_ms: u64, is_legacy_format: bool) {
         let was_down = self.is_known_down();
         if let Some(ttl) = self.ttl() {
             self.heartbeat = self.heartbeat.map(|heartbeat| heartbeat.expire_if_overdue(ttl, now_ms));
         }
-        self.resume_consul_checks(now_ms, is_legacy);
+        self.resume_consul_checks(now_ms, is_legacy_format);
         let has_expired = !was_down && self.is_known_down();
-        if let Some(drained) = &mut self.drain_state {
-            drained.has_ended |= has_expired;
+        if let Some(drain) = &mut self.drain_state {
+            drain.has_ended |= has_expired;
         }
     }
 }

@@ -1,5 +1,7 @@
-//! Writes the instances of this agent's node to the disk. A change is added to a journal, so it costs the same for any
-//! number of instances. Once the journal is as long as the file `services`, that is written anew.
+//! Writes this node's service instances to disk, as a snapshot plus a journal.
+//!
+//! Each change is appended to the journal, so its cost does not depend on the number of instances. When the
+//! journal outgrows the snapshot `services`, the snapshot is rewritten and the journal starts over.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,17 +13,21 @@ use crate::disk::{sync_data, sync_parent_directory};
 use crate::services::definition::LocalInstance;
 use crate::services::saved_files::{ServiceFiles, encode_count_line, encode_journal_line};
 
-/// Instances by service and ID. `None` stands for one that is gone.
+/// The new state of each changed instance, by service and ID. `None` means that the instance was
+/// deregistered.
 pub(super) type InstanceChanges = BTreeMap<(Label, Label), Option<LocalInstance>>;
 
-/// What is on the disk.
+/// The blocking writer of the saved instances. It keeps a copy of all instances, from which it rewrites the
+/// snapshot.
 #[derive(Debug)]
 pub(super) struct InstanceStore {
     files: ServiceFiles,
-    /// Whether the files are damaged and have not been set aside yet. They are not overwritten until they have been.
+    /// Whether the files are damaged and have not been backed up yet. They are not overwritten before the
+    /// backup succeeds.
     is_damaged: bool,
     instances: BTreeMap<(Label, Label), LocalInstance>,
-    /// `None` until the file is written.
+    /// The open journal. `None` before the first snapshot is written and after a failed write, so that the
+    /// next save writes a snapshot.
     journal: Option<InstanceJournal>,
 }
 
@@ -30,29 +36,31 @@ struct InstanceJournal {
     file: File,
     /// The file `services.count`, if it could be created.
     count_file: Option<File>,
-    /// Identifies the `services` file that this journal continues.
+    /// The timestamp that identifies the snapshot that this journal continues.
     snapshot_written_at_micros: u128,
     len: usize,
-    /// How long it may become.
+    /// The length in bytes beyond which the snapshot is rewritten instead of appending to the journal.
     max_len: usize,
 }
 
-/// How long a journal may become beside a shorter file, in bytes.
+/// The length that the journal may always reach before the snapshot is rewritten, even if the snapshot is
+/// smaller.
 const MIN_JOURNAL_CAPACITY_BYTES: usize = 64 << 10;
 
 impl InstanceStore {
-    pub(super) fn new(saved: ServiceFiles, is_damaged: bool) -> Self {
-        Self { files: saved, is_damaged, instances: BTreeMap::new(), journal: None }
+    pub(super) fn new(files: ServiceFiles, is_damaged: bool) -> Self {
+        Self { files, is_damaged, instances: BTreeMap::new(), journal: None }
     }
 
-    /// Saves changes, and those that the disk did not take before. Once this returns, they survive a crash of the machine.
+    /// Saves `changes`, along with earlier changes whose save failed. Once this returns `Ok`, they survive a
+    /// crash of the machine.
     pub(super) fn save(&mut self, changes: InstanceChanges) -> io::Result<()> {
-        // If the journal fails, its last line may be torn. So nothing may follow it.
+        // After a failed append, the journal's last line may be torn, so nothing more may be appended to it.
         self.journal = self.journal.take().and_then(|journal| journal.append(&changes).ok());
-        for (names, own) in changes {
-            match own {
-                Some(own) => _ = self.instances.insert(names, own),
-                None => _ = self.instances.remove(&names),
+        for (instance_key, instance) in changes {
+            match instance {
+                Some(instance) => _ = self.instances.insert(instance_key, instance),
+                None => _ = self.instances.remove(&instance_key),
             }
         }
         if self.journal.is_none() {
@@ -61,7 +69,8 @@ impl InstanceStore {
         Ok(())
     }
 
-    /// Writes the file anew if there are changes in the journal, which earlier releases do not read.
+    /// Rewrites the snapshot if the journal contains changes, because some earlier releases do not read the
+    /// journal.
     pub(super) fn close(&mut self) -> io::Result<()> {
         if self.journal.as_ref().is_some_and(|journal| journal.len > 0) {
             self.journal = None;
@@ -75,29 +84,33 @@ impl InstanceStore {
             self.files.back_up_damaged_files()?;
             self.is_damaged = false;
         }
-        let written = self.files.write_snapshot(self.instances.values())?;
+        let snapshot = self.files.write_snapshot(self.instances.values())?;
         let path = self.files.journal_path();
         let mut file = File::create(&path)?;
-        file.write_all(format!("{}\n", written.written_at_micros).as_bytes())?;
+        file.write_all(format!("{}\n", snapshot.written_at_micros).as_bytes())?;
         sync_data(&file)?;
         sync_parent_directory(&path)?;
-        let count = File::create(self.files.count_path()).ok();
+        let count_file = File::create(self.files.count_path()).ok();
         Ok(InstanceJournal {
             file,
-            count_file: count,
-            snapshot_written_at_micros: written.written_at_micros,
+            count_file,
+            snapshot_written_at_micros: snapshot.written_at_micros,
             len: 0,
-            max_len: written.len.max(MIN_JOURNAL_CAPACITY_BYTES),
+            max_len: snapshot.len.max(MIN_JOURNAL_CAPACITY_BYTES),
         })
     }
 }
 
 impl InstanceJournal {
-    /// Appends changes. An error also says that there is no room.
+    /// Appends `changes` and syncs the file. Fails with `FileTooLarge` if the journal would exceed `max_len`.
     fn append(mut self, changes: &InstanceChanges) -> io::Result<Self> {
         let mut lines = Vec::new();
-        for (names, own) in changes {
-            lines.extend(encode_journal_line(self.snapshot_written_at_micros, names, own.as_ref())?);
+        for (instance_key, instance) in changes {
+            lines.extend(encode_journal_line(
+                self.snapshot_written_at_micros,
+                instance_key,
+                instance.as_ref(),
+            )?);
         }
         if self.len + lines.len() > self.max_len {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -113,9 +126,10 @@ impl InstanceJournal {
     }
 
     fn write_count_file(&mut self) -> io::Result<()> {
-        let Some(count) = &mut self.count_file else { return Ok(()) };
-        count.rewind()?;
-        count.write_all(&encode_count_line(self.snapshot_written_at_micros, self.file.stream_position()?))
+        let Some(count_file) = &mut self.count_file else { return Ok(()) };
+        count_file.rewind()?;
+        count_file
+            .write_all(&encode_count_line(self.snapshot_written_at_micros, self.file.stream_position()?))
     }
 }
 
@@ -129,7 +143,7 @@ mod tests {
     use super::*;
     use crate::services::definition::RegistrationSource;
 
-    fn own(id: &str, port: u16) -> LocalInstance {
+    fn web_instance(id: &str, port: u16) -> LocalInstance {
         LocalInstance {
             service: Label::new("web").expect("a label"),
             id: Label::new(id).expect("a label"),
@@ -142,80 +156,89 @@ mod tests {
         }
     }
 
-    fn registered(id: &str, port: u16) -> InstanceChanges {
-        let own = own(id, port);
-        BTreeMap::from([(own.key(), Some(own))])
+    fn register_change(id: &str, port: u16) -> InstanceChanges {
+        let instance = web_instance(id, port);
+        BTreeMap::from([(instance.key(), Some(instance))])
     }
 
     #[test]
     fn each_change_survives_a_crash_at_any_moment() {
         let dir = tempfile::tempdir().expect("a directory");
-        let saved = ServiceFiles::in_data_dir(dir.path());
-        let mut store = InstanceStore::new(saved.clone(), false);
-        let gone = BTreeMap::from([(own("1", 0).key(), None)]);
-        let changes = [registered("1", 1), registered("2", 2), gone, registered("2", 3)];
-        let mut states = Vec::new();
+        let files = ServiceFiles::in_data_dir(dir.path());
+        let mut store = InstanceStore::new(files.clone(), false);
+        let deregister_change = BTreeMap::from([(web_instance("1", 0).key(), None)]);
+        let changes =
+            [register_change("1", 1), register_change("2", 2), deregister_change, register_change("2", 3)];
+        let mut checkpoints = Vec::new();
         for change in changes {
             store.save(change).expect("the directory takes a file");
-            states.push((fs::read(saved.journal_path()).expect("it is there").len(), saved.load().instances));
+            checkpoints
+                .push((fs::read(files.journal_path()).expect("it is there").len(), files.load().instances));
         }
-        assert_eq!(states.last().expect("there are four").1, [own("2", 3)]);
-        let whole = fs::read(saved.journal_path()).expect("it is there");
+        assert_eq!(checkpoints.last().expect("there are four").1, [web_instance("2", 3)]);
+        let full_journal = fs::read(files.journal_path()).expect("it is there");
         // A crash never leaves the count ahead of the journal.
-        fs::remove_file(saved.count_path()).expect("it is there");
-        for len in states[0].0..=whole.len() {
-            fs::write(saved.journal_path(), &whole[..len]).expect("the directory takes a file");
+        fs::remove_file(files.count_path()).expect("it is there");
+        for len in checkpoints[0].0..=full_journal.len() {
+            fs::write(files.journal_path(), &full_journal[..len]).expect("the directory takes a file");
             // A line that lacks only its newline is complete.
-            let last =
-                states.iter().rev().find(|(end, _)| *end <= len + 1).expect("the first is in the file");
-            assert_eq!(saved.load().instances, last.1, "after {len} of {} bytes", whole.len());
-            assert_eq!(saved.load().is_journal_torn, last.0 < len, "after {len} of {} bytes", whole.len());
-            assert_eq!(saved.load().damage_reports, Vec::<String>::new());
+            let checkpoint =
+                checkpoints.iter().rev().find(|(end, _)| *end <= len + 1).expect("the first is in the file");
+            assert_eq!(files.load().instances, checkpoint.1, "after {len} of {} bytes", full_journal.len());
+            assert_eq!(
+                files.load().is_journal_torn,
+                checkpoint.0 < len,
+                "after {len} of {} bytes",
+                full_journal.len()
+            );
+            assert_eq!(files.load().damage_reports, Vec::<String>::new());
         }
     }
 
     #[test]
-    fn a_full_journal_goes_into_the_file_and_so_does_the_last_one() {
+    fn compacts_the_journal_when_it_is_full_and_on_close() {
         let dir = tempfile::tempdir().expect("a directory");
-        let saved = ServiceFiles::in_data_dir(dir.path());
-        let mut store = InstanceStore::new(saved.clone(), false);
-        let mut longest = 0;
-        let long = |port| {
-            let mut own = own("1", port);
-            own.registration.tags = (0..32).map(|tag| (format!("{tag}"), "x".repeat(120))).collect();
-            own
+        let files = ServiceFiles::in_data_dir(dir.path());
+        let mut store = InstanceStore::new(files.clone(), false);
+        let mut max_journal_len = 0;
+        let large_instance = |port| {
+            let mut instance = web_instance("1", port);
+            instance.registration.tags = (0..32).map(|tag| (format!("{tag}"), "x".repeat(120))).collect();
+            instance
         };
         for port in 1..40 {
-            let own = long(port);
-            store.save(BTreeMap::from([(own.key(), Some(own))])).expect("the directory takes a file");
-            longest = longest.max(fs::read(saved.journal_path()).expect("it is there").len());
-            assert_eq!(saved.load().instances, [long(port)]);
+            let instance = large_instance(port);
+            store
+                .save(BTreeMap::from([(instance.key(), Some(instance))]))
+                .expect("the directory takes a file");
+            max_journal_len = max_journal_len.max(fs::read(files.journal_path()).expect("it is there").len());
+            assert_eq!(files.load().instances, [large_instance(port)]);
         }
         assert!(
-            (MIN_JOURNAL_CAPACITY_BYTES / 2..=MIN_JOURNAL_CAPACITY_BYTES + 32).contains(&longest),
-            "{longest}"
+            (MIN_JOURNAL_CAPACITY_BYTES / 2..=MIN_JOURNAL_CAPACITY_BYTES + 32).contains(&max_journal_len),
+            "{max_journal_len}"
         );
         store.close().expect("the directory takes a file");
-        fs::remove_file(saved.journal_path()).expect("it is there");
-        assert_eq!(saved.load().instances, [long(39)]);
+        fs::remove_file(files.journal_path()).expect("it is there");
+        assert_eq!(files.load().instances, [large_instance(39)]);
     }
 
     #[test]
-    fn a_journal_of_another_file_does_not_count() {
+    fn ignores_a_journal_that_belongs_to_another_snapshot() {
         let dir = tempfile::tempdir().expect("a directory");
-        let saved = ServiceFiles::in_data_dir(dir.path());
-        let mut store = InstanceStore::new(saved.clone(), false);
-        store.save(registered("1", 1)).expect("the directory takes a file");
-        store.save(registered("2", 2)).expect("the directory takes a file");
-        // The agent crashes after it has replaced the file, and before it has emptied the journal.
-        saved.write_snapshot([own("1", 7)].iter()).expect("the directory takes a file");
-        let loaded = saved.load();
-        assert_eq!((loaded.disk_health(), loaded.instances), (DiskHealth::Well, vec![own("1", 7)]));
-        // An earlier release replaces the file, and does not know the journal.
-        let earlier =
+        let files = ServiceFiles::in_data_dir(dir.path());
+        let mut store = InstanceStore::new(files.clone(), false);
+        store.save(register_change("1", 1)).expect("the directory takes a file");
+        store.save(register_change("2", 2)).expect("the directory takes a file");
+        // Simulate a crash after the snapshot was replaced, but before the journal was emptied.
+        files.write_snapshot([web_instance("1", 7)].iter()).expect("the directory takes a file");
+        let loaded = files.load();
+        assert_eq!((loaded.disk_health(), loaded.instances), (DiskHealth::Well, vec![web_instance("1", 7)]));
+        // Simulate an earlier release, which replaces the snapshot and ignores the journal.
+        let legacy_snapshot =
             r#"{"format": 1, "services": [{"service": "web", "id": "1", "port": 1, "from": "api"}]}"#;
-        fs::write(dir.path().join("services"), earlier).expect("the directory takes a file");
-        let loaded = saved.load();
-        assert_eq!((loaded.disk_health(), loaded.instances), (DiskHealth::Well, vec![own("1", 1)]));
+        fs::write(dir.path().join("services"), legacy_snapshot).expect("the directory takes a file");
+        let loaded = files.load();
+        assert_eq!((loaded.disk_health(), loaded.instances), (DiskHealth::Well, vec![web_instance("1", 1)]));
     }
 }

@@ -1,4 +1,7 @@
-//! The seeds of a Cassandra cluster: parsing them, and resolving their names.
+//! Parses the seeds of a Cassandra cluster, and resolves their host names.
+//!
+//! The observer's driver resolves the seeds at startup and then periodically, so that it follows changes in
+//! DNS.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -15,7 +18,7 @@ use crate::config::cassandra::{DEFAULT_INTERNODE_PORT, parse_ip_address};
 /// How long one name lookup may take. It leaves the system's resolver time to fall back to a second server.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node of the cluster to contact first.
+/// The host and internode port of a Cassandra node to contact first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CassandraSeed {
     host: String,
@@ -23,7 +26,8 @@ pub(crate) struct CassandraSeed {
 }
 
 impl CassandraSeed {
-    /// Reads `HOST_LOOKUP_INTERVAL`, `HOST:PORT` and IP addresses.
+    /// Parses `HOST` or `HOST:PORT`, where the host is a name or an IP address. The error says how to correct
+    /// the value.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = trim_and_unquote(text);
         if let Some(address) =
@@ -35,12 +39,15 @@ impl CassandraSeed {
             return Err(format!("an IPv6 address needs brackets before its port: {address}"));
         }
         let (host, port) = text.rsplit_once(':').unwrap_or((text, "7000"));
-        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-        let port = port.parse().ok().filter(|port| *port != 0);
-        let port = port.filter(|_| !host.is_empty() && host.chars().all(plain));
-        let port =
-            port.ok_or("give a host or an IP address, as 10.0.0.7, db-1.example:7000 or [fd00::7]:7000")?;
-        Ok(Self { host: host.to_owned(), port })
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+        let is_valid_host = !host.is_empty() && host.chars().all(is_name_char);
+        match port.parse() {
+            Ok(port) if port != 0 && is_valid_host => Ok(Self { host: host.to_owned(), port }),
+            _ => {
+                Err("give a host or an IP address, as 10.0.0.7, db-1.example:7000 or [fd00::7]:7000"
+                    .to_owned())
+            }
+        }
     }
 
     async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
@@ -89,7 +96,7 @@ pub(crate) async fn resolve_all(seeds: &[CassandraSeed]) -> ResolvedSeeds {
 
 #[cfg(test)]
 impl CassandraSeed {
-    /// A seed whose lookup fails without contacting a DNS server.
+    /// Returns a seed whose lookup fails without contacting a DNS server.
     pub(crate) fn unresolvable() -> Self {
         Self { host: "db\0".to_owned(), port: DEFAULT_INTERNODE_PORT }
     }
@@ -100,8 +107,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_are_read_as_people_write_them() {
-        for (text, shown) in [
+    fn parses_seeds_with_and_without_a_port() {
+        for (text, expected) in [
             ("10.0.0.7", "10.0.0.7:7000"),
             (" 10.0.0.7:7001 ", "10.0.0.7:7001"),
             ("fd00::7", "[fd00::7]:7000"),
@@ -109,9 +116,9 @@ mod tests {
             ("db-1.example", "db-1.example:7000"),
             ("db-1.example:7001", "db-1.example:7001"),
         ] {
-            assert_eq!(CassandraSeed::parse(text).map(|seed| seed.to_string()).as_deref(), Ok(shown));
+            assert_eq!(CassandraSeed::parse(text).map(|seed| seed.to_string()).as_deref(), Ok(expected));
         }
-        for (wrong, why) in [
+        for (invalid, expected_error) in [
             ("", "give a host"),
             ("a b", "give a host"),
             ("db-1:0", "give a host"),
@@ -119,7 +126,10 @@ mod tests {
             ("http://db-1:7000", "give a host"),
             ("fd00::7:17000", "brackets before its port: [fd00::7]:17000"),
         ] {
-            assert!(CassandraSeed::parse(wrong).is_err_and(|error| error.contains(why)), "{wrong:?}");
+            assert!(
+                CassandraSeed::parse(invalid).is_err_and(|error| error.contains(expected_error)),
+                "{invalid:?}"
+            );
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Health checks that run a shell command.
+//!
+//! The command runs under `sh` in its own process group, so that it and its children can be killed when the
+//! check times out.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};
@@ -11,40 +14,41 @@ use tokio::time::timeout;
 
 use super::{CheckDeadline, CheckError, MAX_OUTPUT_BYTES, truncate_to_bytes};
 
-/// How many bytes of the first line of output are part of a fault's detail.
+/// The maximum number of bytes of the first output line that are included in the error's detail.
 const MAX_FIRST_LINE_BYTES: usize = 200;
 
-/// Passes if `command` exits with 0 within `limit`.
-pub(super) async fn check(command: &str, limit: Duration) -> Result<(), CheckError> {
-    CheckDeadline::after(limit).run(run_command(command)).await
+/// Runs `command`, and passes if it exits with code 0 within `time_limit`.
+pub(super) async fn check(command: &str, time_limit: Duration) -> Result<(), CheckError> {
+    CheckDeadline::after(time_limit).run(run_command(command)).await
 }
 
 async fn run_command(command: &str) -> Result<(), CheckError> {
     let mut shell = Command::new("sh");
-    // What the command says on stderr is part of its output.
+    // Redirect stderr to stdout, so that the output contains both.
     shell.args(["-c", "exec 2>&1; eval \"$0\"", command]);
     shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let started = shell.process_group(0).kill_on_drop(true).spawn();
-    // Without a shell, nothing was checked, whatever the cause.
-    let mut child =
-        started.map_err(|error| CheckError::new("its command can't be run", error).into_agent_failure())?;
-    let mut group = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+    let spawn_result = shell.process_group(0).kill_on_drop(true).spawn();
+    // If the shell can't be started, nothing was checked, so this is an agent failure whatever the cause.
+    let mut child = spawn_result
+        .map_err(|error| CheckError::new("its command can't be run", error).into_agent_failure())?;
+    let mut group_guard = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
     let mut output = OutputCapture { stdout: child.stdout.take(), captured_bytes: Vec::new() };
-    let ended = output.read_until_exit(&mut child).await;
-    group.0 = None;
-    match ended {
+    let exit_result = output.read_until_exit(&mut child).await;
+    group_guard.0 = None;
+    match exit_result {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {
-            let line = output.first_line();
-            let fault = CheckError::new(format!("its command ended with {status}"), &line)
+            let first_line = output.first_line();
+            let error = CheckError::new(format!("its command ended with {status}"), &first_line)
                 .with_output(&output.captured_bytes);
-            Err(if is_fork_failure(&line) { fault.into_agent_failure() } else { fault })
+            Err(if is_fork_failure(&first_line) { error.into_agent_failure() } else { error })
         }
         Err(error) => Err(CheckError::new("its command was lost", error).into_agent_failure()),
     }
 }
 
-/// The processes of a command. They are killed if this is dropped before the command has ended.
+/// Kills a command's process group when dropped. It is disarmed by setting the group to `None` once the
+/// command has exited.
 struct ProcessGroupGuard(Option<Pid>);
 
 impl Drop for ProcessGroupGuard {
@@ -55,7 +59,8 @@ impl Drop for ProcessGroupGuard {
     }
 }
 
-/// The output of a command. All of it is read, since the command would otherwise stand still. Only the start is kept.
+/// Captures the first [`MAX_OUTPUT_BYTES`] bytes of a command's output. The rest is read and discarded,
+/// because a full pipe would block the command.
 struct OutputCapture {
     stdout: Option<ChildStdout>,
     captured_bytes: Vec<u8>,
@@ -69,24 +74,24 @@ impl OutputCapture {
                 status = child.wait() => break status,
             }
         };
-        // The last output may still be on its way. This waits only for a moment, since a process that the command left
-        // behind keeps the pipe open.
-        let rest = async {
+        // Some output may still be in the pipe. Wait for it only briefly, because a background process of the
+        // command can keep the pipe open.
+        let read_remaining = async {
             while self.stdout.is_some() {
                 self.read_chunk().await;
             }
         };
-        let _ = timeout(Duration::from_millis(100), rest).await;
+        let _ = timeout(Duration::from_millis(100), read_remaining).await;
         status
     }
 
     async fn read_chunk(&mut self) {
-        let Some(from) = &mut self.stdout else { return };
-        let mut bytes = [0; 1_024];
-        match from.read(&mut bytes).await {
+        let Some(stdout) = &mut self.stdout else { return };
+        let mut buffer = [0; 1_024];
+        match stdout.read(&mut buffer).await {
             Ok(len) if len > 0 => {
-                let room = MAX_OUTPUT_BYTES - self.captured_bytes.len();
-                self.captured_bytes.extend_from_slice(&bytes[..len.min(room)]);
+                let remaining_capacity = MAX_OUTPUT_BYTES - self.captured_bytes.len();
+                self.captured_bytes.extend_from_slice(&buffer[..len.min(remaining_capacity)]);
             }
             _ => self.stdout = None,
         }
@@ -99,10 +104,10 @@ impl OutputCapture {
     }
 }
 
-/// Whether the output of a shell says that it could start no other process.
+/// Returns whether a shell's output says that it could not fork.
 fn is_fork_failure(output: &str) -> bool {
     let output = output.to_ascii_lowercase();
-    ["cannot fork", "can't fork", "fork: "].iter().any(|said| output.contains(said))
+    ["cannot fork", "can't fork", "fork: "].iter().any(|message| output.contains(message))
 }
 
 #[cfg(test)]

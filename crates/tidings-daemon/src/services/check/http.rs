@@ -27,14 +27,14 @@ use url::{Position, Url};
 
 use super::{CheckDeadline, CheckError, tcp, tls};
 
-/// How many bytes of a response body are read.
+/// The maximum number of bytes read from a response body.
 const MAX_BODY_BYTES: usize = 4 << 10;
 /// How long to wait for the body. The status alone decides the check, so a body that stays open must not delay the result.
 const BODY_READ_TIMEOUT: Duration = Duration::from_millis(500);
-/// The only headers that follow a redirect to another origin.
+/// The only request headers that are kept when following a redirect to another origin.
 const CROSS_ORIGIN_SAFE_HEADERS: [HeaderName; 2] = [header::ACCEPT, header::USER_AGENT];
 
-/// The request of a check.
+/// The HTTP request that a health check sends, with its redirect and TLS options.
 #[derive(Debug)]
 pub(crate) struct CheckRequest {
     pub(crate) method: Method,
@@ -42,27 +42,28 @@ pub(crate) struct CheckRequest {
     uri: Uri,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-    /// With 0, a redirect is the response of the check.
+    /// The maximum number of redirects to follow. With 0, a redirect is returned as the check's response.
     pub(crate) max_redirects: usize,
     pub(crate) skip_tls_verify: bool,
 }
 
-/// The final response to a check.
+/// The response to an HTTP check, after following any redirects.
 #[derive(Debug)]
 pub(crate) struct CheckResponse {
     pub(crate) status: StatusCode,
-    /// The start of the body.
+    /// The beginning of the response body, up to [`MAX_BODY_BYTES`].
     pub(crate) body: Vec<u8>,
 }
 
-/// Sends `request`, and returns the response if its status arrives within `limit`. The caller decides what the status means.
-pub(crate) async fn check(request: CheckRequest, limit: Duration) -> Result<CheckResponse, CheckError> {
-    let deadline = CheckDeadline::after(limit);
+/// Sends `request`, and returns the response if its status arrives within `time_limit`. The caller decides
+/// which statuses pass.
+pub(crate) async fn check(request: CheckRequest, time_limit: Duration) -> Result<CheckResponse, CheckError> {
+    let deadline = CheckDeadline::after(time_limit);
     let tasks = ConnectionTasks::default();
     let response = deadline.run(follow_redirects(request, &tasks)).await?;
     let status = response.status();
     let mut body = Vec::new();
-    // Whatever has arrived by then is the output.
+    // If this times out, the part of the body that has arrived is used as the output.
     let _ = timeout(
         deadline.remaining().min(BODY_READ_TIMEOUT),
         read_body_prefix(response.into_body(), &mut body),
@@ -71,7 +72,7 @@ pub(crate) async fn check(request: CheckRequest, limit: Duration) -> Result<Chec
     Ok(CheckResponse { status, body })
 }
 
-/// The fault of a check whose definition does not make a valid request.
+/// Returns the error for a check whose definition does not yield a valid HTTP request.
 pub(crate) fn invalid_request_error(error: impl fmt::Display) -> CheckError {
     CheckError::new("its check is not a valid HTTP request", error)
 }
@@ -82,8 +83,8 @@ async fn follow_redirects(
 ) -> Result<hyper::Response<Incoming>, CheckError> {
     for _ in 0..=request.max_redirects {
         let response = request.send(tasks).await?;
-        let is_followed = request.max_redirects > 0 && response.status().is_redirection();
-        let Some(location) = response.headers().get(header::LOCATION).filter(|_| is_followed) else {
+        let should_follow = request.max_redirects > 0 && response.status().is_redirection();
+        let Some(location) = response.headers().get(header::LOCATION).filter(|_| should_follow) else {
             return Ok(response);
         };
         request
@@ -93,16 +94,16 @@ async fn follow_redirects(
     Err(CheckError::new(format!("it redirects more than {} times", request.max_redirects), ""))
 }
 
-async fn read_body_prefix(mut body: Incoming, start: &mut Vec<u8>) {
-    while start.len() < MAX_BODY_BYTES {
+async fn read_body_prefix(mut body: Incoming, prefix: &mut Vec<u8>) {
+    while prefix.len() < MAX_BODY_BYTES {
         let Some(Ok(frame)) = body.frame().await else { return };
-        let room = MAX_BODY_BYTES - start.len();
-        start.extend(frame.data_ref().into_iter().flatten().take(room));
+        let remaining_capacity = MAX_BODY_BYTES - prefix.len();
+        prefix.extend(frame.data_ref().into_iter().flatten().take(remaining_capacity));
     }
 }
 
 impl CheckRequest {
-    /// A `GET` that follows no redirects.
+    /// Creates a `GET` request that follows no redirects.
     pub(super) fn get(uri: Uri) -> Self {
         Self {
             method: Method::GET,
@@ -114,7 +115,8 @@ impl CheckRequest {
         }
     }
 
-    /// A `GET` of `url` that follows no redirects. The URL's user info becomes an `Authorization` header.
+    /// Creates a `GET` request for `url` that follows no redirects. The URL's user info becomes a basic
+    /// `Authorization` header.
     pub(crate) fn from_url(url: &Url) -> Result<Self, Box<dyn Error>> {
         if !matches!(url.scheme(), "http" | "https") {
             return Err(format!("the scheme {} is not supported", url.scheme()).into());
@@ -129,21 +131,23 @@ impl CheckRequest {
         Ok(request)
     }
 
-    /// Turns this into the request that follows a redirect to `location`.
+    /// Rewrites this request to follow a redirect to `location`. Credentials and the body are dropped if the
+    /// redirect leads to another origin.
     fn apply_redirect(&mut self, status: StatusCode, location: &str) -> Result<(), Box<dyn Error>> {
-        let from = Url::parse(&self.uri.to_string())?;
-        let to = from.join(location)?;
-        let target = Self::from_url(&to)?;
+        let from_url = Url::parse(&self.uri.to_string())?;
+        let to_url = from_url.join(location)?;
+        let target = Self::from_url(&to_url)?;
         if !matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT) {
             if self.method != Method::HEAD {
                 self.method = Method::GET;
             }
             self.remove_body();
         }
-        if !may_share_credentials(&from, &to) {
+        if !may_share_credentials(&from_url, &to_url) {
             // Any other header may be a credential, as may the body, and a `Host` override was meant for the first host.
-            let public = self.headers.iter().filter(|(name, _)| CROSS_ORIGIN_SAFE_HEADERS.contains(name));
-            self.headers = public.map(|(name, value)| (name.clone(), value.clone())).collect();
+            let safe_headers =
+                self.headers.iter().filter(|(name, _)| CROSS_ORIGIN_SAFE_HEADERS.contains(name));
+            self.headers = safe_headers.map(|(name, value)| (name.clone(), value.clone())).collect();
             self.remove_body();
         }
         self.uri = target.uri;
@@ -165,7 +169,8 @@ impl CheckRequest {
         *request.headers_mut() = self.headers.clone();
         request.headers_mut().entry(header::CONNECTION).or_insert(HeaderValue::from_static("close"));
 
-        // HTTP checks connect as TCP checks do, so that both tell the agent's own failures from those of the instance.
+        // Connect through `tcp::connect`, so that HTTP checks also distinguish agent failures from failures
+        // of the instance.
         let connector = tower::service_fn(|uri: Uri| {
             Box::pin(async move { tcp::connect(&host_and_port(&uri)).await.map(TokioIo::new) })
         });
@@ -182,8 +187,8 @@ impl CheckRequest {
 
     fn to_check_error(&self, error: &legacy::Error) -> CheckError {
         let causes = || successors(error.source(), |cause| (*cause).source());
-        if let Some(fault) = causes().find_map(|cause| cause.downcast_ref::<CheckError>()) {
-            return fault.clone();
+        if let Some(check_error) = causes().find_map(|cause| cause.downcast_ref::<CheckError>()) {
+            return check_error.clone();
         }
         let reason = if error.is_connect() { "its TLS handshake fails" } else { "its answer is not HTTP" };
         let cause = causes().last().unwrap_or(error);
@@ -191,10 +196,12 @@ impl CheckRequest {
     }
 }
 
-/// Whether a redirect stays at the same scheme, host and port, or only upgrades to HTTPS on the default ports.
-fn may_share_credentials(from: &Url, to: &Url) -> bool {
-    let has_default_ports = from.port().is_none() && to.port().is_none();
-    from.origin() == to.origin() || (from.host() == to.host() && has_default_ports && to.scheme() == "https")
+/// Returns whether a redirect may keep credentials: it stays at the same scheme, host and port, or only
+/// upgrades to HTTPS on the default ports.
+fn may_share_credentials(from_url: &Url, to_url: &Url) -> bool {
+    let has_default_ports = from_url.port().is_none() && to_url.port().is_none();
+    from_url.origin() == to_url.origin()
+        || (from_url.host() == to_url.host() && has_default_ports && to_url.scheme() == "https")
 }
 
 fn is_https(uri: &Uri) -> bool {
@@ -229,8 +236,8 @@ mod tests {
     }
 
     #[test]
-    fn credentials_follow_only_redirects_within_the_origin_or_to_its_https() {
-        for (from, location, is_kept) in [
+    fn keeps_credentials_only_for_same_origin_redirects_and_https_upgrades() {
+        for (from_url, location, is_kept) in [
             ("http://u:p@a/x", "/y", true),
             ("http://u:p@a/x", "http://A:80/y", true),
             ("http://u:p@a/x", "https://a/x", true),
@@ -241,16 +248,16 @@ mod tests {
             ("http://u:p@a/x", "https://sub.a/x", false),
             ("http://u:p@a/x", "http://a@b/x", false),
         ] {
-            let mut request = request_for(from);
+            let mut request = request_for(from_url);
             let credentials = request.headers[header::AUTHORIZATION].clone();
             request.apply_redirect(StatusCode::FOUND, location).expect("a valid location");
-            let sent = request.headers.get(header::AUTHORIZATION);
-            assert_eq!(sent == Some(&credentials), is_kept, "{from} to {location}");
+            let sent_credentials = request.headers.get(header::AUTHORIZATION);
+            assert_eq!(sent_credentials == Some(&credentials), is_kept, "{from_url} to {location}");
         }
     }
 
     #[test]
-    fn a_redirect_to_another_scheme_is_refused() {
+    fn rejects_a_redirect_to_a_non_http_scheme() {
         let error =
             request_for("http://a/").apply_redirect(StatusCode::FOUND, "ftp://a/").expect_err("not HTTP");
         assert_eq!(error.to_string(), "the scheme ftp is not supported");
@@ -267,8 +274,8 @@ mod tests {
             stream.write_all(b"HTTP/1.1 2")?;
             stream.read_to_end(&mut Vec::new())
         });
-        let fault = check(request, Duration::from_secs(1)).await.expect_err("the status never ends");
-        assert!(fault.is_agent_failure || fault.reason == "no result within 1s", "{fault}");
+        let error = check(request, Duration::from_secs(1)).await.expect_err("the status never ends");
+        assert!(error.is_agent_failure || error.reason == "no result within 1s", "{error}");
         server.await.expect("no panic").expect("the client closes the connection");
     }
 }

@@ -1,4 +1,4 @@
-//! TCP health checks, and the connections of HTTP checks.
+//! TCP health checks. HTTP checks open their connections through this module too.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,39 +9,43 @@ use tokio::net::{TcpStream, lookup_host};
 
 use super::{CheckDeadline, CheckError, is_local_resource_error};
 
-/// Passes if `place`, a `HOST:PORT`, accepts a connection within `limit`.
-pub(crate) async fn check(place: &str, limit: Duration) -> Result<(), CheckError> {
-    CheckDeadline::after(limit).run(connect(place)).await.map(drop)
+/// Passes if `host_port` accepts a TCP connection within `timeout`.
+pub(crate) async fn check(host_port: &str, timeout: Duration) -> Result<(), CheckError> {
+    CheckDeadline::after(timeout).run(connect(host_port)).await.map(drop)
 }
 
-/// Resolves `place` and connects to the first of its addresses that accepts.
-pub(super) async fn connect(place: &str) -> Result<TcpStream, CheckError> {
-    let fault = |reason, error| CheckError::from_io_error(reason, format_args!("{place}: "), &error);
-    let addresses = lookup_host(place).await.map_err(|error| {
+/// Resolves `host_port`, and connects to the first of its addresses that accepts the connection.
+pub(super) async fn connect(host_port: &str) -> Result<TcpStream, CheckError> {
+    let check_error =
+        |reason, error| CheckError::from_io_error(reason, format_args!("{host_port}: "), &error);
+    let addresses = lookup_host(host_port).await.map_err(|error| {
         // Without a free file descriptor, the system's resolver may claim that the name does not exist.
-        let shortage = UnixDatagram::unbound().err().filter(is_local_resource_error);
-        fault("the host of its check is not found", shortage.unwrap_or(error))
+        let resource_error = UnixDatagram::unbound().err().filter(is_local_resource_error);
+        check_error("the host of its check is not found", resource_error.unwrap_or(error))
     })?;
     connect_to_any(addresses, TcpStream::connect)
         .await
-        .map_err(|error| fault("it takes no connection", error))
+        .map_err(|error| check_error("it takes no connection", error))
 }
 
-/// If all addresses fail, prefers an error that says something about the instance. Otherwise a dead instance at `localhost`
-/// would never fail its check on a machine without IPv6, where the attempt at `::1` is the agent's own failure.
+/// Tries `addresses` in order, and returns the first connection that succeeds.
+///
+/// If all fail, an error about the instance is preferred to a local one. Otherwise a dead instance at
+/// `localhost` would never fail its check on a machine without IPv6, where connecting to `::1` is an agent
+/// failure.
 async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
     addresses: impl Iterator<Item = SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
-    let mut failure = None;
+    let mut best_error = None;
     for address in addresses {
         match connect(address).await {
             Ok(stream) => return Ok(stream),
-            Err(error) if failure.as_ref().is_none_or(is_local_resource_error) => failure = Some(error),
+            Err(error) if best_error.as_ref().is_none_or(is_local_resource_error) => best_error = Some(error),
             Err(_) => {}
         }
     }
-    Err(failure.unwrap_or_else(|| io::Error::other("the host has no address")))
+    Err(best_error.unwrap_or_else(|| io::Error::other("the host has no address")))
 }
 
 #[cfg(test)]
@@ -53,23 +57,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_host_that_is_not_found_is_the_reason() {
+    async fn reports_an_unresolvable_host_as_the_reason() {
         // The resolver rejects an empty label without asking a name server.
-        let fault = connect("no-such-host..invalid:1").await.expect_err("there is none");
-        assert_eq!(fault.reason, "the host of its check is not found");
-        assert!(fault.to_string().contains("no-such-host..invalid"), "{fault}");
+        let error = connect("no-such-host..invalid:1").await.expect_err("there is none");
+        assert_eq!(error.reason, "the host of its check is not found");
+        assert!(error.to_string().contains("no-such-host..invalid"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_refusal_counts_although_another_address_is_unusable() {
+    async fn prefers_a_refused_connection_over_a_local_error() {
         let refused = Errno::CONNREFUSED;
         let unusable = Errno::ADDRNOTAVAIL;
         for (errors, expected) in
             [([refused, unusable], refused), ([unusable, refused], refused), ([unusable, unusable], unusable)]
         {
             let addresses = (0..2).map(|index| SocketAddr::from(([127, 0, 0, 1], index)));
-            let fail = |address: SocketAddr| ready(Err::<(), _>(errors[usize::from(address.port())].into()));
-            let error = connect_to_any(addresses, fail).await.expect_err("no address accepts");
+            let failing_connect =
+                |address: SocketAddr| ready(Err::<(), _>(errors[usize::from(address.port())].into()));
+            let error = connect_to_any(addresses, failing_connect).await.expect_err("no address accepts");
             assert_eq!(Errno::from_io_error(&error), Some(expected));
         }
     }

@@ -1,4 +1,7 @@
-//! The TLS settings of HTTPS health checks.
+//! The rustls client configuration for HTTPS health checks.
+//!
+//! Certificates are verified against the system's certificate authorities, unless the check turns
+//! verification off.
 
 use std::sync::{Arc, OnceLock};
 use std::{fs, io};
@@ -13,7 +16,7 @@ use tidings_api::certificates::{SYSTEM_CA_BUNDLE_PATHS, crypto_provider};
 
 use super::CheckError;
 
-/// The settings for one connection. With `skip_verify`, any certificate is accepted.
+/// Builds the TLS configuration for one connection. With `skip_verify`, any server certificate is accepted.
 pub(super) fn client_config(skip_verify: bool) -> Result<ClientConfig, CheckError> {
     let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
@@ -31,8 +34,10 @@ pub(super) fn client_config(skip_verify: bool) -> Result<ClientConfig, CheckErro
     Ok(config)
 }
 
-/// The certificate authorities that this system trusts. They are cached after the first successful read; a failure is not,
-/// because it may be a passing lack of file descriptors.
+/// Returns the certificate authorities that this system trusts.
+///
+/// The result is cached after the first successful read. A failure is not cached, because it may be due to a
+/// temporary lack of file descriptors.
 fn system_roots() -> Result<Arc<RootCertStore>, CheckError> {
     const UNVERIFIABLE_CERTIFICATE_REASON: &str = "its certificate can't be verified";
     static CACHED_ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
@@ -63,7 +68,7 @@ fn system_roots() -> Result<Arc<RootCertStore>, CheckError> {
     ))
 }
 
-/// Accepts any certificate, as long as the server has its key.
+/// A verifier that accepts any certificate, but still checks that the server holds its private key.
 #[derive(Debug)]
 struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
@@ -83,18 +88,18 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,4 +1,7 @@
-//! Instances that came by Consul's API. They have checks of their own, whose results come from outside.
+//! The health of instances that were registered through the Consul API.
+//!
+//! Such an instance can have several checks. The registry does not run them: the daemon's `consul` module
+//! supplies their results, and this module derives the published health and the status warnings from them.
 
 use tidings::services::Registration;
 use tidings::topics::WallClock;
@@ -11,57 +14,60 @@ use crate::services::definition::LocalInstance;
 use crate::services::registry::MAX_REASON_LEN;
 use crate::services::remote_checks::{STATE_ANSWERED, STATE_NO_CHECK};
 
-/// The output of a check that nothing runs.
+/// The output recorded for a Consul check while the Consul API is disabled.
 const SUSPENDED_CHECK_OUTPUT: &str =
     "the agent was restarted without Consul's API, so this check does not run";
 
 impl LocalInstance {
-    /// Whether a check is critical, for another reason than that the agent has just started.
+    /// Returns whether any Consul check is critical, ignoring checks that are only waiting to be re-run after
+    /// the agent's restart.
     pub(in crate::services) fn is_failing_consul_check(&self) -> bool {
         let mut checks = self.consul_instance.iter().flat_map(|consul| consul.checks());
         checks.any(|check| check.status == Status::Critical && !check.awaits_recheck())
     }
 
-    /// Brings saved checks up to date after a restart. `is_legacy` says that the times of heartbeats were not saved.
-    pub(in crate::services) fn resume_consul_checks(&mut self, now_ms: u64, is_legacy: bool) {
+    /// Updates the saved Consul checks after a restart. If `is_legacy_format` is set, the files had no
+    /// heartbeat times, so all TTLs start over.
+    pub(in crate::services) fn resume_consul_checks(&mut self, now_ms: u64, is_legacy_format: bool) {
         let Some(consul) = &mut self.consul_instance else { return };
-        if is_legacy {
+        if is_legacy_format {
             consul.renew_ttls(now_ms);
         }
         consul.resume_after_restart(now_ms);
     }
 
-    /// Makes all checks critical, because nothing will run them.
+    /// Marks all Consul checks as critical, because they do not run while the Consul API is disabled.
     pub(in crate::services) fn suspend_consul_checks(&mut self) {
         let Some(consul) = &mut self.consul_instance else { return };
-        let ids: Vec<_> = consul.checks().iter().map(|check| check.id.clone()).collect();
-        for id in ids {
+        let check_ids: Vec<_> = consul.checks().iter().map(|check| check.id.clone()).collect();
+        for id in check_ids {
             consul.record_check_result(&id, Status::Critical, SUSPENDED_CHECK_OUTPUT, unix_time_ms());
         }
     }
 
     pub(super) fn registration_from_consul(&self, consul: &Instance) -> Registration {
-        let mut told = self.registration.clone();
+        let mut registration = self.registration.clone();
         if !self.is_in_maintenance() {
             let (health, reason) = consul.health();
-            let plain = |reason: String| {
+            let sanitise_reason = |reason: String| {
                 truncate_to_bytes(&reason.replace(char::is_control, " "), MAX_REASON_LEN).to_owned()
             };
-            told.health = health;
-            told.reason = reason.map(plain);
+            registration.health = health;
+            registration.reason = reason.map(sanitise_reason);
         }
-        (told.checked, told.consul) = (Some(!consul.checks().is_empty()), Some(consul.consul_field_json()));
-        told
+        registration.checked = Some(!consul.checks().is_empty());
+        registration.consul = Some(consul.consul_field_json());
+        registration
     }
 
-    /// The check that decides how the instance is: the worst one.
+    /// Describes the Consul check with the worst status, which determines the instance's health.
     pub(super) fn worst_consul_check(&self) -> CheckResultBody {
         let checks = self.consul_instance.iter().flat_map(|consul| consul.checks());
         let Some(worst) = checks.max_by_key(|check| check.status) else {
             return CheckResultBody::with_state(STATE_NO_CHECK);
         };
         CheckResultBody {
-            at: worst.heard.map(|heard| format_timestamp(WallClock(heard))),
+            at: worst.heard.map(|updated_at_ms| format_timestamp(WallClock(updated_at_ms))),
             passed: Some(worst.status < Status::Critical),
             output: Some(worst.output.clone()).filter(|output| !output.is_empty()),
             what: Some(worst.to_string()),
@@ -70,7 +76,8 @@ impl LocalInstance {
         }
     }
 
-    /// What is wrong with it, for the status of the node. An instance that only Tidings' clients can't use is well.
+    /// Returns a warning for the node's status if a Consul check is critical. Lesser states, such as
+    /// `warning`, cause none.
     pub(in crate::services) fn consul_check_warning(&self) -> Option<String> {
         let worst = self
             .consul_instance
@@ -81,8 +88,8 @@ impl LocalInstance {
         is_critical.then(|| {
             let Self { service, id, .. } = self;
             let output = &worst.output;
-            let why = if output.is_empty() { &worst.name } else { output };
-            format!("{service} {id} fails a check of Consul's clients ({why}): see whether it runs, and sends its heartbeats")
+            let detail = if output.is_empty() { &worst.name } else { output };
+            format!("{service} {id} fails a check of Consul's clients ({detail}): see whether it runs, and sends its heartbeats")
         })
     }
 }

@@ -1,4 +1,7 @@
-//! Changes to instances that Consul's API makes.
+//! Applies changes from the Consul API, such as check results, to instances in the registry.
+//!
+//! The caller says whether a change needs to be saved or published, so that routine results cause neither
+//! disk writes nor gossip.
 
 use std::sync::Arc;
 
@@ -9,19 +12,19 @@ use tidings_consul::{Instance, Status};
 use crate::services::definition::LocalInstance;
 use crate::services::registry::ServiceRegistry;
 
-/// What has to follow from a change to an instance.
+/// Whether a change to an instance has to be saved, and whether it has to be published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UpdateEffect {
-    /// Only this agent needs to know it, and only until it ends.
+    /// The change is kept only in this agent's memory.
     MemoryOnly,
-    /// It has to survive a restart.
+    /// The change is saved to disk, so that it survives a restart.
     Save,
-    /// It has to survive a restart, and all nodes have to know it.
+    /// The change is saved to disk and gossiped to all nodes.
     SaveAndPublish,
 }
 
 impl ServiceRegistry {
-    /// The instances that came by Consul's API.
+    /// Returns the local instances that were registered through the Consul API.
     pub(crate) async fn consul_instances(&self) -> Vec<LocalInstance> {
         let entries = self.entries.lock().await;
         entries
@@ -31,50 +34,55 @@ impl ServiceRegistry {
             .collect()
     }
 
-    /// Changes what Consul's clients know of an instance. `None` if there is no such instance.
+    /// Applies `change` to the Consul state of an instance, and then saves and publishes the instance as the
+    /// returned [`UpdateEffect`] requires.
+    ///
+    /// Returns the output of `change`, or `None` if there is no such Consul instance.
     pub(crate) async fn update_consul_instance<T>(
         self: &Arc<Self>,
-        names: &(Label, Label),
+        instance_key: &(Label, Label),
         change: impl FnOnce(&mut Instance) -> (UpdateEffect, T),
     ) -> Option<T> {
         let mut entries = self.entries.lock().await;
-        let entry = entries.get_mut(names)?;
+        let entry = entries.get_mut(instance_key)?;
         let was_down = entry.instance.is_failing_consul_check();
         let consul = entry.instance.consul_instance.as_mut()?;
-        let (mut effect, answer) = change(consul);
-        let passes = consul.checks().iter().all(|check| check.status != Status::Critical);
-        // A drained instance that fails has ended. It is back with the first check that passes.
+        let (mut effect, output) = change(consul);
+        let is_passing = consul.checks().iter().all(|check| check.status != Status::Critical);
+        // If a drained instance starts to fail, its process has exited. The first passing check returns it to
+        // service.
         let has_ended = !was_down
             && entry.instance.is_failing_consul_check()
             && entry.instance.drain_state.take().is_some();
-        if has_ended || passes && entry.instance.end_drain_if_restarted() {
+        if has_ended || (is_passing && entry.instance.end_drain_if_restarted()) {
             entry.drained_since = None;
             effect = UpdateEffect::SaveAndPublish;
         }
-        // What could not be told before is repeated.
+        // Also publish if an earlier attempt failed.
         if effect == UpdateEffect::SaveAndPublish || entry.publish_error.is_some() {
-            // The calling task is aborted if its check is replaced. The next result then repeats the update.
+            // Set an error first, because the calling task is aborted if its check is replaced. The next
+            // result then retries the update.
             entry.publish_error = Some("the update was interrupted".to_owned());
-            let told = self
+            let publish_result = self
                 .publish_registration(
-                    &names.0,
-                    &names.1,
+                    &instance_key.0,
+                    &instance_key.1,
                     &entry.instance.to_registration(&entry.health_state),
                 )
                 .await;
-            if let Err(error) = &told {
-                let service = names.0.as_str();
-                let id = names.1.as_str();
+            if let Err(error) = &publish_result {
+                let service = instance_key.0.as_str();
+                let id = instance_key.1.as_str();
                 tracing::warn!(service, id, %error, "the health of an instance can't be sent to other nodes");
             }
-            entry.publish_error = told.err().map(|error: Error| error.to_string());
+            entry.publish_error = publish_result.err().map(|error: Error| error.to_string());
         } else if effect == UpdateEffect::MemoryOnly {
-            return Some(answer);
+            return Some(output);
         }
-        let saved = self.save_instance(&entries, names);
+        let pending_save = self.save_instance(&entries, instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
-        saved.await;
-        Some(answer)
+        pending_save.await;
+        Some(output)
     }
 }

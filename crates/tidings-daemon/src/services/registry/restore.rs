@@ -1,4 +1,7 @@
-//! Starts the registry from the saved instances, and compares them with the keys that the node restored.
+//! Starts the registry from the saved instances.
+//!
+//! The node restores its keys from its own files. If the saved instances are damaged, they are corrected from
+//! those keys, and any key whose check was lost is reported.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -19,172 +22,184 @@ use crate::services::remote_checks::serve_check_queries;
 use crate::services::saver::BackgroundSaver;
 use crate::services::startup::StartupInstances;
 
-/// How often to look whether the key of an instance that lost its check still exists.
+/// How often to check whether the key of an instance with a lost check still exists.
 const LOST_CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ServiceRegistry {
-    /// Starts to check the instances that `node` has, and deregisters those that are gone from the agent's file.
-    pub async fn start(node: Node, at_start: StartupInstances) -> Result<Arc<Self>, Error> {
+    /// Creates the registry, starts the health checks of the instances in `startup`, and deregisters the
+    /// instances that were removed from the configuration file.
+    pub async fn start(node: Node, startup: StartupInstances) -> Result<Arc<Self>, Error> {
         let StartupInstances {
-            files: saved,
-            instances: mut all,
-            removed_from_config: gone,
-            disk_health: disk,
-            damage_reports: damage,
-            is_publishing_deferred: is_deferred,
-        } = at_start;
-        report_damage(&node, disk, &damage).await?;
-        // If the node lost keys too, they say nothing about the saved instances.
-        if disk != DiskHealth::Well && node.status().await?.disk == DiskHealth::Well {
-            all = reconcile_with_published_keys(&node, all).await?;
+            files,
+            mut instances,
+            removed_from_config,
+            disk_health,
+            damage_reports,
+            is_publishing_deferred,
+        } = startup;
+        report_damage(&node, disk_health, &damage_reports).await?;
+        // If the node's own files are damaged too, its keys can't be used to correct the saved instances.
+        if disk_health != DiskHealth::Well && node.status().await?.disk == DiskHealth::Well {
+            instances = reconcile_with_published_keys(&node, instances).await?;
         }
-        for own in gone {
-            node.deregister(own.service.as_str(), own.id.as_str()).await?;
+        for instance in removed_from_config {
+            node.deregister(instance.service.as_str(), instance.id.as_str()).await?;
         }
         let registry = Arc::new(Self {
-            saver: saved
-                .map(|saved| BackgroundSaver::spawn(saved, disk == DiskHealth::Damaged, node.clone())),
+            saver: files
+                .map(|files| BackgroundSaver::spawn(files, disk_health == DiskHealth::Damaged, node.clone())),
             node,
-            disk_health_at_start: disk,
+            disk_health_at_start: disk_health,
             entries: Mutex::default(),
             lost_checks: Mutex::default(),
             detached_tasks: DetachedTasks::default(),
             is_leaving: false.into(),
         });
         let mut entries = registry.entries.lock().await;
-        for own in all {
-            registry.restore_instance(&mut entries, own, is_deferred).await;
+        for instance in instances {
+            registry.restore_instance(&mut entries, instance, is_publishing_deferred).await;
         }
         registry.find_lost_checks(&entries).await?;
-        let all =
-            entries.iter().map(|(names, entry)| (names.clone(), Some(entry.instance.clone()))).collect();
-        let saved = registry.save_changes(all);
+        let changes = entries
+            .iter()
+            .map(|(instance_key, entry)| (instance_key.clone(), Some(entry.instance.clone())))
+            .collect();
+        let pending_save = registry.save_changes(changes);
         registry.update_warnings(&entries).await;
         drop(entries);
-        saved.await;
+        pending_save.await;
         tokio::spawn(serve_check_queries(registry.node.clone(), Arc::downgrade(&registry)));
         Ok(registry)
     }
 
-    /// The condition of the whole data directory, given that of the node's own files.
-    pub(crate) fn disk_health(&self, of_node: DiskHealth) -> DiskHealth {
+    /// Returns the health of the whole data directory: the worse of `node_disk_health` and the state of the
+    /// saved services at startup.
+    pub(crate) fn disk_health(&self, node_disk_health: DiskHealth) -> DiskHealth {
         let worst_first = [DiskHealth::Failing, DiskHealth::Damaged, DiskHealth::Recovered];
         worst_first
             .into_iter()
-            .find(|health| [of_node, self.disk_health_at_start].contains(health))
-            .unwrap_or(of_node)
+            .find(|health| [node_disk_health, self.disk_health_at_start].contains(health))
+            .unwrap_or(node_disk_health)
     }
 
     async fn restore_instance(
         self: &Arc<Self>,
         entries: &mut RegistryEntries,
-        own: LocalInstance,
+        instance: LocalInstance,
         needs_publishing: bool,
     ) {
-        let results = own.restored_health_state();
-        let mut untold = None;
-        if needs_publishing {
-            untold =
-                self.publish_registration(&own.service, &own.id, &own.to_registration(&results)).await.err();
-        }
-        let delay = match own.ttl().zip(own.heartbeat.filter(|heartbeat| !heartbeat.is_missed())) {
-            Some((ttl, heartbeat)) => heartbeat.remaining_ttl(ttl, unix_time_ms()),
-            None => own.next_check_delay(&results),
+        let health_state = instance.restored_health_state();
+        let publish_error = if needs_publishing {
+            let registration = instance.to_registration(&health_state);
+            self.publish_registration(&instance.service, &instance.id, &registration).await.err()
+        } else {
+            None
         };
-        self.install_entry(entries, own, results, Some(delay)).publish_error =
-            untold.map(|error| error.to_string());
+        let delay = match instance.ttl().zip(instance.heartbeat.filter(|heartbeat| !heartbeat.is_missed())) {
+            Some((ttl, heartbeat)) => heartbeat.remaining_ttl(ttl, unix_time_ms()),
+            None => instance.next_check_delay(&health_state),
+        };
+        self.install_entry(entries, instance, health_state, Some(delay)).publish_error =
+            publish_error.map(|error| error.to_string());
     }
 
-    /// Notes the keys that claim a check although there is no such instance. The node marked them as failing when it started.
+    /// Records the node's service keys that claim to have a health check but have no entry in the registry.
+    /// The node marked those keys as failing when it started.
     async fn find_lost_checks(self: &Arc<Self>, entries: &RegistryEntries) -> Result<(), Error> {
         let state = self.node.state_with_prefix(self.node.name().as_str(), Registration::PREFIX).await?;
-        let mut lost = BTreeSet::new();
-        for (key, shown) in state.into_iter().flat_map(|state| state.entries) {
-            let Some(names) = Registration::parse_key(key.as_str()) else { continue };
-            let claims_check =
-                Registration::from_value(&shown.value).is_some_and(|key| key.checked == Some(true));
-            if claims_check && shown.lifetime == Lifetime::default() && !entries.contains_key(&names) {
-                let service = names.0.as_str();
-                let id = names.1.as_str();
+        let mut lost_checks = BTreeSet::new();
+        for (key, stored) in state.into_iter().flat_map(|state| state.entries) {
+            let Some(instance_key) = Registration::parse_key(key.as_str()) else { continue };
+            let claims_check = Registration::from_value(&stored.value)
+                .is_some_and(|registration| registration.checked == Some(true));
+            if claims_check && stored.lifetime == Lifetime::default() && !entries.contains_key(&instance_key)
+            {
+                let service = instance_key.0.as_str();
+                let id = instance_key.1.as_str();
                 tracing::error!(
                     service,
                     id,
                     "the check of an instance is lost: it fails until it is registered again"
                 );
-                lost.insert(names);
+                lost_checks.insert(instance_key);
             }
         }
-        if !lost.is_empty() {
-            *self.lost_checks.lock().await = lost;
+        if !lost_checks.is_empty() {
+            *self.lost_checks.lock().await = lost_checks;
             tokio::spawn(poll_lost_checks(Arc::downgrade(self)));
         }
         Ok(())
     }
 }
 
-async fn report_damage(node: &Node, disk: DiskHealth, damage: &[String]) -> Result<(), Error> {
-    if disk == DiskHealth::Recovered {
+async fn report_damage(node: &Node, disk_health: DiskHealth, damage_reports: &[String]) -> Result<(), Error> {
+    if disk_health == DiskHealth::Recovered {
         tracing::warn!(
             "`services.journal` ends in the middle of a change. That is normal after a power cut; otherwise check the disk"
         );
     }
-    if damage.is_empty() {
+    if damage_reports.is_empty() {
         return Ok(());
     }
     let warning = format!(
         "the saved services are damaged ({}), and the files are set aside as `services*.damaged-*`: check the disk, and \
          repeat the registrations that are missing",
-        format_truncated_list(damage, 3)
+        format_truncated_list(damage_reports, 3)
     );
     tracing::error!("{warning}");
     node.set_warnings("damaged services", vec![warning]).await
 }
 
-/// Corrects the saved instances by their keys, which reflect the changes that were lost from the journal.
+/// Corrects the saved instances from the node's keys, which reflect the changes that were lost from the
+/// journal.
 async fn reconcile_with_published_keys(
     node: &Node,
-    saved: Vec<LocalInstance>,
+    saved_instances: Vec<LocalInstance>,
 ) -> Result<Vec<LocalInstance>, Error> {
-    let mut current = Vec::new();
-    for mut own in saved {
-        if own.source == RegistrationSource::Api {
-            // Without a key, it was deregistered.
-            let Some(key) = published_registration(node, &own.key()).await? else { continue };
-            let told = own.initial_registration();
-            let has_same_check = key.checked.is_none() || key.checked == told.checked;
-            if !has_same_check || (key.address, key.port) != (told.address, told.port) {
-                // It was replaced, and only the key of the replacement is left.
+    let mut reconciled = Vec::new();
+    for mut instance in saved_instances {
+        if instance.source == RegistrationSource::Api {
+            // An instance without a key was deregistered.
+            let Some(published) = published_registration(node, &instance.key()).await? else { continue };
+            let expected = instance.initial_registration();
+            let has_same_check = published.checked.is_none() || published.checked == expected.checked;
+            if !has_same_check || (published.address, published.port) != (expected.address, expected.port) {
+                // The instance was replaced, and only the key of the replacement survived.
                 continue;
             }
-            own.set_maintenance(key.health == Health::Maintenance);
+            instance.set_maintenance(published.health == Health::Maintenance);
         }
-        current.push(own);
+        reconciled.push(instance);
     }
-    Ok(current)
+    Ok(reconciled)
 }
 
-/// The registration in the node's key for an instance.
+/// Returns the registration that the node currently publishes for an instance, or `None` if there is no such
+/// key.
 pub(super) async fn published_registration(
     node: &Node,
     (service, id): &InstanceKey,
 ) -> Result<Option<Registration>, Error> {
-    let found = node.get(node.name().as_str(), Registration::key(service, id).as_str()).await?;
-    Ok(found.and_then(|found| Registration::from_value(&found.value)))
+    let stored = node.get(node.name().as_str(), Registration::key(service, id).as_str()).await?;
+    Ok(stored.and_then(|stored| Registration::from_value(&stored.value)))
 }
 
-/// Withdraws the warning about a lost check if the key is deleted or overwritten without the registry, as by `tidings delete`.
+/// Withdraws the warning about a lost check once its key is deleted or overwritten outside the registry, for
+/// example by `tidings delete`. Ends when no lost checks remain.
 async fn poll_lost_checks(registry: Weak<ServiceRegistry>) -> Result<(), Error> {
     loop {
         sleep(LOST_CHECK_POLL_INTERVAL).await;
         let Some(registry) = registry.upgrade() else { return Ok(()) };
-        let lost = registry.lost_checks.lock().await.clone();
-        if lost.is_empty() {
+        let lost_checks = registry.lost_checks.lock().await.clone();
+        if lost_checks.is_empty() {
             return Ok(());
         }
-        for names in lost {
-            let key = published_registration(&registry.node, &names).await?;
-            if key.is_none_or(|key| key.checked != Some(true) || key.health == Health::Passing) {
-                registry.lost_checks.lock().await.remove(&names);
+        for instance_key in lost_checks {
+            let published = published_registration(&registry.node, &instance_key).await?;
+            if published.is_none_or(|published| {
+                published.checked != Some(true) || published.health == Health::Passing
+            }) {
+                registry.lost_checks.lock().await.remove(&instance_key);
                 registry.update_warnings(&*registry.entries.lock().await).await;
             }
         }

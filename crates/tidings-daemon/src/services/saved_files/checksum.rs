@@ -4,7 +4,8 @@
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-/// What follows the checksum field in one kind of line, and what the checksum is bound to.
+/// The checksum parameters for one kind of line: the text that follows the checksum field, and a salt for the
+/// hash.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LineFormat {
     closing_text: &'static str,
@@ -12,23 +13,25 @@ pub(super) struct LineFormat {
 }
 
 impl LineFormat {
-    /// The first line of `services`.
+    /// The format of the first line of the `services` snapshot.
     pub(super) const HEADER: Self = Self { closing_text: ",\"services\":[", salt: 0 };
-    /// An instance in `services`, without the comma after it.
+    /// The format of an instance's line in the `services` snapshot, without its trailing comma.
     pub(super) const ROW: Self = Self { closing_text: "}", salt: 0 };
 
-    /// A change in the journal. It is valid only for the `services` file that was `written` at this time.
-    pub(super) fn for_journal(written: u128) -> Self {
-        Self { closing_text: "}}", salt: written }
+    /// Returns the format of journal lines. Their checksums are valid only for the snapshot that was written
+    /// at `snapshot_written_at_micros`.
+    pub(super) fn for_journal(snapshot_written_at_micros: u128) -> Self {
+        Self { closing_text: "}}", salt: snapshot_written_at_micros }
     }
 
-    /// Adds the checksum to `line`, which ends with this format's closing text.
+    /// Inserts the checksum field into `line`, which must end with this format's closing text.
     pub(super) fn add_checksum(self, line: &[u8]) -> Vec<u8> {
         let body = line.strip_suffix(self.closing_text.as_bytes()).unwrap_or(line);
         [body, self.checksum_suffix(body).as_bytes()].concat()
     }
 
-    /// Whether `line` is exactly what [`add_checksum`](Self::add_checksum) returned.
+    /// Returns whether `line` ends with the checksum that [`add_checksum`](Self::add_checksum) computes for
+    /// its content.
     pub(super) fn verify(self, line: &[u8]) -> bool {
         let Some(body_len) = line.len().checked_sub(self.checksum_suffix(b"").len()) else { return false };
         let (body, suffix) = line.split_at(body_len);

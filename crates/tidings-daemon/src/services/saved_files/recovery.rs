@@ -1,4 +1,7 @@
-//! Parses `services` and its journal, keeps everything that is intact, and records what is not.
+//! Parses the `services` snapshot and its journal, keeping every intact record and reporting the damaged
+//! ones.
+//!
+//! It also reads the files of earlier releases, which have no checksums.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +11,13 @@ use super::checksum::LineFormat;
 use super::row::{InstanceRow, JournalRecord};
 use super::{FORMAT_VERSION, LoadedInstances, SNAPSHOT_FOOTER};
 
-/// The content of `services`. Releases before the checksums wrote neither `count` nor `checksum`.
+/// The JSON structure of the `services` snapshot. Releases from before checksums were added wrote neither
+/// `count` nor `checksum`.
 #[derive(Debug, Deserialize)]
 struct SnapshotFile {
     format: u32,
-    /// When it was written, in microseconds. Its journal begins with the same number.
+    /// When the snapshot was written, in microseconds since the Unix epoch. The first line of its journal
+    /// holds the same number.
     #[serde(default)]
     written: u128,
     count: Option<usize>,
@@ -20,11 +25,11 @@ struct SnapshotFile {
     services: Vec<InstanceRow>,
 }
 
-/// What has been read so far.
+/// Accumulates the intact instances and the damage reports while the snapshot and then the journal are read.
 #[derive(Debug, Default)]
 pub(super) struct RecoveryReader {
     rows: BTreeMap<(String, String), InstanceRow>,
-    /// `None` if `services` is missing or its header is damaged.
+    /// The timestamp in the snapshot's header. `None` if `services` is missing or its header is damaged.
     snapshot_written_at_micros: Option<u128>,
     loaded: LoadedInstances,
 }
@@ -38,10 +43,10 @@ impl RecoveryReader {
         let is_legacy = |file: &SnapshotFile| {
             file.format == FORMAT_VERSION && file.count.is_none() && file.checksum.is_none()
         };
-        if let Some(legacy) = serde_json::from_slice(bytes).ok().filter(is_legacy) {
+        if let Some(legacy_file) = serde_json::from_slice(bytes).ok().filter(is_legacy) {
             self.loaded.is_legacy_format = true;
-            self.snapshot_written_at_micros = Some(legacy.written);
-            for row in legacy.services {
+            self.snapshot_written_at_micros = Some(legacy_file.written);
+            for row in legacy_file.services {
                 self.insert_row(row);
             }
             return;
@@ -53,8 +58,8 @@ impl RecoveryReader {
         let header = header.filter(|header| header.format == FORMAT_VERSION);
         for line in lines {
             let line = line.strip_suffix(b",").unwrap_or(line);
-            if let Some(row) =
-                LineFormat::ROW.verify(line).then(|| serde_json::from_slice(line).ok()).flatten()
+            if LineFormat::ROW.verify(line)
+                && let Ok(row) = serde_json::from_slice(line)
             {
                 self.insert_row(row);
             }
@@ -75,55 +80,62 @@ impl RecoveryReader {
     /// Applies the journal. Each line holds the whole state of one instance, so the lines after a damaged one still apply.
     pub(super) fn read_journal(&mut self, bytes: &[u8]) {
         let mut lines = bytes.split_inclusive(|byte| *byte == b'\n');
-        let Some(first) = lines.next() else { return };
-        let stated: Option<u128> = serde_json::from_slice(first).ok();
-        let format = LineFormat::for_journal(self.snapshot_written_at_micros.or(stated).unwrap_or_default());
+        let Some(first_line) = lines.next() else { return };
+        let journal_timestamp: Option<u128> = serde_json::from_slice(first_line).ok();
+        let format = LineFormat::for_journal(
+            self.snapshot_written_at_micros.or(journal_timestamp).unwrap_or_default(),
+        );
         let is_legacy = self.loaded.is_legacy_format;
-        let parse = |line: &[u8]| {
+        let parse_record = |line: &[u8]| {
             let line = line.strip_suffix(b"\n").unwrap_or(line);
-            (is_legacy || format.verify(line))
-                .then(|| serde_json::from_slice::<JournalRecord>(line).ok())
-                .flatten()
+            if !is_legacy && !format.verify(line) {
+                return None;
+            }
+            serde_json::from_slice::<JournalRecord>(line).ok()
         };
-        if stated.is_none() || self.snapshot_written_at_micros.is_some_and(|written| stated != Some(written))
-        {
+        let is_for_other_snapshot =
+            self.snapshot_written_at_micros.is_some_and(|written_at| journal_timestamp != Some(written_at));
+        if journal_timestamp.is_none() || is_for_other_snapshot {
             // A crash while `services` was replaced leaves the previous journal, whose changes are already in the new file.
-            let is_stale = stated.is_some() && (is_legacy || lines.clone().all(|line| parse(line).is_none()));
+            let is_stale = journal_timestamp.is_some()
+                && (is_legacy || lines.clone().all(|line| parse_record(line).is_none()));
             if is_stale {
                 return;
             }
-            self.record_invalid_line(1, first);
+            self.record_invalid_line(1, first_line);
             if is_legacy {
-                // Nothing shows which file these changes belong to.
+                // Without checksums, nothing shows which snapshot these changes belong to.
                 return;
             }
         }
-        for (number, line) in (2..).zip(lines) {
-            match parse(line) {
+        for (line_number, line) in (2..).zip(lines) {
+            match parse_record(line) {
                 Some(JournalRecord::Registered(row)) => self.insert_row(*row),
                 Some(JournalRecord::Deregistered { service, id }) => _ = self.rows.remove(&(service, id)),
-                None => self.record_invalid_line(number, line),
+                None => self.record_invalid_line(line_number, line),
             }
         }
     }
 
-    /// Compares the journal's length with the content of `services.count`, if that is intact and belongs to `services`.
-    pub(super) fn check_journal_len(&mut self, len: usize, count: &[u8]) {
+    /// Reports damage if the journal is shorter than the length recorded in `services.count`.
+    ///
+    /// `count_line` is ignored if it is damaged or belongs to another snapshot.
+    pub(super) fn check_journal_len(&mut self, len: usize, count_line: &[u8]) {
         let is_valid = self
             .snapshot_written_at_micros
-            .is_some_and(|written| LineFormat::for_journal(written).verify(count));
-        let count = serde_json::from_slice::<serde_json::Value>(count).ok().filter(|_| is_valid);
-        if let Some(saved) = count.and_then(|count| count["journal"]["bytes"].as_u64())
-            && saved > len as u64
+            .is_some_and(|written_at| LineFormat::for_journal(written_at).verify(count_line));
+        let count = serde_json::from_slice::<serde_json::Value>(count_line).ok().filter(|_| is_valid);
+        if let Some(recorded_len) = count.and_then(|count| count["journal"]["bytes"].as_u64())
+            && recorded_len > len as u64
         {
-            self.record_damage(format!("`services.journal` has only {len} of its {saved} bytes"));
+            self.record_damage(format!("`services.journal` has only {len} of its {recorded_len} bytes"));
         }
     }
 
     pub(super) fn finish(mut self) -> LoadedInstances {
         for ((service, id), row) in self.rows {
             match row.into_instance() {
-                Some(own) => self.loaded.instances.push(own),
+                Some(instance) => self.loaded.instances.push(instance),
                 None => {
                     self.loaded
                         .damage_reports
@@ -138,9 +150,9 @@ impl RecoveryReader {
         self.rows.insert((row.service.clone(), row.id.clone()), row);
     }
 
-    fn record_invalid_line(&mut self, number: usize, line: &[u8]) {
+    fn record_invalid_line(&mut self, line_number: usize, line: &[u8]) {
         if line.ends_with(b"\n") {
-            self.record_damage(format!("line {number} of `services.journal` is damaged"));
+            self.record_damage(format!("line {line_number} of `services.journal` is damaged"));
         } else {
             self.loaded.is_journal_torn = true;
         }

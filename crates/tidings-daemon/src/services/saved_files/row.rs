@@ -1,4 +1,6 @@
-//! An instance as it is saved. Earlier releases read these fields too, so they may only be added to.
+//! The serialised form of a service instance in the snapshot and the journal.
+//!
+//! Earlier releases read these records too, so fields may be added but never renamed or removed.
 
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::heartbeat::TtlHeartbeat;
 use crate::services::restart_detection::DrainState;
 
-/// A line of the journal.
+/// One line of the journal: the full new state of an instance, or its removal.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum JournalRecord {
@@ -19,6 +21,7 @@ pub(super) enum JournalRecord {
     Deregistered { service: String, id: String },
 }
 
+/// A [`LocalInstance`] as it is saved on disk.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct InstanceRow {
     pub(super) service: String,
@@ -43,36 +46,37 @@ pub(super) struct InstanceRow {
 }
 
 impl InstanceRow {
-    pub(super) fn new(own: &LocalInstance) -> Self {
+    pub(super) fn new(instance: &LocalInstance) -> Self {
         let LocalInstance {
             service,
             id,
             registration,
-            check_schedule: checked,
+            check_schedule: schedule,
             heartbeat,
-            drain_state: drained,
+            drain_state,
             source,
             consul_instance: consul,
-        } = own;
-        let (every, limit) =
-            checked.as_ref().map_or_else(Default::default, |one| (one.interval, one.timeout));
-        let remove_after = checked.as_ref().and_then(|checked| checked.remove_after);
+        } = instance;
+        let (interval, timeout) =
+            schedule.as_ref().map_or_else(Default::default, |schedule| (schedule.interval, schedule.timeout));
+        let remove_after = schedule.as_ref().and_then(|schedule| schedule.remove_after);
         Self {
             service: service.to_string(),
             id: id.to_string(),
             registration: registration.clone(),
-            check: checked.as_ref().map(|checked| checked.check.to_string()),
-            every_ms: saturating_millis(every),
-            timeout_ms: saturating_millis(limit),
+            check: schedule.as_ref().map(|schedule| schedule.check.to_string()),
+            every_ms: saturating_millis(interval),
+            timeout_ms: saturating_millis(timeout),
             remove_after_ms: remove_after.map(saturating_millis),
             heartbeat: *heartbeat,
-            drained: drained.clone(),
+            drained: drain_state.clone(),
             from: *source,
             consul: consul.as_ref().and_then(|consul| serde_json::to_value(consul).ok()),
         }
     }
 
-    /// The instance, or `None` if any part of it is unusable. An instance is never restored without its check.
+    /// Converts the row back into an instance, or returns `None` if any part of it is unusable. An instance
+    /// is never restored without its check.
     pub(super) fn into_instance(self) -> Option<LocalInstance> {
         let check = match self.check.as_deref().map(HealthCheck::parse).transpose().ok()? {
             Some(check) if check.is_allowed_via_api() => Some(check),
@@ -81,21 +85,21 @@ impl InstanceRow {
             Some(_) | None => None,
         };
         self.registration.check().ok()?;
-        let span = |ms: u64| Duration::from_millis(ms.max(100));
-        let checked = check.map(|check| CheckSchedule {
+        let to_duration = |ms: u64| Duration::from_millis(ms.max(100));
+        let schedule = check.map(|check| CheckSchedule {
             check,
-            interval: span(self.every_ms),
-            timeout: span(self.timeout_ms),
-            remove_after: self.remove_after_ms.map(span),
+            interval: to_duration(self.every_ms),
+            timeout: to_duration(self.timeout_ms),
+            remove_after: self.remove_after_ms.map(to_duration),
         });
         Some(LocalInstance {
             service: Label::new(&self.service).ok()?,
             id: Label::new(&self.id).ok()?,
             registration: self.registration,
-            check_schedule: checked,
+            check_schedule: schedule,
             heartbeat: self.heartbeat,
             // A reboot has restarted every instance on the machine.
-            drain_state: self.drained.filter(|drained| !drained.is_from_earlier_boot()),
+            drain_state: self.drained.filter(|drain| !drain.is_from_earlier_boot()),
             source: self.from,
             // This fails in a build without Consul's API, which could not run the checks.
             consul_instance: self.consul.map(serde_json::from_value).transpose().ok()?,

@@ -1,53 +1,64 @@
-//! Numbers, texts and addresses as Cassandra writes them, and its checksums.
+//! The primitive types of Cassandra's internode protocol: integers, strings, addresses, lists and checksums.
+//!
+//! The handshake, the frames and the messages are all built on the `Reader` and `Writer` of this module.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::DecodeError;
 
-/// A text in Java's modified UTF-8, as it is on the wire. Some values are binary, with a character for each byte.
+/// A string in Java's modified UTF-8, kept in its wire encoding.
+///
+/// Cassandra also sends some binary values, such as tokens, as strings with one character for each byte.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct JavaString(Vec<u8>);
 
 impl JavaString {
-    /// How many bytes it takes, without its length.
+    /// Returns the encoded size in bytes, not counting the length prefix.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether it has no characters.
+    /// Returns whether the string has no characters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Its characters, as Java counts them.
+    /// Returns the string's UTF-16 code units, which are the values of Java's `char` type.
     pub fn utf16_units(&self) -> impl Iterator<Item = u16> {
-        let mut rest = self.0.iter().map(|byte| u16::from(*byte));
+        let mut bytes = self.0.iter().map(|byte| u16::from(*byte));
         std::iter::from_fn(move || {
-            let first = rest.next()?;
-            let mut more = || rest.next().unwrap_or_default() & 0x3f;
-            Some(match first >> 4 {
-                0x0c | 0x0d => (first & 0x1f) << 6 | more(),
-                0x0e => (first & 0x0f) << 12 | more() << 6 | more(),
-                _ => first,
+            let lead_byte = bytes.next()?;
+            let mut next_six_bits = || bytes.next().unwrap_or_default() & 0x3f;
+            Some(match lead_byte >> 4 {
+                0x0c | 0x0d => (lead_byte & 0x1f) << 6 | next_six_bits(),
+                0x0e => (lead_byte & 0x0f) << 12 | next_six_bits() << 6 | next_six_bits(),
+                _ => lead_byte,
             })
         })
     }
 }
 
 impl From<&str> for JavaString {
+    /// Encodes `text` in modified UTF-8.
+    ///
     /// # Panics
-    /// If the text takes more than 65,535 bytes, which nothing here does.
+    /// Panics if the encoded string is longer than 65,535 bytes.
     fn from(text: &str) -> Self {
         let mut bytes = Vec::with_capacity(text.len());
-        for unit in text.encode_utf16() {
-            let [high, low] = [unit >> 6, unit & 0x3f | 0x80].map(|part| part.to_le_bytes()[0]);
-            match unit {
-                1..=0x7f => bytes.push(unit.to_le_bytes()[0]),
-                0 | 0x80..=0x7ff => bytes.extend([high | 0xc0, low]),
-                0x800.. => bytes.extend([(unit >> 12).to_le_bytes()[0] | 0xe0, high & 0x3f | 0x80, low]),
+        for code_unit in text.encode_utf16() {
+            let [high_bits, low_bits] =
+                [code_unit >> 6, code_unit & 0x3f | 0x80].map(|bits| bits.to_le_bytes()[0]);
+            match code_unit {
+                1..=0x7f => bytes.push(code_unit.to_le_bytes()[0]),
+                0 | 0x80..=0x7ff => bytes.extend([high_bits | 0xc0, low_bits]),
+                0x800.. => bytes.extend([
+                    (code_unit >> 12).to_le_bytes()[0] | 0xe0,
+                    high_bits & 0x3f | 0x80,
+                    low_bits,
+                ]),
             }
         }
         assert!(u16::try_from(bytes.len()).is_ok(), "the text is too long");
@@ -67,21 +78,21 @@ impl fmt::Debug for JavaString {
     }
 }
 
-/// Takes numbers, texts and addresses off the front of a slice.
+/// A cursor that decodes integers, strings and addresses from the front of a byte slice.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub(crate) fn read_bytes(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(DecodeError::Truncated)?;
+        let (bytes, rest) = self.0.split_at_checked(len).ok_or(DecodeError::Truncated)?;
         self.0 = rest;
-        Ok(taken)
+        Ok(bytes)
     }
 
     pub(crate) fn read_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(DecodeError::Truncated)?;
+        let (bytes, rest) = self.0.split_first_chunk().ok_or(DecodeError::Truncated)?;
         self.0 = rest;
-        Ok(*taken)
+        Ok(*bytes)
     }
 
     pub(crate) fn read_u32(&mut self) -> Result<u32, DecodeError> {
@@ -92,15 +103,19 @@ impl<'a> Reader<'a> {
         self.read_array().map(i32::from_be_bytes)
     }
 
-    /// A number whose first byte says by its leading ones how many bytes follow.
+    /// Reads a variable-length unsigned integer. The number of leading one bits in the first byte is the
+    /// number of bytes that follow.
     pub(crate) fn read_vint(&mut self) -> Result<u64, DecodeError> {
-        let [first] = self.read_array()?;
-        let more = first.leading_ones();
-        let start = u64::from(first) & (0xff_u64 >> more);
-        Ok(self.read_bytes(more as usize)?.iter().fold(start, |number, byte| number << 8 | u64::from(*byte)))
+        let [first_byte] = self.read_array()?;
+        let extra_bytes = first_byte.leading_ones();
+        let high_bits = u64::from(first_byte) & (0xff_u64 >> extra_bytes);
+        Ok(self
+            .read_bytes(extra_bytes as usize)?
+            .iter()
+            .fold(high_bits, |number, byte| number << 8 | u64::from(*byte)))
     }
 
-    /// A length and that many bytes.
+    /// Reads a byte string that is prefixed with its length as a variable-length integer.
     pub(crate) fn read_length_prefixed(&mut self) -> Result<&'a [u8], DecodeError> {
         let len = usize::try_from(self.read_vint()?).map_err(|_| DecodeError::Truncated)?;
         self.read_bytes(len)
@@ -121,22 +136,25 @@ impl<'a> Reader<'a> {
         Ok((ip, u16::from_be_bytes(self.read_array()?)).into())
     }
 
-    /// A count, and as many things. Each takes at least `least` bytes, so a count alone allocates nothing.
+    /// Reads a 32-bit count, and then that many items with `read_item`.
+    ///
+    /// Each item occupies at least `min_item_bytes`. A count that the remaining input cannot hold is rejected
+    /// before anything is allocated.
     pub(crate) fn read_list<T>(
         &mut self,
-        least: usize,
-        read: impl Fn(&mut Self) -> Result<T, DecodeError>,
+        min_item_bytes: usize,
+        read_item: impl Fn(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
         let count =
             usize::try_from(self.read_i32()?).map_err(|_| DecodeError::Malformed("a negative count"))?;
-        if count > self.0.len() / least {
+        if count > self.0.len() / min_item_bytes {
             return Err(DecodeError::Truncated);
         }
-        (0..count).map(|_| read(self)).collect()
+        (0..count).map(|_| read_item(self)).collect()
     }
 }
 
-/// Appends numbers, texts and addresses to a buffer.
+/// An encoder that appends integers, strings and addresses to a byte buffer.
 #[derive(Debug, Default)]
 pub(crate) struct Writer(pub(crate) Vec<u8>);
 
@@ -145,19 +163,19 @@ impl Writer {
         self.0.extend_from_slice(bytes);
     }
 
-    pub(crate) fn write_i32(&mut self, int: i32) {
-        self.write_bytes(&int.to_be_bytes());
+    pub(crate) fn write_i32(&mut self, number: i32) {
+        self.write_bytes(&number.to_be_bytes());
     }
 
     pub(crate) fn write_vint(&mut self, number: u64) {
-        // Seven bits a byte, and all eight in the ninth.
-        let more = (63 - (number | 1).leading_zeros() as usize) / 7;
-        let more = more.min(8);
+        // Each byte adds seven bits of capacity, except that the nine-byte form holds all 64 bits.
+        let extra_bytes = (63 - (number | 1).leading_zeros() as usize) / 7;
+        let extra_bytes = extra_bytes.min(8);
         let mut bytes = [0; 9];
         bytes[1..].copy_from_slice(&number.to_be_bytes());
-        let start = 8 - more;
-        bytes[start] |= !(0xff_u16 >> more).to_le_bytes()[0];
-        self.write_bytes(&bytes[start..]);
+        let first_index = 8 - extra_bytes;
+        bytes[first_index] |= !(0xff_u16 >> extra_bytes).to_le_bytes()[0];
+        self.write_bytes(&bytes[first_index..]);
     }
 
     pub(crate) fn write_length_prefixed(&mut self, bytes: &[u8]) {
@@ -166,7 +184,8 @@ impl Writer {
     }
 
     pub(crate) fn write_string(&mut self, text: &JavaString) {
-        self.write_bytes(&u16::try_from(text.0.len()).expect("a text is that short").to_be_bytes());
+        let len = u16::try_from(text.0.len()).expect("the length of a string fits in 16 bits");
+        self.write_bytes(&len.to_be_bytes());
         self.write_bytes(&text.0);
     }
 
@@ -178,13 +197,18 @@ impl Writer {
         self.write_bytes(&address.port().to_be_bytes());
     }
 
-    pub(crate) fn write_list<T>(&mut self, all: &[T], write: impl Fn(&mut Self, &T)) {
-        self.write_i32(i32::try_from(all.len()).expect("a list is that short"));
-        all.iter().for_each(|one| write(self, one));
+    pub(crate) fn write_list<T>(&mut self, items: &[T], write_item: impl Fn(&mut Self, &T)) {
+        self.write_i32(i32::try_from(items.len()).expect("the length of a list fits in an i32"));
+        for item in items {
+            write_item(self, item);
+        }
     }
 }
 
-/// The checksum of handshakes and payloads. Four bytes come before the data, so that zeros have none of zero.
+/// Computes the CRC-32 that protects handshakes and frame payloads.
+///
+/// As in Cassandra, four fixed bytes are hashed first, so that an all-zero input does not have a checksum of
+/// zero.
 pub(crate) fn crc32(bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&[0xfa, 0x2d, 0x55, 0xca]);
@@ -192,12 +216,12 @@ pub(crate) fn crc32(bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The checksum of the headers of frames.
+/// Computes the CRC-24 that protects frame headers.
 pub(crate) fn crc24(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0x0087_5060, |crc, byte| {
         (0..8).fold(crc ^ u32::from(*byte) << 16, |crc, _| {
-            let next = crc << 1;
-            if next & 1 << 24 == 0 { next } else { next ^ 0x0197_4f0b }
+            let shifted = crc << 1;
+            if shifted & 1 << 24 == 0 { shifted } else { shifted ^ 0x0197_4f0b }
         })
     })
 }
@@ -207,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_as_short_as_they_can_be() {
+    fn vints_use_the_shortest_encoding_and_round_trip() {
         for (number, bytes) in [
             (0, &[0][..]),
             (127, &[0x7f]),
@@ -219,21 +243,21 @@ mod tests {
             (u64::MAX >> 8, &[0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]),
             (u64::MAX, &[0xff; 9]),
         ] {
-            let mut out = Writer::default();
-            out.write_vint(number);
-            assert_eq!(out.0, bytes, "{number}");
+            let mut writer = Writer::default();
+            writer.write_vint(number);
+            assert_eq!(writer.0, bytes, "{number}");
             assert_eq!(Reader(bytes).read_vint(), Ok(number));
             assert_eq!(Reader(&bytes[..bytes.len() - 1]).read_vint(), Err(DecodeError::Truncated));
         }
     }
 
     #[test]
-    fn a_text_is_what_java_makes_of_it() {
+    fn strings_are_encoded_in_java_modified_utf8() {
         let bytes = [0xc0, 0x80, 0x41, 0xc2, 0x80, 0xc3, 0xbf, 0xe2, 0x82, 0xac];
         assert_eq!(JavaString::from("\0A\u{80}ÿ€").0, bytes);
         for text in ["", "Test Cluster", "\0A\u{80}ÿ€", "🦀 in Köln"] {
             assert_eq!(JavaString::from(text).to_string(), text);
         }
-        assert_eq!(JavaString(vec![0xe2]).to_string(), "\u{2000}", "a part is no panic");
+        assert_eq!(JavaString(vec![0xe2]).to_string(), "\u{2000}", "a truncated character must not panic");
     }
 }

@@ -1,59 +1,72 @@
-//! Frames: several small messages in one, or one large message in several.
+//! The framing layer of Cassandra's internode protocol, which carries messages after the handshake.
+//!
+//! A self-contained frame holds one or more whole messages, and a large message is split over several frames.
+//! The decoder reads all three framings. The encoder writes only self-contained frames with CRC framing,
+//! which is all that an observer needs.
 
 use crate::DecodeError;
 use crate::codec::{Reader, crc24, crc32};
 use crate::handshake::Framing;
 use crate::message::{Message, peek_size_and_is_gossip};
 
-/// The longest content of a frame.
+/// The maximum size of a frame's payload, whose length field has 17 bits.
 const MAX_FRAME_PAYLOAD_BYTES: usize = (1 << 17) - 1;
-/// The longest message that is read: the states of thousands of members.
+/// The maximum size of a gossip message that is reassembled from several frames. This is enough for the
+/// states of thousands of members.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// A message in a frame with a checksum.
+/// Wraps an encoded message in a self-contained frame with [CRC framing](Framing::Crc).
 ///
 /// # Panics
-/// If the message is longer than a frame can be. A SYN with [`MAX_MEMBERS`](crate::MAX_MEMBERS) digests is not.
+/// Panics if the message does not fit in one frame. A SYN with [`MAX_MEMBERS`](crate::MAX_MEMBERS) digests
+/// does fit.
 #[must_use]
 pub fn encode_frame(message: &[u8]) -> Vec<u8> {
     assert!(message.len() <= MAX_FRAME_PAYLOAD_BYTES, "{} bytes are too many for a frame", message.len());
-    // The highest bit says that the messages in it are whole.
-    let head = &(message.len() | 1 << 17).to_le_bytes()[..3];
-    let head_sum = crc24(head).to_le_bytes();
-    let sum = crc32(message).to_le_bytes();
-    [head, &head_sum[..3], message, &sum].concat()
+    // Bit 17, above the length, marks the frame as self-contained.
+    let header = &(message.len() | 1 << 17).to_le_bytes()[..3];
+    let header_checksum = crc24(header).to_le_bytes();
+    let payload_checksum = crc32(message).to_le_bytes();
+    [header, &header_checksum[..3], message, &payload_checksum].concat()
 }
 
-/// Cuts the bytes of a connection into messages. It holds what came in of the next frame, and of one large message.
+/// An incremental decoder that turns the bytes received on one connection into messages.
+///
+/// The decoder buffers the received part of the next frame, and of at most one message that spans several
+/// frames.
 #[derive(Debug)]
 pub struct FrameDecoder {
     framing: Framing,
+    /// The received bytes that have not been decoded into frames yet.
     input_buffer: Vec<u8>,
-    /// The content of the last frame, and how much of it was read.
+    /// The payload of the latest frame, or a reassembled message.
     frame_payload: Vec<u8>,
+    /// The position of the next unread message in `frame_payload`.
     payload_offset: usize,
     partial_message: Option<PartialMessage>,
 }
 
-/// A message in several frames.
+/// A message that spans several frames and has not been received completely.
 #[derive(Debug)]
 struct PartialMessage {
-    /// What is there of it. Nothing is kept of what an observer does not read.
+    /// The fragments received so far. Stays empty unless `should_buffer` is set.
     received_bytes: Vec<u8>,
+    /// Whether the message is gossip. Other large messages are skipped without being stored.
     should_buffer: bool,
     remaining_bytes: usize,
 }
 
-/// The header of a frame.
+/// The decoded header of a frame.
 struct FrameHeader {
     payload_len: usize,
-    /// The length before compression. Zero if the content is not compressed.
+    /// The length of the payload before compression, or zero if the payload is not compressed.
     uncompressed_len: usize,
+    /// Whether the frame holds whole messages, rather than a fragment of a large one.
     is_self_contained: bool,
 }
 
 impl FrameDecoder {
-    /// For a connection with this framing.
+    /// Creates a decoder for a connection that uses `framing`.
     #[must_use]
     pub fn new(framing: Framing) -> Self {
         Self {
@@ -65,114 +78,128 @@ impl FrameDecoder {
         }
     }
 
-    /// Adds bytes that came in.
+    /// Appends bytes received from the connection to the decoder's buffer.
     pub fn push(&mut self, bytes: &[u8]) {
         self.input_buffer.extend_from_slice(bytes);
     }
 
-    /// Whether a message in several frames has begun and not ended.
+    /// Returns whether some, but not all, frames of a large message have been decoded.
     #[must_use]
     pub fn is_mid_message(&self) -> bool {
         self.partial_message.is_some()
     }
 
-    /// The next message, once all of it came in.
+    /// Returns the next message, or `None` if more bytes are needed. Messages that span several frames are
+    /// skipped unless they are gossip.
     ///
     /// # Errors
-    /// The bytes break the format. Nothing sensible can follow.
+    /// Fails if the bytes violate the format. The decoder cannot recover from that, so close the connection.
     pub fn next_message(&mut self) -> Result<Option<Message>, DecodeError> {
         loop {
             if self.payload_offset < self.frame_payload.len() {
-                let mut rest = Reader(&self.frame_payload[self.payload_offset..]);
-                let message = Message::read(&mut rest)?;
-                self.payload_offset = self.frame_payload.len() - rest.0.len();
+                let mut reader = Reader(&self.frame_payload[self.payload_offset..]);
+                let message = Message::read(&mut reader)?;
+                self.payload_offset = self.frame_payload.len() - reader.0.len();
                 return Ok(Some(message));
             }
-            // A full fetch takes megabytes, which an idle connection must not hold on to.
+            // Free the buffer, because the reply to a full fetch can take megabytes that an idle connection
+            // should not retain.
             self.frame_payload = Vec::new();
             self.payload_offset = 0;
-            let Some((head, content)) = self.next_frame()? else { return Ok(None) };
-            if head.is_self_contained {
-                self.frame_payload = content;
+            let Some((header, payload)) = self.next_frame()? else { return Ok(None) };
+            if header.is_self_contained {
+                self.frame_payload = payload;
                 self.payload_offset = 0;
-            } else if let Some(message) = self.append_fragment(&content)? {
+            } else if let Some(message) = self.append_fragment(&payload)? {
                 self.frame_payload = message;
                 self.payload_offset = 0;
             }
         }
     }
 
-    /// Adds a part of a large message. Returns the message once it is whole, and has to be read.
-    fn append_fragment(&mut self, part: &[u8]) -> Result<Option<Vec<u8>>, DecodeError> {
-        let mut large = match self.partial_message.take() {
-            Some(large) => large,
+    /// Adds a fragment to the large message that is being reassembled.
+    ///
+    /// Returns the message's bytes after its last fragment, and `None` before that. The bytes are empty if
+    /// the message is skipped.
+    fn append_fragment(&mut self, fragment: &[u8]) -> Result<Option<Vec<u8>>, DecodeError> {
+        let mut partial = match self.partial_message.take() {
+            Some(partial) => partial,
             None => {
-                let (missing, is_kept) = peek_size_and_is_gossip(part)?;
-                if is_kept && missing > MAX_MESSAGE_BYTES {
+                let (message_bytes, is_gossip) = peek_size_and_is_gossip(fragment)?;
+                if is_gossip && message_bytes > MAX_MESSAGE_BYTES {
                     return Err(DecodeError::TooLong);
                 }
                 PartialMessage {
                     received_bytes: Vec::new(),
-                    should_buffer: is_kept,
-                    remaining_bytes: missing,
+                    should_buffer: is_gossip,
+                    remaining_bytes: message_bytes,
                 }
             }
         };
-        large.remaining_bytes = large.remaining_bytes.checked_sub(part.len()).ok_or(DecodeError::TooLong)?;
-        if large.should_buffer {
-            large.received_bytes.extend_from_slice(part);
+        partial.remaining_bytes =
+            partial.remaining_bytes.checked_sub(fragment.len()).ok_or(DecodeError::TooLong)?;
+        if partial.should_buffer {
+            partial.received_bytes.extend_from_slice(fragment);
         }
-        if large.remaining_bytes == 0 {
-            return Ok(Some(large.received_bytes));
+        if partial.remaining_bytes == 0 {
+            return Ok(Some(partial.received_bytes));
         }
-        self.partial_message = Some(large);
+        self.partial_message = Some(partial);
         Ok(None)
     }
 
     fn next_frame(&mut self) -> Result<Option<(FrameHeader, Vec<u8>)>, DecodeError> {
-        let (head_len, sum_len) = match self.framing {
+        let (header_len, checksum_len) = match self.framing {
             Framing::Unprotected => (6, 0),
             Framing::Crc => (6, 4),
             Framing::Lz4 => (8, 4),
         };
-        let Some(head) = self.input_buffer.get(..head_len) else { return Ok(None) };
-        let head = FrameHeader::decode(head)?;
-        let end = head_len + head.payload_len;
-        let Some(sum) = self.input_buffer.get(end..end + sum_len) else { return Ok(None) };
-        let content = &self.input_buffer[head_len..end];
-        if sum_len > 0 && sum != crc32(content).to_le_bytes() {
+        let Some(header_bytes) = self.input_buffer.get(..header_len) else { return Ok(None) };
+        let header = FrameHeader::decode(header_bytes)?;
+        let payload_end = header_len + header.payload_len;
+        let Some(checksum) = self.input_buffer.get(payload_end..payload_end + checksum_len) else {
+            return Ok(None);
+        };
+        let payload = &self.input_buffer[header_len..payload_end];
+        if checksum_len > 0 && checksum != crc32(payload).to_le_bytes() {
             return Err(DecodeError::Checksum);
         }
-        let content = if head.uncompressed_len == 0 {
-            content.to_vec()
+        let payload = if header.uncompressed_len == 0 {
+            payload.to_vec()
         } else {
-            decompress(content, head.uncompressed_len)?
+            decompress(payload, header.uncompressed_len)?
         };
-        self.input_buffer.drain(..end + sum_len);
-        Ok(Some((head, content)))
+        self.input_buffer.drain(..payload_end + checksum_len);
+        Ok(Some((header, payload)))
     }
 }
 
 impl FrameHeader {
-    /// Reads a header: numbers of 17 bits, a flag, and a checksum in the last three bytes.
+    /// Decodes a frame header: one 17-bit length (two with LZ4 framing), the self-contained flag, and a
+    /// CRC-24 in the last three bytes.
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (numbers, sum) = bytes.split_at(bytes.len() - 3);
-        if sum != &crc24(numbers).to_le_bytes()[..3] {
+        let (field_bytes, checksum) = bytes.split_at(bytes.len() - 3);
+        if checksum != &crc24(field_bytes).to_le_bytes()[..3] {
             return Err(DecodeError::Checksum);
         }
-        let number = numbers.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let part = |place: u32| usize::try_from(number >> place & 0x1_ffff).expect("17 bits fit");
-        let is_compressed = numbers.len() > 3;
-        let plain = if is_compressed { part(17) } else { 0 };
-        let flag = if is_compressed { 34 } else { 17 };
-        Ok(Self { payload_len: part(0), uncompressed_len: plain, is_self_contained: number >> flag & 1 == 1 })
+        let bits = field_bytes.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+        let length_at =
+            |bit_offset: u32| usize::try_from(bits >> bit_offset & 0x1_ffff).expect("17 bits fit");
+        let is_lz4_header = field_bytes.len() > 3;
+        let uncompressed_len = if is_lz4_header { length_at(17) } else { 0 };
+        let flag_offset = if is_lz4_header { 34 } else { 17 };
+        Ok(Self {
+            payload_len: length_at(0),
+            uncompressed_len,
+            is_self_contained: bits >> flag_offset & 1 == 1,
+        })
     }
 }
 
-fn decompress(bytes: &[u8], len: usize) -> Result<Vec<u8>, DecodeError> {
-    let mut plain = vec![0; len];
-    match lz4_flex::block::decompress_into(bytes, &mut plain) {
-        Ok(written) if written == len => Ok(plain),
+fn decompress(compressed: &[u8], uncompressed_len: usize) -> Result<Vec<u8>, DecodeError> {
+    let mut uncompressed = vec![0; uncompressed_len];
+    match lz4_flex::block::decompress_into(compressed, &mut uncompressed) {
+        Ok(written_len) if written_len == uncompressed_len => Ok(uncompressed),
         _ => Err(DecodeError::Malformed("a frame that can't be decompressed")),
     }
 }

@@ -1,50 +1,58 @@
-//! The handshake: who connects says who it is, and how it wants to speak. All later messages go its way.
+//! The handshake that opens a connection of Cassandra's internode protocol.
+//!
+//! The initiator sends an [`Initiate`] with its own address, its framing and the messaging versions that it
+//! supports. The acceptor replies with an [`Accept`] that picks the version. After that, messages flow only
+//! from the initiator to the acceptor.
 
 use std::net::SocketAddr;
 
 use crate::DecodeError;
 use crate::codec::{Reader, Writer, crc32};
 
-/// The lowest messaging version that an observer speaks: that of Cassandra 4.0.
+/// The lowest messaging version that an observer supports, which is that of Cassandra 4.0.
 pub const MIN_MESSAGING_VERSION: u8 = 12;
-/// The highest: that of Cassandra 5.0, unless it is compatible with 4.
+/// The highest messaging version that an observer supports. Cassandra 5.0 uses this version unless it runs in
+/// compatibility mode for Cassandra 4.
 pub const MAX_MESSAGING_VERSION: u8 = 13;
 
 const PROTOCOL_MAGIC: [u8; 4] = [0xca, 0x55, 0x2d, 0xfa];
 
-/// How messages are cut into frames.
+/// The format of the frames on a connection, which the initiator chooses in the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
-    /// Without a checksum of the content.
+    /// Frames whose payload has no checksum.
     Unprotected = 0,
-    /// Compressed.
+    /// Frames whose payload is compressed with LZ4 and protected by a CRC-32.
     Lz4 = 1,
-    /// With a checksum.
+    /// Frames whose payload is uncompressed and protected by a CRC-32.
     Crc = 2,
 }
 
-/// The first bytes of who connects.
+/// The first message of the handshake, sent by the node that opens the connection (the initiator).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Initiate {
-    /// What the connection is for: 1 for urgent messages, 2 for small ones, 3 for large ones.
+    /// The connection type: 1 for urgent messages, 2 for small messages, 3 for large messages.
     pub kind: u8,
-    /// How messages will be framed.
+    /// The framing that the initiator uses for its messages.
     pub framing: Framing,
-    /// A version that only older releases read.
+    /// The messaging version that the initiator prefers. Only older Cassandra releases read this field.
     pub requested: u8,
-    /// The lowest messaging version that it speaks.
+    /// The lowest messaging version that the initiator supports.
     pub lowest: u8,
-    /// The highest messaging version that it speaks.
+    /// The highest messaging version that the initiator supports.
     pub highest: u8,
-    /// Its own address. Answers go there, on another connection.
+    /// The address that the initiator listens on. Replies are sent to this address over a separate
+    /// connection.
     pub from: SocketAddr,
 }
 
 impl Initiate {
-    /// How many bytes say how long it is.
+    /// The number of bytes to read before [`remaining_len`](Self::remaining_len) can determine the length of
+    /// the handshake.
     pub const PREFIX_LEN: usize = 9;
 
-    /// What an observer at `from` begins with.
+    /// Creates the handshake of an observer that listens at `from`. It opens an urgent connection with CRC
+    /// framing.
     #[must_use]
     pub fn new(from: SocketAddr) -> Self {
         let kind = 1;
@@ -59,45 +67,46 @@ impl Initiate {
         }
     }
 
-    /// How many bytes follow the first ones.
+    /// Returns how many bytes of the handshake follow `prefix`.
     ///
     /// # Errors
-    /// This is no handshake of Cassandra.
-    pub fn remaining_len(head: &[u8; Self::PREFIX_LEN]) -> Result<usize, DecodeError> {
-        if !head.starts_with(&PROTOCOL_MAGIC) {
+    /// Fails if `prefix` is not the start of a Cassandra handshake.
+    pub fn remaining_len(prefix: &[u8; Self::PREFIX_LEN]) -> Result<usize, DecodeError> {
+        if !prefix.starts_with(&PROTOCOL_MAGIC) {
             return Err(DecodeError::Malformed("no handshake"));
         }
-        if ![6, 18].contains(&head[8]) {
+        if ![6, 18].contains(&prefix[8]) {
             return Err(DecodeError::Malformed("an address of that length"));
         }
-        Ok(usize::from(head[8]) + 4)
+        Ok(usize::from(prefix[8]) + 4)
     }
 
-    /// The handshake as bytes.
+    /// Encodes the handshake, including its checksum.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let framing = self.framing as u8;
-        let mut out = Writer::default();
-        out.write_bytes(&PROTOCOL_MAGIC);
-        out.write_bytes(&[self.highest, self.lowest, self.requested]);
-        out.write_bytes(&[self.kind | (framing & 1) << 2 | (framing & 2) << 3]);
-        out.write_address(&self.from);
-        let sum = crc32(&out.0);
-        out.write_bytes(&sum.to_be_bytes());
-        out.0
+        let mut writer = Writer::default();
+        writer.write_bytes(&PROTOCOL_MAGIC);
+        writer.write_bytes(&[self.highest, self.lowest, self.requested]);
+        writer.write_bytes(&[self.kind | (framing & 1) << 2 | (framing & 2) << 3]);
+        writer.write_address(&self.from);
+        let checksum = crc32(&writer.0);
+        writer.write_bytes(&checksum.to_be_bytes());
+        writer.0
     }
 
-    /// Reads a whole handshake.
+    /// Decodes a complete handshake, including the prefix.
     ///
     /// # Errors
-    /// It is damaged, or no handshake for messages.
+    /// Fails if the bytes are truncated or corrupt, or if they open a streaming connection instead of a
+    /// messaging connection.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (content, sum) = bytes.split_last_chunk().ok_or(DecodeError::Truncated)?;
-        let mut from = Reader(content);
-        if from.read_array()? != PROTOCOL_MAGIC {
+        let (checked_bytes, checksum) = bytes.split_last_chunk().ok_or(DecodeError::Truncated)?;
+        let mut reader = Reader(checked_bytes);
+        if reader.read_array()? != PROTOCOL_MAGIC {
             return Err(DecodeError::Malformed("no handshake"));
         }
-        let [highest, lowest, requested, flags] = from.read_array()?;
+        let [highest, lowest, requested, flags] = reader.read_array()?;
         let framing = match flags & 0b1_0100 {
             0 => Framing::Unprotected,
             0b0_0100 => Framing::Lz4,
@@ -107,31 +116,32 @@ impl Initiate {
         if flags & 0b1110_1000 != 0 {
             return Err(DecodeError::Malformed("a connection for a stream of data"));
         }
-        let from = from.read_address()?;
-        if crc32(content) != u32::from_be_bytes(*sum) {
+        let from = reader.read_address()?;
+        if crc32(checked_bytes) != u32::from_be_bytes(*checksum) {
             return Err(DecodeError::Checksum);
         }
         Ok(Self { kind: flags & 3, framing, requested, lowest, highest, from })
     }
 }
 
-/// The answer to a handshake.
+/// The reply to an [`Initiate`], sent by the node that accepts the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Accept {
-    /// The highest messaging version that the receiver of the connection speaks.
+    /// The highest messaging version that the accepting node supports.
     pub highest: u8,
-    /// The version that both use from now on.
+    /// The negotiated messaging version, which applies to all messages on the connection.
     pub version: u8,
 }
 
 impl Accept {
-    /// How many bytes it takes.
+    /// The encoded size of the reply, in bytes.
     pub const LEN: usize = 12;
 
-    /// What an observer answers.
+    /// Returns the observer's reply to `initiate`, with the highest messaging version that both sides
+    /// support.
     ///
     /// # Errors
-    /// There is no version that both speak.
+    /// Fails if the two sides have no messaging version in common.
     pub fn negotiate(initiate: &Initiate) -> Result<Self, DecodeError> {
         if initiate.lowest > MAX_MESSAGING_VERSION || initiate.highest < MIN_MESSAGING_VERSION {
             return Err(DecodeError::Version { lowest: initiate.lowest, highest: initiate.highest });
@@ -139,26 +149,27 @@ impl Accept {
         Ok(Self { highest: MAX_MESSAGING_VERSION, version: initiate.highest.min(MAX_MESSAGING_VERSION) })
     }
 
-    /// The answer as bytes.
+    /// Encodes the reply, including its checksum.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
         let mut bytes = [0; Self::LEN];
         bytes[3] = self.highest;
         bytes[7] = self.version;
-        let sum = crc32(&bytes[..8]);
-        bytes[8..].copy_from_slice(&sum.to_be_bytes());
+        let checksum = crc32(&bytes[..8]);
+        bytes[8..].copy_from_slice(&checksum.to_be_bytes());
         bytes
     }
 
-    /// Reads the answer to [`Initiate::new`].
+    /// Decodes a node's reply to the handshake that [`Initiate::new`] created.
     ///
     /// # Errors
-    /// It is damaged, or there is no version that both speak.
+    /// Fails if the bytes are corrupt, or if the node chose a messaging version that the observer does not
+    /// support.
     pub fn decode(bytes: &[u8; Self::LEN]) -> Result<Self, DecodeError> {
-        let [0, 0, 0, highest, 0, 0, 0, version, sum @ ..] = *bytes else {
+        let [0, 0, 0, highest, 0, 0, 0, version, checksum @ ..] = *bytes else {
             return Err(DecodeError::Malformed("no answer to a handshake"));
         };
-        if crc32(&bytes[..8]) != u32::from_be_bytes(sum) {
+        if crc32(&bytes[..8]) != u32::from_be_bytes(checksum) {
             return Err(DecodeError::Checksum);
         }
         if !(MIN_MESSAGING_VERSION..=MAX_MESSAGING_VERSION).contains(&version) {

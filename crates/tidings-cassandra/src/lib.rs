@@ -23,32 +23,32 @@ pub use member::{Member, ReplicaLag, Status, value};
 pub use message::{Body, Digest, Message, State};
 pub use observer::{Change, DISCONNECT_AFTER, Event, Identity, MAX_MEMBERS, Observer, SILENCE_TIMEOUT};
 
-/// Why bytes are not what they should be.
+/// An error in decoding a handshake, a frame or a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They end too early.
+    /// The input ends in the middle of a value.
     #[error("the bytes end too early")]
     Truncated,
-    /// They were changed on the way.
+    /// A checksum does not match the data, so the bytes were corrupted in transit.
     #[error("the checksum is wrong")]
     Checksum,
-    /// They say that more follows than is taken.
+    /// A message exceeds the size limit, or the size that its header declared.
     #[error("a message is too long")]
     TooLong,
-    /// They break a rule of the format.
+    /// The input violates the format. The string describes the violation.
     #[error("it breaks the format: {0}")]
     Malformed(&'static str),
-    /// The other side speaks none of the versions that an observer speaks.
+    /// The peer supports none of the messaging versions that an observer supports.
     #[error("no common messaging version: the other side has {lowest} to {highest}")]
     Version {
-        /// The lowest version of the other side.
+        /// The lowest messaging version that the peer supports.
         lowest: u8,
-        /// The highest version of the other side.
+        /// The highest messaging version that the peer supports.
         highest: u8,
     },
 }
 
-// Earlier names, which programs may still use.
+// Aliases that keep programs written for earlier releases compiling.
 #[doc(hidden)]
 pub use {
     DecodeError as Invalid, FrameDecoder as Frames, JavaString as Text, MAX_MEMBERS as MEMBERS,

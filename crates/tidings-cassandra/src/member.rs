@@ -1,4 +1,8 @@
-//! What an observer knows of a member.
+//! The observer's view of one member of a Cassandra cluster.
+//!
+//! A [`Member`] merges the endpoint states that arrive in ACKs. From those it derives the member's ring
+//! status, and whether the member is up. Liveness uses a fixed timeout since the last new heartbeat or reply,
+//! whereas Cassandra itself uses a phi accrual detector.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,38 +12,41 @@ use std::time::Duration;
 use crate::codec::{JavaString, Reader};
 use crate::message::State;
 
-/// The numbers of the values that members tell of themselves. An observer keeps these, and counts the tokens.
+/// The IDs of the application states (Cassandra's `ApplicationState`) that members gossip about themselves.
+///
+/// An observer stores the values of these states, which [`Member::value`] returns. The exception is `TOKENS`,
+/// for which it offers [`Member::token_count`].
 pub mod value {
-    /// `NORMAL,TOKEN` and the like, of releases before 4.0.
+    /// The member's ring status as releases before 4.0 gossip it, for example `NORMAL,TOKEN`.
     pub const STATUS: i32 = 0;
-    /// The bytes of its data, as a number.
+    /// The size of the member's data on disk, in bytes.
     pub const LOAD: i32 = 1;
-    /// The version of its schema.
+    /// The version of the member's schema.
     pub const SCHEMA: i32 = 2;
-    /// Its datacentre.
+    /// The name of the member's datacentre.
     pub const DC: i32 = 3;
-    /// Its rack.
+    /// The name of the member's rack.
     pub const RACK: i32 = 4;
-    /// Its release, as `5.0.8`.
+    /// The Cassandra release that the member runs, for example `5.0.8`.
     pub const RELEASE: i32 = 5;
-    /// The messaging version that it speaks.
+    /// The messaging version that the member supports.
     pub const NET_VERSION: i32 = 11;
-    /// Its ID, which it keeps for life.
+    /// The member's host ID, which stays the same across restarts.
     pub const HOST_ID: i32 = 12;
-    /// Its tokens, as bytes.
+    /// The member's tokens, in a binary encoding.
     pub const TOKENS: i32 = 13;
-    /// Whether it serves clients.
+    /// Whether the member is ready to serve clients.
     pub const RPC_READY: i32 = 14;
-    /// The address for clients.
+    /// The address and port on which the member serves clients.
     pub const NATIVE_ADDRESS: i32 = 16;
-    /// `NORMAL,TOKEN` and the like.
+    /// The member's ring status since release 4.0, for example `NORMAL,TOKEN`.
     pub const STATUS_WITH_PORT: i32 = 17;
 }
 
 use value::{DC, HOST_ID, LOAD, NATIVE_ADDRESS, NET_VERSION, RACK, RELEASE, RPC_READY, SCHEMA};
 use value::{STATUS, STATUS_WITH_PORT, TOKENS};
 
-/// The values that are kept.
+/// The IDs of the application states whose values the observer stores.
 const STORED_APPLICATION_STATES: [i32; 11] = [
     STATUS,
     LOAD,
@@ -53,37 +60,38 @@ const STORED_APPLICATION_STATES: [i32; 11] = [
     NATIVE_ADDRESS,
     STATUS_WITH_PORT,
 ];
-/// Longer ones are left out. No node tells such.
+/// The maximum size of a stored application state. Longer values are dropped; real nodes do not send any.
 const MAX_VALUE_BYTES: usize = 256;
-/// How many members that it is behind on are kept for each.
+/// The maximum number of [`ReplicaLag`] entries stored for one member.
 const MAX_LAG_ENTRIES: usize = 64;
 /// The heartbeat that peers record for a node that announced its shutdown.
 const SHUTDOWN_HEARTBEAT: i32 = i32::MAX;
 /// The version of a placeholder state. See [`Member::generation`].
 const PLACEHOLDER_VERSION: i32 = -1;
 
-/// What a member says of its place in the ring.
+/// A member's status in the token ring, derived from its gossip state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Status {
-    /// It holds data.
+    /// The member owns tokens and holds data.
     Normal,
-    /// It joins, and maybe replaces another one.
+    /// The member is bootstrapping, possibly to replace another member.
     Joining,
-    /// It leaves.
+    /// The member is being decommissioned.
     Leaving,
-    /// It moves to another token.
+    /// The member is moving to another token.
     Moving,
-    /// It was stopped or drained.
+    /// The member was stopped or drained.
     Shutdown,
-    /// It does not take part, since it was started so, or replaces one with the same address.
+    /// The member does not take part in the ring, because it was started without joining, or is replacing a
+    /// member with the same address.
     Hibernating,
-    /// It has left.
+    /// The member has been decommissioned.
     Left,
-    /// Others remove it.
+    /// Other nodes are removing the member from the ring.
     Removing,
-    /// Others have removed it.
+    /// Other nodes have removed the member from the ring, or another member has replaced it.
     Removed,
-    /// It is in gossip but owns no tokens, for example because it has just started.
+    /// The member is in gossip but owns no tokens, for example because it has just started.
     Outside,
 }
 
@@ -103,13 +111,13 @@ impl Status {
         }
     }
 
-    /// Whether it says that the member runs, or may run.
+    /// Returns whether a member with this status may be running. Such a member can still have crashed.
     #[must_use]
     pub fn is_running(self) -> bool {
         matches!(self, Self::Normal | Self::Joining | Self::Leaving | Self::Moving | Self::Outside)
     }
 
-    /// Whether only a trace is left of the member.
+    /// Returns whether the member has left the ring for good, or is being removed from it.
     #[must_use]
     pub fn is_gone(self) -> bool {
         matches!(self, Self::Left | Self::Removing | Self::Removed)
@@ -133,51 +141,57 @@ impl fmt::Display for Status {
     }
 }
 
-/// A member that another one is behind on.
+/// How far one node's copy of another member's gossip state is out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaLag {
-    /// The member that it has old news of.
+    /// The address of the member whose state is out of date.
     pub on: SocketAddr,
-    /// How many versions it lacks, which is about as many seconds. `None` if it does not know this run of the member.
+    /// The number of versions that the copy lacks, which is roughly its age in seconds. `None` if the node
+    /// does not know the member's current generation at all.
     pub versions: Option<u32>,
 }
 
-/// A member of the cluster.
+/// A Cassandra node as the observer knows it: its gossip state, its liveness, and the results of polling it.
 #[derive(Debug, Clone, Default)]
 pub struct Member {
     state: EndpointState,
-    /// When the member last showed that it runs.
+    /// When the member last sent a reply, or a new heartbeat of it arrived. `None` if neither has happened
+    /// yet.
     last_contact_at: Option<Duration>,
     /// Since when the observer has followed the member without interruption. `None` while the observer is disconnected.
     observed_since: Option<Duration>,
-    /// Whether the observer has a heartbeat to compare the next one with. The first heartbeat that it receives, initially
-    /// or after a disconnection, may be arbitrarily old and is therefore no sign of life.
+    /// Whether the observer has a heartbeat to compare the next one with. The first heartbeat that it
+    /// receives, initially or after a disconnection, may be arbitrarily old and therefore does not show that
+    /// the member is up.
     has_baseline_heartbeat: bool,
     /// Whether the member was reported as [silent](crate::Change::Silent).
     pub(crate) is_silent: bool,
-    /// When a reply last showed that some node knows the member.
+    /// When a reply last showed that some node still has this member in its gossip state.
     pub(crate) last_listed_at: Duration,
-    /// Whether the latest full fetch lacked the member.
+    /// Whether the reply to the latest full fetch did not include the member.
     pub(crate) is_missing_from_full_fetch: bool,
     pub(crate) last_polled_at: Option<Duration>,
     has_answered: bool,
     pub(crate) replica_lags: Vec<ReplicaLag>,
 }
 
-/// What is known about one generation of a member.
+/// The gossip state of one generation of a member, like Cassandra's `EndpointState`.
 #[derive(Debug, Clone, Default)]
 struct EndpointState {
     generation: i32,
     heartbeat: i32,
-    /// The highest version of the heartbeat and all values, including the values that are not kept.
+    /// The highest version of the heartbeat and all application states, including those that are not stored.
     max_version: i32,
+    /// The value and version of each stored application state, by ID.
     application_states: BTreeMap<i32, (JavaString, i32)>,
-    /// The status in `values`, parsed once because every reply looks at the status of every member.
+    /// The status in `application_states`, parsed once because handling a reply reads the status of every
+    /// member.
     gossiped_status: Option<Status>,
     token_count: usize,
-    /// Identifies the member's position in the ring, so that its replacement can be recognised.
+    /// The member's lowest token. It identifies the position in the ring, so that a replacement of the member
+    /// can be recognised.
     lowest_token: Option<Vec<u8>>,
-    /// Whether another member has taken over the tokens.
+    /// Whether another member has taken over this member's tokens.
     is_replaced: bool,
 }
 
@@ -186,54 +200,56 @@ impl Member {
         Self { observed_since: Some(now), ..Self::default() }
     }
 
-    /// When it started, in seconds since 1970.
+    /// Returns the member's generation, which is its start time in seconds since 1970.
     ///
-    /// This is 0 for a member that has been down since the other nodes started. They remember it from their peers tables,
-    /// and report a placeholder with nothing but its tokens and host ID.
+    /// This is 0 for a member that has been down since the other nodes started. Those nodes remember the
+    /// member from their peers tables, and report a placeholder state with nothing but its tokens and host
+    /// ID.
     #[must_use]
     pub fn generation(&self) -> i32 {
         self.state.generation
     }
 
-    /// One of its application states. See [`value`].
+    /// Returns the application state with the ID `state_id`, or `None` if it is missing or empty. The module
+    /// [`value`] lists the IDs.
     #[must_use]
-    pub fn value(&self, number: i32) -> Option<String> {
+    pub fn value(&self, state_id: i32) -> Option<String> {
         self.state
             .application_states
-            .get(&number)
+            .get(&state_id)
             .map(|(text, _)| text.to_string())
             .filter(|text| !text.is_empty())
     }
 
-    /// How many tokens it has.
+    /// Returns the number of tokens that the member has.
     #[must_use]
     pub fn token_count(&self) -> usize {
         self.state.token_count
     }
 
-    /// Its status in the ring.
+    /// Returns the member's status in the ring.
     ///
-    /// A member that owns tokens but has no status in gossip is [`Status::Normal`], as in `nodetool status`. That is the case
-    /// for a [placeholder](Self::generation), and for a moment after a restart.
+    /// A member that owns tokens but has no status in gossip is [`Status::Normal`], as in `nodetool status`.
+    /// That is the case for a [placeholder](Self::generation), and for a moment after a restart.
     #[must_use]
     pub fn status(&self) -> Status {
-        let gossiped = self.state.gossiped_status.unwrap_or(Status::Outside);
-        if gossiped.is_gone() {
-            gossiped
+        let gossiped_status = self.state.gossiped_status.unwrap_or(Status::Outside);
+        if gossiped_status.is_gone() {
+            gossiped_status
         } else if self.state.is_replaced {
             Status::Removed
         } else if self.state.heartbeat == SHUTDOWN_HEARTBEAT {
             // In messaging version 12, each peer writes the shutdown status itself, with a version from its own counter.
             // That version can be too low for the status to appear in a delta, but the heartbeat always does.
             Status::Shutdown
-        } else if gossiped == Status::Outside && self.token_count() > 0 {
+        } else if gossiped_status == Status::Outside && self.token_count() > 0 {
             Status::Normal
         } else {
-            gossiped
+            gossiped_status
         }
     }
 
-    /// Whether it has a place in the ring, or is joining to get one.
+    /// Returns whether the member owns tokens in the ring, or is joining the ring.
     #[must_use]
     pub fn is_in_ring(&self) -> bool {
         match self.status() {
@@ -243,65 +259,71 @@ impl Member {
         }
     }
 
-    /// The status as it is gossiped, followed by a token, an address or a time.
+    /// Returns the member's raw status string, such as `NORMAL,TOKEN`, or an empty string if it has none.
+    ///
+    /// The name of the status is followed by an argument, such as a token, an address or a time.
     #[must_use]
     pub fn status_text(&self) -> String {
         self.value(STATUS_WITH_PORT).or_else(|| self.value(STATUS)).unwrap_or_default()
     }
 
-    /// When it last showed that it runs, by a new heartbeat or by a reply. `None` if it has not done so yet.
+    /// Returns when the member last showed that it is running, by a new heartbeat or by a reply. Returns
+    /// `None` if it has not done so yet.
     #[must_use]
     pub fn last_contact_at(&self) -> Option<Duration> {
         self.last_contact_at
     }
 
-    /// Whether it runs. It counts as down after `silence` without a sign of life.
+    /// Returns whether the member is up. A member counts as down if its status says so, or after
+    /// `silence_timeout` without a new heartbeat or a reply.
     ///
-    /// Returns `None` if that is unknown: while the observer is disconnected, and after it connects until the member either
-    /// shows a sign of life or `silence` has passed. A member that was down before a disconnection stays down.
+    /// Returns `None` if that is unknown: while the observer is disconnected, and after it connects until
+    /// either the member shows that it is running or `silence_timeout` has passed. A member that was down
+    /// before a disconnection stays down.
     #[must_use]
-    pub fn is_up(&self, now: Duration, silence: Duration) -> Option<bool> {
+    pub fn is_up(&self, now: Duration, silence_timeout: Duration) -> Option<bool> {
         if !self.status().is_running() {
             return Some(false);
         }
         let Some(observed_since) = self.observed_since else {
             return self.is_silent.then_some(false);
         };
-        match self.last_contact_at.filter(|heard| *heard >= observed_since) {
-            Some(heard) => Some(now.saturating_sub(heard) < silence),
-            None if self.is_silent || now.saturating_sub(observed_since) >= silence => Some(false),
+        match self.last_contact_at.filter(|contact_at| *contact_at >= observed_since) {
+            Some(contact_at) => Some(now.saturating_sub(contact_at) < silence_timeout),
+            None if self.is_silent || now.saturating_sub(observed_since) >= silence_timeout => Some(false),
             None => None,
         }
     }
 
-    /// Whether it has answered the observer itself.
+    /// Returns whether the member has ever replied to the observer directly.
     #[must_use]
     pub fn has_answered(&self) -> bool {
         self.has_answered
     }
 
-    /// The members that it had outdated state of when it was last polled.
+    /// Returns the other members whose state was out of date at this member when it last replied to a poll.
     #[must_use]
     pub fn replica_lags(&self) -> &[ReplicaLag] {
         &self.replica_lags
     }
 
-    pub(crate) fn set_replica_lags(&mut self, mut behind: Vec<ReplicaLag>) {
-        behind.truncate(MAX_LAG_ENTRIES);
-        behind.shrink_to_fit();
-        self.replica_lags = behind;
+    pub(crate) fn set_replica_lags(&mut self, mut lags: Vec<ReplicaLag>) {
+        lags.truncate(MAX_LAG_ENTRIES);
+        lags.shrink_to_fit();
+        self.replica_lags = lags;
     }
 
-    /// The version that a digest gives for this member.
+    /// Returns the version to put in a digest for this member.
     pub(crate) fn max_version(&self) -> i32 {
         // The values of a placeholder are made up for each reply, so their versions mean nothing.
         if self.generation() == 0 { PLACEHOLDER_VERSION } else { self.state.max_version }
     }
 
-    /// The token that identifies its position in the ring, if it owns one.
+    /// Returns the token that identifies the member's position in the ring, or `None` if the member owns no
+    /// tokens or is still joining.
     pub(crate) fn owned_token(&self) -> Option<&[u8]> {
         let is_owner = self.is_in_ring() && self.status() != Status::Joining;
-        self.state.lowest_token.as_deref().filter(|_| is_owner)
+        if is_owner { self.state.lowest_token.as_deref() } else { None }
     }
 
     pub(crate) fn mark_replaced(&mut self) {
@@ -325,7 +347,7 @@ impl Member {
         self.last_listed_at = now;
     }
 
-    /// Applies the parts of `state` that are newer than what is known.
+    /// Merges a received endpoint state, keeping whichever generation, heartbeat and values are newer.
     pub(crate) fn merge(&mut self, state: &State, now: Duration) {
         if state.generation < self.generation() {
             return;
@@ -340,13 +362,17 @@ impl Member {
             }
         }
         self.has_baseline_heartbeat = state.generation > 0;
-        for (number, text, version) in &state.values {
-            if *number == TOKENS {
+        for (state_id, text, version) in &state.values {
+            if *state_id == TOKENS {
                 (self.state.token_count, self.state.lowest_token) = parse_token_count_and_lowest(text);
             }
-            let is_newer = self.state.application_states.get(number).is_none_or(|(_, old)| version > old);
-            if is_newer && STORED_APPLICATION_STATES.contains(number) && text.len() <= MAX_VALUE_BYTES {
-                self.state.application_states.insert(*number, (text.clone(), *version));
+            let is_newer = self
+                .state
+                .application_states
+                .get(state_id)
+                .is_none_or(|(_, stored_version)| version > stored_version);
+            if is_newer && STORED_APPLICATION_STATES.contains(state_id) && text.len() <= MAX_VALUE_BYTES {
+                self.state.application_states.insert(*state_id, (text.clone(), *version));
             }
         }
         if !state.values.is_empty() {
@@ -355,9 +381,10 @@ impl Member {
         self.state.max_version = self.state.max_version.max(state.version());
     }
 
-    /// Discards the state of the previous generation.
+    /// Switches to a newer generation of the member, and discards the state of the previous one.
     fn begin_generation(&mut self, generation: i32, now: Duration) {
-        // The silence of the previous generation says nothing about this one.
+        // Restart the silence timeout, because the previous generation's silence does not apply to the new
+        // one.
         self.observed_since = Some(now);
         let mut state = EndpointState { generation, ..EndpointState::default() };
         // A restarted node begins to gossip before it announces its tokens, but it stays in the ring meanwhile.
@@ -370,19 +397,21 @@ impl Member {
     }
 }
 
-/// How many tokens there are, and the lowest one. Each has its length in front, and a length of zero ends them.
-fn parse_token_count_and_lowest(text: &JavaString) -> (usize, Option<Vec<u8>>) {
-    let bytes: Vec<_> = text.utf16_units().map(|unit| unit.to_le_bytes()[0]).collect();
-    let mut rest = Reader(&bytes);
-    let next = || {
-        let len = usize::try_from(rest.read_i32().ok()?).ok().filter(|len| *len > 0)?;
-        rest.read_bytes(len).ok()
+/// Parses the `TOKENS` application state, and returns the number of tokens and the lowest token.
+///
+/// Each token is prefixed with its length, and a length of zero ends the list.
+fn parse_token_count_and_lowest(tokens_value: &JavaString) -> (usize, Option<Vec<u8>>) {
+    let bytes: Vec<_> = tokens_value.utf16_units().map(|code_unit| code_unit.to_le_bytes()[0]).collect();
+    let mut reader = Reader(&bytes);
+    let next_token = || {
+        let len = usize::try_from(reader.read_i32().ok()?).ok().filter(|len| *len > 0)?;
+        reader.read_bytes(len).ok()
     };
     let mut count = 0;
-    let mut lowest = None;
-    for token in std::iter::from_fn(next) {
+    let mut lowest_token = None;
+    for token in std::iter::from_fn(next_token) {
         count += 1;
-        lowest = Some(lowest.map_or(token, |lowest| token.min(lowest)));
+        lowest_token = Some(lowest_token.map_or(token, |lowest_token| token.min(lowest_token)));
     }
-    (count, lowest.filter(|token| token.len() <= MAX_VALUE_BYTES).map(<[u8]>::to_vec))
+    (count, lowest_token.filter(|token| token.len() <= MAX_VALUE_BYTES).map(<[u8]>::to_vec))
 }

@@ -16,18 +16,22 @@ use crate::member::{Member, ReplicaLag, Status};
 use crate::message::{Body, Digest, Message, State};
 use crate::schedule::PollSchedule;
 
-/// How many members are known at most.
+/// The maximum number of members that an observer tracks. Further members are ignored.
 pub const MAX_MEMBERS: usize = 4_096;
-/// After how long without a heartbeat a member counts as down. Cassandra decides after 18 to 20 seconds by default.
+/// How long a member can go without a new heartbeat or a reply before it counts as down. By default,
+/// Cassandra reaches the same verdict after 18 to 20 seconds.
 pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(18);
-/// After how long without a reply from any node the observer is [disconnected](Observer::is_connected).
+/// How long the observer can go without a reply from any node before it counts as
+/// [disconnected](Observer::is_connected).
 ///
 /// This is well below [`SILENCE_TIMEOUT`], so an observer that is cut off does not declare the members down.
 pub const DISCONNECT_AFTER: Duration = Duration::from_secs(10);
 
-/// How many versions a node may lack of another one before it counts as behind. Gossip takes some rounds to spread.
+/// The number of missing versions at which a node's copy of a member's state counts as lagging. A smaller lag
+/// is normal, because gossip takes several rounds to spread.
 const MAX_VERSION_LAG: i32 = 20;
-/// For how long the polls must confirm that a member is unknown before it is forgotten. One node alone may be uninformed.
+/// How long all polled nodes must report a member as unknown before the observer forgets it. One reply is not
+/// enough, because that node's state may be incomplete.
 const FORGET_AFTER: Duration = Duration::from_secs(5);
 
 /// A digest for an endpoint that cannot exist, which every poll includes.
@@ -40,16 +44,17 @@ const POLL_MARKER_DIGEST: Digest =
 /// The observer's address, and the cluster that it observes.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// Where the nodes send their replies.
+    /// The address that the observer listens on, to which the nodes send their replies.
     pub address: SocketAddr,
     /// The name of the cluster.
     pub cluster: String,
-    /// The full name of the partitioner's class.
+    /// The fully qualified class name of the cluster's partitioner.
     pub partitioner: String,
-    /// Ignored.
+    /// A host ID, which has no effect. The field remains so that programs written for 0.1.0 compile.
     #[deprecated(since = "0.1.1", note = "the observer never joins the cluster; use `Identity::new`")]
     pub host_id: Option<String>,
-    /// The wall clock when the observer is created, in seconds since 1970. It shows which members have only just started.
+    /// The wall clock time at which the observer is created, in seconds since 1970. The observer compares it
+    /// with the members' generations to recognise members that have only just started.
     pub generation: i32,
 }
 
@@ -62,34 +67,35 @@ impl Identity {
     }
 }
 
-/// What has changed about a member.
+/// A notification that the observer saw a member change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// The member.
+    /// The address of the member that changed.
     pub node: SocketAddr,
-    /// What has changed.
+    /// The kind of change.
     pub change: Change,
 }
 
-/// What has changed about a member.
+/// The kind of change that an [`Event`] reports about a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// The observer discovered the member.
+    /// The observer discovered the member, which has the given status.
     Met(Status),
-    /// Its status has changed.
+    /// The member's ring status has changed.
     Status {
-        /// What it was.
+        /// The previous status.
         from: Status,
-        /// What it is.
+        /// The new status.
         to: Status,
     },
-    /// It has started again.
+    /// The member has restarted with a new generation.
     Restarted,
-    /// Nobody has heard from it for [`SILENCE_TIMEOUT`].
+    /// The member counts as down, because there was no new heartbeat or reply from it for
+    /// [`SILENCE_TIMEOUT`].
     Silent,
-    /// It was silent, and is heard again.
+    /// The member was silent, and is now up again.
     Heard,
-    /// No member knows it any more.
+    /// The observer has dropped the member, because it is down and the other nodes no longer gossip about it.
     Forgotten,
 }
 
@@ -126,7 +132,7 @@ impl Observer {
         }
     }
 
-    /// The nodes that the observer contacts first, and again when polls go unanswered.
+    /// Returns the seeds, which the observer contacts first, and again when polls go unanswered.
     #[must_use]
     pub fn seeds(&self) -> &[SocketAddr] {
         &self.schedule.seeds
@@ -144,13 +150,14 @@ impl Observer {
         self.schedule.is_surveying = true;
     }
 
-    /// The known members. This is empty until the first full fetch has arrived.
+    /// Returns the known members by address. The map is empty until the reply to the first full fetch has
+    /// arrived.
     #[must_use]
     pub fn members(&self) -> &BTreeMap<SocketAddr, Member> {
         &self.members
     }
 
-    /// Whether any node has replied within [`DISCONNECT_AFTER`].
+    /// Returns whether any node has replied within [`DISCONNECT_AFTER`].
     ///
     /// A disconnected observer cannot tell whether the cluster is down or the network is. It keeps the last known members,
     /// reports no changes, and keeps polling the members and the seeds.
@@ -159,27 +166,28 @@ impl Observer {
         self.is_connected
     }
 
-    /// When the next round is due.
+    /// Returns the time at which the next polling round is due, when [`handle_timeout`](Self::handle_timeout)
+    /// should be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Duration {
         self.schedule.next_round_at
     }
 
-    /// The next message to send, and to whom.
+    /// Returns the next message to send with its destination, or `None` if no message is queued.
     pub fn poll_send(&mut self) -> Option<(SocketAddr, Message)> {
         self.outbox.pop_front()
     }
 
-    /// The next change of a member.
+    /// Returns the next change of a member, or `None` if no event is queued.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Does nothing.
+    /// Does nothing, because the observer never joins the cluster and so has nothing to leave.
     #[deprecated(since = "0.1.1", note = "the observer never joins the cluster; just drop it")]
     pub fn leave(&mut self) {}
 
-    /// Begins a round, if one is due.
+    /// Checks whether the observer is still connected, and runs a polling round if one is due.
     pub fn handle_timeout(&mut self, now: Duration) {
         self.check_connection(now);
         if now < self.poll_timeout() {
@@ -194,33 +202,34 @@ impl Observer {
         }
     }
 
-    /// Handles a message from the node whose handshake gave the address `from`.
+    /// Handles a received message. `sender` is the address that the node gave in its handshake.
     ///
     /// Only ACKs are read. Answering a SYN or an echo request could make the observer look like a member.
-    pub fn handle_message(&mut self, now: Duration, from: SocketAddr, message: Message) {
+    pub fn handle_message(&mut self, now: Duration, sender: SocketAddr, message: Message) {
         self.check_connection(now);
         let Body::Ack { requests, states } = message.body else { return };
         // A node in its own shadow round answers a full fetch with an empty ACK.
         let is_empty = requests.is_empty() && states.is_empty();
-        if is_empty || !self.accepts_reply_from(from) {
+        if is_empty || !self.accepts_reply_from(sender) {
             return;
         }
         if !self.is_connected {
             self.reconnect(now);
         }
-        self.schedule.on_reply(now, from);
+        self.schedule.on_reply(now, sender);
         self.merge_states(now, &states);
-        if let Some(member) = self.members.get_mut(&from) {
+        if let Some(member) = self.members.get_mut(&sender) {
             member.on_reply(now);
         }
         if requests.is_empty() {
             self.on_full_fetch(now, &states);
         } else {
-            self.on_poll_reply(now, from, &requests);
+            self.on_poll_reply(now, sender, &requests);
         }
     }
 
-    /// Whether a reply from `node` is expected. A seed may reply from an address that the observer has not discovered yet.
+    /// Returns whether a reply from `node` is expected. A seed may reply from an address that the observer
+    /// has not discovered yet.
     fn accepts_reply_from(&self, node: SocketAddr) -> bool {
         let is_expected = !self.is_connected
             || self.members.is_empty()
@@ -229,7 +238,8 @@ impl Observer {
         is_expected && node != self.identity.address
     }
 
-    /// Disconnects if no node has replied for too long. This also covers a pause of the observer's own process.
+    /// Marks the observer as disconnected if no node has replied for [`DISCONNECT_AFTER`]. This also covers a
+    /// pause of the observer's own process.
     fn check_connection(&mut self, now: Duration) {
         let is_overdue = |replied_at| now.saturating_sub(replied_at) >= DISCONNECT_AFTER;
         if self.is_connected && self.schedule.last_reply_at().is_some_and(is_overdue) {
@@ -248,58 +258,60 @@ impl Observer {
         }
     }
 
-    fn send_syn(&mut self, to: SocketAddr, digests: Vec<Digest>) {
+    fn send_syn(&mut self, target: SocketAddr, digests: Vec<Digest>) {
         let cluster = JavaString::from(self.identity.cluster.as_str());
         let partitioner = JavaString::from(self.identity.partitioner.as_str());
         self.last_message_id += 1;
         let message = Message::new(self.last_message_id, Body::Syn { cluster, partitioner, digests });
-        self.outbox.push_back((to, message));
+        self.outbox.push_back((target, message));
     }
 
-    /// The digests of a poll.
+    /// Returns the digests for a poll: one for each known member, followed by the poll marker.
     fn poll_digests(&self) -> Vec<Digest> {
-        let members = self.members.iter().map(|(node, member)| Digest {
+        let member_digests = self.members.iter().map(|(node, member)| Digest {
             node: *node,
             generation: member.generation(),
             version: member.max_version(),
         });
-        members.chain([POLL_MARKER_DIGEST]).collect()
+        member_digests.chain([POLL_MARKER_DIGEST]).collect()
     }
 
     fn on_full_fetch(&mut self, now: Duration, states: &[(SocketAddr, State)]) {
         self.schedule.on_full_fetch(now);
-        let listed: BTreeSet<_> = states.iter().map(|(node, _)| node).collect();
+        let listed_members: BTreeSet<_> = states.iter().map(|(node, _)| node).collect();
         for (node, member) in &mut self.members {
-            member.is_missing_from_full_fetch = !listed.contains(node);
+            member.is_missing_from_full_fetch = !listed_members.contains(node);
         }
     }
 
-    /// Works out from the responder's `requests` which members it knows, and which of them it is behind on.
-    fn on_poll_reply(&mut self, now: Duration, from: SocketAddr, requests: &[Digest]) {
+    /// Handles the reply to a poll. The responder's `requests` show which members it knows, and for which of
+    /// those its state is lagging.
+    fn on_poll_reply(&mut self, now: Duration, responder: SocketAddr, requests: &[Digest]) {
         // Version 0 requests the whole state: the responder does not know this generation of the member.
-        let unknown: BTreeSet<_> =
+        let unknown_to_responder: BTreeSet<_> =
             requests.iter().filter(|request| request.version == 0).map(|request| request.node).collect();
         for (node, member) in &mut self.members {
-            if !unknown.contains(node) {
+            if !unknown_to_responder.contains(node) {
                 member.last_listed_at = now;
             }
         }
-        let behind = requests.iter().filter_map(|request| self.responder_lag(now, request)).collect();
-        if let Some(member) = self.members.get_mut(&from) {
-            member.set_replica_lags(behind);
+        let lags = requests.iter().filter_map(|request| self.responder_lag(now, request)).collect();
+        if let Some(member) = self.members.get_mut(&responder) {
+            member.set_replica_lags(lags);
         }
-        if self.schedule.begin_full_fetch(now, from) {
-            self.send_syn(from, Vec::new());
+        if self.schedule.begin_full_fetch(now, responder) {
+            self.send_syn(responder, Vec::new());
         }
     }
 
-    /// How far the sender of `request` is behind, if that is more than gossip explains.
+    /// Returns how far the responder that sent `request` lags behind on the requested member, or `None` if
+    /// normal gossip delay explains the request.
     fn responder_lag(&self, now: Duration, request: &Digest) -> Option<ReplicaLag> {
         let member = self.members.get(&request.node)?;
-        let elapsed = i32::try_from(now.saturating_sub(self.created_at).as_secs()).unwrap_or(i32::MAX);
-        let wall_clock = self.identity.generation.saturating_add(elapsed);
-        let has_just_started = wall_clock.saturating_sub(member.generation()) < MAX_VERSION_LAG;
-        // A node cannot be blamed for lacking the state of one that is down.
+        let elapsed_secs = i32::try_from(now.saturating_sub(self.created_at).as_secs()).unwrap_or(i32::MAX);
+        let wall_clock_secs = self.identity.generation.saturating_add(elapsed_secs);
+        let has_just_started = wall_clock_secs.saturating_sub(member.generation()) < MAX_VERSION_LAG;
+        // A responder is not expected to have the latest state of a member that is down.
         let is_down = member.generation() == 0 || member.is_up(now, SILENCE_TIMEOUT) == Some(false);
         if has_just_started || is_down {
             return None;
@@ -307,59 +319,64 @@ impl Observer {
         if request.version <= 0 {
             return Some(ReplicaLag { on: request.node, versions: None });
         }
-        let versions = member.max_version().saturating_sub(request.version);
-        (versions >= MAX_VERSION_LAG)
-            .then_some(ReplicaLag { on: request.node, versions: Some(versions.unsigned_abs()) })
+        let missing_versions = member.max_version().saturating_sub(request.version);
+        (missing_versions >= MAX_VERSION_LAG)
+            .then_some(ReplicaLag { on: request.node, versions: Some(missing_versions.unsigned_abs()) })
     }
 
-    /// Applies received states, and records the changes as events.
+    /// Merges received endpoint states into the members, and queues an event for each change.
     fn merge_states(&mut self, now: Duration, states: &[(SocketAddr, State)]) {
-        let events_before = self.events.len();
+        let earlier_event_count = self.events.len();
         for (node, state) in states {
             let is_new = !self.members.contains_key(node);
             if is_new && self.members.len() >= MAX_MEMBERS {
                 continue;
             }
             let member = self.members.entry(*node).or_insert_with(|| Member::new(now));
-            let from = member.status();
+            let old_status = member.status();
             let old_generation = member.generation();
             member.merge(state, now);
             member.last_listed_at = now;
 
-            let to = member.status();
+            let new_status = member.status();
             let mut emit = |change| self.events.push_back(Event { node: *node, change });
             if is_new {
-                emit(Change::Met(to));
+                emit(Change::Met(new_status));
                 continue;
             }
-            // `nodetool removenode` raises the generation too, and a placeholder gives way to a state of any age.
-            let has_restarted = member.generation() > old_generation && old_generation > 0 && to.is_running();
+            // A higher generation is not always a restart: `nodetool removenode` raises the generation too,
+            // and the state that replaces a placeholder can be of any age.
+            let has_restarted =
+                member.generation() > old_generation && old_generation > 0 && new_status.is_running();
             if has_restarted {
                 member.is_silent = false;
                 emit(Change::Restarted);
             }
-            let is_back_to_normal = has_restarted && from == Status::Shutdown && to == Status::Normal;
-            if from != to && !is_back_to_normal {
-                emit(Change::Status { from, to });
+            let is_back_to_normal =
+                has_restarted && old_status == Status::Shutdown && new_status == Status::Normal;
+            if old_status != new_status && !is_back_to_normal {
+                emit(Change::Status { from: old_status, to: new_status });
             }
         }
-        if self.events.len() > events_before {
+        if self.events.len() > earlier_event_count {
             self.mark_replaced_members();
         }
     }
 
-    /// Marks the members whose tokens a later member owns. Nodes keep gossiping a replaced member as if it were only down.
+    /// Marks a member as replaced if a member with a later generation owns its tokens. Cassandra keeps
+    /// gossiping a replaced member as if it were only down.
     fn mark_replaced_members(&mut self) {
-        let mut latest_owner: BTreeMap<Vec<u8>, i32> = BTreeMap::new();
+        let mut latest_generation_by_token: BTreeMap<Vec<u8>, i32> = BTreeMap::new();
         for member in self.members.values() {
             if let Some(token) = member.owned_token() {
-                let generation = latest_owner.entry(token.to_vec()).or_default();
+                let generation = latest_generation_by_token.entry(token.to_vec()).or_default();
                 *generation = member.generation().max(*generation);
             }
         }
         for (node, member) in &mut self.members {
-            let latest = member.owned_token().and_then(|token| latest_owner.get(token));
-            if latest.is_some_and(|generation| *generation > member.generation()) {
+            let latest_generation =
+                member.owned_token().and_then(|token| latest_generation_by_token.get(token));
+            if latest_generation.is_some_and(|generation| *generation > member.generation()) {
                 let change = Change::Status { from: member.status(), to: Status::Removed };
                 member.mark_replaced();
                 self.events.push_back(Event { node: *node, change });
@@ -367,16 +384,17 @@ impl Observer {
         }
     }
 
-    /// Reports the members that have fallen silent or are heard again.
+    /// Queues an event for each member that has gone silent or come back, and drops the replica lags that
+    /// involve a member that is down.
     fn update_liveness(&mut self, now: Duration) {
-        let mut down = BTreeSet::new();
+        let mut down_members = BTreeSet::new();
         for (node, member) in &mut self.members {
             let is_down = member.is_up(now, SILENCE_TIMEOUT) == Some(false);
             if is_down {
-                down.insert(*node);
+                down_members.insert(*node);
                 member.replica_lags.clear();
             }
-            // A member that is not running has had its own event.
+            // A member whose status says that it is not running was already reported by a status event.
             if member.status().is_running() && is_down != member.is_silent {
                 member.is_silent = is_down;
                 let change = if is_down { Change::Silent } else { Change::Heard };
@@ -384,16 +402,16 @@ impl Observer {
             }
         }
         for member in self.members.values_mut() {
-            member.replica_lags.retain(|behind| !down.contains(&behind.on));
+            member.replica_lags.retain(|lag| !down_members.contains(&lag.on));
         }
     }
 
     /// Forgets the members that are down and that the nodes no longer know.
     fn forget_unlisted_members(&mut self, now: Duration) {
-        let last_reply = self.schedule.last_reply_at().unwrap_or_default();
+        let last_reply_at = self.schedule.last_reply_at().unwrap_or_default();
         self.members.retain(|node, member| {
             let is_forgotten = member.is_missing_from_full_fetch
-                && last_reply.saturating_sub(member.last_listed_at) >= FORGET_AFTER
+                && last_reply_at.saturating_sub(member.last_listed_at) >= FORGET_AFTER
                 && member.is_up(now, SILENCE_TIMEOUT) == Some(false);
             if is_forgotten {
                 self.events.push_back(Event { node: *node, change: Change::Forgotten });

@@ -13,32 +13,37 @@ use crate::member::Member;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two rounds until the first reply. A node of another cluster logs a warning for each poll.
 const SEED_ROUND_INTERVAL: Duration = Duration::from_secs(5);
-/// The time between two rounds of a survey, and the number of nodes that each round polls.
+/// The time between two rounds during a survey, which polls every running member once.
 const SURVEY_ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// The maximum number of not yet polled members that one round of a survey adds.
 const POLLS_PER_SURVEY_ROUND: usize = 64;
-/// How many seeds a round polls until the first reply. One seed name can resolve to every node of a cluster.
+/// The maximum number of seeds that one round polls before the first reply. One seed name can resolve to
+/// every node of a cluster.
 const POLLS_PER_SEED_ROUND: usize = 16;
-/// The time without a reply that shows that a poll went unanswered.
+/// The time without any reply after which the last poll counts as unanswered.
 const REPLY_OVERDUE_AFTER: Duration = Duration::from_millis(1_500);
-/// How many more members a round polls while a reply is overdue.
+/// The number of additional members that a round polls while a reply is overdue.
 const EXTRA_POLLS_WHEN_OVERDUE: usize = 2;
-/// The time between two full fetches. With the time that gossip needs to spread, a new node shows within 30 seconds.
+/// The time between two full fetches. Allowing for the time that gossip needs to spread, the observer
+/// discovers a new node within 30 seconds.
 const FULL_FETCH_INTERVAL: Duration = Duration::from_secs(20);
-/// When an unanswered full fetch is repeated. It is repeated early only once, because the reply may merely be slow.
+/// The delay before an unanswered full fetch is retried. Only the first retry comes this early, because the
+/// reply may merely be slow.
 const FULL_FETCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The polling schedule of one observer.
 #[derive(Debug)]
 pub(crate) struct PollSchedule {
-    /// The observer's own address, which is never polled. It may be that of a member that is down.
+    /// The observer's own address, which is never polled. A member that is down may have had the same
+    /// address.
     own_address: SocketAddr,
     pub(crate) seeds: Vec<SocketAddr>,
     next_seed_index: usize,
     pub(crate) next_round_at: Duration,
-    /// The node that replied last, and when.
+    /// The address of the node that replied last, and the time of that reply. `None` before the first reply.
     last_reply: Option<(SocketAddr, Duration)>,
     next_full_fetch_at: Duration,
-    /// The node that was asked for a full fetch and has not delivered it yet.
+    /// The node that was asked for a full fetch and has not replied yet. `None` if no full fetch is pending.
     pub(crate) fetching_from: Option<SocketAddr>,
     pub(crate) is_surveying: bool,
 }
@@ -57,13 +62,13 @@ impl PollSchedule {
         }
     }
 
-    /// When any node last replied.
+    /// Returns the time of the latest reply from any node, or `None` before the first reply.
     pub(crate) fn last_reply_at(&self) -> Option<Duration> {
-        self.last_reply.map(|(_, at)| at)
+        self.last_reply.map(|(_, replied_at)| replied_at)
     }
 
-    pub(crate) fn on_reply(&mut self, now: Duration, from: SocketAddr) {
-        self.last_reply = Some((from, now));
+    pub(crate) fn on_reply(&mut self, now: Duration, responder: SocketAddr) {
+        self.last_reply = Some((responder, now));
         self.next_round_at = self.next_round_at.min(now + self.round_interval());
     }
 
@@ -132,7 +137,7 @@ impl PollSchedule {
         if self.is_surveying { SURVEY_ROUND_INTERVAL } else { ROUND_INTERVAL }
     }
 
-    /// The `count` eligible ring members that were polled least recently.
+    /// Returns up to `count` eligible ring members, starting with the one that was polled least recently.
     fn least_recently_polled(
         &self,
         members: &BTreeMap<SocketAddr, Member>,
@@ -150,7 +155,7 @@ impl PollSchedule {
         candidates.into_iter().take(count).map(|(node, _)| *node).collect()
     }
 
-    /// Up to `count` seeds, continuing where the previous call stopped.
+    /// Returns up to `count` seeds, continuing in the list where the previous call stopped.
     fn next_seeds(&mut self, count: usize) -> Vec<SocketAddr> {
         if self.next_seed_index >= self.seeds.len() {
             self.next_seed_index = 0;
